@@ -7,7 +7,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use dohle_base::state_machine::{Now, Tick};
 use dohle_base::types::TimestampMs;
 
-/// The time that records and requests are stamped with.
+/// The clock for timestamps of records and requests.
 pub fn wall_clock() -> TimestampMs {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -15,7 +15,7 @@ pub fn wall_clock() -> TimestampMs {
     TimestampMs(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }
 
-/// What deadlines and lags are measured by.
+/// The clock for deadlines and lag.
 pub fn monotonic_clock() -> Tick {
     #[cfg(any(test, feature = "test-hooks"))]
     if let Some(simulated) = testing::SIMULATED.get() {
@@ -25,7 +25,7 @@ pub fn monotonic_clock() -> Tick {
     Tick(u64::try_from(STARTED.elapsed().as_millis()).unwrap_or(u64::MAX))
 }
 
-/// What a lease is measured by: the others do not wait while this machine sleeps.
+/// The clock for leases. It includes suspended time, because other nodes keep running while this machine sleeps.
 pub fn clock_with_sleep() -> Tick {
     #[cfg(any(test, feature = "test-hooks"))]
     if let Some(simulated) = testing::SIMULATED.get() {
@@ -36,7 +36,7 @@ pub fn clock_with_sleep() -> Tick {
     Tick(u64::try_from(ms).unwrap_or(0))
 }
 
-/// The first two, the second one counted from a start on that tokio's clock knows.
+/// The wall clock, and the monotonic time since `started` on tokio's clock.
 pub fn now_since(started: tokio::time::Instant) -> Now {
     #[cfg(any(test, feature = "test-hooks"))]
     if let Some(tick) = testing::SIMULATED.get() {
@@ -65,7 +65,7 @@ pub mod testing {
     use super::Tick;
 
     thread_local! {
-        /// What the clocks say on this thread, where a simulation runs on it.
+        /// Overrides all clocks on a thread that runs a simulation.
         pub static SIMULATED: Cell<Option<Tick>> = const { Cell::new(None) };
     }
 }

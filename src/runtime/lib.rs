@@ -23,8 +23,8 @@ pub mod topic_lists;
 pub use clock::{monotonic_clock, wall_clock};
 pub use node::{CheckListeners, Node, NodeParts, authorizer};
 
-/// The runtime that everything asynchronous runs on: work stealing over `worker.threads` (by default
-/// one for each processor). The one place that decides it.
+/// Builds the main async runtime: work stealing across `worker.threads` threads, by default one per processor. This is the only place that
+/// configures it.
 pub fn build(worker_threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     if worker_threads > 0 {

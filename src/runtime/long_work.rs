@@ -16,13 +16,13 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::block_in_place;
 
-/// A lock that takes longer is waited for beside the connections.
+/// A longer wait for a lock moves off the threads that serve connections.
 const SHORT_WAIT: Duration = Duration::from_millis(2);
 
-/// However many ask, no more steps of `run` are taken at a time than there are processors.
+/// Limits the concurrent steps of `run` to the number of processors.
 static TURNS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(processors().max(2)));
 
-/// Threads that `at_once` may keep.
+/// The most threads that `at_once` may occupy.
 static SPARE_THREADS: Semaphore = Semaphore::const_new(64);
 
 pub(crate) fn processors() -> usize {
@@ -33,18 +33,18 @@ fn has_threads() -> bool {
     Handle::try_current().is_ok_and(|now| now.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 
-/// Takes each step of `work` when it is its turn; while it waits for something else it keeps nobody from theirs. The first step is taken even if nobody waits
-/// for the outcome any more.
+/// Polls `work` off the threads that serve connections. Each poll takes a permit, which is released while the work is pending. The first poll
+/// happens even if the caller has stopped waiting.
 pub async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
     if !has_threads() {
         return work.await;
     }
     let (wanted, _waiting) = oneshot::channel();
-    // A task of its own: a connection may leave a request unattended, and a turn with it.
+    // Use a separate task, because a connection may stop polling a request, which would tie up a permit.
     match tokio::spawn(take_turns(work, wanted)).await {
         Ok(Some(outcome)) => outcome,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The runtime ends.
+        // The runtime is shutting down.
         Ok(None) | Err(_) => std::future::pending().await,
     }
 }
@@ -62,7 +62,7 @@ async fn take_turns<T>(
         let goes_on = poll_fn(|cx| match wanted.poll_closed(cx) {
             Poll::Ready(()) => Poll::Ready(false),
             Poll::Pending if std::mem::replace(&mut has_waited, true) => Poll::Ready(true),
-            // Until the work wakes this task.
+            // The work wakes this task when it can continue.
             Poll::Pending => Poll::Pending,
         });
         if !goes_on.await {
@@ -72,12 +72,12 @@ async fn take_turns<T>(
 }
 
 async fn step<T>(mut work: Pin<&mut impl Future<Output = T>>) -> Poll<T> {
-    // It is never closed.
+    // The semaphore is never closed.
     let _turn = TURNS.acquire().await;
     poll_fn(|cx| Poll::Ready(block_in_place(|| work.as_mut().poll(cx)))).await
 }
 
-/// For work that cannot wait for a turn, since it has its place in an order.
+/// For work that cannot queue for a permit, because it must keep its place in a sequence.
 pub(crate) fn at_once<T>(work: impl FnOnce() -> T) -> T {
     match has_threads().then(|| SPARE_THREADS.try_acquire()) {
         Some(Ok(_thread)) => block_in_place(work),
@@ -85,13 +85,13 @@ pub(crate) fn at_once<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// The same for something that is done for each of so many partitions; a few are not worth another thread.
+/// Like `at_once`, for work on `count` partitions. A small count is not worth another thread.
 pub fn for_partitions<T>(count: usize, work: impl FnOnce() -> T) -> T {
     const MANY: usize = 256;
     if count < MANY { work() } else { at_once(work) }
 }
 
-/// For a lock that is short as a rule, but that somebody may hold over a sync or a long look.
+/// For a lock that is usually held briefly, but may be held during an fsync or a long scan.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     let soon = mutex.try_lock_for(SHORT_WAIT);
     soon.unwrap_or_else(|| at_once(|| mutex.lock()))
@@ -105,7 +105,7 @@ mod tests {
 
     use super::*;
 
-    /// Blocks until a task that is started now has run. With one worker that takes another thread.
+    /// Blocks until a newly spawned task has run. With one worker, that requires another thread.
     fn others_are_served() -> bool {
         let (served, heard) = channel();
         tokio::spawn(async move { served.send(()) });

@@ -46,10 +46,9 @@ use dohle_replication::fetch_session::SessionCache;
 use dohle_security::Authorizer;
 use dohle_zab::Status;
 
-/// A client that asks for what nobody knows waits so long at most for this node to be sure.
+/// The longest that a request for an unknown resource waits for this node to sync its metadata.
 const SYNC_WITHIN: Duration = Duration::from_millis(500);
 
-/// What a node is made of.
 pub struct NodeParts {
     pub id: NodeId,
     pub config: Arc<ArcSwap<BrokerConfig>>,
@@ -67,7 +66,7 @@ pub struct NodeParts {
     pub links: Links,
 }
 
-/// Whether the listeners can be had that changed options ask for, in the place of those that are there; it reads their keys.
+/// Checks that the listeners of a changed config can replace the current ones. This reads their keys.
 pub struct CheckListeners(Box<CheckWanted>);
 
 type CheckWanted = dyn Fn(&BrokerConfig) -> Result<(), String> + Send + Sync;
@@ -107,7 +106,7 @@ pub struct Node {
     pub topic_lists: TopicLists,
     pub group_lag: GroupLag,
     pub rates: Rates,
-    /// What the balancer has planned; 0 where this node does not lead.
+    /// The balancer's planned work; 0 unless this node is the active controller.
     pub(crate) replicas_to_copy: AtomicUsize,
     pub brokers: BrokerPool,
     pub isolated: IsolatedPartitions,
@@ -193,12 +192,12 @@ impl Node {
         }
     }
 
-    /// The node stops: nobody waits any longer for something that may happen.
+    /// Ends all long polls, on shutdown.
     pub fn give_up_waits(&self) {
         self.stopping.send_replace(true);
     }
 
-    /// Resolves when waits are given up.
+    /// Resolves once `give_up_waits` has been called.
     pub async fn waits_given_up(&self) {
         // The sender lives as long as the node.
         let _ = self
@@ -208,12 +207,12 @@ impl Node {
             .await;
     }
 
-    /// The options as they apply now, dynamic ones included.
+    /// The current config, including dynamic overrides.
     pub fn config(&self) -> Arc<BrokerConfig> {
         self.config.load_full()
     }
 
-    /// Whether the listeners can be had that this asks for, set for this broker.
+    /// Checks that this broker could use the listeners that result from `overrides`.
     pub fn check_listeners(&self, overrides: &ConfigOverrides) -> Result<(), InvalidConfig> {
         let config = self.config();
         let changed = config.with_node(overrides);
@@ -228,7 +227,7 @@ impl Node {
         self.metadata.image()
     }
 
-    /// What `dohle explain` is told of this node.
+    /// This node's input to `dohle explain`.
     pub fn health(&self) -> Health {
         let waiting = self.metadata.waiting();
         let waiting = waiting.filter(|waiting| waiting.is_cut_off());
@@ -240,12 +239,12 @@ impl Node {
         }
     }
 
-    /// Whether a server has gone a moment ago, so that the metadata may not say so yet.
+    /// Whether a node has just disconnected, which the metadata may not reflect yet.
     pub fn has_lost(&self, node: NodeId) -> bool {
         self.metadata.has_lost(node)
     }
 
-    /// Voters that this node cannot reach, once it has lost the quorum: what they lead has no leader for its clients.
+    /// The voters that this node cannot reach, once it has lost the quorum. Its clients see their partitions as leaderless.
     pub fn unreachable(&self) -> Vec<NodeId> {
         let waiting = self.metadata.waiting();
         let waiting = waiting.filter(|waiting| waiting.is_cut_off());
@@ -256,8 +255,8 @@ impl Node {
         self.metadata.lost_servers()
     }
 
-    /// Metadata in which something is found, or else such as is no older than this call: what any node has told
-    /// somebody is known here then. Without a leader that answers soon, what is here has to do.
+    /// Returns metadata that satisfies `is_found`, or else is no older than this call, and so includes everything that any node has reported to
+    /// a client. Falls back to the local image if no leader responds soon.
     pub async fn metadata_with(
         &self,
         is_found: impl Fn(&MetadataImage) -> bool,
@@ -269,7 +268,7 @@ impl Node {
         current.unwrap_or_else(|| self.metadata())
     }
 
-    /// The same for who must not be told of an old state: `None` when no leader has answered in time.
+    /// Like `metadata_with`, for callers that must not see stale state. Returns `None` if no leader responds in time.
     pub async fn current_metadata_with(
         &self,
         is_found: impl Fn(&MetadataImage) -> bool,
@@ -283,7 +282,7 @@ impl Node {
         matches!(synced, Ok(Ok(()))).then(|| self.metadata())
     }
 
-    /// Has the controller decide something; resolves once this node has applied the commit.
+    /// Submits a command to the controller. Resolves once this node has applied the commit.
     pub async fn submit(&self, command: Command) -> Result<Reply, SubmitError> {
         if let Some(refused) = self.refuse_for_want_of_room(&command) {
             return Ok(refused);
@@ -294,13 +293,13 @@ impl Node {
         self.metadata.submit(command).await
     }
 
-    /// The same for a client that asked for something else: it is not held up where nothing can be decided.
+    /// Like `submit`, for a side effect of another request. Fails quickly if there is no quorum.
     pub async fn submit_soon(&self, command: Command) -> Result<Reply, SubmitError> {
         let decided = self.submit(command);
         self.side_effects.wait(|| self.has_leader(), decided).await
     }
 
-    /// The same for a client that has not said how long it waits: as long as there is somebody to decide.
+    /// Like `submit`, for a request without a timeout. Waits as long as there is an active controller.
     pub async fn submit_while_led(&self, command: Command) -> Result<Reply, SubmitError> {
         let decided = self.submit(command);
         self.changes.wait(|| self.has_leader(), decided).await
@@ -310,7 +309,7 @@ impl Node {
         self.metadata.leader().is_some()
     }
 
-    /// What makes new logs and records of metadata is refused where there is room for little more than those.
+    /// Rejects new topics and partitions when the disk has room for little more than their logs and metadata records.
     fn refuse_for_want_of_room(&self, command: &Command) -> Option<Reply> {
         let count = match command {
             Command::CreateTopics(command) => command.topics.len(),
@@ -324,7 +323,7 @@ impl Node {
         })
     }
 
-    /// An id for an idempotent producer; nobody gets it again.
+    /// A unique id for an idempotent producer.
     pub async fn generate_producer_id(&self) -> Result<ProducerId, ErrorCode> {
         self.producer_ids.generate(self).await
     }
@@ -340,24 +339,24 @@ impl Node {
             .unwrap_or_else(|| CreatableTopic::with_defaults(name))
     }
 
-    /// The broker on the ZAB leader's node; -1 while nobody leads.
+    /// The node id of the active controller, or -1 if there is none.
     pub fn controller_id(&self) -> NodeId {
         self.metadata.leader().unwrap_or(NodeId::NONE)
     }
 
-    /// This node's part in the ensemble, as it was a moment ago.
+    /// This node's most recently published ensemble status.
     pub fn ensemble_status(&self) -> Option<Arc<Status>> {
         self.metadata.last_status()
     }
 
-    /// Whether a server is a voter, or was one: since this node started, or by its options.
+    /// Whether `node` has been a voter since this node started, or is listed in `ensemble.voters`.
     pub fn knows_as_voter(&self, node: NodeId) -> bool {
         let config = self.config();
         let mut named = config.ensemble_voters.iter();
         self.metadata.has_seen_vote(node) || named.any(|voter| voter.node == node.0)
     }
 
-    /// The ensemble, as its leader sees it. Who asks may want to know why there is none: that is not to take long.
+    /// The ensemble, as its leader sees it. Fails quickly without a leader, because the caller may be diagnosing exactly that.
     pub async fn describe_quorum(&self) -> Result<Quorum, ApiError> {
         let told = self.metadata.describe_quorum();
         Ok(self.side_effects.wait(|| self.has_leader(), told).await?)
@@ -379,8 +378,8 @@ impl Node {
         self.partitions.isr_changes().has_just_died(broker)
     }
 
-    /// A partition held here. One that another broker holds is `NOT_LEADER_OR_FOLLOWER`, one whose log directory is
-    /// offline `KAFKA_STORAGE_ERROR`.
+    /// Looks up a local partition. Fails with `NOT_LEADER_OR_FOLLOWER` if only other brokers have it, and with `KAFKA_STORAGE_ERROR` if its log
+    /// directory is offline.
     pub fn partition_by_name(
         &self,
         topic: &str,
@@ -413,7 +412,7 @@ impl Node {
     }
 }
 
-/// The one that the options name.
+/// The configured authorizer.
 pub fn authorizer(config: &BrokerConfig) -> Authorizer {
     match config.authorizer_class_name {
         AuthorizerClass::None => Authorizer::AllowAll,

@@ -10,25 +10,25 @@ use crate::ensemble::zab_peer::SubmitError;
 
 /// Longer than an election takes.
 const ELECTION: Duration = Duration::from_secs(1);
-/// Longer than it takes to miss a leader that has fallen silent, and to elect another.
+/// Longer than it takes to detect a silent leader and elect another.
 const SILENCE: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub struct QuorumWait {
     within: Duration,
-    /// A leader that takes longer is waited for.
+    /// Keep waiting past the timeout as long as there is a leader.
     while_led: bool,
-    /// Somebody has waited, and nothing was decided.
+    /// The last wait timed out.
     in_vain: AtomicBool,
 }
 
 impl QuorumWait {
-    /// Of a client that did not ask for the change: its look-up makes a topic, its producer needs a block of ids.
+    /// For changes that the client did not request directly, such as automatic topic creation or a new block of producer ids.
     pub fn for_a_side_effect() -> Self {
         Self::new(ELECTION, false)
     }
 
-    /// Of a client that did, and did not say how long it waits.
+    /// For changes that a client requested without a timeout.
     pub fn for_a_change() -> Self {
         Self::new(SILENCE, true)
     }
@@ -41,8 +41,8 @@ impl QuorumWait {
         }
     }
 
-    /// `TimedOut` where nothing is decided soon; it may be later. Who comes after one that has waited in vain hears so at
-    /// once, until there is a leader.
+    /// Returns `TimedOut` if no decision is made in time, although it may still be made later. After one timeout, further calls fail
+    /// immediately until there is a leader.
     pub async fn wait<T>(
         &self,
         has_leader: impl Fn() -> bool,
@@ -75,7 +75,7 @@ mod tests {
     async fn one_waits_and_those_behind_it_hear_of_it() {
         let patience = QuorumWait::for_a_side_effect();
         let table = [
-            // Whether somebody leads, whether he decides; how long that took.
+            // Columns: there is a leader; the command is decided; the expected wait.
             (true, true, Duration::ZERO),
             (false, false, ELECTION),
             (false, false, Duration::ZERO),

@@ -39,7 +39,7 @@ pub async fn node(config: BrokerConfig) -> Arc<Node> {
     node_with(config, Metrics::new([]).unwrap()).await
 }
 
-/// Node 1, registered, with its partitions following its metadata.
+/// A registered node 1, whose partitions follow its metadata.
 pub async fn node_with(config: BrokerConfig, metrics: Metrics) -> Arc<Node> {
     let me = NodeId(1);
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());

@@ -15,12 +15,12 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::image::MetadataImage;
 
-/// Versions and listeners that are remembered; beyond that the oldest list goes.
+/// The number of cached lists, one per version and listener. The oldest is evicted.
 const LISTS: usize = 8;
 
 #[derive(Debug, Default)]
 pub struct TopicList {
-    /// One topic behind the other.
+    /// The encoded topics, concatenated.
     pub bytes: Bytes,
     pub topics: Vec<ListedTopic>,
 }
@@ -28,13 +28,13 @@ pub struct TopicList {
 #[derive(Debug)]
 pub struct ListedTopic {
     pub name: Arc<str>,
-    /// Where its bytes end.
+    /// The end position of the topic's bytes.
     pub end: usize,
-    /// Those that its bytes tell.
+    /// The error codes that the topic's bytes contain.
     pub errors: Vec<ErrorCode>,
 }
 
-/// As whom a list is for.
+/// The cache key of a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListKey {
     pub listener: Arc<str>,
@@ -45,7 +45,7 @@ pub struct ListKey {
 struct Kept {
     key: ListKey,
     image: Arc<MetadataImage>,
-    /// Servers that were lost when it was made; `None` where that changed meanwhile.
+    /// The nodes that were lost when the list was built, or `None` if that changed during the build.
     lost: Option<Vec<NodeId>>,
     /// The version of `Node::isolated` before the list was made.
     isolation: u64,
@@ -68,7 +68,7 @@ impl Default for TopicLists {
 }
 
 impl Node {
-    /// The list for somebody, no older than this call.
+    /// Returns the list for `key`, no older than this call.
     pub async fn topic_list(
         self: &Arc<Self>,
         key: ListKey,
@@ -77,14 +77,14 @@ impl Node {
         if let Some(list) = self.kept_list(&key) {
             return list;
         }
-        // It is never closed.
+        // The semaphore is never closed.
         let _turn = self.topic_lists.making.acquire().await;
         if let Some(list) = self.kept_list(&key) {
             return list;
         }
         let node = Arc::clone(self);
         let made = tokio::task::spawn_blocking(move || node.make_list(key, make));
-        // It is given up only when the process ends.
+        // The task is canceled only when the process exits.
         made.await.unwrap_or_default()
     }
 
@@ -106,7 +106,7 @@ impl Node {
         let (losses, isolation) = (self.metadata.losses(), self.isolated.version());
         let (image, lost) = (self.metadata(), self.lost_servers());
         let list = Arc::new(make(&image));
-        // One that went and came back meanwhile may be missing in a part of the list.
+        // A node that was lost and came back during the build may be missing from part of the list.
         let is_unchanged = self.lost_servers() == lost && self.metadata.losses() == losses;
         let lost = is_unchanged.then_some(lost);
         let mut kept = Vec::clone(&self.topic_lists.kept.load());

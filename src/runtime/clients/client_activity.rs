@@ -18,10 +18,10 @@ use dohle_base::state_machine::Tick;
 use dohle_explain::diagnostics::{ClientActivity, TopicActivity, merged};
 use dohle_security::Principal;
 
-/// Rates are those of the last seconds: of so many parts of so much time, the last of which still runs.
+/// Rates cover a sliding window of this many intervals. The last interval is still in progress.
 const PARTS: usize = 5;
 const PART_MS: u64 = 2_000;
-/// Of a connection that writes to more at once, further topics are left out.
+/// The most topics that are tracked per connection at a time.
 const TOPICS: usize = 1_000;
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -65,17 +65,17 @@ struct Seen {
     client_id: Arc<str>,
     user: String,
     software: String,
-    /// Milliseconds.
+    /// Throttle time in milliseconds.
     rested: Flow,
-    /// A single rest may be longer than the time that rates are taken over.
+    /// When throttling ends. A single throttle can outlast the rate window.
     rests_until: u64,
     /// Bytes written and read.
     topics: HashMap<Arc<str>, [Flow; 2]>,
-    /// In which part of the time idle topics were last looked for: none becomes idle within one.
+    /// The interval of the last sweep for idle topics. Topics only become idle between intervals.
     swept_in: u64,
 }
 
-/// Of one connection.
+/// The activity of one connection.
 #[derive(Debug)]
 pub struct Activity {
     from: SocketAddr,
@@ -146,12 +146,12 @@ impl Activity {
         self.seen.lock().software = software;
     }
 
-    /// Its name and version, with a space between them; empty where the client has not said.
+    /// The client's software name and version, separated by a space. Empty if the client has not sent them.
     pub fn software(&self) -> String {
         self.seen.lock().software.clone()
     }
 
-    /// Its bindings name it beside themselves, or are Confluent's.
+    /// Bindings of librdkafka either include its name in theirs, or are Confluent's.
     pub fn is_librdkafka(&self) -> bool {
         let software = &self.seen.lock().software;
         software.contains("rdkafka") || software.starts_with("confluent-kafka-")
@@ -169,7 +169,7 @@ impl Activity {
         self.rests_from(monotonic_clock(), ms);
     }
 
-    /// Rests that overlap count once.
+    /// Overlapping throttle periods count once.
     fn rests_from(&self, now: Tick, ms: u64) {
         let mut seen = self.seen.lock();
         let more = (now.0 + ms).saturating_sub(seen.rests_until.max(now.0));
@@ -210,7 +210,7 @@ impl Activity {
             });
         let mut topics: Vec<TopicActivity> = topics.collect();
         topics.sort();
-        // Of a thousand milliseconds.
+        // Convert milliseconds per second to percent.
         let rested = match seen.rested.per_second(now).min(1000) / 10 {
             0 if seen.rests_until > now.0 + PART_MS => 100,
             rested => rested,
@@ -236,7 +236,7 @@ pub struct ClientActivities {
 #[derive(Debug, Default)]
 struct Open {
     all: Vec<Weak<Activity>>,
-    /// How many there were when closed ones had been forgotten.
+    /// The number of entries after closed connections were last removed.
     left: usize,
 }
 
@@ -271,7 +271,7 @@ impl ClientActivities {
         disconnected.count()
     }
 
-    /// By client, user and address. Whoever has asked for nothing yet is left out, and so are other servers.
+    /// Grouped by client id, user and address. Omits other nodes, and connections that have sent no request yet.
     pub fn shown(&self) -> Vec<ClientActivity> {
         let all: Vec<Arc<Activity>> = {
             let open = self.open.lock();

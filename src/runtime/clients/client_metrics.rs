@@ -23,23 +23,23 @@ use dohle_security::java_regex::JavaRegex;
 const MAX_CLIENTS: usize = 16_384;
 const MAX_VALUES_OF_A_CLIENT: usize = 1_000;
 const MAX_VALUES: usize = 50_000;
-/// Of the name and the attributes of one value.
+/// Limits the combined size of a value's name and attributes.
 const MAX_VALUE_BYTES: usize = 512;
 const MAX_CLIENT_ID_CHARS: usize = 128;
 /// A client is forgotten after three intervals of silence, and not sooner than this.
 const KEPT_MS: i64 = 60_000;
 const DEFAULT_INTERVAL_MS: i32 = 300_000;
-/// The prefix of all metrics.
+/// The prefix that matches all metrics.
 const ALL: &str = "*";
 
-/// Who asks: its id, and what subscriptions may match of it, by their parameters.
+/// A client's instance id, and the properties that subscriptions match on, keyed by match parameter.
 #[derive(Debug)]
 pub struct Client {
     pub id: Uuid,
     pub says: BTreeMap<&'static str, String>,
 }
 
-/// What a client is to push, and how often.
+/// The metrics that a client should push, and how often.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wanted {
     pub subscription_id: i32,
@@ -61,7 +61,7 @@ pub struct Values {
 }
 
 impl Values {
-    /// Those that were asked for.
+    /// Keeps only the subscribed metrics.
     pub fn read(data: &[u8], wanted: &Wanted) -> Result<Self, otlp::Malformed> {
         let mut values = Self::default();
         otlp::points(data, &mut |mut point| {
@@ -89,7 +89,7 @@ impl Values {
 struct Subscription {
     prefixes: Vec<String>,
     interval_ms: i32,
-    /// A pattern that is none matches nobody.
+    /// An invalid pattern is `None`, and matches no client.
     patterns: Vec<(String, Option<JavaRegex>)>,
 }
 
@@ -120,12 +120,12 @@ impl Subscription {
     }
 }
 
-/// What is known of a client that has asked.
+/// The state kept per client.
 #[derive(Debug, Default)]
 struct Known {
     client_id: String,
     subscription_id: i32,
-    /// When it may next ask, and next push.
+    /// The earliest times of the client's next subscription request and next push.
     asks_at: Tick,
     pushes_at: Tick,
     has_ended: bool,
@@ -135,7 +135,7 @@ struct Known {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The subscriptions, and what they were made of.
+    /// The configs from which the subscriptions were parsed.
     set: Vec<ConfigOverrides>,
     subscriptions: Vec<Subscription>,
     clients: BTreeMap<Uuid, Known>,
@@ -162,7 +162,7 @@ impl State {
         if prefixes.contains(ALL) {
             prefixes = BTreeSet::from([ALL.to_owned()]);
         }
-        // The same on every server, since a client may push to any of them. Kafka's number, but for the order of several prefixes.
+        // The id must be the same on every broker, since a client may push to any. It equals Kafka's, except for the order of multiple prefixes.
         let listed = prefixes.iter().map(String::as_str).collect::<Vec<_>>();
         let checksum = crc32c::crc32c(format!("[{}]{interval_ms}", listed.join(", ")).as_bytes());
         let (most, least) = client.id.as_u64_pair();
@@ -174,7 +174,7 @@ impl State {
         }
     }
 
-    /// Forgets who has been silent for too long, and who has to make room for `at_most`.
+    /// Removes expired clients, then those closest to expiry until `at_most` remain.
     fn forget(&mut self, now: Tick, at_most: usize) {
         while let Some((end, id)) = self.by_end.first().copied()
             && (end <= now || self.clients.len() > at_most)
@@ -185,7 +185,7 @@ impl State {
         }
     }
 
-    /// The client has been heard of. After a change of what it is to push it need not wait.
+    /// Records contact from the client. If its subscription has changed, it does not have to wait for the interval.
     fn hear(&mut self, client: &Client, wanted: &Wanted, now: Tick) -> &mut Known {
         let is_new = !self.clients.contains_key(&client.id);
         self.forget(now, MAX_CLIENTS - usize::from(is_new));
@@ -204,7 +204,7 @@ impl State {
 }
 
 impl ClientMetrics {
-    /// What a client is to push. It may ask once in an interval.
+    /// Returns the client's subscription. A client may request it once per interval.
     pub fn ask(
         &self,
         image: &MetadataImage,
@@ -222,7 +222,7 @@ impl ClientMetrics {
         Ok(wanted)
     }
 
-    /// Whether a client may push now, and what of it is wanted. It may once in an interval, and once more as it ends.
+    /// Checks that the client may push now, and returns its subscription. One push is allowed per interval, plus a final one on shutdown.
     pub fn admit(
         &self,
         image: &MetadataImage,
@@ -249,14 +249,14 @@ impl ClientMetrics {
         Ok(wanted)
     }
 
-    /// The client has something wrong, and is to ask again at once.
+    /// Lets the client request its subscription again immediately, after an error.
     pub fn let_ask(&self, client: &Client) {
         if let Some(known) = self.0.lock().clients.get_mut(&client.id) {
             known.asks_at = Tick(0);
         }
     }
 
-    /// These take the place of what the client pushed before.
+    /// Replaces the values of the client's previous push.
     pub fn keep(&self, client: &Client, mut values: Values) {
         let state = &mut *self.0.lock();
         let Some(known) = state.clients.get_mut(&client.id) else {

@@ -13,18 +13,18 @@ use dohle_controller::image::MetadataImage;
 use dohle_security::Principal;
 use dohle_security::quota::{EntityName, Meter, QuotaEntity, QuotaKey};
 
-/// Beyond so many clients those that have been silent are forgotten.
+/// Above this many meters, idle ones are removed.
 const KEPT: usize = 10_000;
 
 #[derive(Debug, Default)]
 struct Meters {
     of: HashMap<(QuotaEntity, QuotaKey), Meter>,
-    /// How many there were when the silent ones had been forgotten.
+    /// The number of meters after idle ones were last removed.
     left: usize,
 }
 
 impl Meters {
-    /// Looks at all of them only when there are twice as many as were left the last time. Whether it did.
+    /// Scans only when the number of meters has doubled since the last scan. Returns whether it scanned.
     fn forget_silent(&mut self, windows: Windows, now: Tick) -> bool {
         let is_due = self.of.len() >= KEPT.max(self.left * 2);
         if is_due {
@@ -35,7 +35,7 @@ impl Meters {
     }
 }
 
-/// A client that used something.
+/// A client's usage of one quota.
 #[derive(Debug, Clone, Copy)]
 pub struct Used<'a> {
     pub by: &'a Principal,
@@ -57,13 +57,13 @@ impl ClientQuotas {
         Self { windows, meters }
     }
 
-    /// What was used, on a meter kept elsewhere: how long to rest, in milliseconds, and no longer than a window.
+    /// Records usage on the caller's meter. Returns the throttle time in milliseconds, capped at one window.
     pub fn measure(&self, meter: &mut Meter, now: Tick, used: f64, limit: f64) -> u64 {
         let rest_ms = meter.record(self.windows, now.0, used, limit);
         rest_ms.min(self.windows.size_ms)
     }
 
-    /// Milliseconds to rest; 0 nearly always. Servers of the cluster have no quota.
+    /// Returns the throttle time in milliseconds, usually 0. Cluster nodes have no quota.
     pub fn record(&self, image: &MetadataImage, now: Tick, used: Used<'_>) -> u64 {
         let quotas = image.security().quotas();
         if quotas.is_empty() || used.by.is_server() {
@@ -76,7 +76,7 @@ impl ClientQuotas {
         let mut meters = self.meters(now);
         let meter = meters.of.entry((shared, used.key)).or_default();
         match used.key {
-            // Kafka's own bound: a window.
+            // Capped at one window, as in Kafka.
             QuotaKey::RequestPercentage => self.measure(meter, now, used.amount, limit),
             _ => meter.record(self.windows, now.0, used.amount, limit),
         }
@@ -88,8 +88,8 @@ impl ClientQuotas {
         meters
     }
 
-    /// Whether one more connection may come from this address now, or how long it is to be kept waiting before it is closed, in
-    /// milliseconds. One that may not is not counted.
+    /// Checks the connection rate quota of `ip`. The error is the delay in milliseconds before the connection is closed. Rejected connections
+    /// are not counted.
     pub fn admit_connection(
         &self,
         image: &MetadataImage,
@@ -122,12 +122,12 @@ impl ClientQuotas {
         }
     }
 
-    /// One more connection of the whole server: how long the next one has to wait, in milliseconds.
+    /// Counts a connection against the broker-wide rate. Returns the delay before the next one, in milliseconds.
     pub fn connected(&self, now: Tick, limit: i32) -> u64 {
         self.count_connection(now, limit, 1.0)
     }
 
-    /// The connection was none: its address had too many.
+    /// Takes back the count for a connection that exceeded the limit of its address.
     pub fn turned_away(&self, now: Tick, limit: i32) {
         self.count_connection(now, limit, -1.0);
     }

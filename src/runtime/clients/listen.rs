@@ -6,20 +6,20 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpListener;
 
-/// The addresses of a host, in the order in which they are to be tried. No host is every address of this machine: of both
-/// kinds by one socket where it has IPv6. So is 0.0.0.0, as it is to Java and therefore in the files of Kafka's operators.
+/// Returns a host's addresses in the order to try them. An empty host means all local addresses, on one dual-stack socket if IPv6 is available.
+/// 0.0.0.0 means the same, as it does in Java and therefore in existing Kafka configurations.
 pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if host.is_empty() || host == "0.0.0.0" {
         let any: [IpAddr; 2] = [Ipv6Addr::UNSPECIFIED.into(), Ipv4Addr::UNSPECIFIED.into()];
         return Ok(any.map(|ip| (ip, port).into()).into());
     }
     let mut addresses: Vec<SocketAddr> = tokio::net::lookup_host((host, port)).await?.collect();
-    // IPv4 first: `localhost` means it to most clients.
+    // IPv4 first, because most clients resolve `localhost` to it.
     addresses.sort_by_key(SocketAddr::is_ipv6);
     Ok(addresses)
 }
 
-/// Listens on the first address that can be had. `prepare` sets what the socket is to have before.
+/// Listens on the first address that can be bound. `prepare` sets socket options beforehand.
 pub fn listen(
     addresses: &[SocketAddr],
     backlog: i32,
@@ -31,7 +31,7 @@ pub fn listen(
             Ok(socket) => return Ok(socket),
             Err(error) => refused = error,
         }
-        // Somebody else is there: not to listen beside them, where only some clients would come.
+        // The port is in use. Listening on another address would reach only some of the clients.
         if refused.kind() == io::ErrorKind::AddrInUse {
             break;
         }
@@ -48,7 +48,7 @@ fn listen_on(
     let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
     if address.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
-        // IPv4, too, whatever the system's default is.
+        // Accept IPv4 as well, regardless of the system default.
         socket.set_only_v6(false)?;
     }
     socket.set_nonblocking(true)?;

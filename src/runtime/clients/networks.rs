@@ -8,19 +8,19 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 const IPV4: &str = "/proc/net/route";
 const IPV6: &str = "/proc/net/ipv6_route";
-/// RTF_UP and RTF_GATEWAY of the kernel's tables.
+/// RTF_UP and RTF_GATEWAY in the kernel's routing tables.
 const UP: u32 = 1;
 const GATEWAY: u32 = 2;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Networks {
-    /// An address of each, and how many of its bits all its addresses share.
+    /// The address and prefix length of each network.
     reached_directly: Vec<(IpAddr, u32)>,
     gateways: Vec<IpAddr>,
 }
 
 impl Networks {
-    /// As they are now. None where the kernel does not say.
+    /// Reads the current routing tables. Empty if they cannot be read.
     pub fn now() -> Self {
         let read = |path| std::fs::read_to_string(path).unwrap_or_default();
         Self::of_routes(&read(IPV4), &read(IPV6))
@@ -38,8 +38,8 @@ impl Networks {
         networks
     }
 
-    /// Whether a client is in one of them, and has reached `here` without anybody between. The machine itself counts as outside:
-    /// some forward a published port from there.
+    /// Whether the client is on a directly attached network, and reached `here` without a gateway. The local machine does not count, because
+    /// published ports are sometimes forwarded from it.
     pub fn has_neighbour(&self, client: IpAddr, here: IpAddr) -> bool {
         let mut networks = self.reached_directly.iter();
         client != here
@@ -56,7 +56,7 @@ enum Route {
 }
 
 impl Route {
-    /// A route to everywhere without a gateway says nothing of neighbours.
+    /// A default route without a gateway does not identify a local network.
     fn new(to: (IpAddr, u32), gateway: IpAddr, flags: u32) -> Option<Self> {
         match flags {
             _ if flags & UP == 0 => None,
@@ -66,7 +66,7 @@ impl Route {
     }
 }
 
-/// `interface destination gateway flags references use metric mask …`, addresses as the machine has them in memory.
+/// Parses `interface destination gateway flags references use metric mask …`. Addresses are in host byte order.
 fn ipv4_route(line: &str) -> Option<Route> {
     let fields: Vec<&str> = line.split_whitespace().collect();
     let number = |at: usize| u32::from_str_radix(fields.get(at)?, 16).ok();
@@ -87,7 +87,7 @@ fn ipv6_route(line: &str) -> Option<Route> {
     Route::new((address(0)?, small(1)?), address(4)?, small(8)?)
 }
 
-/// How many of the first bits are the same; none of addresses of two kinds.
+/// The length of the common prefix; 0 if the address families differ.
 fn shared_bits(one: IpAddr, other: IpAddr) -> u32 {
     match (one, other) {
         (IpAddr::V4(one), IpAddr::V4(other)) => (one.to_bits() ^ other.to_bits()).leading_zeros(),
@@ -115,7 +115,7 @@ impl Networks {
 mod tests {
     use super::*;
 
-    /// Of a container in the networks 172.18.0.0/16, whose gateway it uses, 10.89.1.0/24 and fd00:1::/64.
+    /// The routes of a container in 172.18.0.0/16 (with the default gateway), 10.89.1.0/24 and fd00:1::/64.
     const ROUTES: &str = "\
 Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT
 eth0\t00000000\t010012AC\t0003\t0\t0\t0\t00000000\t0\t0\t0

@@ -59,7 +59,7 @@ impl ShardMachine for GroupCoordinator {
     fn options(config: &BrokerConfig) -> ShardOptions {
         ShardOptions {
             commit_timeout_ms: i64::from(config.offsets_commit_timeout_ms),
-            // The row takes nothing but the ids of codecs.
+            // The option accepts only valid codec ids.
             compression: u8::try_from(config.offsets_topic_compression_codec)
                 .ok()
                 .and_then(Compression::from_id)
@@ -115,7 +115,7 @@ impl ShardMachine for GroupCoordinator {
         }
     }
 
-    /// A line for each change of a group that is stored: rebalances are rare, and worth knowing of.
+    /// Logs each stored change of a group. Rebalances are rare and useful to know about.
     fn tell(record: &Record) {
         if let Record::Consumer {
             group,
@@ -178,7 +178,7 @@ pub struct GroupCoordinators {
 }
 
 impl GroupCoordinators {
-    /// To be called within the runtime that the shards are to run on.
+    /// Must be called within the runtime on which the shards will run.
     pub fn new(
         me: NodeId,
         config: Arc<ArcSwap<BrokerConfig>>,
@@ -189,7 +189,7 @@ impl GroupCoordinators {
         })
     }
 
-    /// Acts on a commit, after the partitions have. `image` is the state after it.
+    /// Applies a metadata commit, after the partitions have applied it. `image` is the resulting state.
     pub fn apply(&self, image: &Arc<MetadataImage>, delta: &MetadataDelta) {
         let mut deleted = Vec::new();
         for (id, change) in &delta.topics {
@@ -211,13 +211,13 @@ impl GroupCoordinators {
         if concerns_groups(delta) {
             self.shards.tell_all(&Command::Metadata(Arc::clone(image)));
         }
-        // By the metadata their offsets are hidden already, and there may be millions of them.
+        // Delete in steps: there may be millions of offsets, and the metadata already hides them.
         if !deleted.is_empty() {
             self.shards.tell_all_in_steps(deletions(&deleted));
         }
     }
 
-    /// The node stops: groups go elsewhere, and what they have written is answered.
+    /// Hands off the groups on shutdown. Requests whose records are already appended still get their reply.
     pub fn retire(&self) {
         self.shards.retire();
     }
@@ -227,7 +227,7 @@ impl GroupCoordinators {
         self.shards.partition_of(group_id)
     }
 
-    /// Asks the coordinator of `group_id`, which the request is about.
+    /// Sends a request about `group_id` to its shard.
     pub async fn request(&self, group_id: &str, request: Request) -> Reply {
         let index = self.partition_of(group_id);
         if let Request::ConsumerGroupHeartbeat(heartbeat) = &request
@@ -245,7 +245,7 @@ impl GroupCoordinators {
         self.shards.request_of(index, request).await
     }
 
-    /// The same about a streams group.
+    /// Like `request`, for a streams group.
     pub async fn streams(&self, group_id: &str, request: StreamsRequest) -> Option<StreamsReply> {
         match self.request(group_id, Request::Streams(request)).await {
             Reply::Streams(reply) => Some(*reply),
@@ -253,11 +253,11 @@ impl GroupCoordinators {
         }
     }
 
-    /// Ends a transaction in a partition of `__consumer_offsets`: the marker is written, and its offsets count or do not.
+    /// Writes a transaction marker to a partition of `__consumer_offsets`, which commits or discards the transaction's offsets.
     pub async fn end_transaction(&self, index: PartitionId, end: TransactionEnd) -> ErrorCode {
         let request = Request::EndTransaction(end);
         match self.shards.request_of(index, request).await {
-            // Who asks is a broker, and is to try again.
+            // The caller is a broker, which should retry.
             Reply::EndTransaction(
                 ErrorCode::CoordinatorLoadInProgress | ErrorCode::NotCoordinator,
             ) => ErrorCode::NotLeaderOrFollower,
@@ -266,7 +266,6 @@ impl GroupCoordinators {
         }
     }
 
-    /// Groups by the shard that has them.
     fn by_partition(&self, groups: Vec<Arc<str>>) -> BTreeMap<PartitionId, Vec<Arc<str>>> {
         let mut by_partition: BTreeMap<PartitionId, Vec<Arc<str>>> = BTreeMap::new();
         for group in groups {
@@ -328,7 +327,7 @@ impl GroupCoordinators {
         deleted
     }
 
-    /// The groups of every shard here.
+    /// Lists the groups of all local shards.
     pub async fn list(&self, filter: ListGroups) -> Result<Vec<ListedGroup>, ErrorCode> {
         let mut listed = Vec::new();
         for shard in self.shards.shards()?.into_values() {
@@ -347,7 +346,7 @@ impl GroupCoordinators {
     /// Every committed offset of the groups coordinated here, for lag: group, topic, partition, offset.
     pub fn for_each_offset(&self, mut each: impl FnMut(&Arc<str>, &Arc<str>, PartitionId, Offset)) {
         for shard in self.shards.active() {
-            // A copy: the groups do not wait for what is made of it.
+            // Copy the offsets, so that the shard is not locked while `each` runs.
             let offsets: Vec<_> = shard.look(|hard, _| {
                 let offsets = hard.committed_offsets();
                 offsets
@@ -419,7 +418,7 @@ impl GroupCoordinators {
     }
 }
 
-/// A few topics at a time.
+/// Splits the deletions into commands of a few topics each.
 fn deletions(topics: &[&TopicImage]) -> Vec<Command> {
     const PARTITIONS: usize = 256;
     let (mut steps, mut step, mut partitions) = (Vec::new(), Vec::new(), 0);
@@ -435,7 +434,7 @@ fn deletions(topics: &[&TopicImage]) -> Vec<Command> {
     steps.into_iter().map(Command::DeleteTopics).collect()
 }
 
-/// Whether consumer groups have to hear of it: topics and their partitions, racks, options of groups and brokers.
+/// Whether the delta affects consumer groups: topics, partitions, racks, or group and broker configs.
 fn concerns_groups(delta: &MetadataDelta) -> bool {
     let mut configs = delta.configs.iter();
     !delta.topics.is_empty()
@@ -448,7 +447,7 @@ fn concerns_groups(delta: &MetadataDelta) -> bool {
         })
 }
 
-/// `__consumer_offsets` as it is made when the first group is looked for.
+/// The definition of `__consumer_offsets`, which is created on the first coordinator lookup for a group.
 pub fn offsets_topic(config: &BrokerConfig, live_brokers: usize) -> CreatableTopic {
     internal_topics::creatable(
         &dohle_base::internal_topics::OFFSETS_TOPIC,

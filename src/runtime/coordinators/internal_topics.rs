@@ -55,7 +55,7 @@ pub fn missing_replicas(node: &Node) -> Vec<MissingReplicas> {
     missing.collect()
 }
 
-/// Clients ask again.
+/// Clients retry on this error.
 pub fn unavailable(why: Option<String>) -> ApiError {
     ApiError {
         message: why,
@@ -63,7 +63,7 @@ pub fn unavailable(why: Option<String>) -> ApiError {
     }
 }
 
-/// A full disk has its own code, which librdkafka shows with the reason. So has a name that no waiting makes right.
+/// A full disk keeps its own error code, which librdkafka shows with the reason. So do errors that a retry cannot fix, such as an invalid name.
 fn why_not_made(reply: Reply) -> ApiError {
     let refused = match reply {
         Reply::CreateTopics(made) => made.into_iter().find_map(Result::err),
@@ -85,7 +85,7 @@ impl Node {
         creatable(topic, &self.config(), live)
     }
 
-    /// Makes an internal topic unless it is there.
+    /// Creates an internal topic if it does not exist.
     pub async fn make_internal_topic(&self, name: &str) -> Result<(), ApiError> {
         match self.metadata().topic(name) {
             Some(_) => Ok(()),
@@ -93,14 +93,14 @@ impl Node {
         }
     }
 
-    /// Makes a topic that somebody else may be making, too.
+    /// Creates a topic. Also succeeds if it is created concurrently.
     pub async fn make_topic(&self, topic: CreatableTopic) -> Result<(), ApiError> {
         let name = &topic.name.clone();
         let command = Command::CreateTopics(CreateTopics {
             topics: vec![topic],
             validate_only: false,
         });
-        // Made, or somebody else was faster: the image tells.
+        // The metadata image shows whether another request created the topic first.
         match self.submit_soon(command).await {
             Ok(Reply::CreateTopics(made)) if made.iter().all(Result::is_ok) => {
                 dohle_base::info!("created internal topic {name}");

@@ -10,17 +10,17 @@ use dohle_base::types::ProducerId;
 use dohle_controller::command::{AllocateProducerIds, ApiError, Command, Reply};
 use dohle_controller::producer_ids::is_obsolete;
 
-/// Ids that are this broker's to give.
+/// The producer ids that this broker may assign.
 #[derive(Debug, Default)]
 pub struct ProducerIdManager {
     left: Mutex<std::ops::Range<i64>>,
 }
 
 impl ProducerIdManager {
-    /// An id that nobody got before. Without a quorum to give out the next block that is COORDINATOR_LOAD_IN_PROGRESS: older
-    /// clients try again after no other error.
+    /// Returns an unused id. If there is no quorum to allocate the next block, fails with COORDINATOR_LOAD_IN_PROGRESS, the only error on which
+    /// older clients retry.
     pub async fn generate(&self, node: &Node) -> Result<ProducerId, ErrorCode> {
-        // Whoever comes while a block is being asked for waits for that block.
+        // Holding the lock makes concurrent callers wait for the same block.
         let mut left = self.left.lock().await;
         let image = node.metadata();
         let mut own = left.by_ref().skip_while(|id| is_obsolete(&image, *id));

@@ -41,7 +41,7 @@ impl ShardMachine for ShareCoordinator {
     fn options(config: &BrokerConfig) -> ShardOptions {
         ShardOptions {
             commit_timeout_ms: i64::from(config.share_coordinator_write_timeout_ms),
-            // The row takes nothing but the ids of codecs.
+            // The option accepts only valid codec ids.
             compression: u8::try_from(config.share_coordinator_state_topic_compression_codec)
                 .ok()
                 .and_then(Compression::from_id)
@@ -101,7 +101,7 @@ pub struct ShareCoordinators {
 }
 
 impl ShareCoordinators {
-    /// To be called within the runtime that the shards are to run on.
+    /// Must be called within the runtime on which the shards will run.
     pub fn new(
         me: NodeId,
         config: Arc<ArcSwap<BrokerConfig>>,
@@ -115,7 +115,7 @@ impl ShareCoordinators {
         coordinators
     }
 
-    /// Acts on a commit, after the partitions have. `image` is the state after it.
+    /// Applies a metadata commit, after the partitions have applied it. `image` is the resulting state.
     pub fn apply(&self, image: &Arc<MetadataImage>, delta: &MetadataDelta) {
         let mut deleted = Vec::new();
         for (id, change) in &delta.topics {
@@ -141,7 +141,7 @@ impl ShareCoordinators {
         }
     }
 
-    /// The node stops.
+    /// Called on shutdown.
     pub fn retire(&self) {
         self.shards.retire();
     }
@@ -150,13 +150,13 @@ impl ShareCoordinators {
         self.shards.partition_of(key)
     }
 
-    /// Asks the coordinator here.
+    /// Sends a request to the local coordinator.
     pub async fn request(&self, request: Request) -> Reply {
         let index = self.partition_of(&request.key.to_text());
         self.shards.request_of(index, request).await
     }
 
-    /// Each share partition that is stored here and was begun, with how many offsets are done with.
+    /// Visits each locally stored share partition that has a start offset, with the number of completed offsets.
     pub(crate) fn for_each_done(&self, mut each: impl FnMut(&ShareKey, Offset)) {
         for shard in self.shards.active() {
             shard.look(|hard, _| {

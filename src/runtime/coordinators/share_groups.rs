@@ -20,7 +20,7 @@ use dohle_group::share::coordinator::{Asked, Refused, ShareKey};
 use dohle_group::share::session::{Place, SessionKey};
 use dohle_protocol::messages::{ShareGroupDescribeRequest, StrBytes};
 
-/// What became of each partition.
+/// The result for each partition.
 pub type OfPlaces = BTreeMap<Place, Result<(), Refused>>;
 
 impl Asks for ShareGroupDescribeRequest {
@@ -28,7 +28,7 @@ impl Asks for ShareGroupDescribeRequest {
 }
 
 impl Node {
-    /// Asks the coordinator here about a share group.
+    /// Sends a share group request to the local group coordinator.
     pub async fn share_group(&self, group: &str, request: ShareRequest) -> ShareReply {
         match self
             .groups
@@ -43,7 +43,7 @@ impl Node {
         }
     }
 
-    /// Has the share coordinator do something in partitions, all at the same time.
+    /// Sends one share coordinator request per partition, concurrently.
     async fn in_places(&self, group: &Arc<str>, asked: Vec<(Place, Asked)>) -> OfPlaces {
         let asked = asked.into_iter().map(async |((topic, index), asked)| {
             let key = ShareKey::new(group, topic, index);
@@ -53,7 +53,7 @@ impl Node {
         join_all(asked).await.into_iter().collect()
     }
 
-    /// Makes state for a group, and tells its coordinator.
+    /// Initializes a group's share state, and notifies the group coordinator.
     pub async fn initialize_share_state(
         &self,
         group: &Arc<str>,
@@ -73,7 +73,7 @@ impl Node {
             })
         });
         let mut made = self.in_places(group, asked.collect()).await;
-        // A topic is made as a whole: what is missing of one later is taken for partitions that were added.
+        // A topic is initialized as a whole, because partitions that are missing later are treated as newly added.
         let failed = made.iter().filter_map(|((topic, _), result)| {
             let refused = result.as_ref().err()?;
             Some((*topic, refused.clone()))
@@ -97,7 +97,7 @@ impl Node {
                     partitions,
                     is_done,
                 };
-                // A coordinator that has not heard of it has them made again, without these offsets.
+                // If the group coordinator misses this notification, it initializes the partitions again, without these offsets.
                 if let ShareReply::Done(Err(refusal)) = self.share_group(group, told).await
                     && is_done
                 {
@@ -110,7 +110,7 @@ impl Node {
         made
     }
 
-    /// Deletes a group's state, and tells its coordinator of the topics that have none left.
+    /// Deletes a group's share state, and notifies the group coordinator of the topics that have no remaining state.
     pub async fn delete_share_state(
         &self,
         group: &Arc<str>,
@@ -137,14 +137,14 @@ impl Node {
         deleted
     }
 
-    /// Before share groups are deleted: what the share coordinator has of them. Those that still have something afterwards are told.
+    /// Deletes the share state of groups that are about to be deleted. Returns the groups for which this failed.
     pub async fn delete_states_of_groups(&self, groups: &[Arc<str>]) -> Vec<(Arc<str>, ErrorCode)> {
         let deleted = groups.iter().map(async |group| {
             let request = ShareRequest::DeleteOffsets {
                 group_id: Arc::clone(group),
                 topics: None,
             };
-            // Another kind of group, or one that may not be deleted, is for its coordinator to say.
+            // The group coordinator reports groups of another type, and groups that cannot be deleted.
             let ShareReply::DeleteOffsets(Ok(partitions)) = self.share_group(group, request).await
             else {
                 return None;
@@ -158,7 +158,7 @@ impl Node {
         join_all(deleted).await.into_iter().flatten().collect()
     }
 
-    /// Which partitions a member is to read, as its group's coordinator last told it; `None` where that cannot be asked.
+    /// The assignment that the group coordinator last sent to a member, or `None` if the coordinator is unreachable.
     pub async fn share_assignment(&self, member: &SessionKey) -> Option<BTreeSet<Place>> {
         self.assigned(&member.group, Some(&member.member)).await
     }

@@ -19,22 +19,22 @@ use dohle_protocol::messages::{BrokerId, ListOffsetsRequest, StrBytes};
 
 const LATEST: i64 = -1;
 const UNKNOWN: i64 = -1;
-/// Asked as a consumer: it is told how far it may read.
+/// The replica id of a consumer, so that the response has the last offset that consumers can read.
 const A_CONSUMER: BrokerId = BrokerId(-1);
 
-/// The end of a log, as far as it may be read.
+/// The end of the readable part of a log.
 type End = Result<i64, ErrorCode>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
     pub start_offset: i64,
     pub leader_epoch: i32,
-    /// Records that the group is not done with.
+    /// The number of records that the group has not completed.
     pub lag: i64,
 }
 
 impl Progress {
-    /// The group has not begun to read there.
+    /// The group has not started reading the partition.
     pub const NONE: Self = Self {
         start_offset: UNKNOWN,
         leader_epoch: 0,
@@ -43,7 +43,7 @@ impl Progress {
 }
 
 impl Node {
-    /// Group, topic and partition of all that the share coordinators here have, with as many offsets as are done with.
+    /// Visits the group, topic, partition and number of completed offsets of every share partition in the local share coordinators.
     pub(crate) fn for_each_share_offset(
         &self,
         mut each: impl FnMut(&Arc<str>, &Arc<str>, PartitionId, Offset),

@@ -30,7 +30,7 @@ use dohle_protocol::messages::{
 
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// Those of one group and one kind go together.
+/// Batches requests of the same group and kind.
 pub(crate) type Questions = RequestBatcher<(Arc<str>, Discriminant<Asked>), Request, Reply>;
 
 impl Asks for InitializeShareGroupStateRequest {
@@ -49,7 +49,7 @@ impl Asks for ReadShareGroupStateSummaryRequest {
     const VERSION: i16 = 1;
 }
 
-/// Another one may do it in a moment.
+/// Whether a retry may succeed shortly, possibly at another coordinator.
 fn is_passing(error: ErrorCode) -> bool {
     matches!(
         error,
@@ -97,7 +97,7 @@ impl Node {
         }
     }
 
-    /// All are of one group and one kind. A broker that does not answer leaves no replies.
+    /// All requests must be of the same group and kind. Returns no replies if the broker does not respond.
     async fn ask_for_share_states(&self, to: NodeId, all: Vec<Request>) -> Vec<Reply> {
         let Some(first) = all.first() else {
             return Vec::new();

@@ -70,7 +70,7 @@ impl ShardMachine for TxnCoordinator {
         failed(error)
     }
 
-    /// Markers are of what was committed, and refused by who has heard of a later coordinator.
+    /// Markers stay valid: they result from committed decisions, and brokers that know a newer coordinator reject them.
     fn failed(reply: Reply, error: ErrorCode) -> Reply {
         match reply {
             Ok(Answer::Markers(_)) => reply,
@@ -110,12 +110,12 @@ impl ShardMachine for TxnCoordinator {
 #[derive(Debug)]
 pub struct TxnCoordinators {
     shards: Arc<LedShards<TxnCoordinator>>,
-    /// Shards that have just begun: somebody has to take their markers.
+    /// Newly active shards, whose markers need to be sent.
     begun: Mutex<Option<UnboundedReceiver<Arc<Shard<TxnCoordinator>>>>>,
 }
 
 impl TxnCoordinators {
-    /// To be called within the runtime that the shards are to run on.
+    /// Must be called within the runtime on which the shards will run.
     pub fn new(
         me: NodeId,
         config: Arc<ArcSwap<BrokerConfig>>,
@@ -128,12 +128,12 @@ impl TxnCoordinators {
         })
     }
 
-    /// The shards that begin, for the one who takes their markers; `None` the second time.
+    /// Gives the marker sender the channel of newly active shards. Returns `None` after the first call.
     pub fn begun(&self) -> Option<UnboundedReceiver<Arc<Shard<TxnCoordinator>>>> {
         self.begun.lock().take()
     }
 
-    /// Acts on a commit, after the partitions have. `image` is the state after it.
+    /// Applies a metadata commit, after the partitions have applied it. `image` is the resulting state.
     pub fn apply(&self, image: &MetadataImage, delta: &MetadataDelta) {
         let mut begins = false;
         for (id, change) in &delta.topics {
@@ -157,7 +157,7 @@ impl TxnCoordinators {
         }
     }
 
-    /// The node stops: transactions go elsewhere, and what is written is answered.
+    /// Hands off the transactions on shutdown. Requests whose records are already appended still get their reply.
     pub fn retire(&self) {
         self.shards.retire();
     }
@@ -167,13 +167,13 @@ impl TxnCoordinators {
         self.shards.partition_of(transactional_id)
     }
 
-    /// Asks the coordinator of `transactional_id`, which the request is about.
+    /// Sends a request about `transactional_id` to its shard.
     pub async fn request(&self, transactional_id: &str, request: Request) -> Reply {
         let index = self.partition_of(transactional_id);
         self.shards.request_of(index, request).await
     }
 
-    /// Every transactional id of every shard here.
+    /// Lists the transactional ids of all local shards.
     pub async fn list(&self) -> Result<Vec<ListedTransaction>, ErrorCode> {
         let mut listed = Vec::new();
         for shard in self.shards.shards()?.into_values() {
@@ -184,7 +184,7 @@ impl TxnCoordinators {
         Ok(listed)
     }
 
-    /// Looks at every transactional id coordinated here: its last change may not be committed yet.
+    /// Visits every locally coordinated transactional id. Its latest change may not be committed yet.
     pub fn for_each(&self, mut each: impl FnMut(&Arc<str>, &dohle_txn::TransactionMetadata)) {
         for shard in self.shards.active() {
             shard.look(|hard, _| hard.iter().for_each(|(id, known)| each(id, known)));

@@ -20,27 +20,27 @@ use dohle_protocol::messages::add_partitions_to_txn_request::{
 use dohle_protocol::messages::{AddPartitionsToTxnRequest, StrBytes};
 use dohle_txn::command::{AddPartitions, Answer, EndTxn, InitProducerId, Reply, Request};
 
-/// The `transaction.version` of clients whose partitions join by being written to.
+/// The `transaction.version` at which a write adds its partition to the transaction implicitly.
 pub const JOINING_VERSION: i16 = 2;
 
-/// A producer, and the transaction that it writes in.
+/// A producer and its transaction.
 #[derive(Debug, Clone)]
 pub struct TransactionWriter {
     pub transactional_id: Arc<str>,
     pub producer_id: ProducerId,
     pub epoch: ProducerEpoch,
-    /// Partitions join by being written to.
+    /// A write adds its partition to the transaction implicitly.
     pub joins: bool,
 }
 
-/// A partition that its log does not let the producer write to before the coordinator was asked.
+/// A partition that the producer may write to only after verification with the coordinator.
 #[derive(Debug, Clone)]
 pub struct Unverified {
     pub partition: Arc<Partition>,
     pub guard: VerificationGuard,
 }
 
-/// What each partition was answered, to be looked up: a transaction may have thousands.
+/// Indexes the results by partition, because a transaction may have thousands.
 pub fn by_partition(answers: &[(TopicPartition, ErrorCode)]) -> BTreeMap<(&str, i32), ErrorCode> {
     let answers = answers.iter();
     answers
@@ -49,7 +49,7 @@ pub fn by_partition(answers: &[(TopicPartition, ErrorCode)]) -> BTreeMap<(&str, 
 }
 
 impl Node {
-    /// Asks the coordinator for all of them at once. Where the error is none the partition may be written now.
+    /// Verifies all partitions in one coordinator request. Partitions without an error may now be written to.
     pub async fn verify_transaction(
         &self,
         writer: &TransactionWriter,
@@ -153,7 +153,7 @@ impl Node {
         Ok(partitions.collect())
     }
 
-    /// Asks the coordinator here, with a new producer id where it needs one.
+    /// Calls the local coordinator, and supplies a new producer id if it needs one.
     pub async fn init_transactional_producer(&self, mut init: InitProducerId) -> Reply {
         let id = Arc::clone(&init.transactional_id);
         // Only a cluster that has had a link or a restore pays for the lookup.
@@ -209,7 +209,7 @@ impl Asks for AddPartitionsToTxnRequest {
     const VERSION: i16 = 5;
 }
 
-/// Partitions by topic: they are in order.
+/// Groups the partitions by topic, relying on the set's order.
 fn topics_of(partitions: &BTreeSet<TopicPartition>) -> Vec<AddPartitionsToTxnTopic> {
     let mut topics: Vec<AddPartitionsToTxnTopic> = Vec::new();
     for TopicPartition { topic, partition } in partitions {

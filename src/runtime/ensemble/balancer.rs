@@ -26,24 +26,23 @@ use dohle_controller::elect_leaders::without_candidates;
 use dohle_controller::image::MetadataImage;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Of the time that planning takes: a large cluster is planned for more seldom.
+/// The pause between plans is at least this multiple of the planning time, so large clusters are planned less often.
 const PLANNING_SHARE: u32 = 20;
-/// Preferred leaders that come back in one command.
+/// The most preferred leader elections per command.
 const ELECTIONS: u32 = 1_000;
 
 struct Balancer {
     node: Arc<Node>,
     away_since: BTreeMap<NodeId, Instant>,
     elections: Elections,
-    /// How many partitions were moving and to come when that was last logged.
+    /// The last logged counts of moving and pending partitions.
     told: Option<(usize, usize)>,
-    /// Partitions that wait for somebody's decision, as the log has named them.
+    /// Partitions that need an operator's decision and have already been logged.
     undecided: BTreeMap<TopicId, Vec<PartitionId>>,
     /// How long the last round computed. Waiting for handovers and commits does not count.
     planning: Duration,
 }
 
-/// The task's life.
 pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     let mut balancer = Balancer {
         elections: Elections::begin(monotonic_clock(), &node.config(), ELECTIONS),
@@ -58,7 +57,7 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     loop {
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
-            // The sender gone means the same.
+            // A dropped sender also means shutdown.
             _ = shutdown.wait_for(|stopping| *stopping) => return,
         }
         let led = std::mem::replace(
@@ -149,7 +148,7 @@ impl Balancer {
             return;
         };
         if enabled {
-            // Should one come back all the same, it is to be filled again.
+            // Mark these brokers, so that they get replicas again if they do return.
             let held = gone.iter().filter(|id| image.load(**id).replicas > 0);
             let unmarked = held.filter(|id| image.broker(**id).is_some_and(|b| !b.unsettled));
             let ids: Vec<NodeId> = unmarked.copied().collect();
@@ -187,7 +186,7 @@ impl Balancer {
         shown.store(copies, Ordering::Relaxed);
     }
 
-    /// Brokers that have been away for longer than anybody waits.
+    /// Returns the brokers that have been fenced for at least `patience`.
     fn gone(&mut self, image: &MetadataImage, patience: Duration) -> BTreeSet<NodeId> {
         let away: BTreeSet<NodeId> = image.brokers().filter(|b| b.fenced).map(|b| b.id).collect();
         self.away_since.retain(|id, _| away.contains(id));
@@ -200,10 +199,10 @@ impl Balancer {
     }
 }
 
-/// What is to be done for a task, as of now. `None` when the runtime ends.
+/// Plans the next steps of a task. Returns `None` if the runtime is shutting down.
 pub async fn look(node: &Arc<Node>, task: Task) -> Option<Steps> {
     let node = Arc::clone(node);
-    // A hundred thousand partitions take a while: not on a thread that serves clients.
+    // Planning 100,000 partitions is slow, so keep it off the threads that serve clients.
     let planning = tokio::task::spawn_blocking(move || {
         let partitions = node.partitions.all();
         let sizes: BTreeMap<(TopicId, PartitionId), u64> = partitions

@@ -13,13 +13,12 @@ use dohle_controller::cluster_events;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// The task's life.
 pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     let mut before = node.metadata();
     loop {
         tokio::select! {
             () = tokio::time::sleep(LOOK_EVERY) => {}
-            // The sender gone means the same.
+            // A dropped sender also means shutdown.
             _ = shutdown.wait_for(|stopping| *stopping) => return,
         }
         let unclean = node.partitions.isr_changes().take_unclean();

@@ -16,7 +16,7 @@ use x509_parser::certificate::X509Certificate;
 
 use dohle_security::der::{Reader, element};
 
-/// The key of this certificate, or why it is none.
+/// Loads the private key of this certificate, or explains why it is unusable.
 pub fn signing_key(
     key: PrivateKeyDer<'static>,
     certificate: &X509Certificate<'_>,
@@ -44,8 +44,8 @@ pub fn signing_key(
     Ok(key)
 }
 
-/// Java leaves the public half out of an elliptic key, which has to be there: it is in the certificate.
-/// `None`: nothing is missing, or it is another kind of key.
+/// Adds the required public key, from the certificate, to an elliptic curve key. Java omits it. Returns `None` if it is already present, or for
+/// other key types.
 fn with_public_half(pkcs8: &[u8], certificate: &X509Certificate<'_>) -> Option<Vec<u8>> {
     const ELLIPTIC: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01];
     let mut outer = Reader(Reader(pkcs8).der().ok()?);
@@ -113,7 +113,7 @@ impl OtherKey {
         })
     }
 
-    /// A short RSA key has no place for the longest digest.
+    /// Omits RSA-PSS with SHA-512, for which a short RSA key is too small.
     fn schemes(&self) -> &'static [SignatureScheme] {
         match &self.secret {
             Secret::P521(_) => &[SignatureScheme::ECDSA_NISTP521_SHA512],
@@ -171,7 +171,7 @@ impl Signer for OtherSigner {
             }
         };
         let (sha256, sha384) = (Sha256::digest(message), Sha384::digest(message));
-        // What is signed is mixed with chance, so that its time tells nothing of the key.
+        // Use random blinding, so that timing reveals nothing about the key.
         let mut chance = rand::rng();
         let signed = match self.scheme {
             SignatureScheme::RSA_PSS_SHA256 => {

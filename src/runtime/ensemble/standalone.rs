@@ -129,7 +129,7 @@ impl RecoveredNode {
             && self.config.allow_everyone_if_no_acl_found
     }
 
-    /// The next start leads alone.
+    /// Makes this node the only voter from its next start.
     pub fn stand_alone(self) -> Result<(), StandaloneError> {
         self.stand_alone_with(Vec::new())
     }

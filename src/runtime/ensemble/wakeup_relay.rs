@@ -10,7 +10,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::net::unix::pipe::Receiver;
 
-/// Dropped, it lets what was said be heard, and then nothing more.
+/// Items that were queued before the relay is dropped are still delivered.
 #[derive(Debug)]
 pub(crate) struct WakeupRelay<T> {
     said: Arc<Mutex<Vec<T>>>,
@@ -18,7 +18,7 @@ pub(crate) struct WakeupRelay<T> {
 }
 
 impl<T: Send + 'static> WakeupRelay<T> {
-    /// A task of the caller's runtime calls `hear` with each thing, in the order in which they were said.
+    /// Spawns a task on the caller's runtime that calls `hear` for each item, in order.
     pub(crate) fn start(hear: impl FnMut(T) + Send + 'static) -> io::Result<Self> {
         let (reader, pipe) = io::pipe()?;
         let reader = Receiver::from_owned_fd(OwnedFd::from(reader))?;
@@ -27,7 +27,7 @@ impl<T: Send + 'static> WakeupRelay<T> {
         Ok(Self { said, pipe })
     }
 
-    /// Empties `news`. Does not wait, but for others who say something.
+    /// Drains `news` into the queue. Blocks only on the queue's lock.
     pub(crate) fn say(&self, news: &mut Vec<T>) {
         if news.is_empty() {
             return;
@@ -41,9 +41,9 @@ impl<T: Send + 'static> WakeupRelay<T> {
         }
     }
 
-    /// There is at most one byte for each time that the task has taken everything: the pipe is never full.
+    /// At most one byte is written each time the task has emptied the queue, so the pipe never fills up.
     fn ring(&self) {
-        // Without a reader the runtime has ended, and everybody who would listen.
+        // The reader is gone only if the runtime has shut down, along with all listeners.
         let _ = (&self.pipe).write(&[1]);
     }
 }
@@ -53,7 +53,7 @@ async fn listen<T>(mut pipe: Receiver, said: Arc<Mutex<Vec<T>>>, mut hear: impl 
     let mut rings = [0; 64];
     loop {
         let rung = pipe.read(&mut rings).await;
-        // What was said last has been said before the pipe was closed.
+        // The last items were queued before the pipe was closed, so deliver them before exiting.
         let news = std::mem::take(&mut *said.lock());
         news.into_iter().for_each(&mut hear);
         if !matches!(rung, Ok(1..)) {
@@ -97,7 +97,7 @@ mod tests {
         assert_eq!(heard.recv().await, None);
     }
 
-    /// Nobody hears anything while the test does not wait: one byte of the pipe does for all of it.
+    /// The task cannot run until the test awaits, so one byte in the pipe must cover all items.
     #[tokio::test]
     async fn a_bell_that_is_not_heard_does_not_block_and_rings_once() {
         let (relay, mut heard) = relay();

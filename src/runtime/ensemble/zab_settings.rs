@@ -14,7 +14,7 @@ use dohle_controller::schema::OptionsTables;
 use dohle_controller::{self as controller, ConfigResource, ConfigSchema};
 use dohle_zab::{Settings, Voter, Voters};
 
-/// The options tables with those of this node beside them, as they are now: those of a topic or a group are held to what it gets from there.
+/// The option tables together with this node's current config. Topic and group configs are validated against the values that they inherit from it.
 #[derive(Debug)]
 pub struct LiveOptions(pub Arc<ArcSwap<BrokerConfig>>);
 
@@ -78,7 +78,7 @@ pub fn open_limits(config: &BrokerConfig) -> OpenLimits {
     }
 }
 
-/// Those of `ensemble.voters`, else this server alone. Once there is a history, that knows them better.
+/// The voters in `ensemble.voters`, or else only this node. Once the metadata log has a history, its voters take precedence.
 pub fn voters(config: &BrokerConfig) -> Voters {
     if config.ensemble_voters.is_empty() {
         return Voters::of([NodeId(config.node_id)]);

@@ -15,7 +15,7 @@ use dohle_replication::quota::Side;
 use dohle_txn::TransactionState;
 use dohle_zab::Role;
 
-/// Holds the node weakly: the metrics it belongs to are the node's own.
+/// Holds a weak reference, because the node owns the metrics that own this collector.
 #[derive(Debug)]
 pub struct NodeCollector {
     pub node: Weak<Node>,
@@ -98,7 +98,7 @@ fn ensemble(node: &Node, samples: &mut Samples) {
     }
     for learner in &status.learners {
         let lag = status.last_zxid.0.saturating_sub(learner.acked.0);
-        // Of an earlier epoch it may have anything: at least all of this one is missing.
+        // A learner in an earlier epoch has an unknown lag, but is missing at least all of the current epoch.
         let lag = lag.min(u64::from(status.last_zxid.counter()));
         let node = learner.node.to_string();
         samples.push(table::ZAB_LEARNER_LAG, &[&node], lag as f64);
@@ -198,7 +198,7 @@ fn partitions(node: &Node, samples: &mut Samples) {
     }
 }
 
-/// What this node leads, and how it is replicated.
+/// Replication metrics for the partitions that this node leads.
 fn led(node: &Node, all: &[Arc<Partition>], samples: &mut Samples) {
     let (mut lacking, mut under_min_isr) = (0, 0);
     let mut topics: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
@@ -275,7 +275,7 @@ fn groups(node: &Node, samples: &mut Samples) {
         }
     });
     node.for_each_share_offset(|group, topic, index, done| {
-        // Where it has lost its id to another group, the series is that one's.
+        // If another type of group has taken over the id, the series belongs to that group.
         if !committing.contains(group)
             && let Some(lag) = node.lag_of(topic, index, done)
         {

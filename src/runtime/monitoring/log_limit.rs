@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 const WINDOW: Duration = Duration::from_secs(60);
-/// Enough for every client of a wrong kind that somebody starts by mistake.
+/// Enough to show each misconfigured client that is started by mistake.
 const LINES: u32 = 20;
-/// How many that repeat themselves are told apart.
+/// The most distinct sources that `Repeated` tracks.
 const KNOWN: usize = 1_000;
 const SELDOM: Duration = Duration::from_secs(30);
 
@@ -21,7 +21,7 @@ struct Window {
     unlogged: u64,
 }
 
-/// At most twenty lines a minute, unless it is `seldom`.
+/// Limits a log message to twenty lines per minute, unless created with `seldom`.
 #[derive(Debug)]
 pub struct LogLimit {
     state: Mutex<Option<Window>>,
@@ -40,7 +40,7 @@ impl Default for LogLimit {
 }
 
 impl LogLimit {
-    /// One line each half a minute.
+    /// Allows one line every 30 seconds.
     pub fn seldom() -> Self {
         Self {
             window: SELDOM,
@@ -49,7 +49,7 @@ impl LogLimit {
         }
     }
 
-    /// Whether a line may be written, and how many were not since the last one that was.
+    /// If a line may be logged, returns the number of lines suppressed since the last one.
     pub fn admit(&self, now: Instant) -> Option<u64> {
         let mut state = self.state.lock();
         let window = state.get_or_insert(Window {
@@ -70,17 +70,17 @@ impl LogLimit {
     }
 }
 
-/// Lines about who does the same again and again: the first one is written, and then one a minute with the number of those between. So a client that tries
-/// all day hides no other one.
+/// Limits log messages per source. Logs the first occurrence, and then one per minute with the number suppressed. A client that retries all day
+/// therefore hides no other client.
 #[derive(Debug, Default)]
 pub struct Repeated {
     known: Mutex<BTreeMap<String, Window>>,
-    /// Of all that are not known yet.
+    /// The shared limit for sources that are not tracked yet.
     new: LogLimit,
 }
 
 impl Repeated {
-    /// `who` names the client and what it does. Whether a line may be written, and for how many it stands beside itself.
+    /// `who` identifies the client and its action. If a line may be logged, returns the number of lines suppressed before it.
     pub fn admit(&self, who: &str, now: Instant) -> Option<u64> {
         let mut known = self.known.lock();
         if let Some(window) = known.get_mut(who) {

@@ -15,12 +15,12 @@ use dohle_explain::traffic::{Interval, Throughput};
 use dohle_replication::quota::Side;
 
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// An hour, and the look before.
+/// One hour of samples, plus the preceding one.
 const LOOKS_KEPT: usize = 361;
-/// Kafka's key of Produce.
+/// The API key of Produce.
 const PRODUCE: i16 = 0;
 
-/// Sums since the start, as of one look.
+/// One sample of the totals since startup.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 struct Look {
     at_ms: i64,
@@ -35,10 +35,10 @@ struct Look {
     produce_stages: Stages,
 }
 
-/// Each a second, but for `produce_ms`, the mean time of a produce request; the last one at the end.
+/// Per-second rates, oldest first. The exception is `produce_ms`, the mean latency of a produce request.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct Past {
-    /// When the last of them was, in milliseconds since 1970.
+    /// The time of the last sample, in milliseconds since the Unix epoch.
     pub until: i64,
     pub every_seconds: u64,
     pub records_in: Vec<f64>,
@@ -118,14 +118,14 @@ pub(super) fn of_topics(node: &Node) -> BTreeMap<Arc<str>, Throughput> {
     })
 }
 
-/// Where the time of produce requests went since the last look but one.
+/// The time that produce requests spent in each stage since the second-to-last sample.
 pub fn recent_produces(node: &Node) -> Stages {
     let looks = node.rates.looks.lock();
     let before = looks.iter().nth_back(1).map(|look| look.produce_stages);
     produce_stages(node).since(before.unwrap_or_default())
 }
 
-/// Since the start.
+/// The totals since startup.
 fn produce_stages(node: &Node) -> Stages {
     let ms = |time: Duration| time.as_secs_f64() * 1000.0;
     let (sums, (flushes, flushing)) = (node.metrics.stages(PRODUCE), node.metrics.flushes());
@@ -167,7 +167,7 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
         node.rates.add(sample);
         tokio::select! {
             () = tokio::time::sleep(LOOK_EVERY) => {}
-            // The sender gone means the same.
+            // A dropped sender also means shutdown.
             _ = shutdown.wait_for(|stopping| *stopping) => return,
         }
     }

@@ -15,18 +15,18 @@ use dohle_base::metrics::{Collect, Samples, table};
 use dohle_controller::disk_health::Speed;
 use dohle_log::{RecoveryProgress, Refused};
 
-/// Where a node is in its life.
+/// A node's lifecycle phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Phase {
     Starting = 0,
     Ready = 1,
     ShuttingDown = 2,
-    /// It waits for a quorum of the ensemble's voters.
+    /// The node is waiting for a quorum of voters.
     Joining = 3,
 }
 
-/// Shared by the broker, which moves it on, and by who asks.
+/// Shared between the broker, which updates it, and the health endpoints.
 #[derive(Debug, Default)]
 pub struct Readiness {
     phase: AtomicU8,
@@ -36,7 +36,7 @@ pub struct Readiness {
     metadata: OnceLock<MetadataHandle>,
 }
 
-/// In the word that `/health/ready` has for it.
+/// The status string of `/health/ready`.
 fn status(phase: Phase, contact: Contact) -> &'static str {
     match (phase, contact) {
         (Phase::Starting, _) => "starting",
@@ -61,13 +61,13 @@ impl Readiness {
         self.lacks_topics.store(is_waiting, Ordering::Release);
     }
 
-    /// From here on their state is told, too.
+    /// Adds the state of the log directories to the report.
     pub fn show_log_dirs(&self, partitions: &Arc<Partitions>) {
-        // A node has one table for its life.
+        // A node has the same partition table for its whole lifetime.
         let _ = self.partitions.set(Arc::downgrade(partitions));
     }
 
-    /// From here on it is told whether the cluster counts on this node.
+    /// Adds the node's contact with its cluster to the report.
     pub fn show_contact(&self, metadata: &MetadataHandle) {
         let _ = self.metadata.set(metadata.clone());
     }
@@ -93,7 +93,7 @@ impl Readiness {
         self.status() == READY
     }
 
-    /// Whether records can be read here, whatever else cannot be done.
+    /// Whether the node serves reads, even if other operations fail.
     pub fn serves_readers(&self) -> bool {
         self.phase() == Phase::Ready
     }
@@ -107,7 +107,7 @@ impl Readiness {
         }
     }
 
-    /// What `/health/ready` says.
+    /// The response of `/health/ready`.
     pub fn describe(&self) -> Value {
         let recovery = self.recovery.state();
         json!({
@@ -122,7 +122,7 @@ impl Readiness {
         })
     }
 
-    /// A node goes on without some of its directories: what is wrong with them is told, and it stays ready.
+    /// A failed log directory is reported, but the node keeps running and stays ready.
     fn log_dirs(&self) -> Vec<Value> {
         let Some(partitions) = self.partitions.get().and_then(Weak::upgrade) else {
             return Vec::new();

@@ -28,9 +28,9 @@ pub use dohle_client::connection::ConnectionError;
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 const LOG_IN_WITHIN: Duration = Duration::from_secs(30);
 
-/// What brokers ask each other.
+/// An inter-broker request.
 pub trait Asks: Request {
-    /// Of this request, between brokers of one release.
+    /// The API version that brokers of the same release use.
     const VERSION: i16;
 }
 
@@ -46,7 +46,7 @@ impl Asks for dohle_protocol::messages::ProduceRequest {
 #[derive(Debug)]
 pub struct BrokerConnection(Connection);
 
-/// Where other brokers reach one: by the listener for that, else by one that speaks what brokers speak, else by any.
+/// A broker's endpoint for inter-broker traffic: the configured listener, or else one with the inter-broker security protocol, or else any.
 pub(crate) fn endpoint_for_brokers<'a>(
     broker: &'a BrokerRegistration,
     config: &BrokerConfig,
@@ -65,7 +65,7 @@ pub(crate) fn endpoint_for_brokers<'a>(
     found.or(broker.endpoints.first())
 }
 
-/// The server that connects.
+/// The connecting node.
 #[derive(Debug, Clone, Copy)]
 pub struct Caller<'a> {
     pub me: NodeId,
@@ -137,7 +137,7 @@ pub fn client_of_cluster(
     Ok(Client::new(options, tls))
 }
 
-/// This server among the others of a cluster, which are told apart by where they are.
+/// This node's identity toward the other nodes of the cluster, which are identified by address.
 struct Server {
     me: NodeId,
     keys: OwnKeys,
@@ -174,7 +174,7 @@ impl Enter for Server {
 }
 
 impl BrokerConnection {
-    /// To a broker of the cluster that an image shows, and logged in there as another one of it.
+    /// Connects to a broker in `image`, and authenticates as a cluster node.
     pub async fn to(
         broker: NodeId,
         caller: Caller<'_>,
@@ -219,7 +219,7 @@ impl BrokerConnection {
         Ok(self)
     }
 
-    /// To any broker, as nobody yet.
+    /// Connects to any broker, without authenticating.
     pub async fn open(
         endpoint: &BrokerEndpoint,
         client_id: String,
@@ -245,7 +245,7 @@ impl BrokerConnection {
         Ok(Self(connection))
     }
 
-    /// By the key that all servers of the cluster share, as those of earlier releases do.
+    /// Authenticates with the key that all nodes share, as earlier releases do.
     pub async fn log_in(&mut self, me: NodeId, key: &[u8]) -> Result<(), ConnectionError> {
         Entry(&mut self.0).log_in(me, key).await
     }

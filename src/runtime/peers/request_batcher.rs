@@ -13,7 +13,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use super::broker_pool::IDLE;
 use dohle_base::types::NodeId;
 
-/// In one request.
+/// The limit per request.
 const MOST_QUESTIONS: usize = 500;
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ struct Request<Q, A> {
 #[derive(Debug)]
 struct BrokerQueue<K, Q, A> {
     turns: Arc<Semaphore>,
-    /// Those that take more questions, by what theirs have in common.
+    /// The requests that still accept questions, by batching key.
     open: HashMap<K, Weak<Request<Q, A>>>,
 }
 
@@ -40,7 +40,7 @@ impl<K, Q, A> Default for RequestBatcher<K, Q, A> {
 }
 
 impl<K: Clone + Eq + Hash, Q: Clone, A: Clone> RequestBatcher<K, Q, A> {
-    /// `send` answers questions of one kind in their order; `None` where it has left this one out.
+    /// `send` returns the answers to questions of one kind, in order. The result is `None` if it omits this one.
     pub(crate) async fn ask<F: Future<Output = Vec<A>>>(
         &self,
         (to, kind): (NodeId, K),
@@ -50,7 +50,7 @@ impl<K: Clone + Eq + Hash, Q: Clone, A: Clone> RequestBatcher<K, Q, A> {
         let (request, at, turns) = self.join(to, &kind, question);
         let (request, kind) = (&request, &kind);
         let answers = request.answers.get_or_init(move || async move {
-            // Who asks for many partitions at once has not come to the others yet.
+            // Yield, so that a caller with many partitions can add the others to this batch.
             tokio::task::yield_now().await;
             let _turn = turns.acquire().await;
             send(self.close(to, kind, request)).await
@@ -58,7 +58,7 @@ impl<K: Clone + Eq + Hash, Q: Clone, A: Clone> RequestBatcher<K, Q, A> {
         answers.await.get(at).cloned()
     }
 
-    /// The request that has the question now, where, and what it has to wait for.
+    /// Adds the question to a request. Returns that request, the question's index, and the semaphore to wait on.
     fn join(&self, to: NodeId, kind: &K, question: Q) -> Joined<Q, A> {
         let mut ways = self.0.lock();
         let way = ways.entry(to).or_insert_with(|| BrokerQueue {
@@ -68,7 +68,7 @@ impl<K: Clone + Eq + Hash, Q: Clone, A: Clone> RequestBatcher<K, Q, A> {
         let open = way.open.get(kind).and_then(Weak::upgrade);
         let open = open.filter(|open| open.questions.lock().len() < MOST_QUESTIONS);
         let request = open.unwrap_or_else(|| {
-            // Those that everybody has given up.
+            // Remove the requests that all callers have abandoned.
             if way.open.len() == way.open.capacity() {
                 way.open.retain(|_, open| open.strong_count() > 0);
             }
@@ -111,7 +111,7 @@ mod tests {
 
     const TAKES: Duration = Duration::from_millis(10);
 
-    /// A broker that doubles numbers, and the sizes of the requests that it has got.
+    /// A fake broker that doubles numbers, and records the size of each request.
     #[derive(Default)]
     struct Doubler {
         gathered: RequestBatcher<usize, usize, usize>,

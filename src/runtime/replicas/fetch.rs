@@ -29,7 +29,7 @@ use dohle_replication::quota::Side;
 use dohle_replication::repair::FollowerAlert;
 use dohle_replication::replicas::{Durable, FollowerFetch};
 
-/// One partition of a fetch: where it is, or why it may not be read.
+/// One partition of a fetch, or the reason why it cannot be read.
 #[derive(Debug, Clone)]
 pub struct FetchTarget {
     pub key: FetchKey,
@@ -40,8 +40,8 @@ pub struct FetchTarget {
 }
 
 impl FetchTarget {
-    /// Refused before any partition was asked. Nothing will come of it, and a client that keeps asking must not turn the
-    /// waits of the others into a spin.
+    /// The partition was rejected before it was read. This does not end the wait, because a client that keeps requesting it would turn the long
+    /// poll for the other partitions into a busy loop.
     pub(super) fn is_left_out(&self) -> bool {
         matches!(
             self.partition,
@@ -52,7 +52,6 @@ impl FetchTarget {
     }
 }
 
-/// The replica that asks.
 #[derive(Debug, Clone, Copy)]
 pub struct FetchingReplica<'a> {
     pub node: NodeId,
@@ -60,7 +59,7 @@ pub struct FetchingReplica<'a> {
     pub quotas: &'a ReplicationQuotas,
 }
 
-/// The limits that the whole fetch goes by.
+/// The limits that apply to the whole fetch.
 #[derive(Debug, Clone, Copy)]
 pub struct FetchParams<'a> {
     pub max_wait: Duration,
@@ -68,18 +67,18 @@ pub struct FetchParams<'a> {
     pub max_bytes: usize,
     pub isolation: Isolation,
     pub follower: Option<FetchingReplica<'a>>,
-    /// A consumer that can be answered by followers.
+    /// The consumer can fetch from followers.
     pub any_replica: bool,
 }
 
-/// What one partition answered, in the order of the targets.
+/// The result for one partition. Results are in the order of the targets.
 pub type FetchResult = Result<ReadOutcome, ErrorCode>;
 
 /// The durable offsets of the partitions that a follower has not flushed up to their fetch offsets.
 type Unflushed = HashMap<FollowedPartition, Durable>;
 
-/// A look-up misses a few pages: names, of an index, of the log. More often than this, they are forgotten
-/// as fast as they are read.
+/// A lookup can miss the cache a few times: for file names, the index and the log. More misses than this mean that pages are evicted as fast as
+/// they are read.
 const MISSES: usize = 64;
 
 pub async fn fetch(
@@ -140,14 +139,14 @@ async fn wait_and_read(
         drop(standing);
         drop(results);
         results = read_all(cold, targets, params, unflushed).await;
-        // The bytes were counted for who reads everything; who reads what is committed counts them now.
+        // The waiter counted uncommitted bytes too, so a `read_committed` fetch has to recount.
         if woken.is_err() || params.isolation != Isolation::ReadCommitted {
             return sure(results);
         }
     }
 }
 
-/// Whose leader was not sure to lead all the while is to look for another.
+/// Returns NOT_LEADER_OR_FOLLOWER for partitions whose leadership was not certain throughout the read.
 fn sure(results: Vec<FetchResult>) -> Vec<FetchResult> {
     let sure = results.into_iter().map(|result| match result {
         Ok(outcome) if outcome.is_unsure => Err(ErrorCode::NotLeaderOrFollower),
@@ -168,7 +167,7 @@ async fn read_all(
     let exceeded = exceeded.unwrap_or_default();
     let mut left = params.max_bytes;
     let mut found_any = false;
-    // Each range keeps its file open until the client has taken it.
+    // Each range keeps its file open until the client has received it.
     let mut files_left = held_at_most();
     let mut results = Vec::with_capacity(targets.len());
     for target in targets {
@@ -272,8 +271,8 @@ pub(super) fn found_bytes(results: &[FetchResult]) -> usize {
         .sum()
 }
 
-/// Whether somebody has something to say at once. As in Kafka that is also so where more could be read than one
-/// read gives, and where a reader has come from behind what it may see.
+/// Whether any partition requires an immediate response. As in Kafka, this includes one with more data than a single read returns, and a fetch
+/// offset beyond what the reader may see.
 pub(super) fn must_not_wait(
     targets: &[FetchTarget],
     results: &[FetchResult],
@@ -293,7 +292,7 @@ pub(super) fn must_not_wait(
         })
 }
 
-/// A waiter in its partitions' lists; leaves them when dropped, however the wait ends.
+/// A waiter's entry in its partitions' lists. Removed on drop, however the wait ends.
 struct Standing<'a> {
     targets: &'a [FetchTarget],
     waiter: Arc<FetchWaiter>,

@@ -29,35 +29,35 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::node_list::NodeList;
 use dohle_controller::topic_image::PartitionState;
 
-/// Of partitions in one command.
+/// The most partitions per command.
 const BATCH: usize = 2_000;
-/// After the controller could not be asked, or refused what it will take when its metadata has come here.
+/// The pause after the controller was unreachable, or rejected a change that it will accept once this node has newer metadata.
 const BACKOFF: Duration = Duration::from_millis(50);
-/// Kafka's default session: for so long its clients go on hearing of a broker that has died.
+/// Kafka's default session timeout, for which its clients continue to see a dead broker.
 const TOLD_FOR_MS: i64 = 9_000;
 
 /// The partitions whose ISR should change.
 #[derive(Debug)]
 pub struct IsrChanges {
     lag_ms: i64,
-    /// Consumers read from followers, who are told of the high watermark as it moves.
+    /// Consumers fetch from followers, so followers are notified whenever the high watermark moves.
     followers_serve: bool,
-    /// On all that this node leads.
+    /// The lease on all partitions that this node leads.
     lease: Arc<HeldLease>,
-    /// Brokers that are known and not there.
+    /// Brokers that are registered but not active.
     away: Mutex<NodeList>,
     /// The current metadata, for the state of the other brokers' disks.
     image: ArcSwapOption<MetadataImage>,
-    /// Until when clients are told of those that have died; `None` before anybody was seen.
+    /// Until when each dead broker is still shown to clients. `None` before the first metadata image.
     died: Mutex<Option<BTreeMap<NodeId, Tick>>>,
     due: Mutex<IndexMap<(TopicId, PartitionId), Arc<Partition>>>,
     added: Notify,
     pub counts: IsrCounts,
-    /// Led here after an unclean election that the log has not told of yet.
+    /// Partitions that this node leads after an unclean election that has not been logged yet.
     unclean: Mutex<Partitions>,
 }
 
-/// What has happened to partitions while this node led them, since its start.
+/// Counts since startup, for the partitions that this node led.
 #[derive(Debug, Default)]
 pub struct IsrCounts {
     pub(crate) shrinks: AtomicU64,
@@ -66,7 +66,7 @@ pub struct IsrCounts {
 }
 
 impl IsrCounts {
-    /// Who is no replica any more has not fallen out of sync.
+    /// A replica that was reassigned away does not count as a shrink.
     pub fn changed(&self, before: &NodeList, after: &PartitionState) {
         let lacks = |list: &NodeList, other: &NodeList| {
             let mut nodes = list.iter().filter(|node| after.replicas.contains(node));
@@ -104,14 +104,14 @@ impl IsrChanges {
         }
     }
 
-    /// This node leads a partition without having all that was committed.
+    /// Records that this node leads a partition without having all its committed records.
     pub(crate) fn elected_uncleanly(&self, topic: &Arc<str>, partition: PartitionId) {
         let counted = &self.counts.unclean_elections;
         counted.fetch_add(1, Ordering::Relaxed);
         self.unclean.lock().add(topic, partition);
     }
 
-    /// Those since the last call.
+    /// The unclean elections since the last call.
     pub(crate) fn take_unclean(&self) -> Partitions {
         std::mem::take(&mut *self.unclean.lock())
     }
@@ -133,7 +133,7 @@ impl IsrChanges {
         self.followers_serve
     }
 
-    /// Whether a broker has gone since the last time.
+    /// Returns whether a broker has become inactive since the last call.
     pub(crate) fn see_who_is_away(&self, image: &MetadataImage) -> bool {
         self.see_who_has_died(image, monotonic_clock());
         let away = image.brokers().filter(|broker| !broker.is_active());
@@ -142,7 +142,7 @@ impl IsrChanges {
         away.iter().any(|node| !before.contains(node))
     }
 
-    /// Who stops as it should is gone at once.
+    /// A broker that shuts down cleanly is hidden from clients immediately.
     fn see_who_has_died(&self, image: &MetadataImage, now: Tick) {
         let mut died = self.died.lock();
         let before = died.take();
@@ -163,7 +163,7 @@ impl IsrChanges {
         *died = Some(ends.collect());
     }
 
-    /// Clients are told of it as if it were there: some hang when a broker that they need is missing for a moment.
+    /// Such a broker is still shown to clients, because some hang if a broker that they need is briefly missing.
     pub fn has_just_died(&self, node: NodeId) -> bool {
         let died = self.died.lock();
         let until = died.as_ref().and_then(|died| died.get(&node));
@@ -208,7 +208,7 @@ impl IsrChanges {
 
     pub fn add(&self, partition: &Arc<Partition>) {
         let mut due = self.due.lock();
-        // A follower at the end asks often while the controller is being asked.
+        // A caught-up follower triggers this repeatedly while the controller request is in flight.
         let before = due.insert((partition.topic_id, partition.index), Arc::clone(partition));
         if before.is_none() {
             self.added.notify_one();
@@ -221,7 +221,6 @@ impl IsrChanges {
     }
 }
 
-/// The task's life.
 pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     let changes = Arc::clone(node.partitions.isr_changes());
     let half = u64::try_from(changes.lag_ms / 2).unwrap_or(0).max(1);
@@ -235,19 +234,19 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
                 all.retain(|partition| partition.leads_replicas());
                 all
             }
-            // The sender gone means the same.
+            // A dropped sender also means shutdown.
             _ = shutdown.wait_for(|stopping| *stopping) => return,
         };
         for batch in due.chunks(BATCH) {
             if !change(&node, batch).await {
-                // Who still wants a change is added again by the next fetch, or found by the next look.
+                // Partitions that still need a change are added again by the next fetch, or found by the next scan.
                 tokio::time::sleep(BACKOFF).await;
             }
         }
     }
 }
 
-/// Asks for what a batch wants. False when something was not changed that should be.
+/// Requests the ISR changes of a batch. Returns false if a needed change was not made.
 async fn change(node: &Node, batch: &[Arc<Partition>]) -> bool {
     let image = node.metadata();
     let Some(me) = image.broker(node.id) else {
@@ -290,7 +289,7 @@ async fn change(node: &Node, batch: &[Arc<Partition>]) -> bool {
         partition.isr_answered();
         match results.next() {
             Some(Ok(_)) => continue,
-            // Metadata that says why has come here.
+            // The metadata that explains the rejection has already arrived.
             Some(Err(error)) if error.error == ErrorCode::FencedLeaderEpoch => {}
             Some(Err(error)) => dohle_base::debug!(%partition, %error, "ISR change rejected"),
             None => {}

@@ -18,17 +18,17 @@ use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicPartition};
 use dohle_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use dohle_protocol::messages::{BrokerId, ListOffsetsRequest, StrBytes};
 
-/// Whoever asked has a timeout of its own.
+/// Short, because the client has its own timeout.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 const EARLIEST: i64 = -2;
 
-/// Partitions that this node leads for certain although it has no lease, each with the epoch that nobody knows a later one of.
+/// Partitions that this node certainly leads even without a lease, each with the leader epoch that was confirmed as the latest.
 #[derive(Debug, Default)]
 pub struct Certain(BTreeMap<TopicPartition, LeaderEpoch>);
 
 impl Certain {
     pub fn epoch_of(&self, topic: &str, index: PartitionId) -> Option<LeaderEpoch> {
-        // Empty where there is a lease.
+        // The map is empty while the lease holds.
         let is_known = !self.0.is_empty();
         is_known
             .then(|| self.0.get(&TopicPartition::new(topic, index.0)))?
@@ -37,7 +37,7 @@ impl Certain {
 }
 
 impl Node {
-    /// Asks only for those of these partitions that somebody else may lead by now.
+    /// Contacts other brokers only about the partitions that may have a new leader.
     pub async fn led_for_certain(&self, partitions: &[(&str, PartitionId)]) -> Certain {
         let held = partitions
             .iter()
@@ -73,7 +73,7 @@ impl Node {
         Certain(led)
     }
 
-    /// Those of which it knows no later epoch.
+    /// Returns the partitions for which the possible successor knows no later epoch.
     async fn ask_heir(
         &self,
         heir: NodeId,
@@ -95,7 +95,7 @@ impl Node {
     }
 }
 
-/// Asked for the beginning of a log under an epoch, who follows in it says so. A later epoch would make it FENCED_LEADER_EPOCH.
+/// A follower returns one of these errors when asked for the log start in a given epoch. If it knew a later epoch, it would return FENCED_LEADER_EPOCH.
 fn knows_no_later(code: i16) -> bool {
     matches!(
         ErrorCode::from_code(code),

@@ -15,16 +15,16 @@ use crate::clock::clock_with_sleep;
 use dohle_base::state_machine::Tick;
 use dohle_controller::MetadataImage;
 
-/// Who was paused has an answer after a moment; who is cut off has none, and sends its clients on.
+/// After a pause, the lease is renewed within this time. A node that is cut off gets no renewal, and redirects its clients.
 const PATIENCE: Duration = Duration::from_millis(500);
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
 pub struct HeldLease {
     until: AtomicU64,
-    /// Since when it has been held without a break.
+    /// Since when the lease has been held without interruption.
     since: AtomicU64,
-    /// The end of the last one that somebody has waited in vain to see longer.
+    /// The expiry time of the last lease for whose renewal a wait timed out.
     given_up: AtomicU64,
     /// Later than `until` while this node's disk lags behind the ensemble.
     heard_until: AtomicU64,
@@ -32,7 +32,7 @@ pub struct HeldLease {
     preview: ArcSwapOption<MetadataImage>,
 }
 
-/// Of a node that has no others.
+/// The unlimited lease of a single node.
 impl Default for HeldLease {
     fn default() -> Self {
         Self::until(u64::MAX)
@@ -40,7 +40,7 @@ impl Default for HeldLease {
 }
 
 impl HeldLease {
-    /// Of one that has yet to hear of the others.
+    /// The initial state of a node that has peers.
     pub fn none() -> Self {
         Self::until(0)
     }
@@ -75,7 +75,7 @@ impl HeldLease {
         preview.filter(|preview| preview.applied() > applied.applied())
     }
 
-    /// For how long, without a break; `None` where it does not hold.
+    /// How long the lease has been held without interruption, or `None` if it has expired.
     pub fn held_for(&self) -> Option<Duration> {
         let now = clock_with_sleep();
         let holds = now < Tick(self.until.load(Ordering::Acquire));
@@ -83,8 +83,8 @@ impl HeldLease {
         holds.then(|| Duration::from_millis(now.0.saturating_sub(since)))
     }
 
-    /// Comes back when it holds, or when it takes longer than an answer of the ensemble. That is tried once: where no quorum is there, nobody waits for it
-    /// again and again.
+    /// Waits until the lease holds, for at most about one round trip to the ensemble. After one timeout, later calls return immediately, so
+    /// that requests do not keep waiting while there is no quorum.
     pub async fn wait(&self) {
         let began = Instant::now();
         let over = self.until.load(Ordering::Acquire);
@@ -96,7 +96,7 @@ impl HeldLease {
         }
     }
 
-    /// From here on it goes until then.
+    /// Sets the lease's expiry time.
     pub fn set(&self, until: Tick) {
         let now = clock_with_sleep();
         if now.0 >= self.until.load(Ordering::Acquire) {
@@ -125,7 +125,7 @@ mod tests {
         for (isr, until, is_sure) in [
             (&both, Tick(u64::MAX), true),
             (&both, Tick(0), false),
-            // Nobody else has everything.
+            // No other replica has all committed records.
             (&alone, Tick(0), true),
         ] {
             let lease = Arc::new(HeldLease::none());
@@ -153,7 +153,7 @@ mod tests {
             assert_eq!(!end.is_unsure, is_sure, "{row}");
             let looked = partition.with_leader_log(EPOCH, |view| view.high_watermark);
             assert_eq!(looked.is_ok(), is_sure, "{row}");
-            // Those who could lead instead have said that they know of no later epoch than this one.
+            // The possible successors have confirmed that they know no epoch later than `said`.
             for (said, is_certain) in [(EPOCH, true), (LeaderEpoch(1), is_sure)] {
                 let looked = partition.with_certain_log(EPOCH, Some(said), |_| ());
                 assert_eq!(looked.is_ok(), is_certain, "{row}: {said}");

@@ -55,13 +55,13 @@ use dohle_replication::trust::Trust;
 
 pub use super::partition_read::{Isolation, NotRead, ReadOutcome, ReadRequest};
 
-/// The last of what was appended is taken to be in memory for so long.
+/// How long recently appended data is assumed to stay in the page cache.
 const STAYS_CACHED: Duration = Duration::from_secs(30);
 
-/// Told to an `acks=all` producer when its records are below the high watermark, or never will be.
+/// Sent to an `acks=all` producer when its records are below the high watermark, or never will be.
 pub type CommitOutcome = Result<(), ErrorCode>;
 
-/// An append that was made.
+/// The result of a successful append.
 #[derive(Debug)]
 pub struct Appended {
     pub info: AppendInfo,
@@ -73,9 +73,9 @@ pub struct Appended {
 struct State {
     log: PartitionLog,
     place: Place,
-    /// Its copy in another directory, while it moves.
+    /// The copy in another log directory, during a move.
     future: Option<Arc<FutureLog>>,
-    /// Nothing is flushed while a copy takes the log's place.
+    /// Flushes are suspended while a copy replaces the log.
     flushes_held: bool,
     cut: Cut,
     trust: Trust,
@@ -90,41 +90,41 @@ struct State {
     leader: NodeId,
     /// This node.
     me: NodeId,
-    /// It gets its replica since the cluster is made even.
+    /// This replica is being added by automatic rebalancing.
     moves_here: bool,
-    /// Another cluster writes it.
+    /// The partition mirrors one in another cluster.
     mirrors: bool,
-    /// Where that one's log begins, as it has last said.
+    /// The log start offset that the source cluster last reported.
     source_start: Offset,
-    /// Whoever leads.
+    /// The current leader epoch, whichever broker leads.
     leader_epoch: LeaderEpoch,
-    /// Since when: who waits for this leader goes by it (`PartitionState::reign`).
+    /// The epoch in which the current leadership term began (`PartitionState::reign`). Waiting requests are tied to it.
     reign: LeaderEpoch,
-    /// While this node leads and others are to have everything, too.
+    /// Set while this node leads a partition that has followers.
     replicated: Option<Box<Leading>>,
-    /// Where a leader asks for another ISR.
+    /// The queue for the leader's ISR change requests.
     changes: Option<Arc<IsrChanges>>,
     config: Arc<TopicConfig>,
-    /// Where the log ended when this node's reign began.
+    /// The log end offset when this node's leadership term began.
     leading_from: Offset,
     high_watermark: Offset,
-    /// As the waiting readers were last told.
+    /// The last stable offset of which waiting readers were last notified.
     last_stable_told: Offset,
-    /// Bytes ever appended, and those of them that are below the high watermark.
+    /// The total bytes appended, and how many of them are below the high watermark.
     appended_bytes: u64,
-    /// When the last of them came.
+    /// The time of the last append.
     appended_at: Option<Instant>,
     readable_bytes: u64,
     flushed_bytes: FlushedBytes,
     queued_to_flush: bool,
-    /// `flush.ms` runs for what was appended.
+    /// The `flush.ms` timer is running.
     flush_timer: bool,
-    /// Who waits for the high watermark; on a follower, for the disk.
+    /// Waiters for the high watermark or, on a follower, for the flush.
     commits: VecDeque<(Offset, oneshot::Sender<CommitOutcome>)>,
     /// The fetcher that waits for the next flush of this follower.
     flush_listener: Option<Arc<Notify>>,
     readers: Vec<Arc<FetchWaiter>>,
-    /// Set once: deleted, or its disk failed.
+    /// Set once, when the partition is deleted or its disk fails.
     closed: Option<ErrorCode>,
 }
 
@@ -208,7 +208,7 @@ impl Partition {
         Arc::clone(&self.state.lock().config)
     }
 
-    /// Appends as the leader. With `wait` the answer says when the records are committed.
+    /// Appends as the leader. With `wait`, the result has a receiver for the commit.
     pub fn append(
         self: &Arc<Self>,
         records: &[u8],
@@ -306,7 +306,7 @@ impl Partition {
         Ok(Appended { info, commit })
     }
 
-    /// Counts what the leader's log has got, and tells who waits for it.
+    /// Updates the counters after a leader append, and wakes waiters.
     fn appended(self: &Arc<Self>, state: &mut State, info: &AppendInfo) {
         state.appended_bytes += info.bytes as u64;
         state.appended_at = Some(Instant::now());
@@ -324,8 +324,8 @@ impl Partition {
         self.advance_high_watermark(state);
     }
 
-    /// A producer is about to write a batch of a transaction. `None`: it may; else the transaction's coordinator is to
-    /// be asked first.
+    /// Called before a producer writes a transactional batch. Returns `None` if it may write, or a guard if the transaction must first be
+    /// verified with the coordinator.
     pub fn begin_transaction(
         &self,
         new: NewTransaction,
@@ -334,19 +334,19 @@ impl Partition {
         let mut state = self.state.lock();
         state.leading_epoch()?;
         if state.mirrors {
-            // Its markers would have to wait, too.
+            // The transaction's markers would be blocked as well.
             return Err(ProduceError::Mirrored.code());
         }
         let begun = state.log.begin_transaction(new, now);
         begun.map_err(|error| AppendError::from(error).code())
     }
 
-    /// The coordinator knows this partition to be part of the transaction.
+    /// Records that the coordinator has confirmed this partition as part of the transaction.
     pub fn verified(&self, producer: ProducerId, guard: VerificationGuard) {
         self.state.lock().log.transaction_verified(producer, guard);
     }
 
-    /// Runs something short on the log of a partition that this node leads.
+    /// Runs a short closure on the log. Fails unless this node is the leader.
     pub fn with_leader_log<T>(
         &self,
         current_leader_epoch: LeaderEpoch,
@@ -383,7 +383,7 @@ impl Partition {
         Ok(seen)
     }
 
-    /// The producers that the log knows, by id; a follower knows them, too.
+    /// The log's producers, by id. Also available on a follower.
     pub fn producers(&self) -> Result<Vec<(ProducerId, ProducerEntry)>, ErrorCode> {
         let state = self.state.lock();
         state.usable()?;
@@ -391,14 +391,14 @@ impl Partition {
         Ok(entries.map(|(id, entry)| (id, entry.clone())).collect())
     }
 
-    /// Whether this node leads it and a transaction in it should have been ended long ago.
+    /// Whether this node leads the partition, and it has a transaction that is open long past the maximum timeout.
     pub fn has_late_transaction(&self, now: TimestampMs, max_timeout_ms: i64) -> bool {
         let state = self.state.lock();
         let producers = state.log.producers();
         state.leading_epoch().is_ok() && producers.has_late_transaction(now, max_timeout_ms)
     }
 
-    /// Whose open transaction holds back those who read what is committed, and how many records; where this node leads.
+    /// On the leader: the producer whose open transaction blocks `read_committed` consumers, and the number of records that it holds back.
     pub fn held_back(&self) -> Option<(ProducerId, i64)> {
         let state = self.state.lock();
         state.leading_epoch().ok()?;
@@ -407,7 +407,7 @@ impl Partition {
         (lag > 0).then_some((producer, lag))
     }
 
-    /// Runs something short on the log, whoever leads.
+    /// Runs a short closure on the log, whether or not this node leads.
     pub fn with_log<T>(&self, look: impl FnOnce(&mut PartitionLog) -> T) -> T {
         look(&mut self.state.lock().log)
     }
@@ -422,7 +422,7 @@ impl Partition {
         self.state.lock().leading_epoch()
     }
 
-    /// This node's, where it leads.
+    /// The epoch in which this node's leadership term began. Fails unless this node is the leader.
     pub fn reign(&self) -> Result<LeaderEpoch, ErrorCode> {
         let state = self.state.lock();
         state.leading_epoch().map(|_| state.reign)
@@ -440,19 +440,19 @@ impl Partition {
         }
     }
 
-    /// Makes the directory of a new log, unless that is done or the partition is gone.
+    /// Creates the directory of a new log, unless it exists or the partition is closed.
     pub(crate) fn make_log(&self) {
         let mut state = self.state.lock();
         if state.closed.is_some() {
             return;
         }
         if let Err(error) = state.log.ensure_made() {
-            // Its first append tries again, and says so to whoever sent it.
+            // The first append retries, and returns any error to the producer.
             dohle_base::error!(partition = %self, %error, "failed to create the partition directory");
         }
     }
 
-    /// Renames the segments that retention lets go, and gives back room that is held for nothing.
+    /// Renames expired segments for deletion, and releases unneeded reserved space.
     pub fn delete_old_segments(
         &self,
         now: TimestampMs,
@@ -469,35 +469,33 @@ impl Partition {
         state.log.delete_segments(bound, now, applies_retention)
     }
 
-    /// The log directory that the log lies in.
     pub fn dir(&self) -> Arc<LogDir> {
         Arc::clone(&self.state.lock().place.dir)
     }
 
-    /// Whether its log can be used.
     pub fn is_online(&self) -> bool {
         let state = self.state.lock();
         state.closed != Some(ErrorCode::KafkaStorageError) && state.place.dir.is_online()
     }
 
-    /// Takes the log away for good; whoever waits is told `code`.
+    /// Closes the log permanently. Waiting requests fail with `code`.
     pub fn close(&self, code: ErrorCode) {
         self.state.lock().close(code);
     }
 }
 
-/// A log under its lock, with the marks that bound what others may see of it.
+/// A locked log, with the offsets that limit what clients may see.
 pub struct LogView<'a> {
     pub log: &'a mut PartitionLog,
     pub leader_epoch: LeaderEpoch,
-    /// Where the log ended when the reign began.
+    /// The log end offset when the leadership term began.
     pub leading_from: Offset,
     pub high_watermark: Offset,
     pub last_stable_offset: Offset,
 }
 
 impl State {
-    /// Whoever leads.
+    /// Does not check leadership.
     fn usable(&self) -> Result<(), ErrorCode> {
         match self.closed {
             Some(code) => Err(code),
@@ -514,7 +512,7 @@ impl State {
         leading.ok_or(ErrorCode::NotLeaderOrFollower)
     }
 
-    /// KIP-320: a client that knows another epoch than this replica must look again.
+    /// KIP-320: a client whose leader epoch differs from this replica's must refresh its metadata or retry.
     fn check_epoch(&self, client: LeaderEpoch) -> Result<(), ErrorCode> {
         let mine = self.leader_epoch;
         if self.closed.is_some() || client == LeaderEpoch::UNKNOWN || client == mine {
@@ -531,14 +529,14 @@ impl State {
             .is_some_and(|at| at.elapsed() < STAYS_CACHED)
     }
 
-    /// Everything below is decided, and the decision cannot be lost.
+    /// All transactions below this offset are decided, and their outcome cannot be lost.
     fn last_stable_offset(&self) -> Offset {
         self.log
             .first_unstable_offset()
             .map_or(self.high_watermark, |first| first.min(self.high_watermark))
     }
 
-    /// Wakes who waits for decisions when there are some.
+    /// Wakes `read_committed` readers if the last stable offset has moved.
     fn tell_last_stable(&mut self) {
         let last_stable = self.last_stable_offset();
         if last_stable != self.last_stable_told {
@@ -549,20 +547,20 @@ impl State {
         }
     }
 
-    /// Whoever waits for what lies below has it.
+    /// Completes the waiters whose target offset is at most `reached`.
     fn answer_commits(&mut self, reached: Offset) {
         while let Some((target, _)) = self.commits.front() {
             if *target > reached {
                 break;
             }
             if let Some((_, sender)) = self.commits.pop_front() {
-                // A producer that is gone needs no answer.
+                // The producer may have disconnected.
                 let _ = sender.send(Ok(()));
             }
         }
     }
 
-    /// `acks=all` is refused then.
+    /// If so, `acks=all` requests are rejected.
     fn is_under_min_isr(&self) -> bool {
         let min_insync = self.config.min_insync_replicas;
         let replicated = self.replicated.as_ref();
@@ -577,7 +575,7 @@ impl State {
         self.wake_readers();
     }
 
-    /// Whoever reads looks again.
+    /// Wakes waiting consumers and followers.
     fn wake_readers(&mut self) {
         self.readers.drain(..).for_each(|reader| reader.wake());
         if let Some(leading) = &mut self.replicated {
@@ -585,8 +583,7 @@ impl State {
         }
     }
 
-    /// A write that failed has changed nothing. A full disk, or a process at its limits, may take the next one;
-    /// what else there is takes the log away.
+    /// A failed write has changed nothing. After a full disk or a process limit, the next write may succeed. Other errors take the log offline.
     fn on_failed_write(&mut self, partition: &Partition, error: &io::Error) {
         if is_disk_full(error) {
             self.place.flusher.monitor().on_no_space();
@@ -626,7 +623,7 @@ impl std::fmt::Display for Partition {
     }
 }
 
-/// Its name, too: a line of the log that shows a partition, or what holds one, is not to have hundreds of kilobytes.
+/// Shows only the name. Otherwise, a log message with a partition or its owner could be hundreds of kilobytes long.
 impl std::fmt::Debug for Partition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{self}")

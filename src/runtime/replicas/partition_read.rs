@@ -9,7 +9,7 @@ use dohle_replication::quota::Throttled;
 pub enum Isolation {
     ReadUncommitted,
     ReadCommitted,
-    /// A replica's: everything there is.
+    /// For replicas: the whole log.
     LogEnd,
 }
 
@@ -17,12 +17,12 @@ pub enum Isolation {
 pub struct ReadRequest {
     pub offset: Offset,
     pub max_bytes: usize,
-    /// Give the first batch even when it is larger.
+    /// Return the first batch even if it exceeds `max_bytes`.
     pub min_one_batch: bool,
     pub isolation: Isolation,
     pub current_leader_epoch: LeaderEpoch,
     pub last_fetched_epoch: LeaderEpoch,
-    /// A follower answers, too, as far as it knows (KIP-392).
+    /// A follower may serve the read, up to its own high watermark (KIP-392).
     pub any_replica: bool,
 }
 
@@ -33,7 +33,7 @@ impl ReadRequest {
     }
 }
 
-/// What a read found.
+/// The result of a read.
 #[derive(Debug)]
 pub struct ReadOutcome {
     pub high_watermark: Offset,
@@ -41,27 +41,27 @@ pub struct ReadOutcome {
     pub log_start_offset: Offset,
     pub log_end_offset: Offset,
     pub slice: Option<FetchedSlice>,
-    /// There is more to read than the slice: behind the end of its segment, or than was asked for.
+    /// More data is readable after the slice, which ended at a segment boundary or at the size limit.
     pub more_readable: bool,
-    /// To a reader of what is committed: the transactions in the slice that were aborted.
+    /// For `read_committed`: the aborted transactions in the slice.
     pub aborted: Option<Vec<AbortedTxn>>,
-    /// The reader's log went another way: the leader's last common epoch and where it ends.
+    /// Set if the reader's log has diverged: the last common epoch, and its end offset on the leader.
     pub diverging: Option<(LeaderEpoch, Offset)>,
-    /// Who should be asked instead.
+    /// The replica that the client should read from instead.
     pub preferred: Option<NodeId>,
-    /// A follower reads whose copying is throttled.
+    /// Why the fetching follower is throttled, if it is.
     pub throttled: Throttled,
     /// The records are withheld for now: from a follower because of the throttle, and from a consumer until they are downloaded.
     pub held_back: bool,
-    /// There is nothing more to read, as far as is known here; another one may lead by now, and know more.
+    /// The read reached the local end of the log, but another broker may now be the leader and have more.
     pub is_unsure: bool,
 }
 
-/// Why a read was not made.
+/// Why a read failed.
 #[derive(Debug)]
 pub enum NotRead {
     Refused(ErrorCode),
-    /// It would have to wait for the disk, and was not to.
+    /// The read would block on the disk, which the caller did not allow.
     NotCached(NotCached),
 }
 
@@ -72,13 +72,13 @@ impl From<ErrorCode> for NotRead {
 }
 
 impl ReadOutcome {
-    /// Nothing is given now.
+    /// Withholds the records from this response.
     pub fn hold_back(&mut self) {
         (self.slice, self.more_readable) = (None, false);
         self.held_back = true;
     }
 
-    /// How far the reader could see.
+    /// The offset up to which the reader could read.
     pub fn bound(&self, isolation: Isolation) -> Offset {
         match isolation {
             Isolation::ReadUncommitted => self.high_watermark,

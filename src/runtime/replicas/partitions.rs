@@ -38,18 +38,18 @@ use dohle_controller::topic_image::{PartitionState, TopicImage};
 use dohle_controller::topics::is_internal;
 use dohle_log::{FoundLog, LogConfig, LogDir, LogManager, PartitionLog};
 
-/// What this node has of a partition.
+/// The local state of a partition.
 #[derive(Debug, Clone, Default)]
 enum Slot {
-    /// Another node holds it.
+    /// This node has no replica.
     #[default]
     None,
     Held(Arc<Partition>),
-    /// It is this node's, and its log cannot be reached or made.
+    /// This node has a replica, but cannot access or create its log.
     Offline,
 }
 
-/// One topic's partitions here.
+/// The local partitions of one topic.
 #[derive(Debug)]
 struct HeldTopic {
     name: Arc<str>,
@@ -77,29 +77,29 @@ pub struct Partitions {
     me: NodeId,
     table: RwLock<Table>,
     logs: Arc<LogManager>,
-    /// Mostly one; a crash in the swap of a move leaves two.
+    /// Usually one log per partition. A crash during the swap of a move leaves two.
     found: Mutex<HashMap<TopicPartition, Vec<FoundLog>>>,
     dirs: LogDirs,
     assignments: DirectoryAssignments,
     isr_changes: Arc<IsrChanges>,
-    /// What is copied here beside replicas.
+    /// Topics that this node copies without being a replica.
     observed: Option<TopicPattern>,
     maker: LogMaker,
     mover: ReplicaMover,
     repairs: Arc<Repairs>,
     remote_log: RemoteLogSlot,
-    /// Two requests must not begin a move of the same log.
+    /// Keeps two requests from starting a move of the same log.
     altering: Mutex<()>,
-    /// Copies that a former life has left unfinished.
+    /// Unfinished copies that a previous process left.
     futures: Mutex<HashMap<TopicPartition, FoundLog>>,
     begun_anew: RecreatedReplicas,
     deleted: deleted::Deleted,
-    /// What comes from here on is new: metadata that was there at the start has been applied.
+    /// Set once the startup metadata has been applied. Any partition that appears later is new.
     started: AtomicBool,
 }
 
 impl Partitions {
-    /// `journal_bytes` is the size of a journal file; 0: without journals.
+    /// `journal_bytes` is the size of a journal file. 0 disables journals.
     pub fn new(
         me: NodeId,
         logs: Arc<LogManager>,
@@ -137,8 +137,8 @@ impl Partitions {
         }
     }
 
-    /// `replica.lag.time.max.ms`: who has not had everything for so long is not in sync. `followers_serve` where consumers may be
-    /// sent to followers. What this node leads it leads by its lease.
+    /// `lag_ms` is `replica.lag.time.max.ms`: a follower that has not caught up for this long is out of sync. `followers_serve` allows
+    /// consumers to be sent to followers. `lease` covers all partitions that this node leads.
     pub fn with_replica_lag(
         mut self,
         lag_ms: i64,
@@ -150,7 +150,7 @@ impl Partitions {
         self
     }
 
-    /// These topics are followed, too, though no replica is here (`observer.topics`).
+    /// Also follows these topics, although this node is not a replica (`observer.topics`).
     pub fn observing(mut self, topics: Option<TopicPattern>) -> Self {
         self.observed = topics;
         self
@@ -190,7 +190,7 @@ impl Partitions {
         &self.dirs
     }
 
-    /// What the controller is to know of where logs lie.
+    /// The log directory assignments to report to the controller.
     pub fn assignments(&self) -> &DirectoryAssignments {
         &self.assignments
     }
@@ -210,7 +210,7 @@ impl Partitions {
             .held(topic, index, ErrorCode::UnknownTopicId)
     }
 
-    /// Every partition here, topics in no order.
+    /// All local partitions, with topics in no particular order.
     pub fn all(&self) -> Vec<Arc<Partition>> {
         let table = self.table.read();
         table
@@ -220,7 +220,6 @@ impl Partitions {
             .collect()
     }
 
-    /// How many partitions of this node cannot be used.
     pub fn offline_count(&self) -> usize {
         let table = self.table.read();
         let slots = table.by_id.values().flat_map(|topic| &topic.partitions);
@@ -233,7 +232,7 @@ impl Partitions {
             .count()
     }
 
-    /// Takes every partition offline whose log lies there, and says how many those are.
+    /// Takes all partitions in `dir` offline, and returns their number.
     pub(crate) fn close_dir(&self, dir: &Arc<LogDir>) -> usize {
         let mut in_it = self.all();
         in_it.retain(|partition| Arc::ptr_eq(&partition.dir(), dir));
@@ -253,7 +252,7 @@ impl Partitions {
         in_it.len()
     }
 
-    /// What went through each topic.
+    /// The traffic counters of each topic.
     pub fn counters(&self) -> Vec<(Arc<str>, Arc<TopicCounters>)> {
         let table = self.table.read();
         table
@@ -263,7 +262,7 @@ impl Partitions {
             .collect()
     }
 
-    /// Acts on a commit. `image` is the state after it.
+    /// Applies a metadata commit. `image` is the resulting state.
     pub fn apply(
         &self,
         image: &MetadataImage,
@@ -272,14 +271,15 @@ impl Partitions {
         now: TimestampMs,
     ) {
         let configs = TopicConfigs::new(image, config);
-        // A smaller ISR that came with a higher minimum commits nothing by the lower one, and who follows in an epoch that came with
-        // `durable.acks` answers from disk. What is laxer waits for who leads now.
+        // Apply stricter configs first. An ISR that shrinks together with a higher minimum then commits nothing under the old minimum, and a
+        // follower in an epoch that enables `durable.acks` acknowledges only after flushing. Laxer configs are applied after the leader
+        // changes.
         self.apply_configs(image, delta, &configs, |before, after| {
             after.is_stricter_than(before)
         });
         let has_lost_disk = self.isr_changes.see_disks(image, delta);
         let has_one_gone = !delta.brokers.is_empty() && self.isr_changes.see_who_is_away(image);
-        // First: another topic may have the name of one of them by now.
+        // Handle deletions first, because a new topic may have reused a name.
         let mut has_deleted = false;
         for change in delta.topics.values() {
             if let TopicDelta::Deleted(before) = change {
@@ -327,7 +327,7 @@ impl Partitions {
         self.apply_configs(image, delta, &configs, |_, _| true);
     }
 
-    /// `is_due` has a partition's options before and after.
+    /// `is_due` receives a partition's old and new config.
     fn apply_configs(
         &self,
         image: &MetadataImage,
@@ -354,8 +354,8 @@ impl Partitions {
         }
     }
 
-    /// After a start: logs that metadata does not know are out of the way. Their topic was deleted while this node was
-    /// away, or the metadata is older than they are, or somebody has put them here: only he knows.
+    /// Called after startup to set aside logs that are not in the metadata. Their topic may have been deleted while this node was down, the
+    /// metadata may be older than the logs, or an operator may have put them there. Only the operator can tell.
     pub fn put_strays_aside(&self, now: TimestampMs) {
         self.started.store(true, Ordering::Release);
         let strays = std::mem::take(&mut *self.found.lock())
@@ -391,7 +391,7 @@ impl Partitions {
                 Slot::Held(partition) => {
                     partition.on_metadata(state, self.me, &self.isr_changes);
                     if state.leader == self.me && !partition.is_online() {
-                        // An unclean election has not heard of it, or was to begin it anew.
+                        // An unclean election missed that this log is offline, or expected it to be recreated. Report its directory again.
                         self.note_where_it_is(&partition);
                     }
                     continue;
@@ -418,7 +418,7 @@ impl Partitions {
                         };
                         dohle_base::error!(%partition, %error, "partition is offline");
                     }
-                    // One that was to begin anew cannot, either.
+                    // This includes an elected leader whose log was to be recreated, but cannot be.
                     if is_replica && (is_new || state.leader == self.me) {
                         self.note_lost(topic.id, index, state);
                     }
@@ -512,7 +512,7 @@ impl Partitions {
         }
     }
 
-    /// Others have the partition now.
+    /// Removes a replica that was reassigned to other brokers.
     fn remove_replica(&self, topic: &TopicImage, index: PartitionId, now: TimestampMs) {
         let Slot::Held(partition) = self.slot(topic.id, index) else {
             return;
@@ -581,7 +581,7 @@ impl Table {
     }
 }
 
-/// The options of topics after one commit, each found once. Those that have set the same, or nothing, share one set.
+/// Caches the resolved topic configs for one commit. Topics with the same overrides, or none, share one config.
 pub struct TopicConfigs<'a> {
     image: &'a MetadataImage,
     broker: &'a BrokerConfig,

@@ -17,7 +17,7 @@ use dohle_replication::quota::{Exceeded, Limits, Quotas, Side, Throttled};
 struct Used {
     quotas: Mutex<Quotas>,
     bytes: AtomicU64,
-    /// Of replicas that are not throttled, too.
+    /// Includes replicas that are not throttled.
     all_bytes: AtomicU64,
 }
 
@@ -44,7 +44,7 @@ impl ReplicationQuotas {
         }
     }
 
-    /// Bytes of one partition have been copied.
+    /// Records the bytes replicated for one partition.
     pub fn record(&self, side: Side, throttled: Throttled, bytes: usize) {
         let (used, bytes) = (self.used(side), bytes as u64);
         used.all_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -63,12 +63,12 @@ impl ReplicationQuotas {
         quotas.lock().exceeded(monotonic_clock(), limits)
     }
 
-    /// Of all replicas, since the start.
+    /// The total for all replicas since startup.
     pub fn replicated_bytes(&self, side: Side) -> u64 {
         self.used(side).all_bytes.load(Ordering::Relaxed)
     }
 
-    /// Of throttled replicas, since the start.
+    /// The total for throttled replicas since startup.
     pub fn copied_bytes(&self, side: Side) -> u64 {
         self.used(side).bytes.load(Ordering::Relaxed)
     }

@@ -17,27 +17,27 @@ use dohle_base::types::{LeaderEpoch, Offset};
 use dohle_log::{CheckpointDraft, CheckpointKind, CutLog, ReplicaStore};
 use dohle_replication::fetcher::{FollowedPartition, Position};
 
-/// Logs that are begun again at the same time: each waits for the disk a few times.
+/// The number of logs that are reset concurrently. Each waits for the disk several times.
 const BEGINNING_THREADS: usize = 8;
 
-/// A log of which its leader goes on with nothing, and where the leader's own begins.
+/// A log that must be discarded, and the leader's log start offset at which to restart it.
 #[derive(Debug, Clone)]
 pub struct Beginning {
     pub partition: Arc<Partition>,
-    /// Under which the leader has said so.
+    /// The epoch in which the leader reported this.
     pub leader_epoch: LeaderEpoch,
     pub offset: Offset,
 }
 
 impl Partitions {
-    /// One kind of every directory that is online.
+    /// Writes one kind of checkpoint in every online directory.
     pub fn checkpoint(&self, kind: CheckpointKind) {
         for store in self.logs().stores() {
             self.checkpoint_store(kind, store);
         }
     }
 
-    /// The same for one directory. False when it could not be written.
+    /// Writes a checkpoint in one directory. Returns false on failure.
     pub fn checkpoint_dir(&self, kind: CheckpointKind, dir: &Path) -> bool {
         let store = self.logs().store_of(dir);
         store.is_ok_and(|store| self.checkpoint_store(kind, store))
@@ -55,7 +55,7 @@ impl Partitions {
         written.is_ok()
     }
 
-    /// Every log that lies in a directory, and every copy on its way there.
+    /// Adds every log in a directory, and every copy that is moving there.
     fn gather(&self, store: &ReplicaStore, draft: &mut CheckpointDraft) {
         for partition in self.all() {
             if Arc::ptr_eq(&partition.dir(), store.dir()) && partition.is_online() {
@@ -68,8 +68,8 @@ impl Partitions {
         }
     }
 
-    /// Begins logs again where their leaders' do. Where each is then; `None` where it could not be done. A server that was away for long may have
-    /// thousands of them, and its other partitions wait meanwhile. Blocks on the disk.
+    /// Restarts logs at their leaders' log start offsets. Returns each new position, or `None` on failure. After a long downtime there may be
+    /// thousands, and the node's other partitions wait meanwhile. Blocks on the disk.
     pub fn start_again(&self, logs: Vec<Beginning>) -> Vec<(FollowedPartition, Option<Position>)> {
         self.start_with_producers(logs, &HashMap::new())
     }
@@ -113,7 +113,7 @@ impl Partitions {
         begun.into_inner()
     }
 
-    /// Writes down that these logs were cut; before that nothing can be appended to them. One sync for many. Blocks on the disk.
+    /// Persists the truncation of these logs, which accept no appends until then. One fsync covers many logs. Blocks on the disk.
     pub fn settle_cuts(&self, cut: &[Arc<Partition>]) {
         let mut by_dir: BTreeMap<PathBuf, (Vec<CutLog>, Vec<&Arc<Partition>>)> = BTreeMap::new();
         for partition in cut {
@@ -132,7 +132,7 @@ impl Partitions {
                 Ok(()) => partitions
                     .iter()
                     .for_each(|partition| partition.cut_settled()),
-                // What was cut could come back behind what is appended from here on.
+                // Truncated records could otherwise reappear after later appends.
                 Err(error) => store.dir().fail("cannot persist a log truncation", &error),
             }
         }
@@ -153,7 +153,7 @@ mod tests {
     use dohle_controller::testing::{cluster_of, make, topic};
     use dohle_log::{AppendOrigin, LogManager, test_log};
 
-    /// The checkpoints of a directory are written once for all of them, and not once for each.
+    /// A directory's checkpoints are written once for all logs, rather than once per log.
     #[test]
     fn many_logs_begin_again_together() {
         let disk = CrashStorage::default();

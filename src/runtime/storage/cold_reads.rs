@@ -16,16 +16,16 @@ use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::Metrics;
 use dohle_log::NotCached;
 
-/// Pieces to be read ahead; more are not remembered.
+/// The most queued read-ahead ranges. Further ones are dropped.
 const READ_AHEAD_PIECES: usize = 256;
-/// A thread ends that had nothing to do for so long.
+/// A thread exits after being idle for this long.
 const IDLE: Duration = Duration::from_secs(10);
 const STACK_BYTES: usize = 128 * 1024;
 
 #[derive(Debug)]
 struct Wanted {
     piece: NotCached,
-    /// Dropped, with or without a word: it is there, or as good as it gets.
+    /// Sending or dropping this means that the range is cached, as far as that is possible.
     done: oneshot::Sender<()>,
 }
 
@@ -34,7 +34,7 @@ struct Queue {
     wanted: VecDeque<Wanted>,
     ahead: VecDeque<NotCached>,
     threads: usize,
-    /// Of these, those that wait for work.
+    /// The threads that are waiting for work.
     idle: usize,
     stopping: bool,
 }
@@ -82,8 +82,7 @@ impl ColdReads {
         }
     }
 
-    /// It is queued at once, and the future resolves when it has been read in. Whether that worked is for the read
-    /// to say that follows.
+    /// Queues the range immediately. The future resolves once it has been read into the page cache. Any error is left for the following read to report.
     pub fn read_in(&self, piece: NotCached) -> impl Future<Output = ()> + Send + use<> {
         let started = Instant::now();
         let bytes = piece.len();
@@ -95,13 +94,13 @@ impl ColdReads {
         }
         let metrics = Arc::clone(&self.metrics);
         async move {
-            // An error is a thread that is gone: then the reader waits for the disk itself.
+            // An error means that the thread is gone. The reader then blocks on the disk itself.
             let _ = read.await;
             metrics.cold_read(started.elapsed(), bytes);
         }
     }
 
-    /// Somebody will want this soon.
+    /// Prefetches a range that will be needed soon.
     pub fn read_ahead(&self, piece: NotCached) {
         let mut queue = self.shared.queue.lock();
         if queue.ahead.len() < READ_AHEAD_PIECES {
@@ -124,7 +123,7 @@ impl ColdReads {
         if let Err(error) = thread {
             queue.threads -= 1;
             if queue.threads == 0 {
-                // Nobody is left to do it: those who wait go on.
+                // No thread is left to do the reads, so release the waiters.
                 dohle_base::warn!(%error, "failed to start a disk read thread; network threads will block on disk reads");
                 queue.wanted.clear();
                 queue.ahead.clear();
@@ -163,13 +162,13 @@ impl Shared {
             .max(1)
     }
 
-    /// A thread's life.
+    /// The main loop of a read thread.
     fn run(&self) {
         let _counted = Counted(self);
         while let Some(work) = self.next() {
             match work {
                 Work::Wanted(Wanted { piece, done }) => {
-                    // Whoever wanted it may be gone.
+                    // The reader may have stopped waiting.
                     if !done.is_closed() {
                         piece.read_in();
                     }
@@ -180,14 +179,14 @@ impl Shared {
         }
     }
 
-    /// `None`: the thread is not needed any more, and not counted any more.
+    /// Returns `None` if the thread should exit. It has then been removed from the count.
     fn next(&self) -> Option<Work> {
         let mut queue = self.queue.lock();
         let mut bored = false;
         loop {
             if queue.stopping || queue.threads > self.limit() || (bored && queue.len() == 0) {
                 queue.threads -= 1;
-                // It may have been called for what another does now.
+                // This thread may have consumed a wakeup, so pass it on.
                 self.filled.notify_one();
                 return None;
             }
@@ -201,7 +200,7 @@ impl Shared {
     }
 }
 
-/// A thread that panics is not counted any more either.
+/// Removes a thread from the count if it panics.
 struct Counted<'a>(&'a Shared);
 
 impl Drop for Counted<'_> {

@@ -12,7 +12,7 @@ use crate::monitoring::log_limit::LogLimit;
 use dohle_base::disk::open_files::process_limit;
 use dohle_log::is_process_limit;
 
-/// Whether it is a limit of the process that is in the way. That is said now and then, and not for each partition.
+/// Whether the error is a process resource limit. If so, logs a rate-limited warning rather than one per partition.
 pub(crate) fn tell_of_limit(error: &io::Error) -> bool {
     static LINES: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
     let is_limit = is_process_limit(error);
@@ -22,16 +22,16 @@ pub(crate) fn tell_of_limit(error: &io::Error) -> bool {
     is_limit
 }
 
-/// Owned by who lets clients in.
+/// Owned by the code that accepts client connections.
 #[derive(Debug, Clone, Copy)]
 pub struct FileShares {
-    /// All that the process may open.
+    /// The process's limit on open files.
     pub limit: usize,
     segments: usize,
 }
 
 impl FileShares {
-    /// `None`: there is no limit. `log.max.open.files` is 0 where segments get half.
+    /// A `limit` of `None` means unlimited. If `log.max.open.files` is 0, segments get half of the limit.
     pub fn new(limit: Option<u64>, max_segments: i32) -> Self {
         let limit = limit.and_then(|limit| usize::try_from(limit).ok());
         let limit = limit.unwrap_or(usize::MAX);
@@ -46,7 +46,7 @@ impl FileShares {
         self.limit - self.limit / 4
     }
 
-    /// What segments may have beside so many connections.
+    /// The descriptors available to segments while this many connections are open.
     pub fn segments_beside(self, connections: usize) -> usize {
         let left = (self.limit - self.limit / 8).saturating_sub(connections);
         self.segments.min(left).max(1)

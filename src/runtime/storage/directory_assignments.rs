@@ -17,17 +17,17 @@ use dohle_controller::command::{
 };
 use dohle_controller::records::DirectoryId;
 
-/// Of partitions in one command: Kafka's own.
+/// The most partitions per command, as in Kafka.
 const BATCH: usize = 2250;
-/// After the controller has refused.
+/// The pause after the controller has rejected a report.
 const BACKOFF: Duration = Duration::from_millis(500);
 
-/// What is waiting to be told; the last word on a partition counts.
+/// Changes to report to the controller. The latest assignment of a partition wins.
 #[derive(Debug, Default)]
 pub struct DirectoryAssignments {
     waiting: Mutex<BTreeMap<(TopicId, PartitionId), DirectoryId>>,
     failed: Mutex<BTreeSet<DirectoryId>>,
-    /// All that are cordoned now.
+    /// The complete set of cordoned directories.
     cordoned: Mutex<Option<Vec<DirectoryId>>>,
     added: Notify,
 }
@@ -49,13 +49,13 @@ impl DirectoryAssignments {
             .collect()
     }
 
-    /// These get no new logs, and no others.
+    /// Replaces the set of directories that get no new logs.
     pub(crate) fn set_cordoned(&self, directories: Vec<DirectoryId>) {
         *self.cordoned.lock() = Some(directories);
         self.added.notify_one();
     }
 
-    /// What has failed and what is cordoned, if there is news of either.
+    /// Takes the unreported changes to failed and cordoned directories, if any.
     pub(crate) fn take_news(&self, id: NodeId, epoch: Zxid) -> Option<ChangeBroker> {
         let (failed, cordoned) = (self.take_failed(), self.cordoned.lock().take());
         (!failed.is_empty() || cordoned.is_some()).then_some(ChangeBroker {
@@ -69,7 +69,7 @@ impl DirectoryAssignments {
         })
     }
 
-    /// The same as `put_back` of what `take_news` gave.
+    /// Like `put_back`, for the result of `take_news`.
     fn put_news_back(&self, change: ChangeBroker) {
         let failed = change.offline_directories.into_iter().flatten();
         failed.for_each(|dir| self.add_failed(dir));
@@ -94,7 +94,7 @@ impl DirectoryAssignments {
         batch
     }
 
-    /// Of what could not be told, what nothing newer was said about.
+    /// Requeues assignments that could not be reported, unless newer ones exist.
     pub fn put_back(&self, batch: Vec<DirectoryAssignment>) {
         let mut waiting = self.waiting.lock();
         for one in batch {
@@ -105,12 +105,12 @@ impl DirectoryAssignments {
     }
 }
 
-/// Why the controller does not know it yet.
+/// Why a report did not reach the controller.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct NotAssigned(pub String);
 
-/// Resolves once the controller has it.
+/// Resolves once the controller has recorded the assignments.
 pub async fn assign(node: &Node, assignments: Vec<DirectoryAssignment>) -> Result<(), NotAssigned> {
     submit(node, |broker, broker_epoch| {
         Command::AssignReplicasToDirs(AssignReplicasToDirs {
@@ -122,7 +122,7 @@ pub async fn assign(node: &Node, assignments: Vec<DirectoryAssignment>) -> Resul
     .await
 }
 
-/// The same of directories that have failed or are cordoned. Nothing is lost when it fails.
+/// Reports failed and cordoned directories. On failure, the changes are requeued.
 async fn tell_news(node: &Node) -> Result<(), NotAssigned> {
     let assignments = node.partitions.assignments();
     let Some(mut change) = assignments.take_news(node.id, Zxid::ZERO) else {
@@ -161,7 +161,6 @@ async fn submit(
     }
 }
 
-/// The task's life.
 pub async fn run(node: std::sync::Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     let tell = async {
         let assignments = node.partitions.assignments();
@@ -183,7 +182,7 @@ pub async fn run(node: std::sync::Arc<Node>, mut shutdown: watch::Receiver<bool>
     };
     tokio::select! {
         () = tell => {}
-        // The sender gone means the same.
+        // A dropped sender also means shutdown.
         _ = shutdown.wait_for(|stopping| *stopping) => {}
     }
 }
@@ -206,7 +205,7 @@ mod tests {
         let again = assignments.take_news(NodeId(1), Zxid(3)).unwrap();
         assert_eq!(again.offline_directories, Some(vec![dir(1000), dir(1002)]));
         assert_eq!(again.cordoned_directories, Some(vec![dir(1001)]));
-        // Newer news are the truth.
+        // The newer change wins.
         assignments.set_cordoned(Vec::new());
         assignments.put_news_back(change);
         let again = assignments.take_news(NodeId(1), Zxid(3)).unwrap();

@@ -36,25 +36,25 @@ const JOURNAL_PART_BYTES: u32 = 64 << 10;
 const WRITE_BACK_BYTES: u64 = 256 << 10;
 /// Replaces `JOURNAL_PART_BYTES` in a round with one partition, where the journal saves only a metadata update.
 const JOURNAL_LONE_PART_BYTES: u32 = 16 << 10;
-/// One partition alone has had so many small flushes when a journal is made for it.
+/// A journal is created for a single active partition after this many small flushes.
 const LONE_FLUSHES: u32 = 64;
-/// The other file is made when the first is this full, and in a hurry when it is that full.
+/// How full the active journal file is when preparation of the other file starts, and when it becomes urgent.
 const PREPARE_AT_PERCENT: u64 = 10;
 const HURRY_AT_PERCENT: u64 = 50;
-/// A group of the journal: what comes later in the round waits for it.
+/// The size limit of a journal group, because the rest of the round waits for each group.
 const JOURNAL_GROUP_BYTES: usize = 4 << 20;
-/// Files synced at the same time.
+/// The number of files that are synced concurrently.
 const SYNC_THREADS: usize = 8;
-/// From so many on the whole file system is.
+/// With this many files or more, the whole file system is synced instead.
 const MANY_FILES: usize = 32;
-/// From the beginning of a round of several partitions to the next. Disks bound the syncs of a second, many of them by
-/// standing still once a tenth of a second has had its share: it is better to gather a little than to run into that.
+/// The minimum time between the starts of rounds with several partitions. Disks limit the syncs per second, often by stalling once a 100 ms
+/// period has used its share. Batching a little is better than hitting that limit.
 const GATHER: Duration = Duration::from_micros(500);
 
 #[derive(Debug, Default)]
 struct Queue {
     dirty: Vec<Arc<Partition>>,
-    /// For `flush.ms`: by when, and a number that keeps equal times apart.
+    /// The `flush.ms` deadlines, each with a sequence number to break ties.
     due: BTreeMap<(Instant, u64), Weak<Partition>>,
     timers: u64,
     stopping: bool,
@@ -81,7 +81,7 @@ pub struct Flusher {
 }
 
 impl Flusher {
-    /// Without a journal every flush is one of the files.
+    /// Without a journal, every flush syncs the segment files.
     pub fn new(journal: Option<Arc<Journal>>) -> Self {
         Self {
             journal,
@@ -113,7 +113,7 @@ impl Flusher {
         self.filled.notify_one();
     }
 
-    /// The thread's life.
+    /// The main loop of the flusher thread.
     pub fn run(&self, metrics: &Arc<Metrics>) {
         let journal = self.journal.clone();
         let mut journaling = journal.map(|journal| Journaling::new(journal, metrics));
@@ -136,7 +136,7 @@ impl Flusher {
                 self.monitor.flushes.during(round);
             }
         });
-        // What the newcomers have handed back since.
+        // Flush the partitions that the first-flush thread has requeued meanwhile.
         while let Some(dirty) = self.next_round(Instant::now()) {
             self.round(dirty, &mut journaling, metrics);
         }
@@ -161,12 +161,12 @@ impl Flusher {
             round.files.extend(journaling.flush(round.parts));
         }
         let file_system = journaling.as_ref().and_then(|j| j.file_system.as_deref());
-        // What others have written to the disk is not to hold up a stop.
+        // Do not sync the whole file system on shutdown, because other processes' writes could delay it.
         let file_system = file_system.filter(|_| !self.queue.lock().stopping);
         flush_files(round.files, file_system, metrics);
     }
 
-    /// What is queued, not before `gathered`.
+    /// Takes the queued partitions, but not before `gathered`.
     fn next_round(&self, gathered: Instant) -> Option<Vec<Arc<Partition>>> {
         let mut queue = self.queue.lock();
         loop {
@@ -176,7 +176,7 @@ impl Flusher {
             }
             if !queue.dirty.is_empty() {
                 if now >= gathered || queue.stopping {
-                    // Each keeps a file open until its round is over.
+                    // Each partition keeps a file open until its round ends.
                     let count = queue.dirty.len().min(held_at_most());
                     let later = queue.dirty.split_off(count);
                     return Some(std::mem::replace(&mut queue.dirty, later));
@@ -202,7 +202,7 @@ impl Flusher {
 pub(crate) type Files = Vec<(Arc<Partition>, FlushWork)>;
 type Parts = Vec<(Arc<Partition>, JournalPart)>;
 
-/// What one round has to do.
+/// The work of one flush round.
 #[derive(Debug, Default)]
 struct Round {
     parts: Parts,
@@ -210,7 +210,7 @@ struct Round {
 }
 
 impl Round {
-    /// `journal_bytes` of a partition at most go to the journal.
+    /// At most `journal_bytes` per partition go to the journal.
     fn begin(by: &Flusher, dirty: Vec<Arc<Partition>>, journal_bytes: u32) -> Self {
         let mut round = Self::default();
         let mut may_write_back = journal_bytes > 0;
@@ -228,8 +228,8 @@ impl Round {
     }
 }
 
-/// Each by its own files, several at a time, or all by the whole file system where they are many: the syncs of one file
-/// each wait for commits of the file system that could be one.
+/// Syncs each partition's files, several at a time. If there are many, syncs the whole file system instead, because separate fsyncs would each
+/// wait for their own file system commit.
 pub(crate) fn flush_files(
     mut files: Files,
     file_system: Option<&dyn FileSystem>,
@@ -247,7 +247,7 @@ pub(crate) fn flush_files(
                 metrics.log_flushed(started.elapsed());
                 return;
             }
-            // Not of these files, perhaps: each knows of its own.
+            // The error may concern other files, so sync these individually to find out.
             Err(error) => dohle_base::debug!(%error, "failed to sync the file system"),
         }
     }
@@ -263,13 +263,13 @@ pub(crate) fn run_flush(partition: &Arc<Partition>, work: FlushWork, metrics: &M
     metrics.log_flushed(started.elapsed());
 }
 
-/// How far one of the two files of a journal is.
+/// The state of one of a journal's two files.
 #[derive(Debug)]
 enum JournalFile {
     Missing,
     Preparing(JoinHandle<std::io::Result<()>>, Arc<Urgency>),
     Ready,
-    /// It cannot be made: the disk is full, perhaps. The journal is not used any more.
+    /// The file cannot be created, possibly because the disk is full. The journal is no longer used.
     Failed,
 }
 
@@ -277,13 +277,13 @@ enum JournalFile {
 struct Journaling {
     journal: Arc<Journal>,
     files: [JournalFile; 2],
-    /// Of one partition alone, since the start.
+    /// The flushes of a single partition since startup.
     lone_flushes: u32,
-    /// Who has batches in the file that is written.
+    /// The partitions with batches in the active file.
     members: HashMap<usize, Weak<Partition>>,
-    /// Those of the other file are being flushed by their own files.
+    /// The flush of the segment files of the partitions in the other journal file.
     settling: Option<Settling>,
-    /// Known since before anything was written, so that it knows of every error since.
+    /// Opened before anything is written, so that it reports every later write error.
     file_system: Option<Arc<dyn FileSystem>>,
     metrics: Arc<Metrics>,
 }
@@ -301,7 +301,7 @@ impl Journaling {
         }
     }
 
-    /// Begins to make a file that is missing, on a thread beside; in a hurry where somebody would use it now.
+    /// Starts creating a missing file on a background thread. `hurry` means that the file is needed now.
     fn prepare(&mut self, which: usize, hurry: bool) {
         let Some(file) = self.files.get_mut(which) else {
             return;
@@ -310,7 +310,7 @@ impl Journaling {
             let urgency = Arc::new(Urgency::default());
             let preparation = self.journal.preparation_with(which, Arc::clone(&urgency));
             let thread = std::thread::Builder::new().name("journal-prepare".into());
-            // Without a thread it is tried again.
+            // If the thread cannot be spawned, the next call retries.
             if let Ok(handle) = thread.spawn(preparation) {
                 *file = JournalFile::Preparing(handle, urgency);
             }
@@ -320,7 +320,7 @@ impl Journaling {
         }
     }
 
-    /// Whether the file can be written; `wait` waits for one that is being made.
+    /// Whether the file is ready for writes. With `wait`, blocks until a preparation in progress ends.
     fn is_ready(&mut self, which: usize, wait: bool) -> bool {
         let Some(file) = self.files.get_mut(which) else {
             return false;
@@ -340,7 +340,7 @@ impl Journaling {
         matches!(file, JournalFile::Ready)
     }
 
-    /// What the journal could not take comes back, to be flushed by its own files.
+    /// Returns the partitions that the journal could not accept, whose segment files must be flushed instead.
     fn flush(&mut self, parts: Parts) -> Files {
         let mut refused = Files::new();
         let mut waiting = parts.into_iter().peekable();
@@ -396,14 +396,14 @@ impl Journaling {
         }
     }
 
-    /// Goes on to the other file where this one is full.
+    /// Switches to the other file if the active one is full.
     fn make_room(&mut self, parts: usize, bytes: usize) -> bool {
         if !self.journal.can_hold(parts, bytes) {
             return false;
         }
         let active = self.journal.active();
         if parts > 1 {
-            // Until it is there they are flushed file by file.
+            // Until the file exists, partitions are flushed individually.
             self.prepare(active, true);
         } else if self.lone_flushes < LONE_FLUSHES {
             self.lone_flushes += 1;
@@ -435,7 +435,7 @@ impl Journaling {
         self.journal.fits(parts, bytes)
     }
 
-    /// Whoever stops the node flushes every log by its own files.
+    /// On shutdown, the caller flushes every log's segment files.
     fn end(mut self) {
         if let Some(settling) = self.settling.take() {
             settling.give_up();
@@ -443,14 +443,14 @@ impl Journaling {
         for file in self.files {
             if let JournalFile::Preparing(handle, urgency) = file {
                 urgency.give_up();
-                // Whatever became of it, nothing was written there.
+                // The result is irrelevant, because nothing was written to that file.
                 let _ = handle.join();
             }
         }
     }
 }
 
-/// The journal did not take them.
+/// Falls back to the segment files for a group that the journal did not accept.
 fn files_instead(group: Parts) -> Files {
     group
         .into_iter()

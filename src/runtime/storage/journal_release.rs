@@ -18,15 +18,15 @@ use dohle_base::disk::storage::FileSystem;
 use dohle_base::metrics::Metrics;
 use dohle_log::FlushWork;
 
-/// Behind each log, when there is time.
+/// The pause after each log, when there is time.
 const PAUSE: Duration = Duration::from_millis(2);
-/// All should be done when the other file is this full, and is done at once when it is that full.
+/// The fill level of the other file by which all logs should be flushed, and the level at which the rest are flushed at once.
 const DONE_AT_PERCENT: u64 = 50;
 const HURRY_AT_PERCENT: u64 = 75;
-/// Who is this part of all logs behind cannot keep up one by one: the rest is synced together.
+/// If flushing falls behind by 1/BEHIND_SHARE of all logs, it cannot catch up one log at a time, so the rest are synced together.
 const BEHIND_SHARE: u64 = 4;
 
-/// How full the other file is.
+/// Tracks how full the other journal file is.
 #[derive(Debug, Default)]
 struct Pace {
     filled_percent: Mutex<u64>,
@@ -34,10 +34,9 @@ struct Pace {
     changed: Condvar,
 }
 
-/// What is to be done now.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    /// One more, after a pause.
+    /// Flush one more log after a pause.
     Pause,
     One,
     AllTheRest,
@@ -64,7 +63,7 @@ impl Pace {
     }
 }
 
-/// A settling under way. Dropped, it is waited for.
+/// A running flush of the logs in a journal file. Dropping it waits for the thread.
 #[derive(Debug)]
 pub(crate) struct Settling {
     pace: Arc<Pace>,
@@ -79,7 +78,7 @@ impl Settling {
     ) -> Self {
         let pace = Arc::new(Pace::default());
         let mut members: Vec<_> = members.collect();
-        // Neighbours on the disk behind each other.
+        // Sort, so that logs that are adjacent on disk are flushed consecutively.
         members.sort_by_cached_key(|member| member.upgrade().map(|member| member.to_string()));
         let settler = JournalFlusher {
             members,
@@ -99,12 +98,12 @@ impl Settling {
         Self { pace, thread }
     }
 
-    /// The rest is left as it is: in the journal.
+    /// Stops early. The remaining data stays in the journal.
     pub(crate) fn give_up(self) {
         self.pace.given_up.store(true, Ordering::Relaxed);
     }
 
-    /// The other file is this full.
+    /// Reports how full the other file is.
     pub(crate) fn keep_up_with(&self, filled_percent: u64) {
         *self.pace.filled_percent.lock() = filled_percent;
     }
@@ -122,7 +121,7 @@ impl Drop for Settling {
     }
 }
 
-/// There are no threads in a simulation.
+/// Fails in a simulation, which has no threads.
 fn spawn(settle: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     #[cfg(any(test, feature = "test-hooks"))]
     if crate::clock::testing::SIMULATED.get().is_some() {

@@ -26,23 +26,23 @@ use dohle_log::cleaner::{
 };
 use dohle_log::{CheckpointKind, is_disk_full, is_process_limit};
 
-/// Two gigabytes: as much as one of Kafka's cleaners uses.
+/// 2 GiB, the most that one of Kafka's cleaner threads uses.
 const MOST_DEDUPE_BYTES: u64 = i32::MAX as u64;
 
-/// Clocks end somewhere; whoever has waited so long looks again.
+/// Caps a wait, so that its deadline cannot overflow. The worker then checks again.
 const LONGEST_WAIT: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Default)]
 struct State {
     stopping: bool,
-    /// Counts changes of options: whoever waits looks again.
+    /// Counts config changes, which wake waiting workers.
     changes: u64,
     running: BTreeSet<usize>,
-    /// Ended by a panic; not started again before options change.
+    /// Workers that panicked. They are not restarted until the config changes.
     dead: BTreeSet<usize>,
 }
 
-/// What a worker did last.
+/// A worker's most recent cleaning.
 #[derive(Debug, Clone, Copy, Default)]
 struct LastRun {
     stats: CleanerStats,
@@ -68,7 +68,7 @@ pub struct LogCleaner {
     told: Condvar,
     throttle: Mutex<Throttle>,
     started: Instant,
-    /// Held while one worker chooses.
+    /// Held while a worker chooses a log.
     choosing: Mutex<()>,
     totals: Mutex<Totals>,
 }
@@ -87,13 +87,13 @@ impl LogCleaner {
         }
     }
 
-    /// Workers end at their next buffer, and `run` after them.
+    /// Workers exit at their next buffer, and then `run` returns.
     pub fn stop(&self) {
         self.state.lock().stopping = true;
         self.told.notify_all();
     }
 
-    /// Some of this broker's options were changed.
+    /// Called when this broker's config has changed.
     pub fn options_changed(&self) {
         let mut state = self.state.lock();
         state.changes += 1;
@@ -109,7 +109,7 @@ impl LogCleaner {
         usize::try_from(config.log_cleaner_threads).unwrap_or(0)
     }
 
-    /// The supervisor's life: as many workers as the options ask for.
+    /// The supervisor loop, which keeps the configured number of workers running.
     pub fn run(self: &Arc<Self>) {
         let mut threads: Vec<JoinHandle<()>> = Vec::new();
         loop {
@@ -139,7 +139,7 @@ impl LogCleaner {
             threads.extend(missing.into_iter().filter_map(|id| self.start_worker(id)));
         }
         for thread in threads {
-            // Counted as dead when it panicked.
+            // A worker that panicked is already counted as dead.
             let _ = thread.join();
         }
     }
@@ -179,7 +179,7 @@ impl LogCleaner {
         }
     }
 
-    /// Until the time is over, options change or the broker stops.
+    /// Waits until the time has passed, the config changes or the broker stops.
     fn wait(&self, time: Duration, changes: u64) {
         let deadline = Instant::now() + time.min(LONGEST_WAIT);
         let mut state = self.state.lock();
@@ -190,7 +190,7 @@ impl LogCleaner {
         }
     }
 
-    /// True when there was one to clean. For tests also without a thread.
+    /// Returns whether there was a log to clean. Tests call this without a worker thread.
     pub(crate) fn clean_filthiest(&self, id: usize) -> bool {
         let now = wall_clock();
         let Some((partition, plan, delay_ms)) = self.take_filthiest(now) else {
@@ -233,7 +233,7 @@ impl LogCleaner {
         cleaned
     }
 
-    /// Takes the dirtiest log that is due; how long something in it has waited beyond its time.
+    /// Claims the dirtiest log that is due. Also returns how far its compaction is overdue, in milliseconds.
     fn take_filthiest(&self, now: TimestampMs) -> Option<(Arc<Partition>, CleaningPlan, i64)> {
         let _alone = self.choosing.lock();
         let mut candidates: Vec<(Arc<Partition>, Cleanable)> = Vec::new();
@@ -274,14 +274,14 @@ impl LogCleaner {
         all.filter(|partition| partition.config().cleanup_policy.compact && partition.is_online())
     }
 
-    /// Retention of compacted logs, and what DeleteRecords has let go.
+    /// Applies retention and DeleteRecords to compacted logs.
     fn delete_old_segments(&self) {
         for partition in self.compacted() {
             delete_old_segments_of(&self.partitions, &partition, wall_clock());
         }
     }
 
-    /// This worker's share of the buffers.
+    /// Creates a cleaner with one worker's share of the buffers.
     fn new_cleaner(&self) -> Cleaner {
         let config = self.config.load();
         let workers = u64::try_from(config.log_cleaner_threads)
@@ -314,7 +314,7 @@ impl Drop for WorkerGuard<'_> {
     }
 }
 
-/// A cleaning that nobody ended was ended by a panic: the log is not tried again.
+/// If a cleaning is left unfinished, it has panicked, and the log is not cleaned again.
 struct Unfinished<'a>(&'a Partition);
 
 impl Drop for Unfinished<'_> {
@@ -340,15 +340,15 @@ impl Run<'_> {
     fn clean(&self) -> Result<CleanerStats, CleanError> {
         let _unfinished = Unfinished(self.partition);
         let dir = self.partition.dir();
-        // What is above the recovery point is read again after a crash, where a hole between two segments says that
-        // the end of the first was lost: it must not say so of what cleaning has removed.
+        // Checkpoint the recovery point first. Above it, crash recovery treats a gap between two segments as a lost end of the first, which
+        // must not apply to gaps left by cleaning.
         let partitions = &self.cleaner.partitions;
         if !partitions.checkpoint_dir(CheckpointKind::RecoveryPoint, dir.path()) {
             return Err(CleanError::Aborted);
         }
         let mut cleaner = self.cleaner.new_cleaner();
         let result = cleaner.clean(self.plan, self.now, self);
-        // A log that was deleted or moved takes its files with it.
+        // Disk errors are expected if the log was deleted or moved meanwhile.
         match result {
             Err(CleanError::Disk(_)) if !self.may_go_on() => Err(CleanError::Aborted),
             result => result,
@@ -449,7 +449,7 @@ impl CleaningHost for Run<'_> {
         let doomed = self
             .partition
             .with_log(|log| log.swap_cleaned(cleaned, now))?;
-        // The new names must be there before the old ones go.
+        // The new names must be durable before the old files are deleted.
         self.plan.storage().sync_dir(self.plan.directory())?;
         self.cleaner.partitions.logs().doom(doomed);
         Ok(())

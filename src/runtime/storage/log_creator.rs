@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::replicas::partition::Partition;
 
-/// So many logs are made at once, and then none for a while.
+/// The number of logs created between pauses.
 const STEP: usize = 16;
 const REST: Duration = Duration::from_millis(4);
 
@@ -35,12 +35,12 @@ impl Default for LogMaker {
 impl LogMaker {
     pub fn add(&self, partition: &Arc<Partition>) {
         if let Some(queue) = &*self.queue.lock() {
-            // Nobody takes it where the thread has ended; then its first append makes the log.
+            // If the thread has exited, the first append creates the log.
             let _ = queue.send(Arc::clone(partition));
         }
     }
 
-    /// The thread's life: until `stop`, with everything made that was added before.
+    /// The thread's main loop. After `stop`, it still creates all logs that were added earlier.
     pub fn run(&self) {
         let Some(waiting) = self.waiting.lock().take() else {
             return;
@@ -53,7 +53,7 @@ impl LogMaker {
         }
     }
 
-    /// What the thread would do now.
+    /// Does the thread's pending work synchronously.
     #[cfg(any(test, feature = "test-hooks"))]
     pub fn make_waiting(&self) {
         let waiting = self.waiting.lock();
@@ -66,7 +66,7 @@ impl LogMaker {
     }
 }
 
-/// A node that stops waits for this thread.
+/// No pauses during shutdown, because the node waits for this thread.
 fn rests_after(made: usize, is_stopping: bool) -> bool {
     made.is_multiple_of(STEP) && !is_stopping
 }

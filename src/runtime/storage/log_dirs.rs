@@ -23,7 +23,7 @@ use dohle_controller::command::ApiError;
 use dohle_controller::records::DirectoryId;
 use dohle_log::{LogDir, LogManager, Refused, ReplicaStore};
 
-/// Where a partition's log lies.
+/// A log directory and its flusher.
 #[derive(Debug, Clone)]
 pub struct Place {
     pub dir: Arc<LogDir>,
@@ -36,22 +36,22 @@ impl Place {
     }
 }
 
-/// Wishes for partitions that are not here that are remembered.
+/// The most preferred directories remembered for partitions that are not on this node.
 const PREFERRED_AT_MOST: usize = 10_000;
 
 #[derive(Debug)]
 pub struct LogDirs {
-    /// As configured; the first holds the metadata.
+    /// In configured order. The first holds the metadata.
     places: Vec<Place>,
     /// The `meta.properties` of each directory. While it is open, no other file can get its inode number.
     identities: Vec<(Arc<LogDir>, Arc<dyn File>)>,
     fatal: watch::Sender<Option<String>>,
-    /// Where AlterReplicaLogDirs wants logs that do not exist yet.
+    /// The directories that AlterReplicaLogDirs requested for logs that do not exist yet.
     preferred: Mutex<HashMap<TopicPartition, Arc<LogDir>>>,
 }
 
 impl LogDirs {
-    /// `journal_bytes` is the size of a journal file; 0: without journals.
+    /// `journal_bytes` is the size of a journal file. 0 disables journals.
     pub fn new(logs: &LogManager, journal_bytes: u64) -> Self {
         let place = |store: &ReplicaStore| {
             let journal = (journal_bytes > 0).then(|| store.begin_journal(journal_bytes));
@@ -92,7 +92,7 @@ impl LogDirs {
         }
     }
 
-    /// Of a path below one of them.
+    /// The log directory that contains `path`.
     pub fn place_of(&self, path: &Path) -> Option<&Place> {
         self.places
             .iter()
@@ -117,7 +117,7 @@ impl LogDirs {
             .count()
     }
 
-    /// Those that get no new logs.
+    /// The directories that get no new logs.
     pub fn cordoned(&self) -> Vec<DirectoryId> {
         let cordoned = self.places.iter().filter(|place| place.dir.is_cordoned());
         cordoned.filter_map(Place::id).collect()
@@ -127,8 +127,7 @@ impl LogDirs {
         self.offline() == 0
     }
 
-    /// Why nothing may be created now: the directory of the metadata keeps its last room for what must be
-    /// written.
+    /// Returns an error if nothing may be created, because the metadata directory reserves its remaining space for essential writes.
     pub fn refuse_creation(&self) -> Option<ApiError> {
         let dir = &self.places.first()?.dir;
         (dir.space().refused() == Refused::CoordinatorsToo).then(|| {
@@ -143,12 +142,12 @@ impl LogDirs {
         })
     }
 
-    /// Resolves when the node cannot go on without what has failed.
+    /// Resolves when a directory failure forces the node to stop.
     pub async fn failed(&self) -> String {
         let mut fatal = self.fatal.subscribe();
         match fatal.wait_for(Option::is_some).await {
             Ok(why) => why.clone().unwrap_or_default(),
-            // The sender lives as long as this does.
+            // The sender lives as long as `self`.
             Err(_) => std::future::pending().await,
         }
     }
@@ -167,12 +166,12 @@ impl LogDirs {
         } else {
             return;
         };
-        // Who waits for it stops the node.
+        // The receiver stops the node.
         self.fatal.send_replace(Some(fatal));
     }
 }
 
-/// The thread's life: until the channel is closed.
+/// The thread's main loop. Runs until the failure channel is closed.
 pub fn handle_failures(partitions: &Partitions) {
     while let Some(dir) = partitions.logs().failures().take_next() {
         let closed = partitions.close_dir(&dir);

@@ -17,7 +17,7 @@ use dohle_log::{FlushWork, MANY_LOGS, PartitionLog, ReplicaStore, flushed_togeth
 const THREADS: usize = 64;
 
 impl Partitions {
-    /// Flushes and closes every log. The directories where that failed.
+    /// Flushes and closes every log. Returns the directories in which that failed.
     pub fn close_all(&self) -> BTreeSet<PathBuf> {
         self.rename_deleted();
         let unclean = parking_lot::Mutex::new(BTreeSet::new());
@@ -33,7 +33,7 @@ impl Partitions {
     }
 }
 
-/// Whether the next start may believe all of them.
+/// Returns whether the next startup can trust all of these logs.
 fn close_dir(store: &ReplicaStore, logs: Vec<Arc<Partition>>) -> bool {
     let written = logs
         .iter()
@@ -59,7 +59,7 @@ fn flush_together(logs: &[Arc<Partition>], file_system: &dyn FileSystem) {
     let works = begun.iter_mut().map(|(_, work)| work);
     let is_done = works.len() == 0 || FlushWork::run_together(works, file_system).is_ok();
     for (partition, work) in begun {
-        // An error may be of somebody else's files: each knows of its own.
+        // The error may concern other files, so sync each log individually to find out.
         partition.finish_flush(work.up_to, if is_done { Ok(()) } else { work.run() });
     }
 }

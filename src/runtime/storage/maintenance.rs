@@ -13,10 +13,10 @@ use dohle_base::config::BrokerConfig;
 use dohle_base::types::TimestampMs;
 use dohle_log::{CheckpointKind, LogDir};
 
-/// How often files whose delay may be over are looked for.
+/// How often to check for files whose deletion delay has expired.
 const REMOVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A node that is restarted often gets to everything, too.
+/// Each task first runs within this time, so that it also runs on a node that restarts often.
 const FIRST_WITHIN: Duration = Duration::from_secs(30);
 
 /// Stops the thread.
@@ -32,7 +32,7 @@ impl MaintenanceStop {
         self.told.notify_all();
     }
 
-    /// True when it is time to stop.
+    /// Returns true if the thread should stop.
     pub(crate) fn wait_until(&self, deadline: Instant) -> bool {
         let mut stopping = self.stopping.lock();
         while !*stopping {
@@ -54,7 +54,7 @@ enum Task {
     RemoveFiles,
 }
 
-/// What is done, how often, and how soon after the start.
+/// Each task with its interval and initial delay.
 fn schedule(config: &BrokerConfig) -> [(Task, Duration, Duration); 6] {
     let ms = |value: i64| Duration::from_millis(u64::try_from(value.max(1)).unwrap_or(1));
     let intervals = [
@@ -80,7 +80,7 @@ fn schedule(config: &BrokerConfig) -> [(Task, Duration, Duration); 6] {
     intervals.map(|(task, interval)| (task, interval, interval.min(FIRST_WITHIN)))
 }
 
-/// The thread's life.
+/// The main loop of the maintenance thread.
 pub fn run(node: &Arc<Node>, stop: &MaintenanceStop) {
     let started = Instant::now();
     let mut tasks =
@@ -99,7 +99,7 @@ pub fn run(node: &Arc<Node>, stop: &MaintenanceStop) {
     }
 }
 
-/// A stop does not wait for the end of what takes the disk long.
+/// Long disk operations end early on shutdown.
 fn perform(node: &Node, task: Task, stop: &MaintenanceStop) {
     let goes_on = || !*stop.stopping.lock();
     let checkpoint = |kind| node.partitions.checkpoint(kind);
@@ -131,13 +131,13 @@ fn perform(node: &Node, task: Task, stop: &MaintenanceStop) {
     }
 }
 
-/// Those of a directory that has failed are left alone.
+/// Skips the partitions of failed directories.
 fn online(partitions: &Partitions) -> impl Iterator<Item = Arc<Partition>> {
     let all = partitions.all().into_iter();
     all.filter(|partition| partition.is_online())
 }
 
-/// What retention lets go in these directories.
+/// Applies retention in the directories that `wanted` selects.
 pub(crate) fn delete_old_segments(
     partitions: &Partitions,
     now: TimestampMs,

@@ -21,16 +21,16 @@ use dohle_controller::records::DirectoryId;
 use dohle_log::{CheckpointKind, Refused, is_disk_full, is_process_limit};
 
 const PIECE_BYTES: usize = 1 << 20;
-/// After what passes: a full disk, a controller that is away.
+/// The pause after a temporary error, such as a full disk or an unavailable controller.
 const BACKOFF: Duration = Duration::from_secs(1);
-/// A flush takes about so long.
+/// About the duration of a flush.
 const IN_USE_WAIT: Duration = Duration::from_millis(1);
 
 #[derive(Debug)]
 struct Move {
     partition: Arc<Partition>,
     due: Instant,
-    /// The controller knows where the log will be.
+    /// The controller knows the log's destination.
     assigned: bool,
 }
 
@@ -38,7 +38,7 @@ struct Move {
 struct Queue {
     moves: VecDeque<Move>,
     stopping: bool,
-    /// When the bytes that were copied are paid for.
+    /// When the throttle time for the bytes copied so far ends.
     paid: Option<Instant>,
 }
 
@@ -48,7 +48,7 @@ pub struct ReplicaMover {
     changed: Condvar,
 }
 
-/// What a step needs of the node.
+/// The parts of the node that a step needs.
 pub struct MoveContext<'a> {
     pub partitions: &'a Partitions,
     pub now: TimestampMs,
@@ -56,7 +56,6 @@ pub struct MoveContext<'a> {
     pub assign: &'a dyn Fn(DirectoryAssignment) -> Result<(), NotAssigned>,
 }
 
-/// What comes after a step.
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
     Again(Duration),
@@ -78,7 +77,7 @@ impl ReplicaMover {
         self.changed.notify_all();
     }
 
-    /// A thread's life.
+    /// The main loop of a mover thread.
     pub fn run(&self, node: &Node, runtime: &tokio::runtime::Handle) {
         let assign =
             |assignment| runtime.block_on(directory_assignments::assign(node, vec![assignment]));
@@ -93,7 +92,7 @@ impl ReplicaMover {
         }
     }
 
-    /// A step of the next one, whenever that is due.
+    /// Runs one step of the next move, even if it is not due yet.
     #[cfg(any(test, feature = "test-hooks"))]
     pub fn step_next(&self, context: &MoveContext<'_>) {
         let next = self.queue.lock().moves.pop_front();
@@ -133,7 +132,7 @@ impl ReplicaMover {
                 BACKOFF
             }
             Err(MoveError::Io(error)) => {
-                // A directory that has failed in it says so itself.
+                // A directory failure is reported separately, by the directory.
                 dohle_base::error!(partition = %next.partition, %error, "failed to move replica to another log directory");
                 next.partition.cancel_move();
                 context.partitions.note_where_it_is(&next.partition);
@@ -175,7 +174,7 @@ impl ReplicaMover {
         }
         match partition.swap_with_future(context.partitions.logs(), context.now)? {
             Swap::Done => {
-                // A copy is read again after a crash, the log that it is now from its recovery point on.
+                // After a crash, a copy is recovered in full. Now that it is the current log, it is recovered from its recovery point.
                 for kind in CheckpointKind::ALL {
                     context.partitions.checkpoint_dir(kind, dir.path());
                 }
@@ -187,7 +186,7 @@ impl ReplicaMover {
         }
     }
 
-    /// How long to wait for so many bytes to have been copied no faster than allowed.
+    /// Returns the delay that keeps the copying within `bytes_per_second`.
     fn pay(&self, bytes: u64, bytes_per_second: i64) -> Duration {
         let Some(rate) = u64::try_from(bytes_per_second)
             .ok()

@@ -14,12 +14,12 @@ use dohle_base::config::BrokerConfig;
 use dohle_base::types::TimestampMs;
 use dohle_log::{LogDir, MinFree, Refused};
 
-/// How often more room is looked for in a directory that is too full.
+/// How often to try to free space in a directory that is too full.
 const RELIEVE_INTERVAL: Duration = Duration::from_secs(2);
-/// Where nothing is left to look at.
+/// The check interval when no directory needs a shorter one.
 const LOOK_AT_LEAST_EVERY: Duration = Duration::from_secs(1);
 
-/// The thread's life.
+/// The main loop of the thread that monitors free space.
 pub fn run(node: &Arc<Node>, stop: &MaintenanceStop) {
     let mut looked = Instant::now();
     let mut relieved = Instant::now();
@@ -38,7 +38,7 @@ pub fn run(node: &Arc<Node>, stop: &MaintenanceStop) {
     }
 }
 
-/// What a look at all directories found.
+/// The result of checking all directories.
 #[derive(Debug)]
 pub struct Looked {
     pub look_again: Duration,
@@ -60,7 +60,7 @@ pub fn look(partitions: &Partitions, config: &BrokerConfig, since: Duration) -> 
         remote.release_space();
     }
     for dir in partitions.logs().dirs() {
-        // One that fails in it says so itself.
+        // A directory failure is reported separately, by the directory.
         if let Ok(space) = partitions.logs().space(dir.path()) {
             let seen = dir.space().look(space, min_free, since);
             looked.look_again = looked.look_again.min(seen.next);
@@ -100,7 +100,7 @@ fn tell(dir: &LogDir, before: Refused, now: Refused) {
     }
 }
 
-/// Deletes what may be deleted in the directories that are too full.
+/// Deletes eligible segments in the directories that are too full.
 pub fn relieve(partitions: &Partitions, now: TimestampMs) {
     let full = |dir: &LogDir| dir.is_online() && dir.space().refused() > Refused::Nobody;
     if !partitions.logs().dirs().iter().any(|dir| full(dir)) {

@@ -131,7 +131,7 @@ async fn a_throttled_follower_that_is_not_in_sync_waits_for_the_quota() {
     assert_eq!(quotas.copied_bytes(Side::Leader), 2 * copied);
 }
 
-/// It may have been paused, and another one leads and has more.
+/// The node may have been paused, and a new leader may have more records.
 #[tokio::test(start_paused = true)]
 async fn who_is_not_sure_to_lead_does_not_say_that_there_is_nothing_more() {
     let lease = Arc::new(HeldLease::none());

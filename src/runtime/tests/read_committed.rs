@@ -65,7 +65,7 @@ pub(crate) fn partition_of(name: &str, options: &[(&str, &str)]) -> Arc<Partitio
     partition
 }
 
-/// Readable at once.
+/// A partition whose records are readable without a flush.
 pub(crate) fn undurable() -> Arc<Partition> {
     partition(&[("durable.acks", "false")])
 }
@@ -143,7 +143,7 @@ async fn read(partition: &Arc<Partition>, offset: i64, isolation: Isolation) -> 
     only(fetch(&[target(partition, offset)], params).await)
 }
 
-/// First offset and bytes; the aborted, by producer and first offset.
+/// The first offset and size of the records, and the producer and first offset of each aborted transaction.
 type Found = (Option<(i64, u32)>, Option<Vec<(i64, i64)>>);
 
 fn found(outcome: &ReadOutcome) -> Found {
@@ -175,7 +175,7 @@ async fn a_reader_of_what_is_committed_sees_up_to_the_first_open_transaction() {
     assert_eq!(found(&seen), (Some((0, first.1)), Some(vec![])));
     let behind = read(&partition, 1, Isolation::ReadCommitted).await;
     assert_eq!(found(&behind), (None, Some(vec![])));
-    // Who reads everything is told of no transaction.
+    // A `read_uncommitted` consumer gets no list of aborted transactions.
     let all = read(&partition, 0, Isolation::ReadUncommitted).await;
     assert!(found(&all).0.unwrap().1 > 2 * first.1);
     assert_eq!((stable(&all), found(&all).1), ((1, 3), None));
@@ -215,7 +215,7 @@ async fn a_waiting_reader_is_woken_by_decisions_alone() {
     tokio::pin!(waiting);
     let second = Duration::from_secs(1);
     assert!(tokio::time::timeout(second, &mut waiting).await.is_err());
-    // More is written, and nothing of it is decided.
+    // More records are written, but they are behind the open transaction.
     plain(&partition, 100);
     assert!(tokio::time::timeout(second, &mut waiting).await.is_err());
     let began = tokio::time::Instant::now();
@@ -284,7 +284,7 @@ async fn who_comes_from_behind_what_is_stable_is_answered_at_once() {
     assert_eq!(found(&outcome), (None, Some(vec![])));
 }
 
-/// A read ends where its segment ends; asking again is quicker than waiting for what is there already.
+/// A read stops at the end of a segment. Fetching again is faster than waiting, because the data is already there.
 #[tokio::test(start_paused = true)]
 async fn the_end_of_a_segment_is_not_waited_at() {
     let partition = undurable();
@@ -300,7 +300,7 @@ async fn the_end_of_a_segment_is_not_waited_at() {
         let outcome = only(fetch(&[target(&partition, 0)], params).await);
         assert_eq!(began.elapsed(), Duration::ZERO);
         assert_eq!(found(&outcome).0.unwrap().0, 0);
-        // The last segment has no more.
+        // There is no data after the last segment.
         let outcome = only(fetch(&[target(&partition, 1)], params).await);
         assert_eq!(began.elapsed(), MINUTE);
         assert_eq!(found(&outcome).0.unwrap().0, 1);

@@ -10,10 +10,9 @@ use dohle_base::types::{Offset, ProducerId};
 use dohle_protocol::record::Records;
 use dohle_protocol::record_batch::{BatchError, BatchHeader, Batches};
 
-/// No batch of a coordinator grows beyond this.
 const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 
-/// The type in the key of a control record that commits its producer's transaction.
+/// The control record type of a commit marker.
 const COMMIT_MARKER: i16 = 1;
 const ABORT_MARKER: i16 = 0;
 
@@ -32,13 +31,13 @@ pub enum LoadError {
     Read(String),
 }
 
-/// A load under way.
+/// A load in progress.
 #[derive(Debug)]
 pub struct Loader<M: ShardMachine> {
     pub state: M::Hard,
     pub records: u64,
     pub bytes: u64,
-    /// Records of other kinds, by the version of their key.
+    /// Counts of records of unknown types, by key version.
     pub skipped: BTreeMap<i16, u64>,
 }
 
@@ -54,8 +53,7 @@ impl<M: ShardMachine> Default for Loader<M> {
 }
 
 impl<M: ShardMachine> Loader<M> {
-    /// Takes up the whole batches at the front of `bytes`, from `from` on; where the next one begins, or
-    /// `None` when there is not one whole batch.
+    /// Replays the complete batches at the start of `bytes`, from offset `from`. Returns the next offset, or `None` if there is no complete batch.
     pub fn load(&mut self, bytes: &[u8], from: Offset) -> Result<Option<Offset>, LoadError> {
         let mut next = None;
         for batch in Batches::new(bytes) {
@@ -196,7 +194,7 @@ mod tests {
         assert_eq!((loader.records, loader.bytes), (4, whole as u64));
         assert_eq!(loader.load(&log[whole..], Offset(6)).unwrap(), None);
 
-        // A read that begins inside a batch has its earlier records in it.
+        // A read that starts inside a batch also returns that batch's earlier records.
         let mut later = GroupLoader::default();
         later.load(&log, Offset(1)).unwrap();
         assert_eq!(later.records, 3);

@@ -20,17 +20,17 @@ use dohle_group::coordinator::{Coordinator, ReplyToken};
 pub use shard::{RunningShard, ShardOptions};
 pub use shards::LedShards;
 
-/// What a record's key and value turned out to be.
+/// The result of decoding a record's key and value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decoded<R> {
     Record(R),
-    /// A kind of record that the machine does not keep.
+    /// A record type that the state machine does not use.
     UnknownKey {
         version: i16,
     },
 }
 
-/// A coordinator's machine with the words that its driver puts around it.
+/// A coordinator's state machine, plus the operations that its driver needs.
 pub trait ShardMachine:
     Coordinator<
         Hard: Default + Debug + Send,
@@ -46,34 +46,34 @@ pub trait ShardMachine:
     /// The topic whose partitions hold the state.
     const TOPIC: &'static str;
 
-    /// What a reign that began in this epoch begins with, before anything is loaded.
+    /// The initial soft state, before loading, for the leadership term that began in epoch `reign`.
     fn begin(config: &BrokerConfig, reign: LeaderEpoch) -> Self::Soft;
     fn options(config: &BrokerConfig) -> ShardOptions;
-    /// Over how many partitions keys are spread while the topic is not there.
+    /// The partition count for mapping keys while the topic does not exist.
     fn default_partitions(config: &BrokerConfig) -> i32;
 
     fn ask(token: ReplyToken, request: Self::Request) -> Self::Command;
     fn load() -> Self::Command;
     fn unload() -> Self::Command;
-    /// The answer when the shard cannot even be asked.
+    /// The error reply for a request that cannot reach the shard.
     fn refuse(request: &Self::Request, error: ErrorCode) -> Self::Reply;
-    /// The same reply when the records it stood for did not commit.
+    /// Converts a reply whose records failed to commit into an error reply.
     fn failed(reply: Self::Reply, error: ErrorCode) -> Self::Reply;
 
     /// The bytes of a record's key, and of its value unless it is a tombstone.
     fn encode(record: &Self::Record) -> (Vec<u8>, Option<Vec<u8>>);
-    /// A record that changes nothing, here and in Kafka.
+    /// A record that has no effect, in dohle or in Kafka.
     fn nothing() -> Self::Record;
     fn decode(
         key: Option<&[u8]>,
         value: Option<&[u8]>,
     ) -> Result<Decoded<Self::Record>, RecordUnreadable>;
-    /// When everything that it has is looked through for what has expired.
+    /// The time of the next full scan for expired entries.
     fn next_expiry(_soft: &Self::Soft) -> Option<Tick> {
         None
     }
 
-    /// Says in the program's own log what is worth knowing of a record that was stored.
+    /// Logs noteworthy details of a stored record.
     fn tell(_record: &Self::Record) {}
 }
 

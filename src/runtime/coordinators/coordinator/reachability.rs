@@ -8,18 +8,18 @@
 
 use dohle_base::state_machine::Tick;
 
-/// So late comes nobody whose process runs.
+/// A timer that fires this late means that the process was paused.
 const PAUSED_MS: i64 = 2_000;
-/// So long it counts that the replicas in sync have confirmed it, or that they have not.
+/// How long a confirmation by the in-sync replicas, or a failed one, stays valid.
 const ANSWER_COUNTS_MS: i64 = 1_000;
 const ASK_AGAIN_MS: i64 = 100;
 
 #[derive(Debug, Default)]
 pub(super) struct Reachability {
     since: Tick,
-    /// Whether the replicas have confirmed it, and when that was.
+    /// Whether the replicas confirmed the leadership, and when.
     answer: Option<(bool, Tick)>,
-    /// The replicas have been asked: before that no deadline is looked at.
+    /// Deadlines are not checked before this time, because a confirmation is pending.
     rests_until: Tick,
 }
 
@@ -28,7 +28,7 @@ impl Reachability {
         self.rests_until
     }
 
-    /// Whether to ask the replicas. Where they do not answer, one question at a time is enough.
+    /// Whether to request a confirmation from the replicas. After a failed one, allows one request per `ANSWER_COUNTS_MS`.
     pub(super) fn may_ask(&mut self, now: Tick) -> bool {
         match &mut self.answer {
             Some((false, at)) => {
@@ -42,20 +42,20 @@ impl Reachability {
         }
     }
 
-    /// The replicas in sync have taken what it wrote: they know of no other leader.
+    /// A write was committed, so the in-sync replicas know of no other leader.
     pub(super) fn on_confirmed(&mut self, now: Tick) {
         self.answer = Some((true, now));
         self.rests_until = Tick(0);
     }
 
-    /// They have not, and nobody was told anything.
+    /// A write was not committed, so no client got a valid response.
     pub(super) fn on_unconfirmed(&mut self, now: Tick) {
         self.answer = Some((false, now));
         self.since = now;
     }
 
-    /// A deadline is due. Since when it hears everybody; `None`: the replicas have to be asked. `sole_since` is when the time began in which nobody
-    /// else can have coordinated, if that lasts.
+    /// Handles a due deadline. Returns since when clients have been able to reach this coordinator, or `None` if the replicas must first
+    /// confirm its leadership. `sole_since` is the start of the current period, if any, in which no other node can have been the coordinator.
     pub(super) fn on_due(
         &mut self,
         due: Tick,
@@ -83,11 +83,11 @@ mod tests {
 
     #[derive(Debug)]
     enum Step {
-        /// Whether the replicas are asked.
+        /// The expected result of `may_ask`.
         Asks(bool),
         Confirmed,
         Unconfirmed,
-        /// A deadline of this moment, since when nobody else can have coordinated, and since when everybody is heard.
+        /// The current time, which is also the deadline; `sole_since`; and the expected result of `on_due`.
         Due(u64, Option<u64>, Option<u64>),
     }
     use Step::*;

@@ -34,10 +34,10 @@ use dohle_protocol::batch_builder::BatchBuilder;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::NO_SEQUENCE;
 
-/// The replicas in sync are there, or it takes too long for whoever asks.
+/// The timeout for the in-sync replicas to confirm the leadership. It is short because a client is waiting.
 const CONFIRMED_WITHIN_MS: i64 = 1_000;
 
-/// What was appended, and how its commit will be told; `None` when it is committed already.
+/// The result of an append. `commit` is `None` if the batch is already committed.
 #[derive(Debug)]
 pub struct LogAppend {
     pub base_offset: Offset,
@@ -53,26 +53,23 @@ pub trait CoordinatorLog: std::fmt::Debug + Send + Sync + 'static {
         origin: AppendOrigin,
         now: TimestampMs,
     ) -> Result<LogAppend, ErrorCode>;
-    /// Tells when all that is in it now is committed; `None` when it is.
+    /// Returns a receiver that fires when the current log end is committed, or `None` if it already is.
     fn committed(&self) -> Option<oneshot::Receiver<Result<(), ErrorCode>>>;
 
-    /// For how long nobody else can have coordinated what is in it, without a break; `None` where somebody may by now.
+    /// How long this node has certainly been the only coordinator, without interruption. `None` if another node may have taken over.
     fn sole_for(&self) -> Option<Duration>;
 
-    /// The largest batch it takes.
     fn max_batch_bytes(&self) -> usize;
 }
 
-/// How a shard runs.
 #[derive(Debug, Clone)]
 pub struct ShardOptions {
-    /// How long an append may take to be committed before whoever waits is told that it is not.
+    /// How long an append may take to commit before its requests fail.
     pub commit_timeout_ms: i64,
-    /// What its batches are compressed with.
     pub compression: Compression,
 }
 
-/// How far a head of the queue is.
+/// The commit state of a queue entry.
 #[derive(Debug)]
 enum Commit {
     Waiting(oneshot::Receiver<Result<(), ErrorCode>>),
@@ -81,7 +78,7 @@ enum Commit {
     Done,
 }
 
-/// What waits until everything up to one append is committed.
+/// Replies and follow-up work that wait until the log is committed up to one append.
 #[derive(Debug)]
 struct Held<M: ShardMachine> {
     commit: Commit,
@@ -113,19 +110,19 @@ pub struct RunningShard<M: ShardMachine, L> {
     options: ShardOptions,
     started: Instant,
     state: Mutex<State<M>>,
-    /// The queue has a new head, or a deadline has come closer.
+    /// Signals a new head of the queue, or an earlier deadline.
     changed: Notify,
 }
 
 impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
-    /// Makes what was loaded of a partition live, and starts the shard's task.
+    /// Activates a partition's loaded state, and starts the shard's task.
     pub fn start(log: L, options: ShardOptions, hard: M::Hard, soft: M::Soft) -> Arc<Self> {
         let shard = Arc::new(Self::new(log, options, hard, soft));
         tokio::spawn(Arc::clone(&shard).run_task());
         shard
     }
 
-    /// Live, and without a task.
+    /// Creates an active shard without starting its task.
     pub fn new(log: L, options: ShardOptions, hard: M::Hard, soft: M::Soft) -> Self {
         let shard = Self {
             log,
@@ -146,7 +143,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         shard
     }
 
-    /// Asks the shard; the reply comes when it may leave.
+    /// Submits a request, and waits until its reply is released.
     pub async fn request(&self, request: M::Request) -> M::Reply {
         let gone = M::refuse(&request, ErrorCode::NotCoordinator);
         match self.ask(request) {
@@ -155,7 +152,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         }
     }
 
-    /// Where the reply will be; `None` where the shard is not live any more.
+    /// Returns the receiver for the reply, or `None` if the shard is unloaded.
     pub fn ask(&self, request: M::Request) -> Option<oneshot::Receiver<M::Reply>> {
         let mut state = long_work::lock(&self.state);
         if state.unloaded {
@@ -169,7 +166,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         Some(receiver)
     }
 
-    /// Tells the shard something that nobody waits for.
+    /// Submits a command that has no reply.
     pub fn command(&self, command: M::Command) {
         let mut state = long_work::lock(&self.state);
         if !state.unloaded {
@@ -177,7 +174,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         }
     }
 
-    /// The leadership is gone: everybody is told, nothing more is written.
+    /// Called on loss of leadership. Fails all waiting requests, and stops writing.
     pub fn unload(&self) {
         let mut state = long_work::lock(&self.state);
         for held in std::mem::take(&mut state.held) {
@@ -189,8 +186,8 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         self.retire();
     }
 
-    /// The node stops: who waits for something to happen is sent elsewhere, and so is who comes now. What is written is
-    /// answered when it is committed.
+    /// Called on shutdown. Redirects parked and new requests to another coordinator. Requests whose records are already appended get their
+    /// reply on commit.
     pub fn retire(&self) {
         let mut state = long_work::lock(&self.state);
         if state.unloaded {
@@ -205,20 +202,20 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         self.changed.notify_one();
     }
 
-    /// Looks at the state as it is, uncommitted records included.
+    /// Reads the current state, including uncommitted records.
     pub fn look<T>(&self, look: impl FnOnce(&M::Hard, &M::Soft) -> T) -> T {
         let state = long_work::lock(&self.state);
         look(&state.hard, &state.soft)
     }
 
-    /// Waits until what `look` has shown so far cannot be lost any more; whether that came about in time.
+    /// Waits until all state that `look` has shown is committed. Returns false on timeout or failure.
     pub async fn all_is_committed(&self) -> bool {
         let until = self.now().tick.plus_ms(self.options.commit_timeout_ms);
         let mut watched = self.log.committed().map(|commit| (commit, until));
         watched.is_none() || matches!(self.committed(&mut watched).await, Outcome::Committed)
     }
 
-    /// Whether nobody else can coordinate its keys by now.
+    /// Whether it is certain that no other node coordinates this shard's keys.
     pub fn is_sole(&self) -> bool {
         self.log.sole_for().is_some()
     }
@@ -232,7 +229,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         let (head, deadline) = state.next_events();
         let decision = M::decide(&state.hard, &mut state.soft, command, now);
         self.carry_out(state, decision, now);
-        // The task sleeps towards what it knew: wake it only for something sooner.
+        // The task sleeps until the previous deadline, so wake it only for an earlier event.
         let (head_now, deadline_now) = state.next_events();
         let sooner = deadline_now.is_some_and(|at| deadline.is_none_or(|before| at < before));
         if sooner || (head_now && !head) {
@@ -240,12 +237,12 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         }
     }
 
-    /// Does what a decision asks for, and what comes of that.
+    /// Executes a decision, and any decisions that follow from it.
     fn carry_out(&self, state: &mut State<M>, decision: DecisionOf<M>, now: Now) {
         let mut work = VecDeque::from([decision]);
         while let Some(decision) = work.pop_front() {
             let mut appended = self.append(state, &decision, now);
-            // What has records of its own is confirmed by their commit.
+            // If a decision has records, their commit confirms the leadership.
             let mut replies = decision.replies.iter();
             let has_none = matches!(appended, Ok(None));
             let is_sole =
@@ -275,7 +272,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         }
     }
 
-    /// Queues the question whether nobody else coordinates by now.
+    /// Appends a no-op record, whose commit confirms that this node is still the coordinator.
     fn ask_replicas(&self, state: &mut State<M>, now: Now) -> Result<(), ErrorCode> {
         if !state.hearing.may_ask(now.tick) {
             return Err(ErrorCode::NotLeaderOrFollower);
@@ -295,7 +292,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         Ok(())
     }
 
-    /// Appends and replays a decision's records. `Ok(None)`: there were none.
+    /// Appends and replays a decision's records. Returns `Ok(None)` if it has none.
     fn append(
         &self,
         state: &mut State<M>,
@@ -358,7 +355,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         })
     }
 
-    /// One batch of as many records as fit (at least one), and how many those are.
+    /// Builds a batch of as many records as fit, but at least one. Also returns their count.
     fn batch(
         &self,
         records: &[M::Record],
@@ -375,7 +372,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         let mut count = 0;
         for record in records {
             let (key, value) = M::encode(record);
-            // Length, attributes, deltas and no headers take less than this.
+            // 40 bytes is an upper bound on the length, attributes, deltas and empty header list.
             let size = key.len() + value.as_ref().map_or(0, Vec::len) + 40;
             if count > 0 && batch.uncompressed_bytes() + size > limit {
                 break;
@@ -386,7 +383,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         (batch.build(), count)
     }
 
-    /// Queues what has to wait for a commit: its own, or all those before it.
+    /// Queues replies and follow-up work until their own append, or all earlier appends, have committed.
     fn hold(
         &self,
         state: &mut State<M>,
@@ -404,7 +401,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
                 last.replies.extend(replies);
                 return;
             }
-            // What was loaded, or did not commit in time, may still be lost.
+            // Loaded records, and records whose commit timed out, may still be lost.
             commit = self.log.committed().map(Commit::Waiting);
             if commit.is_none() {
                 for (token, reply) in replies {
@@ -462,7 +459,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         self.started + Duration::from_millis(tick.0)
     }
 
-    /// Waits for the watched append, or for nothing when there is none.
+    /// Waits for the watched append. Never completes if there is none.
     async fn committed(
         &self,
         watched: &mut Option<(oneshot::Receiver<Result<(), ErrorCode>>, Tick)>,
@@ -478,7 +475,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         }
     }
 
-    /// What the task would do now, for who has time in his own hands.
+    /// Does the task's pending work synchronously, for callers that control the clock.
     #[cfg(any(test, feature = "test-hooks"))]
     pub fn turn(&self) {
         loop {
@@ -511,17 +508,17 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
     fn head_ended(&self, outcome: Outcome) {
         let mut state = long_work::lock(&self.state);
         if state.unloaded {
-            // Nothing follows from it any more.
+            // The shard is unloaded, so there is no follow-up work.
             state.answer_head(outcome);
             return;
         }
         let now = self.now();
-        // Even when nothing was left open: later appends may have been committed with this one.
+        // Also needed without follow-up work: later appends may have committed together with this one.
         let decision = state.release_head(outcome, now).unwrap_or_default();
         self.carry_out(&mut state, decision, now);
     }
 
-    /// Shards that were loaded together look for what has expired together, and each may have much.
+    /// Expiry scans run as long work: shards that were loaded together scan at the same time, and each scan can be large.
     async fn fire_in_its_place(self: &Arc<Self>) {
         let expiry = self.look(|_, soft| M::next_expiry(soft));
         if expiry.is_none_or(|due| due > self.now().tick) {
@@ -547,7 +544,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
                     let State { hard, soft, .. } = &mut *state;
                     M::on_deadline(hard, soft, now, heard_since)
                 }
-                // Where it cannot even be asked, it is tried again.
+                // If the confirmation cannot be requested now, it is retried later.
                 None => {
                     let _ = self.ask_replicas(&mut state, now);
                     DecisionOf::<M>::default()
@@ -573,7 +570,7 @@ impl From<LogAppend> for Commit {
 impl<M: ShardMachine> State<M> {
     fn answer(&mut self, token: ReplyToken, reply: M::Reply) {
         if let Some(sender) = self.waiting.remove(&token) {
-            // A client that is gone needs no answer.
+            // The client may have disconnected.
             let _ = sender.send(reply);
         }
     }
@@ -605,14 +602,14 @@ impl<M: ShardMachine> State<M> {
         }
     }
 
-    /// What waited only for those before it.
+    /// Releases the entries that waited only for earlier entries.
     fn release_done(&mut self) {
         while self.head_is_done() {
             self.answer_head(Outcome::Committed);
         }
     }
 
-    /// The head's append has ended: its replies leave, and what it left open goes on.
+    /// Handles the outcome of the first queued append: sends its replies, and resumes its follow-up work.
     fn release_head(&mut self, outcome: Outcome, now: Now) -> Option<DecisionOf<M>> {
         match outcome {
             Outcome::Committed => self.hearing.on_confirmed(now.tick),

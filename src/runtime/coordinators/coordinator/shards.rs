@@ -30,7 +30,7 @@ use dohle_base::types::{AppendOrigin, LeaderEpoch, NodeId, PartitionId, Timestam
 use dohle_controller::topic_image::TopicImage;
 use dohle_group::partition_for;
 
-/// A partition of an internal topic as one reign over it sees it.
+/// A partition of an internal topic, during one leadership term.
 pub struct LedPartition {
     partition: Arc<Partition>,
     reign: LeaderEpoch,
@@ -42,7 +42,7 @@ impl LedPartition {
     }
 }
 
-/// Its name, for lines of the log.
+/// Shows the partition's name, for log messages.
 impl std::fmt::Debug for LedPartition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} led since epoch {}", self.partition, self.reign)
@@ -86,10 +86,10 @@ pub type Shard<M> = RunningShard<M, LedPartition>;
 
 #[derive(Debug)]
 enum State<M: ShardMachine> {
-    /// With what it was told since the load began.
+    /// Holds the commands that arrived since loading began.
     Loading(Vec<M::Command>),
     Active(Arc<Shard<M>>),
-    /// Its records cannot be read: another broker may do better.
+    /// The records cannot be read here. Another broker may be able to read them.
     Failed,
 }
 
@@ -104,21 +104,21 @@ pub struct LedShards<M: ShardMachine> {
     me: NodeId,
     config: Arc<ArcSwap<BrokerConfig>>,
     partitions: Arc<Partitions>,
-    /// Commits are applied on a thread outside of the runtime.
+    /// Needed because metadata commits are applied on a thread outside the runtime.
     runtime: tokio::runtime::Handle,
     slots: RwLock<HashMap<PartitionId, Slot<M>>>,
-    /// How many partitions keys are spread over: 0 until the topic is there.
+    /// The topic's partition count, or 0 until the topic exists.
     partition_count: RwLock<i32>,
-    /// Who is told of shards that begin.
+    /// Receives each shard when it becomes active.
     begun: RwLock<Option<UnboundedSender<Arc<Shard<M>>>>>,
-    /// Written under the lock of the slots.
+    /// Written only while `slots` is locked.
     retired: AtomicBool,
     loads: Arc<Semaphore>,
     steps: Arc<Semaphore>,
 }
 
 impl<M: ShardMachine> LedShards<M> {
-    /// To be called within the runtime that the shards are to run on.
+    /// Must be called within the runtime on which the shards will run.
     pub fn new(
         me: NodeId,
         config: Arc<ArcSwap<BrokerConfig>>,
@@ -133,26 +133,25 @@ impl<M: ShardMachine> LedShards<M> {
             partition_count: RwLock::new(0),
             begun: RwLock::new(None),
             retired: AtomicBool::new(false),
-            // More would leave the rest of a start, or of a failover, little of the processors.
+            // More concurrent loads would starve the rest of startup or failover of CPU time.
             loads: Arc::new(Semaphore::new(long_work::processors().max(4))),
             steps: Arc::new(Semaphore::new(1)),
         })
     }
 
-    /// From now on every shard that begins to serve comes out there.
+    /// Returns a channel that receives every shard that becomes active from now on.
     pub fn tell_of_begun(&self) -> UnboundedReceiver<Arc<Shard<M>>> {
         let (sender, receiver) = unbounded_channel();
         *self.begun.write() = Some(sender);
         receiver
     }
 
-    /// The topic is gone.
     pub fn topic_deleted(&self) {
         *self.partition_count.write() = 0;
         self.stop_all();
     }
 
-    /// Stops every shard; whoever waits is sent elsewhere.
+    /// Stops every shard, and redirects waiting requests to another coordinator.
     fn stop_all(&self) {
         let slots: Vec<Slot<M>> = self.slots.write().drain().map(|(_, slot)| slot).collect();
         for slot in slots {
@@ -160,7 +159,7 @@ impl<M: ShardMachine> LedShards<M> {
         }
     }
 
-    /// The node stops: nothing is coordinated here any more. What is written already is answered once it is safe.
+    /// Stops coordinating, on shutdown. Requests whose records are already appended get their reply on commit.
     pub fn retire(&self) {
         let slots: Vec<Slot<M>> = {
             let mut slots = self.slots.write();
@@ -174,7 +173,7 @@ impl<M: ShardMachine> LedShards<M> {
         }
     }
 
-    /// Starts and stops shards so that they are those this node leads; whether any begins.
+    /// Starts and stops shards to match the partitions that this node leads. Returns whether any shard was started.
     pub fn lead(self: &Arc<Self>, topic: &TopicImage) -> bool {
         *self.partition_count.write() = i32::try_from(topic.partition_count()).unwrap_or(i32::MAX);
         let mut begins = false;
@@ -211,11 +210,11 @@ impl<M: ShardMachine> LedShards<M> {
         begins
     }
 
-    /// On a thread that may block, once it is its turn.
+    /// Runs `work` on a blocking thread, once it has a permit from `turns`.
     fn beside(&self, turns: &Arc<Semaphore>, work: impl FnOnce() + Send + 'static) {
         let turns = Arc::clone(turns);
         self.runtime.spawn(async move {
-            // It is never closed.
+            // The semaphore is never closed.
             let turn = turns.acquire_owned().await;
             tokio::task::spawn_blocking(move || {
                 work();
@@ -224,7 +223,7 @@ impl<M: ShardMachine> LedShards<M> {
         });
     }
 
-    /// Rebuilds a partition's state, and makes it live unless the reign is over by then.
+    /// Rebuilds a partition's state, and activates it unless the leadership term has ended meanwhile.
     fn load(self: Arc<Self>, index: PartitionId, reign: LeaderEpoch) {
         let partition = match self.partitions.by_name(M::TOPIC, index) {
             Ok(partition) => partition,
@@ -238,7 +237,7 @@ impl<M: ShardMachine> LedShards<M> {
             }
             Err(error) => return self.fail(index, reign, &error),
         };
-        // Without the lock of the slots, which every request needs: all of this grows with the state.
+        // This work grows with the state, so do not hold the `slots` lock, which every request needs.
         let Some(mut told) = self.take_told(index, reign, None) else {
             return;
         };
@@ -276,7 +275,7 @@ impl<M: ShardMachine> LedShards<M> {
         });
     }
 
-    /// What a shard that loads was told since the last call; `None` where its reign is over. One that is ready serves once it has heard everything.
+    /// Takes the commands queued for a loading shard, or returns `None` if its leadership term has ended. Activates `ready` once the queue is empty.
     fn take_told(
         &self,
         index: PartitionId,
@@ -291,7 +290,7 @@ impl<M: ShardMachine> LedShards<M> {
         let told = std::mem::take(told);
         if let Some(shard) = ready.filter(|_| told.is_empty()) {
             if let Some(begun) = &*self.begun.read() {
-                // Nobody listens any more when the node stops.
+                // The receiver is dropped on shutdown.
                 let _ = begun.send(Arc::clone(shard));
             }
             slot.state = State::Active(Arc::clone(shard));
@@ -312,14 +311,14 @@ impl<M: ShardMachine> LedShards<M> {
         }
     }
 
-    /// Tells every shard something; those that load hear it afterwards.
+    /// Sends a command to every shard. Loading shards get it after the load.
     pub fn tell_all(&self, command: &M::Command) {
         for shard in self.tell_loading(std::slice::from_ref(command)) {
             shard.command(command.clone());
         }
     }
 
-    /// The same of what takes long and can wait. A thread beside tells it, and requests get in between two steps.
+    /// Like `tell_all`, for slow work that is not urgent. A background thread sends the commands, and requests can run between them.
     pub(crate) fn tell_all_in_steps(&self, steps: Vec<M::Command>) {
         let shards = self.tell_loading(&steps);
         if shards.is_empty() {
@@ -332,7 +331,7 @@ impl<M: ShardMachine> LedShards<M> {
         });
     }
 
-    /// The shards that are loaded remain to be told.
+    /// Queues the commands for loading shards. Returns the active shards, to which the caller must send them.
     fn tell_loading(&self, commands: &[M::Command]) -> Vec<Arc<Shard<M>>> {
         let mut loaded = Vec::new();
         for slot in self.slots.write().values_mut() {
@@ -362,7 +361,7 @@ impl<M: ShardMachine> LedShards<M> {
         }
     }
 
-    /// Every shard that is loaded, with its partition, in order; or that one is still loading.
+    /// Returns the loaded shards by partition. Fails if any shard is still loading.
     pub fn shards(&self) -> Result<BTreeMap<PartitionId, Arc<Shard<M>>>, ErrorCode> {
         let slots = self.slots.read();
         let mut shards = BTreeMap::new();
@@ -378,7 +377,7 @@ impl<M: ShardMachine> LedShards<M> {
         Ok(shards)
     }
 
-    /// Asks the coordinator of a partition. Where that may have an heir, it is soon known who it is.
+    /// Sends a request to a partition's shard. If another node may have taken over, first waits briefly for the lease.
     pub async fn request_of(&self, index: PartitionId, request: M::Request) -> M::Reply {
         if self.shard(index).is_ok_and(|shard| !shard.is_sole()) {
             self.partitions.isr_changes().lease().wait().await;
@@ -389,7 +388,7 @@ impl<M: ShardMachine> LedShards<M> {
         }
     }
 
-    /// The shards that are loaded, whatever the others do.
+    /// Returns the loaded shards, ignoring those that are loading or have failed.
     pub fn active(&self) -> Vec<Arc<Shard<M>>> {
         let slots = self.slots.read();
         let shards = slots.values().filter_map(|slot| match &slot.state {

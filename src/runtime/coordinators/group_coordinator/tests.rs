@@ -62,7 +62,7 @@ impl TestNode {
         self.groups.apply(&Arc::new(self.image.clone()), delta);
     }
 
-    /// Both partitions get this leader, under a new epoch.
+    /// Makes `leader` the leader of both partitions, in a new epoch.
     fn elect(&mut self, leader: NodeId) {
         let topic_id = self.image.topic_id(CONSUMER_OFFSETS).unwrap();
         for index in 0..2 {
@@ -84,7 +84,7 @@ impl TestNode {
         }
     }
 
-    /// Asks, flushing what is appended until the answer is there.
+    /// Sends a request, and keeps flushing until the reply arrives.
     async fn ask(&self, group: &str, request: Request) -> Reply {
         let (groups, group) = (Arc::clone(&self.groups), group.to_owned());
         let asked = tokio::spawn(async move { groups.request(&group, request).await });
@@ -223,7 +223,7 @@ async fn a_new_leader_knows_what_was_committed() {
     node.elect(ME);
     node.loaded().await;
     assert_eq!(node.offsets("a").await, [200]);
-    // The next reign of the same leader is another one.
+    // Re-electing the same leader starts a new leadership term.
     node.elect(ME);
     node.loaded().await;
     assert_eq!(node.offsets("a").await, [200]);
@@ -231,7 +231,7 @@ async fn a_new_leader_knows_what_was_committed() {
     assert_eq!(node.offsets("a").await, [201]);
 }
 
-/// A follower is exchanged, for example.
+/// This happens when a follower is replaced, for example.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_epoch_of_the_same_leader_loads_nothing_again() {
     let mut node = TestNode::start().await;
@@ -284,7 +284,7 @@ async fn offsets_of_deleted_topics_are_hidden_at_once_and_removed_beside() {
         count
     };
 
-    // While the log takes no tombstone, the commit is applied all the same.
+    // The metadata commit is applied even while the log cannot accept tombstones.
     let log = node
         .partitions
         .by_name(CONSUMER_OFFSETS, node.groups.partition_of("a"))

@@ -4,11 +4,11 @@ use std::sync::{Arc, OnceLock};
 
 use crate::node::Node;
 
-/// Requests on their way hold it, too: the last one to let go ends the sessions.
+/// In-flight requests also hold a reference. Dropping the last one closes the connection's sessions.
 #[derive(Debug, Clone, Default)]
 pub struct ShareConnection(Arc<OnceLock<Opened>>);
 
-/// Since the first session was begun on it.
+/// Created with the connection's first session.
 #[derive(Debug)]
 struct Opened {
     id: u64,
@@ -16,7 +16,7 @@ struct Opened {
 }
 
 impl ShareConnection {
-    /// What sessions that are begun now are known by.
+    /// The id that ties new sessions to this connection.
     pub fn id(&self, node: &Arc<Node>) -> u64 {
         let opened = self.0.get_or_init(|| Opened {
             id: rand::random(),

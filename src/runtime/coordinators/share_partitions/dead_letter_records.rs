@@ -13,16 +13,16 @@ use dohle_base::types::{LeaderEpoch, Offset, TopicPartition};
 use dohle_client::{Fetched, each_record};
 
 const READ_BYTES: usize = 1 << 20;
-/// What is kept of one read. A batch is unpacked again for what is left of it.
+/// The most decompressed bytes kept per read. A batch is decompressed again for its remaining records.
 const UNPACKED_BYTES: usize = 8 << 20;
-/// Headers of dead letters begin so.
+/// The prefix of dead letter headers.
 const OURS: &[u8] = b"__dlq.errors.";
 
-/// Records by their offsets, as far as they are there and no larger than wanted.
+/// Records by offset. Missing and oversized records are omitted.
 #[derive(Default)]
 pub(super) struct Copies {
     pub(super) copies: BTreeMap<i64, Copy>,
-    /// The first offset that was not looked at; none where the rest cannot be read.
+    /// The first offset that was not examined, or `None` if the rest is unreadable.
     pub(super) until: Option<i64>,
 }
 
@@ -41,7 +41,7 @@ impl Copy {
     }
 }
 
-/// From one offset to another, both included. An error may go away; what is deleted or damaged stays so, and has no copy.
+/// Reads an inclusive range of offsets. Errors may be temporary. Deleted and damaged records are not errors; they have no copy.
 pub(super) async fn read(
     partition: &Arc<Partition>,
     (first, last): (i64, i64),

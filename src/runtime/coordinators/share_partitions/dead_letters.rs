@@ -17,16 +17,16 @@ use dohle_controller::command::{ApiError, ConfigEntry};
 use dohle_controller::records::ConfigResourceType;
 use dohle_protocol::record::Header;
 
-/// After so long it is begun again, by the group's options and the brokers of that time.
+/// After this timeout, the write restarts with the current group config and brokers.
 const WITHIN: Duration = Duration::from_secs(30);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Letters are sent together up to about so many bytes, and so many of them.
+/// The approximate limits on the size and record count of a batch of dead letters.
 const BATCH_BYTES: usize = 128 << 10;
 const BATCH_LETTERS: i64 = 1_000;
-/// What the topic of a dead letter queue has to have set.
+/// The topic config that a dead letter queue must enable.
 const IS_QUEUE: &str = "errors.deadletterqueue.group.enable";
 
-/// Records that are alike: first, last, and how often they were delivered.
+/// A range of records with the same delivery count: first offset, last offset and that count.
 pub(super) type Dead = (i64, i64, i16);
 
 #[derive(Debug, thiserror::Error)]
@@ -56,13 +56,13 @@ enum DeadLetterError {
 }
 
 impl DeadLetterError {
-    /// Whether the same may go well later, without anybody setting anything right.
+    /// Whether a retry can succeed without operator action.
     fn is_passing(&self) -> bool {
         match self {
             Self::Internal(_) | Self::Prefix(..) | Self::Missing(_) | Self::NoQueue(_) => false,
             Self::NoWay(_) => false,
             Self::NotMade(_, refusal) => refusal.error.is_retriable(),
-            // A broker that has just started again has another key.
+            // A broker that has just restarted has a new key.
             Self::Client(ClientError::Connection { .. } | ClientError::Login { .. }) => true,
             Self::Client(error) => error.is_retriable(),
             Self::Unread(_) | Self::TooLong => true,
@@ -74,7 +74,7 @@ impl DeadLetterError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DeadLetterOutcome {
     Written,
-    /// The letter says where it is: it is gone, or with its copy the letter was too large.
+    /// The dead letter only has the record's location, because the record is gone or too large to copy.
     WithoutRecord,
     Lost,
 }
@@ -91,12 +91,12 @@ impl DeadLetterOutcome {
     }
 }
 
-/// Of one record.
+/// The dead letter for one record.
 struct Letter {
     offset: i64,
     context: [(&'static str, String); 6],
     copy: Option<Copy>,
-    /// It was to have one.
+    /// A copy of the record was wanted, but is unavailable.
     lacks_copy: bool,
 }
 
@@ -104,12 +104,12 @@ struct Letter {
 struct Queue<'a> {
     producer: Producer<'a>,
     partition: i32,
-    /// It takes no larger batch.
+    /// The largest batch that the topic accepts.
     max_bytes: usize,
 }
 
 impl Queue<'_> {
-    /// As one batch.
+    /// Sends the letters as one batch.
     async fn send(&mut self, letters: &[Letter], has_copies: bool) -> Result<(), ClientError> {
         for letter in letters {
             let copy = letter.copy.as_ref().filter(|_| has_copies);
@@ -134,7 +134,7 @@ impl Queue<'_> {
         self.producer.flush(&mut Vec::new()).await
     }
 
-    /// `None`: they are to be sent in smaller parts, so that one that is refused takes no other along.
+    /// Returns `None` if the letters must be split up, so that one rejected letter does not fail the others.
     async fn take(&mut self, letters: &[Letter]) -> Result<Option<DeadLetterOutcome>, ClientError> {
         let copies = letters.iter().filter_map(|letter| letter.copy.as_ref());
         let bytes: usize = copies.map(Copy::bytes).sum();
@@ -145,7 +145,7 @@ impl Queue<'_> {
             };
             match error.code() {
                 Some(ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge) => {}
-                // A compacted queue takes none without a key.
+                // A compacted topic rejects records without a key.
                 Some(ErrorCode::InvalidRecord) => {}
                 _ => return Err(error),
             }
@@ -164,10 +164,10 @@ impl Queue<'_> {
 }
 
 impl LedShare {
-    /// What is left of them afterwards is for the next time.
+    /// Writes dead letters for the records. Any that remain are retried on the next call.
     pub(super) async fn bury(&self, node: &Arc<Node>, dead: Vec<Dead>) {
         let options = node.share_options(&self.key.group);
-        // It had one when the records were given up.
+        // The group's dead letter queue was unset after the records were marked for it.
         if options.config.errors_deadletterqueue_topic_name.is_empty() {
             for (first, last, _) in dead {
                 self.archive(first, last);
@@ -185,7 +185,7 @@ impl LedShare {
                 }
                 node.shares.carrier.lock().take();
                 tokio::time::sleep(RETRY_AFTER).await;
-                // Its group may be deleted meanwhile.
+                // The group may have been deleted meanwhile.
                 self.end_if_outdated(node).await;
             }
             Err(error) => {
@@ -198,7 +198,7 @@ impl LedShare {
         }
     }
 
-    /// How many of them were still waiting for it. Where the partition is served elsewhere by now, they are buried there.
+    /// Returns how many of the records were still waiting to be archived. If the partition has moved, its new leader writes their dead letters.
     fn archive(&self, first: i64, last: i64) -> u64 {
         let count = self.with(|machine| {
             let waiting = machine.to_bury();
@@ -239,7 +239,7 @@ impl LedShare {
             let why = match self.with(|machine| machine.is_rejected(first, &options.limits)) {
                 Ok(Some(true)) => "Offset rejected by client.",
                 Ok(Some(false)) => "Offset delivery count exceeded the threshold.",
-                // Whoever serves it now buries them.
+                // The share partition's new owner writes the dead letters.
                 Ok(None) | Err(_) => return Ok(()),
             };
             let mut next = first;
@@ -274,7 +274,7 @@ impl LedShare {
         Ok(self.post(node, &mut queue, &letters).await?)
     }
 
-    /// In their order; each is archived as soon as it is there.
+    /// Sends the letters in order, and archives each record as soon as its letter is written.
     async fn post(
         &self,
         node: &Node,
@@ -334,7 +334,7 @@ fn carrier(node: &Node) -> Result<Arc<Client>, DeadLetterError> {
     Ok(Arc::clone(kept.insert(Arc::new(client))))
 }
 
-/// The topic, which is made where that is allowed.
+/// Validates the dead letter topic, and creates it if that is allowed.
 async fn queue(node: &Node, name: &str) -> Result<String, DeadLetterError> {
     let name = name.to_owned();
     let config = node.config();

@@ -23,11 +23,11 @@ use dohle_group::share::session::Place;
 use dohle_log::{AbortedTxn, FetchedSlice, Reads};
 use dohle_protocol::record_batch::Batches;
 
-/// Of one partition at a time: a member comes back for more sooner than it has dealt with so much.
+/// The most bytes read from one partition at a time. A member fetches again before it has processed this much.
 const PARTITION_BYTES: usize = 1 << 20;
-/// Less is not worth saving.
+/// The smallest read. Reading less saves nothing.
 const LEAST_BYTES: usize = 64 << 10;
-/// A read that only found records that nobody gets is followed by another one so often.
+/// The limit on consecutive reads that find no deliverable records.
 const READS: usize = 16;
 
 pub struct ShareFetch {
@@ -40,7 +40,7 @@ pub struct ShareFetch {
     pub max_bytes: usize,
 }
 
-/// Records that the member has now.
+/// Records that the member has acquired.
 #[derive(Debug, Default)]
 pub struct Fetched {
     pub records: Bytes,
@@ -53,10 +53,10 @@ struct Target {
     share: Result<Arc<LedShare>, ErrorCode>,
 }
 
-/// What came of looking for records.
+/// The result of trying to acquire records.
 enum Taken {
     Records(Fetched),
-    /// None now; and what the log looked like, where it was read.
+    /// No records are available. Holds the result of the read, if there was one.
     Nothing(Option<ReadOutcome>),
 }
 
@@ -131,7 +131,7 @@ impl Reader<'_> {
         let led: Vec<(&str, PartitionId)> = led.collect();
         let certain = self.node.led_for_certain(&led).await;
         for Target { place, share } in targets {
-            // Another leader may have given out the same records, and have seen them acknowledged.
+            // Another leader may already have delivered these records and received their acknowledgements.
             let share = share.as_ref().map_err(|code| *code).and_then(|share| {
                 let partition = &share.partition;
                 let epoch = certain.epoch_of(&partition.topic, partition.index);
@@ -162,7 +162,7 @@ impl Reader<'_> {
         for _ in 0..READS {
             let taken = self.take_some(share, wanted, left, &mut record_bytes);
             let taken = taken.await?;
-            // Its locks end some time, and what was passed over is to be stored.
+            // The task must schedule the expiry of the new locks, and store the offsets that were skipped.
             if !matches!(taken, Some(Taken::Nothing(_))) {
                 share.look_again();
             }
@@ -182,7 +182,7 @@ impl Reader<'_> {
         Ok(Fetched::default())
     }
 
-    /// `None`: something has changed, and another look is worth it.
+    /// Returns `None` if the state has changed and the caller should retry.
     async fn take_some(
         &self,
         share: &LedShare,
@@ -201,7 +201,7 @@ impl Reader<'_> {
         let Some((from, end)) = span?.flatten() else {
             return Ok(Some(Taken::Nothing(None)));
         };
-        // What is to be delivered again lies among what others have.
+        // Records to redeliver are interleaved with records that other members hold.
         let max_bytes = left.min(worth_reading(end - from + wanted.records, *record_bytes));
         let outcome = match self.read(&share.partition, from, max_bytes).await {
             Ok(outcome) => outcome,
@@ -239,7 +239,7 @@ impl Reader<'_> {
         })))
     }
 
-    /// The log does not have the offset that is to be read next.
+    /// Handles a next fetch offset that is outside the log.
     async fn find_log(&self, share: &LedShare, from: i64) -> Result<Option<Taken>, ErrorCode> {
         let log = share
             .partition
@@ -286,7 +286,7 @@ impl Reader<'_> {
         }
     }
 
-    /// What there is to be given out, as far as it is known without the disk.
+    /// The bytes available for delivery, as far as is known without disk I/O.
     fn readable_bytes(&self, targets: &[Target]) -> usize {
         let shares = targets
             .iter()
@@ -307,7 +307,7 @@ impl Reader<'_> {
                     share.partition.watch(self.waiter, &outcome);
                     outcome.slice.map_or(0, |slice| slice.len as usize)
                 }
-                // What has to be looked up on the disk is old, and much.
+                // An offset that needs a disk lookup is old, so plenty of data follows it.
                 Err(_) => self.fetch.min_bytes,
             }
         });
@@ -315,14 +315,14 @@ impl Reader<'_> {
     }
 }
 
-/// Bytes that most likely have so many records. What is read beyond them is read again for the next member.
+/// Estimates the bytes needed for `records` records. Any excess has to be read again for the next member.
 fn worth_reading(records: i64, record_bytes: Option<usize>) -> usize {
     let records = usize::try_from(records).unwrap_or(0);
     let likely = record_bytes.map_or(usize::MAX, |bytes| bytes.saturating_mul(records));
     likely.saturating_mul(2).clamp(LEAST_BYTES, PARTITION_BYTES)
 }
 
-/// What is in memory is read at once; the disk is waited for on another thread.
+/// Reads cached data directly, and other data on a blocking thread.
 pub(super) async fn bytes_of(slice: &FetchedSlice) -> Result<Bytes, ErrorCode> {
     let mut bytes = vec![0; slice.len as usize];
     if read_exact_cached_at(&*slice.file, &mut bytes, slice.position).is_ok() {
@@ -343,7 +343,7 @@ pub(super) async fn bytes_of(slice: &FetchedSlice) -> Result<Bytes, ErrorCode> {
     }
 }
 
-/// Each batch and where it lies; those of the transactions that were aborted are marked.
+/// Returns each batch with its byte range. Batches of aborted transactions are marked.
 fn batches_of(bytes: &Bytes, aborted: &[AbortedTxn]) -> Vec<(ReadBatch, std::ops::Range<usize>)> {
     let mut begins: Vec<(Offset, ProducerId)> = aborted
         .iter()
@@ -354,7 +354,7 @@ fn batches_of(bytes: &Bytes, aborted: &[AbortedTxn]) -> Vec<(ReadBatch, std::ops
     let mut open: Vec<ProducerId> = Vec::new();
     let mut at = 0;
     let mut batches = Vec::new();
-    // What does not end here is read next time.
+    // An incomplete last batch is left for the next read.
     for (header, batch) in Batches::new(bytes).map_while(Result::ok) {
         while let Some((_, producer)) = begins.next_if(|(first, _)| *first <= header.last_offset())
         {
@@ -363,7 +363,7 @@ fn batches_of(bytes: &Bytes, aborted: &[AbortedTxn]) -> Vec<(ReadBatch, std::ops
         let is_data = header.is_transactional() && !header.is_control();
         let is_aborted = is_data && open.contains(&header.producer_id);
         if header.is_control() {
-            // The next transaction of the producer is another one.
+            // The producer's next batch belongs to a new transaction.
             open.retain(|producer| *producer != header.producer_id);
         }
         let read = ReadBatch {
@@ -377,7 +377,7 @@ fn batches_of(bytes: &Bytes, aborted: &[AbortedTxn]) -> Vec<(ReadBatch, std::ops
     batches
 }
 
-/// A member in the lists of its partitions; leaves them when dropped, however the wait ends.
+/// A member's entry in the waiter lists of its partitions. Removed on drop, however the wait ends.
 struct Waiting<'a> {
     targets: &'a [Target],
     waiter: Arc<FetchWaiter>,

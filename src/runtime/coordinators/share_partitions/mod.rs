@@ -43,7 +43,7 @@ use dohle_group::share::limits;
 use dohle_group::share::partition::{Limits, Tally};
 use dohle_group::share::session::{SessionKey, ShareSessions};
 
-/// The level of `share.version` that has dead letter queues.
+/// The `share.version` level that enables dead letter queues.
 const WITH_DEAD_LETTERS: i16 = 2;
 
 #[derive(Debug)]
@@ -54,9 +54,9 @@ pub struct SharePartitions {
     led: Mutex<BTreeMap<ShareKey, Arc<LedShare>>>,
     tally: Mutex<Tally>,
     letters: Mutex<BTreeMap<DeadLetterOutcome, u64>>,
-    /// Of share partitions that cannot be loaded.
+    /// Limits log messages about share partitions that fail to load.
     unloaded: LogLimit,
-    /// Carries dead letters, until it fails or the brokers change.
+    /// The client that writes dead letters. Dropped when it fails or the brokers change.
     carrier: Mutex<Option<Arc<Client>>>,
     unburied: LogLimit,
 }
@@ -76,12 +76,12 @@ impl SharePartitions {
         })
     }
 
-    /// What locks are measured by.
+    /// The clock for acquisition locks.
     pub fn now(&self) -> Tick {
         clock::now_since(self.started).tick
     }
 
-    /// The share partition of a group in a partition that is led here; the first one to ask has it loaded.
+    /// Returns a group's share partition for a locally led partition. The first call starts loading it.
     pub fn lead(
         self: &Arc<Self>,
         node: &Arc<Node>,
@@ -102,12 +102,12 @@ impl SharePartitions {
         Ok(begun)
     }
 
-    /// One that somebody has asked for already.
+    /// Returns the share partition only if it is already in memory.
     pub fn known(&self, key: &ShareKey) -> Option<Arc<LedShare>> {
         self.led.lock().get(key).cloned()
     }
 
-    /// Lets go of a share partition, unless another one has its place.
+    /// Removes a share partition, unless it has already been replaced.
     fn forget(&self, share: &Arc<LedShare>) {
         let mut led = self.led.lock();
         if led
@@ -127,19 +127,18 @@ impl SharePartitions {
         own.map(|(_, share)| Arc::clone(share)).collect()
     }
 
-    /// A member has begun a session: it is not to be served by what a group of this name knew before.
+    /// Called when a member opens a session. Discards state from an earlier group with the same id.
     pub async fn opened(&self, node: &Node, member: &SessionKey) {
         let shares = self.of_group(&member.group);
         join_all(shares.iter().map(|share| share.end_if_outdated(node))).await;
     }
 
-    /// A member ends its session.
     pub fn close(&self, node: &Node, member: &SessionKey) {
         self.sessions.lock().close(member);
         self.release(node, member);
     }
 
-    /// A member has no session any more: what it had is for the others.
+    /// Releases the records of a member whose session has ended.
     fn release(&self, node: &Node, member: &SessionKey) {
         let limits = node.share_options(&member.group).limits;
         for share in self.of_group(&member.group) {
@@ -147,10 +146,10 @@ impl SharePartitions {
         }
     }
 
-    /// Lets go of a share partition where nobody of its group is connected any more; whether that is so.
+    /// Removes an idle share partition if no member of its group is connected. Returns whether it did.
     fn retire(&self, share: &Arc<LedShare>) -> bool {
         let mut led = self.led.lock();
-        // Who comes from now on begins a session first.
+        // Any later member has to open a session first.
         let is_read = self.sessions.lock().has_group(&share.key.group);
         if is_read || !share.end_if_idle() {
             return false;
@@ -164,7 +163,7 @@ impl SharePartitions {
         true
     }
 
-    /// Acts on a commit, after the partitions have: what is led elsewhere now is served there.
+    /// Applies a metadata commit, after the partitions have applied it. Drops share partitions whose leadership has moved.
     pub fn apply(&self, image: &MetadataImage, delta: &MetadataDelta) {
         if !delta.brokers.is_empty() {
             self.carrier.lock().take();
@@ -191,7 +190,7 @@ impl SharePartitions {
         });
     }
 
-    /// Group, topic and partition of each, with how many offsets are under way.
+    /// Visits each share partition with its number of in-flight offsets.
     pub fn for_each(&self, mut each: impl FnMut(&ShareKey, i64)) {
         for (key, share) in self.led.lock().iter() {
             each(key, share.in_flight());
@@ -216,7 +215,7 @@ impl SharePartitions {
     }
 }
 
-/// What a group has set, and what its share partitions are held to.
+/// A group's config, and the resulting limits for its share partitions.
 #[derive(Debug)]
 pub struct ShareOptions {
     pub config: GroupConfig,
@@ -224,7 +223,7 @@ pub struct ShareOptions {
 }
 
 impl Node {
-    /// The options of a share group as they apply now.
+    /// The current options of a share group.
     pub fn share_options(&self, group_id: &str) -> ShareOptions {
         let (image, broker) = (self.metadata(), self.config());
         let overrides = image.configs(ConfigResourceType::Group, group_id);

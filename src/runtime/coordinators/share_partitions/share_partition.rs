@@ -23,30 +23,30 @@ use dohle_group::share::coordinator::{
 };
 use dohle_group::share::partition::{Acknowledgement, Limits, SharePartition, Write};
 
-/// After a write that failed.
+/// The backoff after a failed write.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// Told to a member when what it said is stored, or cannot be.
+/// The result of storing a member's acknowledgements.
 pub type Stored = Result<(), ErrorCode>;
 
 #[derive(Debug)]
 enum Phase {
     Loading,
     Active(Box<SharePartition>),
-    /// It is served elsewhere, or by another one here.
+    /// Another broker, or a newer local instance, serves the share partition.
     Over(ErrorCode),
 }
 
 #[derive(Debug)]
 struct State {
     phase: Phase,
-    /// Writes of an earlier one are refused.
+    /// Writes with an earlier state epoch are rejected.
     state_epoch: i32,
-    /// Offsets that are stored as done with; -1 while nothing is stored.
+    /// The number of offsets that are stored as complete; -1 while nothing is stored.
     stored: i64,
-    /// Who waits for the write that is collected.
+    /// Acknowledgements that wait for the next write.
     said: Vec<oneshot::Sender<Stored>>,
-    /// Dead letters are on their way.
+    /// Dead letters are being written.
     buries: bool,
     waiters: Vec<Arc<FetchWaiter>>,
 }
@@ -57,9 +57,9 @@ pub struct LedShare {
     pub(super) partition: Arc<Partition>,
     reign: LeaderEpoch,
     state: Mutex<State>,
-    /// Something is to be stored, a lock ends sooner, or nobody reads any more.
+    /// Signals state to store, an earlier lock expiry, or that no member remains.
     changed: Notify,
-    /// One reads at a time: two would read the same, and one of them for nothing. It leaves how many bytes a record had, if it knows.
+    /// Serializes reads, because concurrent ones would read the same records. Holds the record size seen by the last read, if known.
     pub(super) turn: Turn<Option<usize>>,
 }
 
@@ -86,19 +86,20 @@ impl LedShare {
         self.reign == reign && !matches!(self.state.lock().phase, Phase::Over(_))
     }
 
-    /// It serves nobody any more.
+    /// Stops serving, and fails waiting requests with `code`.
     pub(super) fn fence(&self, code: ErrorCode) {
         let mut state = self.state.lock();
         state.phase = Phase::Over(code);
         for said in state.said.drain(..) {
-            // A member that is gone needs no answer.
+            // The member may have disconnected.
             let _ = said.send(Err(code));
         }
         state.wake();
         self.changed.notify_one();
     }
 
-    /// Ends it where the group was set elsewhere, or deleted, since it was loaded. Nobody tells it so, and a member that hangs keeps it in memory.
+    /// Fences the share partition if the group's offsets were reset, or the group was deleted, since the load. There is no notification of
+    /// either, and a hung member keeps the share partition in memory.
     pub(super) async fn end_if_outdated(&self, node: &Node) {
         let (state_epoch, stored) = {
             let state = self.state.lock();
@@ -107,7 +108,7 @@ impl LedShare {
             }
             (state.state_epoch, state.stored)
         };
-        // Where nobody can say it, the next write tells.
+        // If the share coordinator is unavailable, the next write detects stale state.
         let Ok(Answer::Summary(summary)) = node.share_state(&self.key, Asked::Summary).await else {
             return;
         };
@@ -117,7 +118,7 @@ impl LedShare {
         }
     }
 
-    /// Runs something on the machine; `None` while it loads.
+    /// Runs `act` on the state machine. Returns `None` while loading.
     pub(super) fn with<T>(
         &self,
         act: impl FnOnce(&mut SharePartition) -> T,
@@ -134,7 +135,7 @@ impl LedShare {
         count.ok().flatten().unwrap_or(0)
     }
 
-    /// Ends it unless a lock or a rest goes on, or something is to be stored or buried; whether it has.
+    /// Closes the share partition unless it has an active lock or redelivery delay, unstored state or pending dead letters. Returns whether it did.
     pub(super) fn end_if_idle(&self) -> bool {
         let mut state = self.state.lock();
         let is_busy = matches!(&state.phase, Phase::Active(machine) if !machine.is_idle());
@@ -146,7 +147,7 @@ impl LedShare {
         true
     }
 
-    /// Has the task look at what has changed.
+    /// Wakes the task.
     pub(super) fn look_again(&self) {
         self.changed.notify_one();
     }
@@ -160,7 +161,7 @@ impl LedShare {
         state.waiters.retain(|known| !Arc::ptr_eq(known, waiter));
     }
 
-    /// Takes what a member says of its records; the answer comes when it is stored.
+    /// Applies a member's acknowledgements, and waits until they are stored.
     pub async fn acknowledge(
         &self,
         member: &str,
@@ -172,7 +173,7 @@ impl LedShare {
             let mut state = self.state.lock();
             let machine = match &mut state.phase {
                 Phase::Active(machine) => machine,
-                // It was begun anew since the member got them.
+                // The share partition was reloaded after the member acquired the records.
                 Phase::Loading => return Err(ErrorCode::NotLeaderOrFollower.into()),
                 Phase::Over(code) => return Err((*code).into()),
             };
@@ -214,7 +215,7 @@ impl LedShare {
             }
             Err(refused) => {
                 let group = &*self.key.group;
-                // A member of a group that was deleted asks again at once, until its next heartbeat.
+                // A member of a deleted group retries immediately, until its next heartbeat.
                 if let Some(unlogged) = shares.unloaded.admit(std::time::Instant::now()) {
                     dohle_base::warn!(group, partition = %self.partition, error = %refused.error, unlogged, "failed to load share partition");
                 }
@@ -224,7 +225,7 @@ impl LedShare {
         while let Some(step) = self.next_step(&shares, &node) {
             match step {
                 Step::Store(write, said) => {
-                    // Nobody of the group may be here any more, and a new group of its id may have the same epoch.
+                    // The group may have no local members left, and a new group with the same id may have the same epoch.
                     if said.is_empty() && !shares.sessions.lock().has_group(&self.key.group) {
                         self.end_if_outdated(&node).await;
                     }
@@ -255,7 +256,7 @@ impl LedShare {
         shares.forget(&self);
     }
 
-    /// `None` when it is over.
+    /// Returns `None` once the share partition is closed.
     fn next_step(&self, shares: &SharePartitions, node: &Node) -> Option<Step> {
         let limits = node.share_options(&self.key.group).limits;
         let mut state = self.state.lock();
@@ -277,7 +278,7 @@ impl LedShare {
                 Step::Bury(machine.to_bury().collect())
             }
             None => {
-                // A lock that somebody gets meanwhile ends later than this.
+                // Any lock acquired in the meantime expires after this.
                 let latest = shares.now().plus_ms(limits.lock_ms);
                 Step::Wait(machine.next_deadline().map_or(latest, |at| at.min(latest)))
             }
@@ -379,13 +380,13 @@ impl LedShare {
         let end = self
             .partition
             .with_leader_log(LeaderEpoch::UNKNOWN, |view| view.log.log_end_offset())?;
-        // Later the log may have grown over the place, with records that seem to be done with.
+        // Handle the truncation now. Once the log grows past these offsets again, the new records would look complete.
         if machine.start() + machine.in_flight() > end.0 {
             self.store_anew(node, state_epoch, machine.start(), end)
                 .await?;
             machine.log_ends(end.0);
         }
-        // Nobody gets a record that the next leader would not know to be the group's.
+        // Store the state before delivering any record, so that the next leader knows where the group started.
         if let Some(mut write) = machine.take_write() {
             // Marks a start offset that only `share.auto.offset.reset` has set. See `share_progress.rs`.
             if state.start_offset == -1 {
@@ -400,7 +401,7 @@ impl LedShare {
         Ok((machine, state_epoch, stored))
     }
 
-    /// Where a group begins that has read nothing yet (`share.auto.offset.reset`).
+    /// The start offset of a group that has not read anything yet (`share.auto.offset.reset`).
     async fn reset_offset(&self, node: &Arc<Node>) -> Result<Offset, ErrorCode> {
         let reset = node
             .share_options(&self.key.group)
@@ -423,7 +424,7 @@ impl LedShare {
         Ok(found.map_or(end, |found| found.min(end)))
     }
 
-    /// The log has lost its end, and with it some of what the group knew of.
+    /// Handles a log that was truncated below offsets for which the group has state.
     pub(super) async fn log_ends(&self, node: &Node, end: Offset) -> Result<(), ErrorCode> {
         let state_epoch = self.state.lock().state_epoch;
         let start = self.with(|machine| machine.start())?.unwrap_or(end.0);
@@ -432,7 +433,7 @@ impl LedShare {
         self.with(|machine| machine.log_ends(end.0)).map(drop)
     }
 
-    /// Nothing else makes the share coordinator forget what became of a record.
+    /// Reinitializes the stored state, which is the only way to make the share coordinator forget a record's delivery state.
     async fn store_anew(
         &self,
         node: &Node,
@@ -453,7 +454,7 @@ impl LedShare {
     }
 }
 
-/// Blocks on the disk, and holds the partition only to learn where to look.
+/// Blocks on disk I/O, but locks the partition only to determine where to search.
 fn first_since(
     partition: &Partition,
     since: TimestampMs,
@@ -486,7 +487,7 @@ enum Step {
 }
 
 impl State {
-    /// Whoever waits for records looks again.
+    /// Wakes the fetches that wait for records.
     fn wake(&mut self) {
         self.waiters.iter().for_each(|waiter| waiter.wake());
     }
@@ -499,7 +500,7 @@ async fn sleep_until(deadline: Option<Instant>) {
     }
 }
 
-/// What the share coordinator says, as members know it.
+/// Maps a share coordinator error to one that members understand.
 fn code_for_members(error: ErrorCode) -> ErrorCode {
     match error {
         ErrorCode::NotCoordinator

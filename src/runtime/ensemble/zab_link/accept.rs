@@ -22,13 +22,13 @@ use crate::clients::listen::{listen, resolve};
 use crate::monitoring::log_limit::LogLimit;
 use dohle_base::types::NodeId;
 
-/// Handshakes under way; who comes beyond is sent away.
+/// The limit on concurrent handshakes. Further connections are rejected.
 const MAX_HANDSHAKES: usize = 64;
-/// How long accepting rests when the process has run out of descriptors or memory.
+/// The pause in accepting when the process runs out of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const PEEK_AGAIN_AFTER: Duration = Duration::from_millis(10);
 const BACKLOG: i32 = 128;
-/// Who is refused comes again every second, and the log hears of it as often as this.
+/// How often a repeated rejection is logged. A rejected peer retries every second.
 const TELL_AGAIN_AFTER: Duration = Duration::from_secs(60);
 const MOST_TOLD: usize = 1000;
 
@@ -69,7 +69,7 @@ pub(super) async fn bind(
     listen(&addresses, BACKLOG, |_| Ok(())).map_err(failed)
 }
 
-/// Until all stops.
+/// Runs until shutdown.
 pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
     shared: Arc<Shared<E>>,
     socket: TcpListener,
@@ -78,14 +78,14 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
     let mut connections = JoinSet::new();
     let not_accepted = LogLimit::seldom();
     let told = Arc::new(Mutex::new(LoggedRejections::default()));
-    // Whom other machines reach believes whoever comes, which the start has said.
+    // An unsecured listener that other machines can reach trusts every peer. A warning about this is logged at startup.
     let is_local = socket.local_addr().is_ok_and(|own| own.ip().is_loopback());
     let knows_accounts = is_local && !shared.options.is_secured();
     loop {
         tokio::select! {
             accepted = socket.accept() => match accepted {
                 Ok((tcp, address)) => {
-                    // An IPv4 address on a socket for both kinds is what it says it is.
+                    // Convert the IPv4-mapped addresses of a dual-stack socket to plain IPv4.
                     let address = SocketAddr::new(address.ip().to_canonical(), address.port());
                     let (shared, told) = (Arc::clone(&shared), Arc::clone(&told));
                     let Ok(place) = Arc::clone(&handshakes).try_acquire_owned() else {
@@ -140,7 +140,7 @@ fn report<E: From<LinkEvent> + Send + 'static>(
     shared.refused(node, address.to_string(), failure);
 }
 
-/// `None`: it has only asked who votes or looked at this server's certificate, or it is a tool.
+/// `None` if the peer only requested the voter list or inspected this node's certificate, or is a command-line tool.
 type AcceptResult = Result<Option<(Claim, Opening, Stream)>, (Option<NodeId>, Failure)>;
 
 async fn welcome<E: From<LinkEvent> + Send + 'static>(
@@ -156,9 +156,9 @@ async fn welcome<E: From<LinkEvent> + Send + 'static>(
             true => owner::check(ends.0, ends.1).await,
             false => Ok(Owner::Trusted),
         };
-        // A secret or a certificate is what only servers have.
+        // Only nodes have the secret or a certificate, so a secured port accepts no tools.
         if account == Ok(Owner::Trusted) && !shared.options.is_secured() && is_tool(&tcp).await? {
-            // A driver that has no time for it hangs up, and the tool comes again.
+            // If the driver's queue is full, the connection is closed and the tool retries.
             let _ = (shared.events).try_send(LinkEvent::Tool(tcp.into_std()?).into());
             return Ok(None);
         }
@@ -184,14 +184,14 @@ async fn welcome<E: From<LinkEvent> + Send + 'static>(
     welcomed.map_err(|failure| (node, failure))
 }
 
-/// No frame of the handshake begins with a zero behind its length, and every request of Kafka's protocol does.
+/// The byte after the length is zero in every Kafka request, and nonzero in every handshake frame.
 async fn is_tool(tcp: &TcpStream) -> std::io::Result<bool> {
     let mut first = [0; LENGTH_LEN + 1];
     loop {
         match tcp.peek(&mut first).await? {
             0 => return Ok(false),
             len if len == first.len() => return Ok(first.last() == Some(&0)),
-            // What was peeked at stays readable, so the socket cannot tell when more has come.
+            // Poll, because peeked bytes keep the socket readable, so it cannot signal that more have arrived.
             _ => tokio::time::sleep(PEEK_AGAIN_AFTER).await,
         }
     }

@@ -17,30 +17,29 @@ use super::outbound::{Closed, Limits, Outbound};
 use dohle_base::metrics::Metrics;
 use dohle_zab::codec;
 
-/// A frame's buffer grows by so much at a time, as its bytes come.
+/// A frame's buffer grows in steps of this size as its bytes arrive.
 const READ_STEP: usize = 64 << 10;
-/// What one system call reads at most when frames are short.
+/// The most bytes read per system call when frames are short.
 const BUFFER: usize = 32 << 10;
 
-/// Plain, or TLS around it.
+/// A plaintext or TLS socket.
 pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 
-/// Buffered in one direction: what is written goes out.
+/// Only reads are buffered.
 pub(super) type Stream = BufReader<Box<dyn Socket>>;
 
 pub(super) fn stream(socket: impl Socket + 'static) -> Stream {
     BufReader::with_capacity(BUFFER, Box::new(socket))
 }
 
-/// A place among what has come and is not worked off; given back when this is dropped.
+/// A message's share of the limit on received but unprocessed bytes. Released on drop.
 #[derive(Debug)]
 pub struct Room(#[expect(dead_code, reason = "held only for its Drop")] OwnedSemaphorePermit);
 
-/// A dead machine, or a cable that was pulled, is noticed after about `silence`, whether there is something to send
-/// or not.
+/// Makes TCP detect a dead machine or a broken network after about `silence`, even on an idle connection.
 pub(super) fn configure(tcp: &TcpStream, silence: Duration) -> io::Result<()> {
-    // Group commit has done the waiting.
+    // Group commit has already batched the writes.
     tcp.set_nodelay(true)?;
     let probe = (silence / 3).max(Duration::from_secs(1));
     rustix::net::sockopt::set_socket_keepalive(tcp, true)?;
@@ -52,7 +51,7 @@ pub(super) fn configure(tcp: &TcpStream, silence: Duration) -> io::Result<()> {
     Ok(())
 }
 
-/// A frame of the handshake.
+/// Reads a handshake frame.
 pub(super) async fn read_short(stream: &mut Stream) -> Result<BytesMut, Closed> {
     let len = read_len(stream, frame::HANDSHAKE_LIMIT).await?;
     read_body(stream, len).await
@@ -92,18 +91,18 @@ fn of_read(error: io::Error) -> Closed {
     }
 }
 
-/// What a link needs while it is up.
+/// The state of an established peer connection.
 pub(super) struct Connection<E> {
     pub(super) outbound: Outbound,
     pub(super) events: mpsc::Sender<E>,
     pub(super) limits: Limits,
-    /// How long the other side may take nothing.
+    /// How long the peer may go without reading.
     pub(super) silence: Duration,
     pub(super) metrics: Arc<Metrics>,
 }
 
 impl<E: From<LinkEvent>> Connection<E> {
-    /// Until one of its ends has enough.
+    /// Runs until either side closes the connection.
     pub(super) async fn run(&self, stream: Stream) -> Closed {
         let (read, write) = tokio::io::split(stream);
         tokio::select! {
@@ -153,7 +152,7 @@ impl<E: From<LinkEvent>> Connection<E> {
         let room = Arc::new(Semaphore::new(total as usize));
         loop {
             let len = read_len(from, self.limits.message_bytes).await?;
-            // Before it is read: what the driver has not taken is not more than this, and one message.
+            // Reserve space before reading, so that unprocessed data never exceeds the limit by more than one message.
             let needed = u32::try_from(len).unwrap_or(total).min(total);
             let Ok(permit) = Arc::clone(&room).acquire_many_owned(needed).await else {
                 return Err(Closed::Stopping);

@@ -17,15 +17,15 @@ use super::outbound::Closed;
 use super::{Address, LinkEvent, LinkOptions, Shared, owner, pairs};
 use dohle_base::types::NodeId;
 
-/// From the first byte to the link.
+/// From the first byte until the connection is established.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// A link that lasted so long was a good one: the next attempt need not wait.
+/// After a connection that lasted this long, the next attempt needs no backoff.
 const GOOD_LINK: Duration = Duration::from_secs(1);
 
-/// Why there was no link this time.
+/// Why a connection attempt failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
     #[error("cannot connect: {0}")]
@@ -43,7 +43,7 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// A word for metrics.
+    /// The metric label.
     pub(super) fn label(&self) -> &'static str {
         match self {
             Failure::Unreachable(_) => "unreachable",
@@ -70,7 +70,7 @@ impl Failure {
         matches!(self, Failure::Refused(refusal) if refusal.is_passing())
     }
 
-    /// How much it says about the server that was looked for. Another one may have its old address by now.
+    /// Ranks how much the failure reveals about the dialed node. Its old address may now belong to another node.
     fn weight(&self) -> u8 {
         match self {
             Failure::Refused(Refusal::WrongNode { .. }) => 0,
@@ -96,7 +96,7 @@ impl Backoff {
         self.0 = FIRST_PAUSE;
     }
 
-    /// Between half of it and all of it, so that two servers do not go on in step.
+    /// Jitters the pause to between 50% and 100%, so that two nodes do not retry in lockstep.
     fn next(&mut self, random: f64) -> Duration {
         let pause = self.0.mul_f64(0.5 + random / 2.0);
         self.0 = (self.0 * 2).min(LONGEST_PAUSE);
@@ -106,7 +106,7 @@ impl Backoff {
 
 type Targets = watch::Receiver<BTreeMap<NodeId, Vec<Address>>>;
 
-/// Until all stops.
+/// Runs until shutdown.
 pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
     shared: Arc<Shared<E>>,
     mut targets: Targets,
@@ -133,7 +133,7 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
     while dialers.join_next().await.is_some() {}
 }
 
-/// Comes back with its own id when that is not to be dialled any more.
+/// Returns `node` once it should no longer be dialed.
 async fn dialer<E: From<LinkEvent> + Send + 'static>(
     shared: Arc<Shared<E>>,
     node: NodeId,
@@ -176,7 +176,7 @@ async fn dialer<E: From<LinkEvent> + Send + 'static>(
         }
         tokio::select! {
             () = tokio::time::sleep(backoff.next(rand::random())) => {}
-            // Another address may be the one that works.
+            // A new address may work.
             changed = targets.changed() => if changed.is_err() { return node },
             () = shared.links.wait(node, true) => {}
             () = shared.stopped() => return node,
@@ -184,7 +184,7 @@ async fn dialer<E: From<LinkEvent> + Send + 'static>(
     }
 }
 
-/// The same reason is not told again and again.
+/// Logs a failure only if its reason has changed.
 fn report<E: From<LinkEvent> + Send + 'static>(
     shared: &Shared<E>,
     (node, address): (NodeId, &Address),
@@ -202,7 +202,7 @@ fn report<E: From<LinkEvent> + Send + 'static>(
 type Dialled = Option<(Claim, Opening, Stream)>;
 type Attempt = Result<Dialled, Failure>;
 
-/// A server that has moved is still where it was for those who have not heard of it. The failure that says most about the server is told.
+/// Tries each address, because some may be stale after the node has moved. Returns the most informative failure.
 async fn attempt_each<'a, E: From<LinkEvent> + Send + 'static>(
     shared: &Shared<E>,
     node: NodeId,
@@ -223,7 +223,7 @@ async fn attempt_each<'a, E: From<LinkEvent> + Send + 'static>(
     Err(told)
 }
 
-/// `None`: a connection of the other server was quicker.
+/// Returns `None` if a connection from the peer was established first.
 async fn attempt<E: From<LinkEvent> + Send + 'static>(
     shared: &Shared<E>,
     node: NodeId,
@@ -247,7 +247,7 @@ async fn attempt<E: From<LinkEvent> + Send + 'static>(
             Ok(claim) => claim,
             Err(refusal) => return Err(refuse(shared.own_id(), refusal, &mut stream).await),
         };
-        // Not to be given up any more: the other may have it.
+        // Do not cancel from here on: the peer may already consider the connection established.
         let frame = proven.frame(claim.outbound.link());
         in_time(async { Ok(write_short(&mut stream, &frame).await?) }).await?;
         return Ok(Some((claim, theirs, stream)));
@@ -271,7 +271,7 @@ pub(super) async fn in_time<T>(
         .unwrap_or(Err(Failure::TimedOut))
 }
 
-/// Tells the other side why, as far as it listens.
+/// Sends the reason to the peer, on a best-effort basis.
 pub(super) async fn refuse(own: NodeId, refusal: Refusal, stream: &mut Stream) -> Failure {
     if !matches!(refusal, Refusal::ByOther { .. }) {
         let frame = refusal.frame(own);
@@ -298,7 +298,7 @@ pub(super) async fn connect(address: &Address, silence: Duration) -> Result<TcpS
     Err(failure)
 }
 
-/// Up to where this server knows that the other is who was looked for.
+/// Runs the handshake until the peer's identity is verified.
 pub(super) async fn introduce(
     options: &LinkOptions,
     terms: Terms,
@@ -319,7 +319,7 @@ pub(super) async fn introduce(
         let (dialer, opening) = Dialer::new(terms);
         write_short(&mut stream, &opening).await?;
         let answer = read_short(&mut stream).await?;
-        // Who answers has taken the connection: before that it is nobody's.
+        // Check only after the response: a socket has no owner until it is accepted.
         if knows_accounts && let Err(refusal) = owner::check(ends.0, ends.1).await {
             return Err(refuse(own, refusal, &mut stream).await);
         }

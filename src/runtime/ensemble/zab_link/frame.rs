@@ -7,9 +7,9 @@ use bytes::{BufMut, BytesMut};
 
 use dohle_zab::{Message, codec};
 
-/// The length itself.
+/// The size of the length prefix.
 pub const LENGTH_LEN: usize = 4;
-/// A frame of the handshake is not longer. Who sends it is not known yet.
+/// The size limit of a handshake frame, whose sender is not authenticated yet.
 pub const HANDSHAKE_LIMIT: usize = 4 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -22,19 +22,19 @@ pub enum FrameError {
     Tls,
 }
 
-/// How many bytes the frame has that this length is the beginning of.
+/// Parses and validates a length prefix.
 pub fn check_len(length: [u8; LENGTH_LEN], limit: usize) -> Result<usize, FrameError> {
     let len = u32::from_be_bytes(length) as usize;
     match len {
         0 => Err(FrameError::Empty),
         _ if len <= limit => Ok(len),
-        // A handshake record, of any version.
+        // A TLS handshake record, of any version.
         _ if length.starts_with(&[0x16, 0x03]) => Err(FrameError::Tls),
         _ => Err(FrameError::TooLong { len, limit }),
     }
 }
 
-/// Puts a message behind what is in `into`; on an error that stays as it was.
+/// Appends a framed message to `into`, which is unchanged on error.
 pub fn put_message(message: &Message, into: &mut BytesMut, limit: usize) -> Result<(), FrameError> {
     let start = into.len();
     into.put_u32(0);
@@ -50,7 +50,7 @@ pub fn put_message(message: &Message, into: &mut BytesMut, limit: usize) -> Resu
     Ok(())
 }
 
-/// The same of bytes that are short.
+/// Appends a short byte string as a frame.
 pub fn put_bytes(bytes: &[u8], into: &mut BytesMut) {
     into.put_u32(bytes.len() as u32);
     into.put_slice(bytes);

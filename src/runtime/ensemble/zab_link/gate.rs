@@ -28,21 +28,21 @@ pub struct Gate {
     node: NodeId,
     /// `ensemble.tls.hosts`
     hosts: Vec<String>,
-    /// `ensemble.voters`, which may know better where a server is than the log.
+    /// `ensemble.voters`, which may have a newer address for a node than the metadata log.
     voters: Voters,
     users: PrincipalMapping,
-    /// `AllowAll`, too, where the secret tells who is a server.
+    /// Also `AllowAll` if the secret authenticates nodes.
     authorizer: Authorizer,
 }
 
 #[derive(Debug)]
 pub(super) struct Rejections {
     pub(super) why: NoServer,
-    /// For both sides.
+    /// The reason, for both sides.
     pub(super) told: String,
 }
 
-/// What is known at the moment.
+/// The current metadata and voters.
 #[derive(Clone, Copy)]
 pub(super) struct Known<'a> {
     pub(super) image: &'a MetadataImage,
@@ -70,7 +70,7 @@ impl Gate {
         })
     }
 
-    /// Whether this certificate makes a server of whoever says this `Hello`.
+    /// Checks that the certificate authorizes the sender of this `Hello` as a node.
     pub(super) fn check(
         &self,
         shown: &CertificateDer<'_>,
@@ -104,7 +104,7 @@ impl Gate {
         })
     }
 
-    /// Where a voter is dialled, by the option and by the log.
+    /// A voter's addresses, from `ensemble.voters` and from the metadata log.
     pub(super) fn addresses(&self, voter: NodeId, voters: &Voters) -> Vec<Address> {
         let all = self.voters.iter().chain(voters.iter());
         let own = all.filter(|(node, at)| *node == voter && !at.host.is_empty());
@@ -117,7 +117,7 @@ impl Gate {
         addresses
     }
 
-    /// Why others would not take this server's own certificate, whatever they know of it.
+    /// Why peers would reject this node's certificate, regardless of their metadata.
     pub fn doubt(&self, own: &CertificateDer<'_>) -> Option<String> {
         let certificate = certificate::parse(own)?;
         let subject = subject::name(certificate.subject().as_raw())?;
@@ -189,7 +189,7 @@ impl Gate {
     }
 }
 
-/// The subject of the certificate that this server shows to the others, as it registers with it.
+/// The subject of the certificate that this node presents to peers, in the form in which the node registers it.
 pub fn own_subject(config: &BrokerConfig) -> Option<String> {
     use rustls::pki_types::pem::PemObject as _;
     let path = config.ensemble_tls_certificate_file.as_ref()?;
@@ -197,7 +197,7 @@ pub fn own_subject(config: &BrokerConfig) -> Option<String> {
     Some(subject)
 }
 
-/// Its subject and its hosts.
+/// Returns a certificate's subject and host names.
 pub(super) fn names_of(shown: &CertificateDer<'_>) -> Option<(String, Vec<String>)> {
     let shown = certificate::parse(shown)?;
     Some((
@@ -245,7 +245,7 @@ mod tests {
         Command::Security(SecurityCommand::CreateAcls(vec![acl]))
     }
 
-    /// Whether somebody with this certificate is let in as node 9.
+    /// Whether a peer with this certificate is admitted as node 9.
     fn lets_in(set: &[&str], image: &MetadataImage, (subject, host): (&str, &str)) -> bool {
         let set: Vec<String> = set.iter().map(|one| (*one).to_owned()).collect();
         let gate = Gate::of(&config::load(None, &set).unwrap()).unwrap();
@@ -308,7 +308,7 @@ mod tests {
                 &[("User:*", "*", allow), ("User:CN=alice", "*", deny)],
                 false,
             ),
-            // As long as no ACL is about it, and then a list counts, too.
+            // Allowed only while no ACL covers the resource. A configured list still applies.
             (&[AUTHORIZER, everybody], &[], true),
             (&[AUTHORIZER, everybody, listed], &[], false),
             (&[AUTHORIZER, everybody], &[("User:bob", "*", allow)], false),
@@ -348,10 +348,10 @@ mod tests {
             ("kafka", "eight.example", true),
             ("other", "eight.example", false),
             ("kafka", "one.internal", true),
-            // It votes, and has to be seen at its address first.
+            // A voter's certificate must first be seen at its address.
             ("other", "nine.example", false),
             ("other", "nine.internal", false),
-            // That of node 2, as which nobody comes here.
+            // The host of node 2, but the peer claims to be node 9.
             ("kafka", "two.example", false),
         ] {
             let is_in = lets_in(&set, &image, (subject, host));

@@ -29,7 +29,7 @@ use dohle_zab::admission::{self, Hello, PROTOCOL_VERSION};
 const MAGIC: &[u8; 8] = b"dohleens";
 pub const NONCE_LEN: usize = 32;
 const PROOF_LEN: usize = 32;
-/// A reason that came is cut off here.
+/// A received reason is truncated to this length.
 const MAX_REASON_LEN: usize = 1024;
 
 const OPENING: u8 = 1;
@@ -39,16 +39,16 @@ const WELCOME: u8 = 4;
 const REFUSAL: u8 = 5;
 const VOTERS: u8 = 6;
 
-/// Flags of an opening. Who does not know one passes it over.
+/// Flags of an opening. Unknown flags are ignored.
 const HAS_SECRET: u8 = 1;
 const IS_VOTER: u8 = 2;
-/// Releases before it leave the next one out.
+/// The next flag is meaningful. Earlier releases do not set it.
 const SAYS_IF_NEW: u8 = 4;
 const IS_NEW: u8 = 8;
-/// The nonce begins with the founding of its cluster: earlier releases read no longer opening.
+/// The nonce starts with the cluster mark. It is placed there because earlier releases cannot parse a longer opening.
 const SAYS_FOUNDING: u8 = 16;
 
-/// What all servers of an ensemble know, and nobody else.
+/// The secret that the nodes of an ensemble share.
 #[derive(Clone)]
 pub struct Secret(hmac::Key);
 
@@ -64,22 +64,22 @@ impl std::fmt::Debug for Secret {
     }
 }
 
-/// Numbers a link between two servers; 0 is none.
+/// Identifies a connection between two nodes. 0 means none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LinkId(pub u64);
 
-/// The first word of each side.
+/// The first frame from each side.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Opening {
     pub hello: Hello,
-    /// Whom a dialer wants to reach. `NodeId::NONE`: whoever is there, to ask who votes.
+    /// The node that the dialer expects. `NodeId::NONE` accepts any node, and requests the voter list.
     pub to: NodeId,
-    /// The last link with the other that ended here.
+    /// The last connection with the peer that this side saw close.
     pub ended: LinkId,
     pub nonce: [u8; NONCE_LEN],
 }
 
-/// Why there is no link.
+/// Why a peer connection was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error(transparent)]
@@ -106,13 +106,13 @@ pub enum Refusal {
     Twice(NodeId),
     #[error("invalid handshake: {0}")]
     Malformed(&'static str),
-    /// The other side's reason.
+    /// The peer's reason.
     #[error("rejected by the peer: {reason}")]
     ByOther { code: u8, reason: String },
 }
 
 impl Refusal {
-    /// A word for metrics, the same for the same reason.
+    /// A stable metric label for the reason.
     pub fn label(&self) -> &'static str {
         match self {
             Refusal::NotAdmitted(admission::Refusal::Version { .. }) => "version",
@@ -134,7 +134,7 @@ impl Refusal {
         }
     }
 
-    /// The other server is of this cluster, and this one is of another.
+    /// The peer's node id and cluster id, if it belongs to another cluster.
     pub fn other_cluster(&self) -> Option<(NodeId, &str)> {
         match self {
             Refusal::NotAdmitted(admission::Refusal::Cluster { node, theirs, .. }) => {
@@ -144,12 +144,12 @@ impl Refusal {
         }
     }
 
-    /// Two connections crossed, and that is all.
+    /// Both nodes dialed at the same time, which is harmless.
     pub fn is_duplicate(&self) -> bool {
         self.label() == "duplicate"
     }
 
-    /// Who is refused comes again, and is let in then if nothing is wrong.
+    /// Whether the rejection is temporary, so that the peer's retry should succeed.
     pub fn is_passing(&self) -> bool {
         self.is_duplicate() || matches!(self, Refusal::TooSoon(_))
     }
@@ -170,7 +170,7 @@ impl Refusal {
         }
     }
 
-    /// What the other side is told. It knows nothing of «it» and «this server» turned around, so both are named.
+    /// The refusal frame for the peer. It starts with this node's id, because the reason is worded from this node's point of view.
     pub fn frame(&self, own: NodeId) -> Vec<u8> {
         let mut frame = vec![REFUSAL, self.code()];
         frame.put_slice(format!("node {}: {self}", own.0).as_bytes());
@@ -178,23 +178,23 @@ impl Refusal {
     }
 }
 
-/// What each side holds the other to.
+/// The requirements that each side checks in the handshake.
 #[derive(Debug, Clone)]
 pub struct Terms {
     pub own: Opening,
-    /// A voter comes with the directory that it voted with before.
+    /// A voter must present the directory id with which it voted before.
     pub voters: Voters,
     pub secret: Option<Secret>,
 }
 
-/// The dialer's side, its opening sent.
+/// The dialer's state after sending its opening.
 #[derive(Debug)]
 pub struct Dialer {
     terms: Terms,
     transcript: Vec<u8>,
 }
 
-/// What came of a frame: who the other is, and how far this has got.
+/// The result of a frame: the peer's opening, and the next handshake state.
 #[derive(Debug)]
 pub struct Introduced<Next> {
     pub theirs: Opening,
@@ -208,7 +208,7 @@ impl Dialer {
         (Self { terms, transcript }, opening)
     }
 
-    /// The other is who it says, and it is who was looked for.
+    /// Verifies that the peer is authentic, and is the node that was dialed.
     pub fn on_answer(mut self, frame: &[u8]) -> Result<Introduced<Proven>, Refusal> {
         let (theirs, said, proof) = read_opening(ANSWER, frame, &self.terms)?;
         let wanted = self.terms.own.to;
@@ -230,14 +230,14 @@ impl Dialer {
     }
 }
 
-/// A dialer that knows who answered, and has not said so.
+/// A dialer that has verified the acceptor, but has not sent its own proof yet.
 #[derive(Debug)]
 pub struct Proven {
     proof: [u8; PROOF_LEN],
 }
 
 impl Proven {
-    /// `link` when the dialer decides.
+    /// `link` is set only if the dialer assigns the connection number.
     pub fn frame(&self, link: LinkId) -> Vec<u8> {
         let mut frame = vec![PROOF];
         frame.put_slice(&self.proof);
@@ -246,17 +246,17 @@ impl Proven {
     }
 }
 
-/// The acceptor's side, its answer sent.
+/// The acceptor's state after sending its ANSWER.
 #[derive(Debug)]
 pub struct Acceptor {
     secret: Option<Secret>,
     transcript: Vec<u8>,
-    /// What the dialer hears once it is proven who that is.
+    /// The rejection to send once the dialer is authenticated.
     refusal: Option<admission::Refusal>,
 }
 
 impl Acceptor {
-    /// Who says that they are there: it is not proven yet.
+    /// Parses the identity that the dialer claims. It is not authenticated yet.
     pub fn peek(frame: &[u8], terms: &Terms) -> Result<Opening, Refusal> {
         let (theirs, ..) = read_opening(OPENING, frame, terms)?;
         if ![NodeId::NONE, terms.own.hello.node].contains(&theirs.to) {
@@ -268,7 +268,7 @@ impl Acceptor {
         Ok(theirs)
     }
 
-    /// The frame that `peek` has seen, and the answer to it.
+    /// Takes the frame that `peek` has checked, and returns the ANSWER frame.
     pub fn new(frame: &[u8], terms: &Terms) -> (Self, Vec<u8>) {
         let mut transcript = frame.to_vec();
         let mut answer = opening_frame(ANSWER, terms);
@@ -285,7 +285,7 @@ impl Acceptor {
         (acceptor, answer)
     }
 
-    /// The number of the link when the dialer has decided.
+    /// Returns the connection number if the dialer assigned it.
     pub fn on_proof(self, frame: &[u8]) -> Result<Option<LinkId>, Refusal> {
         let mut rest = expect(PROOF, frame)?;
         let proof = take(&mut rest, PROOF_LEN)?;
@@ -343,7 +343,7 @@ fn opening_frame(tag: u8, terms: &Terms) -> Vec<u8> {
     } = &terms.own;
     let mut frame = vec![tag];
     frame.put_slice(MAGIC);
-    // Up to here every version says the same.
+    // The fields up to the node id are the same in all protocol versions.
     frame.put_u16(hello.version);
     frame.put_i32(hello.node.0);
     let says_founding = hello.founding.map_or(0, |_| SAYS_FOUNDING);
@@ -364,7 +364,7 @@ fn opening_frame(tag: u8, terms: &Terms) -> Vec<u8> {
     frame
 }
 
-/// The opening, its bytes, and the proof behind it if one belongs there.
+/// Returns the opening, its raw bytes, and the proof that follows it, if this frame type has one.
 fn read_opening<'a>(
     tag: u8,
     frame: &'a [u8],
@@ -420,8 +420,7 @@ fn admit(theirs: &Opening, terms: &Terms) -> Result<(), admission::Refusal> {
     admission::is_of_same_founding(&theirs.hello, own)
 }
 
-/// What neither side has to be asked for. That it is of another cluster is believed only of who has proven itself: a server
-/// that is starting acts on it.
+/// The checks that need no authentication. A different cluster id is accepted only from an authenticated peer, because a starting node acts on it.
 fn judge(theirs: &Opening, secret: bool, terms: &Terms) -> Result<(), Refusal> {
     match admit(theirs, terms) {
         Ok(()) | Err(admission::Refusal::Cluster { .. }) => {}
@@ -433,20 +432,20 @@ fn judge(theirs: &Opening, secret: bool, terms: &Terms) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// What is behind the tag of a frame that should have this one.
+/// Checks a frame's tag, and returns the rest of the frame.
 fn expect(tag: u8, frame: &[u8]) -> Result<&[u8], Refusal> {
     match frame.split_first() {
         Some((found, rest)) if *found == tag => Ok(rest),
         Some((&REFUSAL, rest)) => {
             let (code, reason) = rest.split_first().unwrap_or((&0, &[]));
             let reason = reason.get(..MAX_REASON_LEN).unwrap_or(reason);
-            // It goes to a log, and may have a command in it.
+            // The reason is logged, so strip control characters.
             let reason = String::from_utf8_lossy(reason);
             let reason = reason.chars().filter(|c| !c.is_control()).collect();
             let code = *code;
             Err(Refusal::ByOther { code, reason })
         }
-        // No tag is zero, and every request of Kafka's protocol begins with a zero.
+        // No tag is zero, but every Kafka request starts with a zero byte.
         Some((0, _)) => Err(Refusal::Malformed(
             "the peer looks like a Kafka client, but with ensemble.secret or TLS this port accepts only dohle nodes. Give the client a \
              broker's address, even for --bootstrap-controller",
@@ -478,7 +477,7 @@ fn prove(secret: &Option<Secret>, side: &str, transcript: &[u8]) -> [u8; PROOF_L
     proof
 }
 
-/// In a time that does not depend on where it differs.
+/// Compares in constant time.
 fn verify(
     secret: &Option<Secret>,
     side: &str,

@@ -18,7 +18,7 @@ pub(super) struct Links {
     limits: Limits,
     metrics: Arc<Metrics>,
     slots: Mutex<BTreeMap<NodeId, Slot>>,
-    /// Told of every link that comes up or goes down.
+    /// Signaled whenever a connection opens or closes.
     changed: watch::Sender<()>,
 }
 
@@ -26,9 +26,9 @@ pub(super) struct Links {
 struct Slot {
     up: Option<Up>,
     ended: LinkId,
-    /// The process whose link another one has taken over, while that one's is up. It is gone, unless two run under one id.
+    /// The incarnation whose connection the current one replaced. That process is gone, unless two processes use the same node id.
     replaced: Option<Uuid>,
-    /// Held by the link whose events are delivered: the next one's come after its last.
+    /// Held by the connection whose events are being delivered, so that its successor's events come after all of them.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -38,7 +38,7 @@ struct Up {
     outbound: Outbound,
 }
 
-/// A link that is up, until this is dropped.
+/// Keeps a connection registered as up until it is dropped.
 #[derive(Debug)]
 pub(super) struct Claim {
     links: Arc<Links>,
@@ -53,14 +53,14 @@ impl Drop for Claim {
 }
 
 impl Claim {
-    /// From here on another connection is looked for.
+    /// Marks the connection as down, so that dialing resumes.
     pub(super) fn take_down(&self) {
         let (node, link) = (self.outbound.node(), self.outbound.link());
         let mut slots = self.links.slots.lock();
         let slot = slots.entry(node).or_default();
         if slot.up.take_if(|up| up.standing.link == link).is_some() {
             slot.ended = link;
-            // Whoever took the other's place may be gone, and the other still there.
+            // The replacing process may have exited while the replaced one is still running.
             slot.replaced = None;
             drop(slots);
             self.outbound.end(Closed::Stopping);
@@ -71,7 +71,7 @@ impl Claim {
 }
 
 impl Slot {
-    /// One that another has replaced and that comes again lives beside it.
+    /// A replaced process that reconnects must be running alongside its replacement.
     fn refuse_replaced(&self, theirs: &Opening) -> Result<(), Refusal> {
         if self.replaced == Some(theirs.hello.incarnation) {
             return Err(Refusal::Twice(theirs.hello.node));
@@ -90,7 +90,7 @@ impl Links {
         }
     }
 
-    /// The last link with a server that has ended.
+    /// The last closed connection with a node.
     pub(super) fn ended(&self, node: NodeId) -> LinkId {
         let slots = self.slots.lock();
         slots.get(&node).map(|slot| slot.ended).unwrap_or_default()
@@ -107,21 +107,21 @@ impl Links {
         up.map(|up| up.outbound.clone()).collect()
     }
 
-    /// Comes back when the link to a server is up, or is not.
+    /// Waits until the connection to a node is up or down, as `up` specifies.
     pub(super) async fn wait(&self, node: NodeId, up: bool) {
         let mut changed = self.changed.subscribe();
-        // The sender lives as long as this.
+        // The sender lives as long as `self`.
         while self.is_up(node) != up && changed.changed().await.is_ok() {}
     }
 
-    /// For who comes to hear the reason: once it takes a link for up it expects messages only.
+    /// Checks early enough for the peer to receive the reason. Once it considers the connection established, it expects only messages.
     pub(super) fn admit(&self, theirs: &Opening) -> Result<(), Refusal> {
         let slots = self.slots.lock();
         let slot = slots.get(&theirs.hello.node);
         slot.map_or(Ok(()), |slot| slot.refuse_replaced(theirs))
     }
 
-    /// On the server that decides.
+    /// Called on the node that chooses which connection to keep.
     pub(super) fn decide(self: &Arc<Self>, theirs: &Opening) -> Result<Claim, Refusal> {
         let newcomer = ConnectingPeer {
             incarnation: theirs.hello.incarnation,
@@ -138,7 +138,7 @@ impl Links {
         Ok(self.put_up(slot, link, theirs))
     }
 
-    /// On the other one.
+    /// Called on the node that accepts its peer's choice.
     pub(super) fn obey(self: &Arc<Self>, link: LinkId, theirs: &Opening) -> Result<Claim, Refusal> {
         let mut slots = self.slots.lock();
         let slot = slots.entry(theirs.hello.node).or_default();

@@ -54,41 +54,41 @@ use dohle_controller::MetadataImage;
 use dohle_security::server_certificate::NoServer;
 use dohle_zab::{Hello, Message, Voters};
 
-/// How long a voter has to show its certificate at its own address, of the time that its handshake here may take.
+/// The part of the handshake timeout in which a voter must present its certificate at its own address.
 const LOOK_WITHIN: Duration = Duration::from_secs(2);
 
-/// What a driver hears.
+/// An event for the driver.
 #[derive(Debug)]
 pub enum LinkEvent {
-    /// A link is up. What is meant for this server goes to `outbound` from now on.
+    /// A connection is established. From now on, messages for this peer go to `outbound`.
     Connected { hello: Hello, outbound: Outbound },
     Disconnected {
         node: NodeId,
-        /// The other side ended it, as the end of its process does.
+        /// The peer closed the connection, as happens when its process exits.
         by_other: bool,
     },
     Message {
         from: NodeId,
         message: Message,
-        /// To be dropped when the message is dealt with: until then it counts as waiting.
+        /// Drop this after processing the message. Until then, the message counts as queued.
         room: Room,
     },
-    /// Somebody was not let in, or has not let this server in. It may be left out when many come.
+    /// This node rejected a peer, or was rejected. The event may be dropped under load.
     Refused {
-        /// As far as it was said; not proven.
+        /// The id that the peer claimed, if any. Not authenticated.
         node: Option<NodeId>,
-        /// Of the other server, where that is why.
+        /// The peer's cluster id, if that is the reason.
         cluster: Option<String>,
-        /// There is a link with it, and this was a second one.
+        /// A connection with this peer already exists.
         is_duplicate: bool,
         address: String,
         reason: String,
     },
-    /// A client of Kafka's protocol has come, from where any server could. Nothing has been read from it.
+    /// A Kafka client has connected from a place where any node would be trusted. Nothing has been read from it.
     Tool(std::net::TcpStream),
 }
 
-/// Where a server is reached.
+/// A node's address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Address {
     pub host: String,
@@ -106,17 +106,17 @@ impl std::fmt::Display for Address {
     }
 }
 
-/// What this server says of itself, and what it holds others to.
+/// This node's identity, and the requirements for its peers.
 #[derive(Debug, Clone)]
 pub struct Identity {
     pub hello: Hello,
-    /// The newest configuration: a voter whose directory is recorded is let in with that one only.
+    /// The latest voter configuration. A voter with a recorded directory id is admitted only with that id.
     pub voters: Voters,
-    /// This server has the metadata of a leader, so that whom it does not know is no server.
+    /// This node has a leader's metadata, so an unknown peer is certainly not a cluster node.
     pub is_current: bool,
 }
 
-/// Everybody's handle.
+/// The shared handle to the peer connections.
 #[derive(Debug)]
 pub struct ZabLink {
     address: Option<SocketAddr>,
@@ -126,11 +126,11 @@ pub struct ZabLink {
     tasks: parking_lot::Mutex<Vec<JoinHandle<()>>>,
 }
 
-/// What every task has.
+/// State shared by all tasks.
 struct Shared<E> {
     options: LinkOptions,
     identity: Arc<ArcSwap<Identity>>,
-    /// What the cluster knows of its servers and of their rights.
+    /// Provides the registered nodes and their permissions.
     image: Arc<ArcSwap<MetadataImage>>,
     events: mpsc::Sender<E>,
     links: Arc<Links>,
@@ -139,8 +139,8 @@ struct Shared<E> {
 }
 
 impl ZabLink {
-    /// Listens, if the options say where; nobody is dialled before `dial`. Tasks run on the runtime of the caller.
-    /// `events` is the driver's own queue, a bounded one.
+    /// Starts listening, if the options have a listener. No peer is dialed before `dial`. Tasks run on the caller's runtime. `events` is the
+    /// driver's bounded queue.
     pub async fn start<E: From<LinkEvent> + Send + 'static>(
         options: LinkOptions,
         identity: Identity,
@@ -178,12 +178,12 @@ impl ZabLink {
         })
     }
 
-    /// Where it listens, with the port it really has.
+    /// The bound address, with the actual port.
     pub fn address(&self) -> Option<SocketAddr> {
         self.address
     }
 
-    /// Who is dialled from now on, whenever there is no link, each at one of its addresses after the other. Links to others stay.
+    /// Sets the nodes to dial whenever they are not connected. Each node's addresses are tried in order. Connections to other nodes stay open.
     pub fn dial(&self, servers: BTreeMap<NodeId, Vec<Address>>) {
         self.targets.send_if_modified(|targets| {
             let changed = *targets != servers;
@@ -192,17 +192,17 @@ impl ZabLink {
         });
     }
 
-    /// A new server has learnt its cluster, the voters are others: the next handshakes know it.
+    /// Updates the identity for future handshakes, such as when a new node learns its cluster id or the voters change.
     pub fn set_identity(&self, identity: Identity) {
         self.identity.store(Arc::new(identity));
     }
 
-    /// Ends all links and waits for the tasks.
+    /// Closes all connections, and waits for the tasks.
     pub async fn close(&self) {
         self.stop.send_replace(true);
         let tasks = std::mem::take(&mut *self.tasks.lock());
         for task in tasks {
-            // One that panicked has said so.
+            // A panic has already been reported.
             let _ = task.await;
         }
     }
@@ -218,7 +218,7 @@ impl Collect for Links {
 }
 
 impl<E: From<LinkEvent> + Send + 'static> Shared<E> {
-    /// For a handshake with a server, or with one that has not said which it is.
+    /// The terms for a handshake with `other`, which may be a peer that has not identified itself.
     fn terms(&self, other: NodeId) -> Terms {
         let identity = self.identity.load();
         Terms {
@@ -233,7 +233,7 @@ impl<E: From<LinkEvent> + Send + 'static> Shared<E> {
         }
     }
 
-    /// Of who comes: whom this server dials is known by the host.
+    /// Checks an incoming peer. Dialed peers are verified by host name instead.
     async fn check_certificate(
         &self,
         shown: &CertificateDer<'_>,
@@ -261,7 +261,7 @@ impl<E: From<LinkEvent> + Send + 'static> Shared<E> {
         })
     }
 
-    /// Whether who answers at one of these has a certificate of the same subject and hosts.
+    /// Whether any of these addresses presents a certificate with the same subject and hosts.
     async fn is_shown_at(&self, addresses: &[Address], shown: &CertificateDer<'_>) -> bool {
         let (Some(tls), Some(names)) = (&self.options.tls, gate::names_of(shown)) else {
             return false;
@@ -286,7 +286,7 @@ impl<E: From<LinkEvent> + Send + 'static> Shared<E> {
     }
 
     async fn stopped(&self) {
-        // An end of the handle without `close` is one, too.
+        // Dropping the handle without `close` also stops the tasks.
         let _ = self.stop.clone().wait_for(|stop| *stop).await;
     }
 
@@ -304,18 +304,18 @@ impl<E: From<LinkEvent> + Send + 'static> Shared<E> {
             address,
             reason: failure.to_string(),
         };
-        // A driver that has no time for it has others like it.
+        // Drop the event if the driver's queue is full. There will be others like it.
         let _ = self.events.try_send(event.into());
     }
 
-    /// From the handshake to the end.
+    /// Serves a connection from the end of the handshake until it closes.
     async fn serve(&self, claim: Claim, hello: Hello, stream: Stream) {
         let node = hello.node;
         let turn = Arc::clone(&claim.turn);
         let _turn = turn.lock().await;
         let outbound = claim.outbound.clone();
         if outbound.is_ended() {
-            // Another took its place before it had its turn.
+            // The connection was replaced while it waited for its turn.
             return;
         }
         let connected = LinkEvent::Connected {
@@ -340,12 +340,12 @@ impl<E: From<LinkEvent> + Send + 'static> Shared<E> {
         claim.take_down();
         self.metrics.zab_link_closed(closed.label());
         dohle_base::info!(node = node.0, reason = %closed, "peer connection closed");
-        // When all stops nobody may be there to hear it.
+        // The driver may already be gone during shutdown.
         let by_other = closed.is_by_other();
         let _ = self.tell(LinkEvent::Disconnected { node, by_other }).await;
     }
 
-    /// Waits for room in the driver's queue, but not when all stops.
+    /// Waits for space in the driver's queue, unless the node is shutting down.
     async fn tell(&self, event: LinkEvent) -> Result<(), ()> {
         tokio::select! {
             biased;

@@ -11,7 +11,7 @@ use super::outbound::Limits;
 use super::tls::{Tls, TlsError, TlsFiles};
 use dohle_base::config::{BrokerConfig, EnsembleVoter};
 
-/// Why there can be no links. One line that names the option.
+/// Why peer connections cannot be set up. Each message is one line that names the option.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
     #[error(
@@ -40,17 +40,16 @@ pub enum LinkError {
 
 #[derive(Debug, Clone)]
 pub struct LinkOptions {
-    /// `None`: nobody can dial this server.
+    /// `None` if this node accepts no peer connections.
     pub listener: Option<Address>,
     pub secret: Option<Secret>,
     pub tls: Option<Tls>,
-    /// Whose certificates let them in.
+    /// Decides which certificates are admitted.
     pub gate: Gate,
-    /// Other machines may come all the same when there is neither.
+    /// Allows connections from other machines without a secret or TLS.
     pub plaintext: bool,
     pub limits: Limits,
-    /// After so long without a sign of life of its machine, or without a byte read by its process, a server counts as
-    /// gone.
+    /// A peer counts as gone after this long without a sign of life from its machine, or without its process reading a byte.
     pub silence: Duration,
 }
 
@@ -73,7 +72,7 @@ impl LinkOptions {
         })
     }
 
-    /// All that keeps them from being read, where `of` stops at the first.
+    /// Returns all errors in the options, whereas `of` stops at the first.
     pub fn faults(config: &BrokerConfig) -> Vec<LinkError> {
         let mut faults = Vec::from_iter(secret(config).err());
         match tls_files(config) {
@@ -84,7 +83,7 @@ impl LinkOptions {
         faults
     }
 
-    /// Why other servers would not let this one in, as far as its options can be read.
+    /// Why peers would reject this node, as far as its options can be loaded.
     pub fn doubt(config: &BrokerConfig) -> Option<String> {
         let tls = tls(config).ok()??;
         let by_gate = || Gate::of(config).ok()?.doubt(&tls.own());
@@ -95,13 +94,13 @@ impl LinkOptions {
         self.secret.is_some() || self.tls.is_some()
     }
 
-    /// Whether other machines reach the port, and nobody there is asked who he is.
+    /// Whether other machines can reach the port without authentication.
     pub fn lets_anybody_join(&self, addresses: &[SocketAddr]) -> bool {
         let is_local = addresses.iter().all(|address| address.ip().is_loopback());
         !self.is_secured() && !is_local
     }
 
-    /// Without a secret and without TLS only this machine may be a member, unless that is meant.
+    /// Without a secret or TLS, only nodes on this machine may join, unless `ensemble.plaintext` is set.
     pub fn check_reach(
         &self,
         listener: &Address,
@@ -114,7 +113,7 @@ impl LinkOptions {
     }
 }
 
-/// The address of its own, else the one that the other voters know.
+/// `ensemble.listener`, or else this node's address in the voter list.
 fn listener(config: &BrokerConfig) -> Option<Address> {
     if let Some(listener) = &config.ensemble_listener {
         return Some(Address {
@@ -136,8 +135,8 @@ fn listener(config: &BrokerConfig) -> Option<Address> {
     })
 }
 
-/// Whether voters on other machines could not reach a server that listens on `host`. Debian and Ubuntu resolve a machine's own name to
-/// 127.0.1.1. Such a server listens on every address instead.
+/// Whether voters on other machines could not reach a node that listens on `host`. Debian and Ubuntu resolve a machine's own name to 127.0.1.1.
+/// Such a node listens on every address instead.
 fn is_hidden(
     host: &str,
     machine: &str,

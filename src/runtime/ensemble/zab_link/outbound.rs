@@ -14,7 +14,7 @@ use dohle_base::metrics::Metrics;
 use dohle_base::types::NodeId;
 use dohle_zab::Message;
 
-/// Why a link that was up is not any more.
+/// Why an established connection closed.
 #[derive(Debug, thiserror::Error)]
 pub enum Closed {
     #[error("the peer closed the connection")]
@@ -40,7 +40,7 @@ pub enum Closed {
 }
 
 impl Closed {
-    /// Nothing that this side has done or found out, nor what the network did.
+    /// Whether the peer closed the connection, rather than this node or a network failure.
     pub(super) fn is_by_other(&self) -> bool {
         match self {
             Closed::ByOther => true,
@@ -52,7 +52,7 @@ impl Closed {
         }
     }
 
-    /// A word for metrics.
+    /// The metric label.
     pub fn label(&self) -> &'static str {
         match self {
             Closed::ByOther => "by the other",
@@ -68,18 +68,16 @@ impl Closed {
     }
 }
 
-/// A buffer that has grown beyond it is not kept.
+/// A buffer that has grown beyond this size is not reused.
 const KEPT_BYTES: usize = 256 << 10;
 
-/// How much of what.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     pub message_bytes: usize,
     pub queue_bytes: usize,
 }
 
-/// The way to one server, as long as one link lasts: what is sent after its end is dropped, and never goes over the
-/// next link by mistake.
+/// The sending side of one peer connection. Messages sent after it closes are dropped, and never reach the next connection.
 #[derive(Debug, Clone)]
 pub struct Outbound(Arc<Inner>);
 
@@ -97,11 +95,11 @@ struct Inner {
 #[derive(Debug, Default)]
 struct Queue {
     frames: BytesMut,
-    /// Taken out, and not yet with the kernel.
+    /// Bytes that have left the queue, but are not yet written to the socket.
     writing: usize,
-    /// The first reason.
+    /// The first reason for closing.
     closed: Option<Closed>,
-    /// It stays closed when the reason has been fetched.
+    /// Stays set after the reason has been taken.
     is_closed: bool,
 }
 
@@ -126,7 +124,7 @@ impl Outbound {
         self.0.link
     }
 
-    /// Behind everything that was sent before. Does not wait, and says nothing of whether it arrives.
+    /// Queues a message after all earlier ones. Does not block, and does not guarantee delivery.
     pub fn send(&self, message: &Message) {
         let limits = self.0.limits;
         let mut queue = self.0.queue.lock();
@@ -140,7 +138,7 @@ impl Outbound {
         }
         let waiting = queue.frames.len() + queue.writing;
         drop(queue);
-        // One message alone may be longer than the queue.
+        // A single message may exceed the queue limit.
         if waiting > limits.queue_bytes.max(limits.message_bytes) {
             self.end(Closed::QueueFull(limits.queue_bytes));
             return;
@@ -148,12 +146,12 @@ impl Outbound {
         self.0.filled.notify_one();
     }
 
-    /// Ends the link; the other side dials again, or is dialled again.
+    /// Closes the connection. One of the two nodes then redials.
     pub fn close(&self, why: &str) {
         self.end(Closed::ByUs(why.to_owned()));
     }
 
-    /// Bytes that are not with the kernel yet.
+    /// Bytes that are not yet written to the socket.
     pub fn waiting(&self) -> usize {
         let queue = self.0.queue.lock();
         queue.frames.len() + queue.writing
@@ -175,9 +173,9 @@ impl Outbound {
         self.0.queue.lock().is_closed
     }
 
-    /// When somebody has ended it, with the reason.
+    /// Waits until the connection is closed, and returns the reason.
     pub(super) async fn ended(&self) -> Closed {
-        // The sender lives as long as this.
+        // The sender lives as long as `self`.
         let _ = self.0.closed.subscribe().wait_for(|closed| *closed).await;
         self.0
             .queue
@@ -187,8 +185,7 @@ impl Outbound {
             .unwrap_or(Closed::Replaced)
     }
 
-    /// What was sent since the last time, which is written by now: its memory is filled again. Waits until there is
-    /// something.
+    /// Waits for queued frames and returns them. `before` is the previous buffer, now written, whose memory is reused.
     pub(super) async fn next(&self, mut before: BytesMut) -> BytesMut {
         before.clear();
         if before.capacity() > KEPT_BYTES {

@@ -10,14 +10,15 @@ use super::handshake::Refusal;
 /// The kernel's tables of connections, IPv4 and IPv6.
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 const ROOT: u32 = 0;
-/// The state of a connection that neither side has closed. Any other soon counts as root's.
+/// The state of a connection that neither side has closed. A socket in any other state is soon attributed to root.
 const ESTABLISHED: &str = "01";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Owner {
-    /// This server's own account, or root's; or the system does not tell.
+    /// The owner is this node's user or root, or the system does not report owners.
     Trusted,
-    /// The tables do not show the other end. A tool is refused then: its request needs no answer to take effect, as a handshake does.
+    /// The tables do not show the peer's socket. A tool is then rejected because, unlike a handshake, its request takes effect even if it never
+    /// reads the response.
     Unknown,
 }
 
@@ -25,7 +26,7 @@ pub(super) async fn check(ours: SocketAddr, theirs: SocketAddr) -> Result<Owner,
     // The tables of a busy broker are long.
     let looked = tokio::task::spawn_blocking(move || {
         let own = rustix::process::geteuid().as_raw();
-        // A table that changes while it is read may leave out a line.
+        // Retry once: a line can be missed if the table changes during the read.
         match judge(&tables(), (ours, theirs), own) {
             Ok(Owner::Unknown) => judge(&tables(), (ours, theirs), own),
             judged => judged,
@@ -45,7 +46,7 @@ fn judge(
     own: u32,
 ) -> Result<Owner, Refusal> {
     let ends = (canonical(theirs), canonical(ours));
-    // They tell nothing if they lack even the socket that listens.
+    // The tables are useless if they do not even show the listening socket.
     let listens = |line: &str| line.split_whitespace().nth(1).and_then(address) == Some(ends.1);
     match tables.lines().find_map(|line| owner_of(line, ends)) {
         Some(other) if other != ROOT && other != own => Err(Refusal::OtherAccount(other)),
@@ -58,17 +59,17 @@ fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
-/// Of the line that is about a connection from one of these to the other.
+/// Returns the owner's uid if the line describes a connection from `from` to `to`.
 fn owner_of(line: &str, (from, to): (SocketAddr, SocketAddr)) -> Option<u32> {
     let mut fields = line.split_whitespace().skip(1);
     let ends = (address(fields.next()?)?, address(fields.next()?)?);
     fields.next().filter(|state| *state == ESTABLISHED)?;
-    // Queues, timer and retries are between.
+    // Skip the queue, timer and retransmission fields.
     let owner = fields.nth(3)?;
     owner.parse().ok().filter(|_| ends == (from, to))
 }
 
-/// `0100007F:2390`: words of four bytes as this machine has numbers, and the port.
+/// Parses an address such as `0100007F:2390`: 32-bit words in host byte order, then the port.
 fn address(text: &str) -> Option<SocketAddr> {
     let (host, port) = text.split_once(':')?;
     let word = |at: usize| {

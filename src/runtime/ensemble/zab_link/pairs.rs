@@ -10,11 +10,11 @@ use uuid::Uuid;
 use super::handshake::LinkId;
 use dohle_base::types::NodeId;
 
-/// The link that is up.
+/// The established connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Standing {
     pub link: LinkId,
-    /// Of the other server.
+    /// The peer's incarnation.
     pub incarnation: Uuid,
 }
 
@@ -32,7 +32,7 @@ pub fn decides(own: NodeId, other: NodeId) -> bool {
     own > other
 }
 
-/// Whether the newcomer's connection takes the place of the one there is.
+/// Whether a new connection replaces the existing one.
 pub fn replaces(standing: Option<Standing>, newcomer: ConnectingPeer) -> bool {
     standing.is_none_or(|standing| {
         standing.incarnation != newcomer.incarnation || standing.link == newcomer.ended

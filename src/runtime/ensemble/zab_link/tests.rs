@@ -18,7 +18,7 @@ use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::types::Zxid;
 use dohle_zab::{PROTOCOL_VERSION, Proposal, Voter};
 
-/// Far more than anything here takes: what does not come is a failure.
+/// Far longer than any step takes, so a timeout is a failure.
 const PATIENCE: Duration = Duration::from_secs(30);
 const MESSAGE_BYTES: usize = 1 << 20;
 const QUEUE_BYTES: usize = 4 << 20;
@@ -117,7 +117,7 @@ impl Server {
         event.expect("nothing came").expect("the link has stopped")
     }
 
-    /// What is not about refused connections.
+    /// The next event that is not a refusal.
     async fn next(&mut self) -> LinkEvent {
         let next = async {
             loop {
@@ -161,14 +161,14 @@ impl Server {
         }
     }
 
-    /// Up to a reason that says this.
+    /// Waits for a refusal whose reason contains `what`.
     async fn refused_for(&mut self, what: &str) {
         let told = async { while !self.refused().await.contains(what) {} };
         timeout(PATIENCE, told).await.expect("another reason");
     }
 }
 
-/// Neither hears more of the other than one link.
+/// Waits until both nodes report the same connection.
 async fn linked(a: &mut Server, b: &mut Server) -> (Outbound, Outbound) {
     let to_b = a.connected(b.node.0).await;
     let to_a = b.connected(a.node.0).await;
@@ -212,7 +212,7 @@ async fn connections_that_cross_end_as_one_link() {
             one.dial(&[&two]);
         }
         let (to_two, to_one) = linked(&mut one, &mut two).await;
-        // And it stays: what goes over it arrives, and nothing else is heard.
+        // The connection is stable: messages arrive, and there are no other events.
         for counter in 0..20 {
             to_two.send(&message(counter));
             to_one.send(&message(counter));
@@ -241,7 +241,7 @@ async fn a_server_that_comes_back_is_linked_again_and_nothing_old_comes_with_it(
     to_two.send(&message(2));
     two.link.close().await;
     one.disconnected(2).await;
-    // Meant for the link that is over.
+    // This message is for the closed connection.
     to_two.send(&message(3));
 
     let mut options = options();
@@ -291,7 +291,7 @@ async fn a_driver_that_ends_a_link_gets_another_and_order_holds_across_it() {
         one.disconnected(2).await;
         to_two = one.connected(2).await;
         to_two.send(&message(round * 100 + 99));
-        // Some first part of what was sent, the end, and then what came over the next link.
+        // Expect a prefix of the sent messages, the disconnect, and then the messages of the next connection.
         let mut expected = round * 100;
         loop {
             match two.next().await {
@@ -311,7 +311,7 @@ async fn a_driver_that_ends_a_link_gets_another_and_order_holds_across_it() {
 
 #[tokio::test]
 async fn a_link_of_which_one_side_knows_that_it_is_dead_is_replaced() {
-    // The first `two` is cut off without a word: a relay in between stops relaying.
+    // The first `two` is cut off silently, by a relay that stops forwarding.
     let mut one = Server::start(1).await;
     let mut two = Server::start(2).await;
     let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -329,7 +329,7 @@ async fn a_link_of_which_one_side_knows_that_it_is_dead_is_replaced() {
         tokio::select! {
             _ = tokio::io::copy_bidirectional(&mut a, &mut b) => {}
             _ = &mut is_cut => {
-                // The dialer's half is closed, and the acceptor hears nothing of it.
+                // Close the dialer's half without the acceptor noticing.
                 drop(a);
                 std::future::pending::<()>().await;
                 drop(b);
@@ -372,7 +372,7 @@ async fn who_does_not_belong_is_refused_on_both_sides_with_the_reason() {
     for (who, options, what) in cases {
         let mut stranger = Server::with(who, options).await;
         let mut two = Server::start(2).await;
-        // It looks for a node that is not itself.
+        // The stranger must dial a node id other than its own.
         let looked_for = if stranger.node == NodeId(2) { 3 } else { 2 };
         stranger
             .link
@@ -428,11 +428,11 @@ async fn of_two_with_one_id_the_first_hears_why_it_is_out_and_is_back_when_the_s
     first.connected(1).await;
 }
 
-/// Sends and waits for the end, which must come.
+/// Sends the bytes, and expects the node to close the connection.
 async fn thrown_out(server: &Server, bytes: &[u8]) -> Vec<u8> {
     let address = server.link.address().unwrap();
     let mut stream = TcpStream::connect(address).await.unwrap();
-    // It may be closed in the middle.
+    // The connection may be closed during the write.
     let _ = stream.write_all(bytes).await;
     let mut said = Vec::new();
     let _ = timeout(PATIENCE, stream.read_to_end(&mut said))
@@ -456,13 +456,13 @@ async fn garbage_is_thrown_out() {
         let reason = server.refused().await;
         assert!(reason.contains(what), "{reason}");
     }
-    // It still lets in who belongs.
+    // Legitimate peers are still admitted.
     let mut two = Server::start(2).await;
     two.dial(&[&server]);
     linked(&mut two, &mut server).await;
 }
 
-/// A dialer that is made by hand: it can do what the real one never does.
+/// A hand-driven dialer, which can misbehave in ways that the real one cannot.
 async fn by_hand(server: &Server, who: Hello) -> (Stream, LinkId) {
     let terms = Terms {
         own: Opening {
@@ -518,7 +518,7 @@ async fn a_server_that_does_not_read_costs_a_bounded_queue_and_then_its_link() {
     let outbound = server.connected(2).await;
     let mut sent = 0;
     let mut most = 0;
-    // The kernel takes some of it.
+    // The socket buffers absorb some of the data.
     while sent < 1000 && server.events.is_empty() {
         outbound.send(&large(sent, MESSAGE_BYTES / 2));
         most = most.max(outbound.waiting());
@@ -545,7 +545,7 @@ async fn a_server_that_takes_nothing_for_too_long_loses_its_link() {
     let mut server = Server::with(hello(1, 1), options).await;
     let (_stream, _) = by_hand(&server, hello(2, 1)).await;
     let outbound = server.connected(2).await;
-    // More than the kernel takes, less than the queue.
+    // More than fits in the socket buffers, but less than the queue limit.
     while server.events.is_empty() {
         if outbound.waiting() < QUEUE_BYTES / 2 {
             outbound.send(&large(1, MESSAGE_BYTES / 2));
@@ -554,7 +554,7 @@ async fn a_server_that_takes_nothing_for_too_long_loses_its_link() {
     }
     server.disconnected(2).await;
     let text = server.metrics.render();
-    // The kernel may be the one that notices.
+    // The kernel may detect the stall first.
     let noticed = ["stalled", "io"].map(|reason| format!("closed_total{{reason=\"{reason}\"}} 1"));
     assert!(noticed.iter().any(|line| text.contains(line)), "{text}");
 }
@@ -567,7 +567,7 @@ async fn a_driver_that_is_slow_stops_the_reading_and_loses_nothing() {
     let mut kept = Vec::new();
     let len = MESSAGE_BYTES / 2;
     let mut sent = 0;
-    // `two` takes messages out of its queue, and holds on to their room: no more than the room comes.
+    // `two` dequeues messages but keeps their `Room`, so no more than the limit arrives.
     while kept.len() < QUEUE_BYTES / len - 1 {
         while sent < 40 && to_two.waiting() < QUEUE_BYTES - MESSAGE_BYTES {
             to_two.send(&large(sent, len));
@@ -624,7 +624,7 @@ async fn without_a_secret_only_this_machine_is_listened_to() {
     linked(&mut one, &mut two).await;
 }
 
-/// An authority, and certificates of it for these names.
+/// A CA that issues certificates for the tests.
 struct Authority {
     dir: tempfile::TempDir,
     issuer: rcgen::Issuer<'static, rcgen::KeyPair>,
@@ -684,15 +684,15 @@ async fn tls_links_who_has_a_certificate_of_the_authority_for_its_host() {
         assert_eq!(two.received().await, large(counter, MESSAGE_BYTES / 2));
         assert_eq!(one.received().await, message(counter));
     }
-    // Of the same authority, for another host.
+    // A certificate from the same CA, for another host.
     let elsewhere = Server::with(hello(3, 1), authority.options("elsewhere")).await;
     one.dial(&[&elsewhere]);
     one.refused_for("TLS: ").await;
-    // Of another authority.
+    // A certificate from another CA.
     let mut stranger = Server::with(hello(4, 1), Authority::new().options("localhost")).await;
     stranger.dial(&[&one]);
     stranger.refused_for("TLS: ").await;
-    // Of another authority, and it trusts the right one.
+    // A certificate from another CA, on a node that trusts the right CA.
     let other = Authority::new();
     let mut files = other.files("localhost");
     files.ca = authority.dir.path().join("ca");
@@ -708,7 +708,7 @@ async fn tls_links_who_has_a_certificate_of_the_authority_for_its_host() {
     }
     impostor.dial(&[&one]);
     one.refused_for("TLS: ").await;
-    // And one that does not speak it.
+    // A peer without TLS.
     let mut plain = Server::start(5).await;
     plain.dial(&[&one]);
     plain.refused().await;
@@ -750,7 +750,7 @@ async fn a_user_with_a_certificate_of_the_authority_is_no_server_and_both_sides_
         "the certificate of node 2 (CN=alice; hosts: localhost) does not belong to any known node";
     alice.refused_for(&format!("node 1: {why}")).await;
     one.refused_for(why).await;
-    // Until it has heard of the cluster it cannot tell.
+    // Without current metadata, the node cannot decide.
     one.link.set_identity(Identity {
         hello: hello(1, 1),
         voters: Voters::default(),
@@ -803,12 +803,12 @@ async fn a_renewed_certificate_is_shown_to_whoever_comes_next() {
     write(&renewed);
     linked(&mut one, &mut two).await;
     assert_eq!(tls.doubt(), None);
-    // What the others would refuse replaces nothing that they take.
+    // A certificate that peers would reject does not replace one that they accept.
     write(&ended);
     let mut three = Server::with(hello(3, 1), authority.options("localhost")).await;
     three.dial(&[&one]);
     linked(&mut one, &mut three).await;
-    // It names another host than the one that is dialled.
+    // The certificate names a host other than the dialed one.
     let elsewhere = TlsFiles {
         own_host: Some("elsewhere".to_owned()),
         ..renewed
@@ -839,7 +839,7 @@ async fn who_belongs_here_is_told_who_votes_and_leaves_no_link() {
     let refused = voters::ask(&stranger, asker, &address).await;
     assert!(refused.is_err_and(|why| why.contains("ensemble.secret")));
     one.refused_for("secret").await;
-    // The same server may come with a link at any time.
+    // The same node can open a peer connection at any time.
     let mut three = Server::start(3).await;
     three.dial(&[&one]);
     linked(&mut three, &mut one).await;
@@ -874,7 +874,7 @@ async fn a_voter_is_who_shows_the_same_subject_at_the_voters_address() {
     let at = two.address();
     let voters = Voters::new([(NodeId(2), Voter::at(at.host, at.port))]);
     let mut one = Server::knowing(hello(1, 1), strict("one"), voters).await;
-    // A program on the same machine, which says the voter's number and the id of its disk.
+    // A program on the same machine that claims the voter's node id and directory id.
     let mut beside = Server::with(hello(2, 7), strict("alice")).await;
     beside.dial(&[&one]);
     let why = "(CN=alice; hosts: localhost) differs from the certificate presented at that voter's address";
@@ -882,7 +882,7 @@ async fn a_voter_is_who_shows_the_same_subject_at_the_voters_address() {
     one.refused_for(why).await;
     beside.link.close().await;
     assert!(two.events.try_recv().is_err(), "a look is no failure there");
-    // Nobody dials the voter, and nobody has registered its subject.
+    // No node dials the voter, and its subject is not registered.
     two.dial(&[&one]);
     linked(&mut one, &mut two).await;
 }
@@ -899,7 +899,7 @@ async fn servers_believe_the_certificates_that_listeners_believe() {
         change(&mut params);
         authority.sign(params)
     };
-    // Signed by somebody who is shown with it, or stands beside the authority.
+    // Signed by an intermediate that is either sent in the chain or listed in the CA file.
     let below = |params: rcgen::CertificateParams, is_trusted: bool| {
         let (files, key) = (with(|_| {}), rcgen::KeyPair::generate().unwrap());
         let signer = params.signed_by(&key, &authority.issuer).unwrap().pem();

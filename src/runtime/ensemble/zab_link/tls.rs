@@ -25,14 +25,14 @@ const NO_CERTIFICATE: &str = "the file contains no PEM certificate; only PEM is 
 const NO_KEY: &str = "the file contains no unencrypted PEM key; convert the key with openssl pkey or openssl pkcs12 -nodes";
 const UNREADABLE: &str = "the file contains an invalid certificate";
 
-/// `ensemble.tls.*`: files in PEM.
+/// The PEM files of `ensemble.tls.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// Whose certificates are taken.
+    /// The trusted CAs.
     pub ca: PathBuf,
     pub certificate: PathBuf,
     pub key: PathBuf,
-    /// By which the others dial this server, if it votes.
+    /// The host name at which peers dial this node, if it is a voter.
     pub own_host: Option<String>,
 }
 
@@ -44,7 +44,7 @@ pub enum TlsError {
     Config(String),
 }
 
-/// Both sides of it. Files that are written anew are read again: a link that breaks after the old certificate has ended needs the new one.
+/// The client and server TLS configuration. Changed files are reloaded, because a reconnect after the old certificate expires needs the new one.
 #[derive(Clone)]
 pub struct Tls(Arc<Made>);
 
@@ -58,11 +58,11 @@ struct Sides {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
     own: CertificateDer<'static>,
-    /// Why other servers would not let this one in.
+    /// Why peers would reject this node.
     doubt: Option<String>,
 }
 
-/// What tells that one of the files has changed.
+/// The modification time and size of each file, to detect changes.
 type Stamps = [Option<(SystemTime, u64)>; 3];
 
 impl std::fmt::Debug for Tls {
@@ -78,7 +78,7 @@ impl Tls {
         Ok(Self(Arc::new(Made { files, now })))
     }
 
-    /// What is wrong with each of the files, or else with them together.
+    /// Returns the errors in the individual files or, if there are none, in their combination.
     pub fn faults(files: &TlsFiles) -> Vec<TlsError> {
         let each = [
             certificates(&files.ca).err(),
@@ -91,24 +91,24 @@ impl Tls {
         }
     }
 
-    /// Why other servers would not let this one in, who believe the same authority.
+    /// Why peers that trust the same CA would reject this node.
     pub fn doubt(&self) -> Option<String> {
         self.0.now.lock().1.doubt.clone()
     }
 
-    /// This server's certificate.
+    /// This node's certificate.
     pub fn own(&self) -> CertificateDer<'static> {
         self.0.now.lock().1.own.clone()
     }
 
     async fn sides(&self) -> Sides {
         let made = Arc::clone(&self.0);
-        // The thread of the metadata waits for no disk.
+        // The metadata thread must not block on disk I/O.
         let looked = tokio::task::spawn_blocking(move || made.refresh()).await;
         looked.unwrap_or_else(|_| self.0.now.lock().1.clone())
     }
 
-    /// With the certificate of who comes.
+    /// Also returns the peer's certificate.
     pub(super) async fn accept(
         &self,
         tcp: TcpStream,
@@ -121,12 +121,12 @@ impl Tls {
         Ok((stream(accepted), shown))
     }
 
-    /// The other side's certificate has to be of the host that was dialled.
+    /// The peer's certificate must be valid for `host`.
     pub(super) async fn connect(&self, host: &str, tcp: TcpStream) -> io::Result<Stream> {
         Ok(stream(self.shake_hands(host, tcp).await?))
     }
 
-    /// The certificate of who answers there. Nothing is said to it.
+    /// Returns the certificate that the peer presents, without sending it any data.
     pub(super) async fn look_at(
         &self,
         host: &str,
@@ -136,7 +136,7 @@ impl Tls {
         let shown = session.get_ref().1.peer_certificates();
         let shown = shown.and_then(|chain| chain.first()).cloned();
         session.shutdown().await?;
-        // Who closes before the other side has done so resets the connection, which would be a failure in its log.
+        // Wait for the peer to close. Closing first would reset the connection, which the peer would log as a failure.
         let _ = session.read(&mut [0]).await;
         shown.ok_or_else(|| io::Error::other("the peer presented no certificate"))
     }
@@ -148,7 +148,7 @@ impl Tls {
 }
 
 impl Made {
-    /// What cannot be used leaves what there is, until one of the files changes again: they are written one after the other.
+    /// If the files are unusable, keeps the current configuration until one of them changes again, because they are written one at a time.
     fn refresh(&self) -> Sides {
         let stamps = stamps(&self.files);
         let mut now = self.now.lock();

@@ -13,14 +13,14 @@ use dohle_security::{certificate, names};
 pub(super) struct Trust(Trusted);
 
 impl Trust {
-    /// `None`: one of them cannot be read.
+    /// Returns `None` if any certificate cannot be parsed.
     pub(super) fn new(authorities: &[CertificateDer<'static>]) -> Option<Self> {
         let mut all = authorities.iter();
         let are_read = all.all(|one| certificate::parse(one).is_some());
         are_read.then(|| Self(Trusted::new(authorities, false)))
     }
 
-    /// Why others would refuse these certificates: those whom their owner dials, and those who dial it at `host`.
+    /// Why peers would reject this chain, either when this node dials them or when they dial it at `host`.
     pub(super) fn doubt(&self, own: &[CertificateDer<'_>], host: Option<&str>) -> Option<String> {
         let (own, above) = own.split_first()?;
         let now = seconds(UnixTime::now());
@@ -45,7 +45,7 @@ fn is_of(shown: &CertificateDer<'_>, host: &str) -> bool {
     certificate::parse(shown).is_some_and(|shown| names::is_of_host(&shown, host))
 }
 
-/// The options of listeners have no say here.
+/// Rewords the errors that would otherwise refer to listener options, which do not apply here.
 fn words(why: CertificateRejection) -> String {
     match why {
         CertificateRejection::Unknown => "the certificate is not signed by a CA in ensemble.tls.ca.file".to_owned(),
@@ -64,7 +64,7 @@ fn refusal(why: CertificateRejection) -> Error {
 }
 
 impl ClientCertVerifier for Trust {
-    /// A server has one certificate to show.
+    /// No hints are needed, because a node has only one certificate.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -9,7 +9,7 @@ use super::{Address, LinkOptions};
 use dohle_base::types::NodeId;
 use dohle_zab::{Hello, Voter, Voters};
 
-/// With the address of each, or the reason why nothing came.
+/// Requests the voters and their addresses from a node.
 pub async fn ask(options: &LinkOptions, hello: Hello, address: &Address) -> Result<Voters, String> {
     let terms = Terms {
         own: Opening {
@@ -33,7 +33,7 @@ pub async fn ask(options: &LinkOptions, hello: Hello, address: &Address) -> Resu
     let (asked, voters) = asked
         .await
         .map_err(|failure: Failure| failure.to_string())?;
-    // It is reached there, whatever the others call it, and one that began alone has no address of its own.
+    // Use the address that worked, whatever other nodes call it. A node that started alone has no recorded address.
     let here = Voter::at(address.host.clone(), address.port);
     Ok(match voters.contains(asked) {
         true => voters.with(asked, here),

@@ -20,15 +20,15 @@ use dohle_controller::records::ConfigResourceType;
 
 const ENABLE: &str = "auto.rebalance.enable";
 
-/// What `/balance` answers.
+/// The response of `/balance`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Spread {
-    /// Nothing moves by itself.
+    /// Automatic rebalancing is disabled.
     pub paused: bool,
-    /// Nobody leads the ensemble: all of this is as it last was.
+    /// There is no active controller, so this data may be stale.
     #[serde(default)]
     pub leaderless: bool,
-    /// Partitions that are given other replicas just now.
+    /// The number of partitions that are being reassigned.
     pub moving: usize,
     pub copies_to_come: usize,
     pub partitions_to_come: usize,
@@ -41,20 +41,20 @@ pub struct BrokerShare {
     pub rack: Option<String>,
     pub fenced: bool,
     pub draining: bool,
-    /// It copies what consumers beside it read, and holds nothing that counts.
+    /// The broker only copies partitions for nearby consumers. Its copies do not count as replicas.
     #[serde(default)]
     pub observes: bool,
     pub replicas: u32,
     pub preferred_leaders: u32,
-    /// Of a broker that is to be empty: what cannot leave it, since all others have it or take none.
+    /// For a draining broker: the partitions that cannot move, because every other broker already has a replica or accepts none.
     #[serde(default)]
     pub nowhere_to_go: Named,
-    /// Since nobody leads it.
+    /// Partitions that cannot move because they have no leader.
     #[serde(default)]
     pub leaderless: Named,
 }
 
-/// Partitions, the first of them by name.
+/// A count of partitions, with the names of the first few.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Named {
     pub count: usize,
@@ -77,7 +77,7 @@ impl Named {
     }
 }
 
-/// Brokers with their loads, and the plan as of now. `by_file`: `auto.rebalance.enable`, where it has not been set since.
+/// The brokers' loads and the current plan. `by_file` is `auto.rebalance.enable` in the config file, which a dynamic config overrides.
 pub fn of(metadata: &MetadataHandle, by_file: bool) -> Spread {
     shown(&metadata.image(), metadata.leader(), by_file)
 }
@@ -116,7 +116,7 @@ fn shown(image: &MetadataImage, leader: Option<NodeId>, by_file: bool) -> Spread
     }
 }
 
-/// By Kafka's precedence, for the broker that leads.
+/// Resolves the option for the active controller, with Kafka's config precedence.
 fn is_enabled(image: &MetadataImage, leader: Option<NodeId>, by_file: bool) -> bool {
     let leader = leader.map(|id| id.to_string()).unwrap_or_default();
     let own = image.configs(ConfigResourceType::Broker, &leader);
@@ -125,7 +125,7 @@ fn is_enabled(image: &MetadataImage, leader: Option<NodeId>, by_file: bool) -> b
     set.map_or(by_file, |value| value.trim().eq_ignore_ascii_case("true"))
 }
 
-/// What the file says is left to it; what it denies is set.
+/// Resuming removes the override if the config file enables rebalancing. Otherwise an override is set.
 fn switch(paused: bool, by_file: bool) -> AlterConfigOp {
     let (op, value) = match (paused, by_file) {
         (true, _) => (OpType::Set, Some("false".into())),
@@ -139,7 +139,7 @@ fn switch(paused: bool, by_file: bool) -> AlterConfigOp {
     }
 }
 
-/// For all brokers, until it is changed again.
+/// Pauses or resumes automatic rebalancing on all brokers, until it is changed again.
 pub async fn pause(metadata: &MetadataHandle, paused: bool, by_file: bool) -> Result<(), ApiError> {
     let command = Command::IncrementalAlterConfigs(IncrementalAlterConfigs {
         resources: vec![AlterResourceConfigs {
@@ -154,7 +154,7 @@ pub async fn pause(metadata: &MetadataHandle, paused: bool, by_file: bool) -> Re
     }
 }
 
-/// A broker is emptied, or used again.
+/// Starts or stops draining a broker.
 pub async fn drain(metadata: &MetadataHandle, id: NodeId, draining: bool) -> Result<(), ApiError> {
     let command = Command::MarkBrokers(MarkBrokers {
         ids: vec![id],

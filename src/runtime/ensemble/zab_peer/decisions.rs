@@ -29,12 +29,12 @@ impl Driver {
         i64::try_from(self.options.zab.session_timeout_ms).unwrap_or(i64::MAX)
     }
 
-    /// After so long a silence no broker believes any more that it leads.
+    /// After this long without contact, a broker no longer considers itself the leader of any partition.
     pub(super) fn patience_ms(&self) -> i64 {
         lease::patience_ms(&self.committed, self.session_timeout_ms())
     }
 
-    /// Commands of this node: to the leader, whoever that is. Whether there was anything.
+    /// Passes this node's commands to the current leader. Returns whether there was any work.
     pub(super) fn decide_own(&mut self) -> Result<bool, ZabPeerError> {
         let me = self.options.node;
         let Some(leader) = self.leader else {
@@ -54,7 +54,7 @@ impl Driver {
             if leader == me {
                 self.decide(me, self.incarnation, seq, &asked)?;
             } else {
-                // A leader that is gone meanwhile is followed by another, who is asked again.
+                // If the leader is gone, the request is resent to the next one.
                 let _ = self.peer.request(seq, payload);
             }
         }
@@ -75,7 +75,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Decides and proposes. What changes nothing is answered by itself.
+    /// Decides a request and proposes its records. A request that changes nothing gets a direct reply.
     fn decide(
         &mut self,
         from: NodeId,
@@ -88,7 +88,7 @@ impl Driver {
         if !self.peer.is_leading()
             || !is_handover && self.speculative.is_applied(from, incarnation, seq)
         {
-            // Its node asks the next leader; or hears of it when it applies what was proposed.
+            // The requesting node either retries at the next leader, or learns the result when it applies the proposal.
             return Ok(());
         }
         let mut after = self.peer.last_zxid();
@@ -156,14 +156,14 @@ impl Driver {
         }
     }
 
-    /// The answer counts when the change is committed: `after`.
+    /// Sets `after` to the zxid that must commit before the reply is valid.
     fn change_voters(&mut self, after: &mut Zxid, change: Change) -> Result<(), ApiError> {
         *after = self.peer.reconfigure(change).map_err(|error| {
             let code = match error {
                 ReconfigError::NotLeading => ErrorCode::NotController,
                 ReconfigError::AlreadyAVoter(_) => ErrorCode::DuplicateVoter,
                 ReconfigError::NotAVoter(_) => ErrorCode::VoterNotFound,
-                // As Kafka says it of a change that may go through when it is tried again.
+                // Kafka returns this error for a change that may succeed on retry.
                 ReconfigError::Pending | ReconfigError::NotUpToDate(_) => {
                     ErrorCode::RequestTimedOut
                 }
@@ -174,7 +174,7 @@ impl Driver {
         Ok(())
     }
 
-    /// The reply, when there was nothing to propose.
+    /// Returns the reply if there was nothing to propose.
     fn propose(
         &mut self,
         command: &Command,
@@ -224,7 +224,7 @@ impl Driver {
             .scratch
             .encoded(|bytes| encode_records(&records, bytes));
         let Ok(zxid) = self.peer.propose(payload) else {
-            // The epoch's counters are used up. Whoever asked asks again after the election.
+            // The epoch's zxid counter is exhausted. The request is retried after the election.
             return Ok(());
         };
         self.options.metrics.metadata_proposed();
@@ -250,7 +250,7 @@ impl Driver {
         Ok(true)
     }
 
-    /// A cluster that is new gets its name from its first leader.
+    /// The first leader of a new cluster assigns the cluster id.
     fn format(&mut self) -> Result<bool, ZabPeerError> {
         if !self.speculative.cluster_id().is_empty() {
             return Ok(false);
@@ -268,7 +268,7 @@ impl Driver {
     }
 }
 
-/// Who is named by another disk is not who votes. The words are those of Kafka's controller.
+/// A voter is identified by both node id and directory id. The message is the same as in Kafka's controller.
 fn check_removed(voters: &Voters, node: NodeId, directory: Uuid) -> Result<(), ApiError> {
     let recorded = voters.get(node).map(|voter| voter.directory);
     match recorded {
@@ -283,12 +283,12 @@ fn check_removed(voters: &Voters, node: NodeId, directory: Uuid) -> Result<(), A
     }
 }
 
-/// Where things are encoded whose length is not known before: then each gets memory of its own, and no more.
+/// A reusable buffer for encoding values of unknown length. Each result is then copied to an allocation of its exact size.
 #[derive(Default)]
 pub(super) struct Scratch(Vec<u8>);
 
 impl Scratch {
-    /// What is beyond it goes with the long one that needed it.
+    /// A buffer that has grown beyond this size is not kept.
     const KEPT_BYTES: usize = 64 << 10;
 
     fn encoded(&mut self, encode: impl FnOnce(&mut Vec<u8>)) -> Bytes {
@@ -303,7 +303,7 @@ impl Scratch {
 pub(super) fn encode_request(incarnation: Uuid, asked: &Asked, scratch: &mut Scratch) -> Bytes {
     scratch.encoded(|bytes| {
         bytes.extend_from_slice(incarnation.as_bytes());
-        // A `Vec` takes everything.
+        // Writing to a `Vec` cannot fail.
         let _ = minicbor::encode(asked, bytes);
     })
 }
@@ -314,7 +314,7 @@ fn decode_request(payload: &[u8]) -> Option<(Uuid, Asked)> {
     Some((incarnation, minicbor::decode(asked).ok()?))
 }
 
-/// Random, and as Kafka's own ids: without a dash, which command lines take for an option.
+/// A random id. Like Kafka's, it has no dash, which a command line could mistake for an option.
 fn new_id() -> Uuid {
     loop {
         let id = Uuid::new_v4();

@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 
-/// By then the leader has decided; or the server is there, and only the link was not.
+/// By then, either the controller has acted, or the node is alive and only the connection failed.
 const LOST_FOR_MS: i64 = 500;
 
 #[derive(Debug, Default)]
@@ -27,7 +27,7 @@ impl LostServers {
         });
     }
 
-    /// How often one was lost, however shortly.
+    /// How many times a node was lost, however briefly.
     pub(super) fn losses(&self) -> u64 {
         self.losses.load(Ordering::SeqCst)
     }
@@ -45,7 +45,7 @@ impl LostServers {
         lost.get(&node).is_some_and(|until| now() < *until)
     }
 
-    /// All that are lost now.
+    /// The nodes that are currently lost.
     pub(super) fn all(&self, now: impl FnOnce() -> Tick) -> Vec<NodeId> {
         let lost = self.until.load();
         if lost.is_empty() {

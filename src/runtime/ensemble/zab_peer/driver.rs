@@ -44,10 +44,10 @@ use dohle_security::token_bucket::Buckets;
 use dohle_zab::{Event, Hello, Input, Peer, Proposal, ProposalKind, Ready};
 use dohle_zab_log::ZabLogError;
 
-/// What one round takes in before it is written and sent: everybody's next flush shares it.
+/// The limits on the input of one round. All of it is then written and sent together, so it shares one flush on each node.
 const ROUND_MESSAGES: usize = 4096;
 const STATUS_EVERY_MS: i64 = 100;
-/// A node that stops waits no longer for answers to what it asked.
+/// How long a stopping node waits for replies to its pending requests.
 const CLOSE_WITHIN_MS: i64 = 1000;
 
 pub(super) struct Driver {
@@ -56,28 +56,28 @@ pub(super) struct Driver {
     pub(super) incarnation: Uuid,
     pub(super) log: LogWriter,
     pub(super) links: Option<ZabLink>,
-    /// Of the links that this thread has heard of.
+    /// The connections that have been reported to this thread.
     pub(super) outbound: BTreeMap<NodeId, Outbound>,
     pub(super) lost: Arc<LostServers>,
     pub(super) tools: mpsc::Sender<std::net::TcpStream>,
     pub(super) handovers: mpsc::Sender<Relayed>,
     pub(super) started: Instant,
     pub(super) committed: MetadataImage,
-    /// Of a leader: with everything it proposed.
+    /// On the leader: the image with all its proposals applied.
     pub(super) speculative: MetadataImage,
-    /// Of a leader: what clients with a quota may still have made.
+    /// On the leader: the remaining controller mutation quota of each client.
     pub(super) buckets: Buckets,
-    /// Proposed here and not yet committed: spares decoding them.
+    /// Local proposals that are not committed yet. Kept to avoid decoding them.
     pub(super) proposed: VecDeque<(Zxid, Vec<Record>, Instant)>,
     pub(super) requests: Requests<Waiter>,
     pub(super) syncs: Syncs,
     pub(super) sessions: Sessions,
-    /// On what this node leads, and what the others on this machine's threads see of it.
+    /// The lease on the partitions that this node leads, and the view of it that other threads read.
     pub(super) lease: Lease,
     pub(super) held: Arc<HeldLease>,
-    /// Of the processes that are linked: a command counts only with the process it came from.
+    /// The identities of the connected processes. A command is valid only for the process that sent it.
     pub(super) hellos: BTreeMap<NodeId, Hello>,
-    /// By this server's cluster, since it knows that.
+    /// Whether the connections have been checked since this node learned its cluster id.
     pub(super) are_links_judged: bool,
     pub(super) leader: Option<NodeId>,
     pub(super) published: Arc<ArcSwap<MetadataImage>>,
@@ -85,7 +85,7 @@ pub(super) struct Driver {
     pub(super) listener: Option<Box<dyn MetadataListener>>,
     pub(super) snapshots: Snapshots,
     pub(super) cluster_known: bool,
-    /// As the log has it, before that is applied.
+    /// The cluster mark from the log, available before the log is applied.
     pub(super) founding: Option<u64>,
     /// This leader has not issued producer ids yet, and did not found the cluster.
     pub(super) must_skip_producer_ids: bool,
@@ -93,25 +93,25 @@ pub(super) struct Driver {
     pub(super) diverged_from: Option<NodeId>,
     /// The rest of the node has seen the image.
     pub(super) has_ever_joined: bool,
-    /// For how long there was no leader.
+    /// Since when there has been no leader.
     pub(super) looking_since: Option<Instant>,
     pub(super) outage: Outage,
-    /// For whoever watches: now and then, for it is not for free.
+    /// The status for observers in other threads. Updated only periodically, because that has a cost.
     pub(super) status: Arc<super::published_state::Watched>,
     pub(super) status_due: Tick,
     pub(super) waiting: Arc<ArcSwapOption<Waiting>>,
-    /// Why there is no link to a server: the last that was heard of it.
+    /// The last known reason why each node is not connected.
     pub(super) refusals: BTreeMap<NodeId, String>,
     pub(super) violations: LogLimit,
     pub(super) scratch: Scratch,
-    /// Not yet said.
+    /// Responses that have not been sent yet.
     pub(super) told: Vec<Response>,
     pub(super) relay: WakeupRelay<Response>,
-    /// By when, whatever is still open.
+    /// The deadline for closing, even if requests are still pending.
     pub(super) closing: Option<Tick>,
 }
 
-/// Who waits for reads to be current. Asked again of each leader.
+/// Callers that wait for reads to be up to date. Their requests are resent to each new leader.
 #[derive(Default)]
 pub(super) struct Syncs {
     last: u64,
@@ -139,7 +139,7 @@ pub(super) enum Response {
 
 impl Response {
     pub(super) fn tell(self) {
-        // Who asked may be gone.
+        // The caller may have stopped waiting.
         match self {
             Response::Answer(waiter, answer) => drop(waiter.send(answer)),
             Response::Synced(waiter, synced) => drop(waiter.send(synced)),
@@ -147,7 +147,7 @@ impl Response {
     }
 }
 
-/// The thread's own: nobody else runs its tasks.
+/// A runtime whose tasks run only on this thread.
 pub(super) fn runtime() -> std::io::Result<Runtime> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -155,7 +155,7 @@ pub(super) fn runtime() -> std::io::Result<Runtime> {
 }
 
 impl Driver {
-    /// Until it is closed and what was asked before is done, or until an error.
+    /// Runs until an error, or until the peer is closed and earlier requests have completed.
     pub(super) async fn run(
         &mut self,
         mut queue: mpsc::Receiver<Message>,
@@ -173,7 +173,7 @@ impl Driver {
                 return Ok(());
             }
             let due = self.started + Duration::from_millis(self.next_deadline().0);
-            // One that is too early does no harm, and is not set anew each time.
+            // An early alarm is harmless, so avoid resetting it on every iteration.
             if alarm.is_elapsed() || alarm.deadline() > due.into() {
                 alarm.as_mut().reset(due.into());
             }
@@ -242,7 +242,7 @@ impl Driver {
             .fold(self.peer.next_deadline(), Tick::min)
     }
 
-    /// When it is time to ask for the lease. Who has no others needs none.
+    /// When to renew the lease. A node without peer connections needs no lease.
     fn next_question(&self) -> Option<Tick> {
         self.links.as_ref()?;
         let left = self.lease.due().0.saturating_sub(clock_with_sleep().0);
@@ -288,7 +288,7 @@ impl Driver {
                 let image = Arc::new(self.committed.clone());
                 listener.on_change(&image, &MetadataDelta::whole(&image));
                 self.listener = Some(listener);
-                // Who asked may be gone.
+                // The caller may have stopped waiting.
                 let _ = attached.send(());
             }
             Message::Status(asked) => {
@@ -299,7 +299,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Does everything there is to do now.
+    /// Does all work that is currently due.
     fn advance(&mut self) -> Result<(), ZabPeerError> {
         let now = self.now();
         self.peer.step(Input::Tick, now);
@@ -328,7 +328,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Whether the peer wanted nothing.
+    /// Processes the peer's output. Returns true if there was none.
     pub(super) fn take_ready(&mut self) -> Result<bool, ZabPeerError> {
         self.judge_links_again();
         let ready = self.peer.ready();
@@ -398,7 +398,7 @@ impl Driver {
                 dohle_base::info!(epoch, "this node is now the ensemble leader");
                 self.leader = Some(self.options.node);
                 self.on_elected();
-                // All of the epoch's initial history was applied before.
+                // The epoch's initial history has already been applied in full.
                 self.speculative = self.committed.clone();
                 self.must_skip_producer_ids = !self.committed.cluster_id().is_empty();
                 let missed = i64::try_from(self.options.zab.timeout_ms).unwrap_or(i64::MAX);
@@ -423,7 +423,7 @@ impl Driver {
                     self.sessions.on_learner(node, hello.incarnation);
                 }
             }
-            // Its link has said so, and who has ended it.
+            // The connection's own event has already reported this, including which side closed it.
             Event::LearnerClosed(_) => {}
             Event::LearnerSilent(node) => {
                 dohle_base::warn!(
@@ -437,7 +437,7 @@ impl Driver {
                 self.identify();
                 self.dial();
             }
-            // It has ended all before.
+            // The caller has already turned this event into an error.
             Event::Refused(_) => {}
             Event::Violation { by, what } => {
                 if let Some(unlogged) = self.violations.admit(Instant::now()) {
@@ -460,7 +460,7 @@ impl Driver {
         self.forget_leader();
     }
 
-    /// What was decided upon a leadership that is over is decided again.
+    /// Discards the decisions of a former leader, so that they are made again.
     fn forget_leader(&mut self) {
         self.requests.on_leader_gone();
         self.proposed.clear();
@@ -470,10 +470,10 @@ impl Driver {
         }
     }
 
-    /// Those from this one on.
+    /// Sends the sync requests from sequence number `from` onward.
     fn ask_syncs(&mut self, from: u64) {
         for (seq, _) in self.syncs.waiting.range(from..) {
-            // Without a leader they are asked when there is one.
+            // Without a leader, the requests are sent after the next election.
             let _ = self.peer.sync(*seq);
         }
     }
@@ -505,7 +505,7 @@ impl Driver {
             }));
         }
         if self.proposed.is_empty() && self.peer.is_leading() {
-            // The same, and so it takes its memory only once.
+            // The images are equal, so let them share memory.
             self.speculative = self.committed.clone();
         }
         self.publish(&delta);
@@ -531,7 +531,7 @@ impl Driver {
         self.published.store(image);
     }
 
-    /// The leader's snapshot takes the place of all that was applied here.
+    /// Replaces all applied state with the leader's snapshot.
     fn restore(&mut self, zxid: Zxid, body: &[u8]) -> Result<(), ZabPeerError> {
         if self.diverged_from.take().is_some() && self.has_ever_joined {
             // Partitions and coordinators have acted on the other history, and their epochs cannot go back.
@@ -554,7 +554,7 @@ impl Driver {
         Ok(())
     }
 
-    /// A new node learns where it is by what it applies first.
+    /// A new node learns its cluster from the first records that it applies.
     fn learn_cluster(&mut self) {
         if self.committed.founding().is_some() && self.founding != self.committed.founding() {
             self.founding = self.committed.founding();
@@ -569,7 +569,7 @@ impl Driver {
         self.identify();
     }
 
-    /// What waited for this node to come so far.
+    /// Completes the requests that waited for this node to apply their zxid.
     fn release(&mut self) {
         let applied = self.committed.applied();
         if let Some(until) = self.lease.on_applied(applied) {

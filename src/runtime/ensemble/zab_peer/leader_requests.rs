@@ -118,7 +118,7 @@ pub struct QuorumMember {
     pub node: NodeId,
     #[n(1)]
     pub is_voter: bool,
-    /// Of a voter that has followed once.
+    /// Known once the voter has followed a leader.
     #[n(2)]
     #[cbor(with = "uuid_bytes")]
     pub directory: Uuid,
@@ -126,18 +126,18 @@ pub struct QuorumMember {
     pub host: String,
     #[n(4)]
     pub port: u16,
-    /// What is durable there; `None` of one that the leader has not heard of.
+    /// The member's last durable zxid, or `None` if the leader has not heard from it.
     #[n(5)]
     pub durable: Option<Zxid>,
     #[n(6)]
     pub is_up_to_date: bool,
-    /// Milliseconds since the leader last heard of it.
+    /// Milliseconds since the leader last heard from the member.
     #[n(7)]
     pub silent_ms: Option<u64>,
 }
 
 impl Quorum {
-    /// Of a leader's own status. A voter that has moved is where `ensemble.voters` has it, and not where the log does.
+    /// Built from the leader's own status. `ensemble.voters` takes precedence over the log for the address of a voter that has moved.
     pub(super) fn of(
         status: &Status,
         named: &Voters,

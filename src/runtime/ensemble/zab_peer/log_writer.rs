@@ -13,7 +13,7 @@ use dohle_base::types::{NodeId, Zxid};
 use dohle_zab::{Persist, Receipt, Write};
 use dohle_zab_log::{SnapshotWriter, ZabLog, ZabLogError};
 
-/// One flush takes no more than about this much; the log refuses a write beyond a GiB.
+/// The approximate size limit of one flush. The log rejects writes larger than 1 GiB.
 const FLUSH_BYTES: usize = 16 << 20;
 
 /// The file `extent` is flushed after this long without a write, so that commits rarely wait for it.
@@ -31,11 +31,11 @@ enum Work {
     Quarantine(NodeId),
 }
 
-/// What the peer's thread hears of the log's.
+/// A notification from the log thread to the peer's thread.
 pub(super) enum Written {
-    /// Everything up to this receipt is durable; the log that a restart would read is so long.
+    /// Everything up to this receipt is durable. The number is the size of the log that a restart would read.
     Durable(Receipt, u64),
-    /// What a snapshot has made superfluous is gone; the log that a restart would read is so long.
+    /// The log covered by a snapshot has been deleted. The number is the size of the log that a restart would read.
     Shortened(u64),
     Failed(ZabLogError),
 }
@@ -64,8 +64,8 @@ impl LogWriter {
         self.send(Work::Persist(persist));
     }
 
-    /// What is written from now on goes into another segment than what a snapshot of now makes superfluous. Who writes that one comes when all
-    /// before is on disk: a leader's snapshot among it begins another history, which the file is named after.
+    /// Starts a new segment, so that later writes are separate from the log that a snapshot taken now covers. The snapshot writer arrives once
+    /// all earlier writes are on disk, because a leader's snapshot among them starts a new history, which determines the file name.
     pub(super) fn before_snapshot(&self) -> Receiver<SnapshotWriter> {
         let (writer, comes) = channel();
         self.send(Work::BeforeSnapshot(writer));
@@ -80,7 +80,7 @@ impl LogWriter {
         self.send(Work::Quarantine(leader));
     }
 
-    /// The thread may have ended by an error, which it has told.
+    /// The thread may have exited with an error, which it has already reported.
     fn send(&self, work: Work) {
         if let Some(queue) = &self.work {
             let _ = queue.send(work);
@@ -89,7 +89,7 @@ impl LogWriter {
 }
 
 impl Drop for LogWriter {
-    /// What was asked for is written.
+    /// Waits until all queued writes are done.
     fn drop(&mut self) {
         self.work = None;
         if let Some(thread) = self.thread.take()
@@ -108,7 +108,7 @@ fn run(mut log: ZabLog, queue: &Receiver<Work>, metrics: &Metrics, told: impl Fn
             Ok(None) => return,
             Err(error) => return told(Written::Failed(error)),
         };
-        // Whoever is about to ask for more shares this flush. Where a core is free it costs nothing.
+        // Yield, so that writes that are about to be queued share this flush. This is free when a core is idle.
         std::thread::yield_now();
         let mut writes = Vec::new();
         let mut receipt = None;
@@ -134,7 +134,7 @@ fn run(mut log: ZabLog, queue: &Receiver<Work>, metrics: &Metrics, told: impl Fn
                         }
                         Work::BeforeSnapshot(writer) => {
                             log.before_snapshot();
-                            // Who waits for it may be gone.
+                            // The caller may have stopped waiting.
                             let _ = writer.send(log.snapshot_writer());
                             Ok(())
                         }
@@ -220,7 +220,7 @@ fn flush(
     Ok(())
 }
 
-/// Proposals behind each other become one write. Gives the bytes that came.
+/// Merges consecutive appends into one write. Returns the payload bytes added.
 fn join(before: &mut Vec<Write>, more: Vec<Write>) -> usize {
     let mut bytes = 0;
     for write in more {
@@ -241,7 +241,7 @@ mod tests {
     use dohle_base::disk::storage::RealStorage;
     use dohle_zab::{Snapshot, Voter, Voters};
 
-    /// As on a server that has joined with an empty disk and then runs for long.
+    /// This happens on a node that joined with an empty disk and then runs for a long time.
     #[test]
     fn snapshots_are_of_the_history_that_a_leader_has_installed() {
         let temp = tempfile::tempdir().unwrap();

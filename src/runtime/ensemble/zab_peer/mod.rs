@@ -65,25 +65,24 @@ use dohle_zab::founding::{self, Conflict};
 use dohle_zab::{self as zab, EnsembleError, Peer, PeerOptions, Status, Voters};
 use dohle_zab_log::{Opened, ZabLog, ZabLogError};
 
-/// What waits for the thread; a sender beyond waits, too.
+/// The capacity of the thread's queue. Senders wait when it is full.
 const QUEUED_MESSAGES: usize = 4096;
-/// Commands that wait for room among the open ones.
+/// The number of commands that can queue while the limit on open requests is reached.
 const QUEUED_ASKS: usize = 64;
 const QUEUED_TOOLS: usize = 128;
-/// A command that no leader has answered by then is given up. Clients that give a time of their own wait no longer
-/// than that.
+/// A command fails if no leader has replied within this time. Clients that specify a shorter timeout get their response sooner.
 const ANSWER_WITHIN_MS: i64 = 30_000;
 
-/// What the thread works with.
+/// The configuration of the metadata thread.
 pub struct ZabPeerOptions {
     pub node: NodeId,
-    /// Of the ensemble when it begins.
+    /// The initial voters of a new ensemble.
     pub voters: Voters,
-    /// Of this node's data.
+    /// The directory id of this node's data.
     pub directory: Option<Uuid>,
     /// `cluster.id`.
     pub wanted_cluster: Option<String>,
-    /// What any of its log directories knows of a cluster.
+    /// The cluster id recorded in any of the node's log directories.
     pub cluster_id: Option<String>,
     /// `<first log directory>/zab`.
     pub dir: PathBuf,
@@ -91,19 +90,18 @@ pub struct ZabPeerOptions {
     pub schema: Arc<dyn ConfigSchema + Send + Sync>,
     pub settings: Settings,
     pub zab: zab::Settings,
-    /// `None` for an ensemble of one that nobody is to join.
+    /// `None` for a single-node ensemble that no other node will join.
     pub links: Option<LinkOptions>,
-    /// What this node may have asked and not been answered.
+    /// Limits on this node's pending requests.
     pub open: OpenLimits,
-    /// Of the quotas of partitions made and removed.
+    /// The windows of the quota on partition creations and deletions.
     pub mutation_windows: Windows,
     /// A log shorter than this is not worth a snapshot.
     pub snapshot_after_bytes: u64,
     pub metrics: Arc<Metrics>,
 }
 
-/// `ensemble.open.requests` and `ensemble.request.max.bytes`: who asks beyond the first waits, a command beyond the
-/// second is refused.
+/// `ensemble.open.requests` and `ensemble.request.max.bytes`. Callers wait when the first is reached. A command larger than the second is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenLimits {
     pub requests: usize,
@@ -119,8 +117,7 @@ impl Default for OpenLimits {
     }
 }
 
-/// Hears of every change, in order, before those who asked for it get their replies. Called on the
-/// metadata's own thread: what takes long is to be done elsewhere.
+/// Receives every change in order, before the requesters get their replies. It is called on the metadata thread, so slow work must be done elsewhere.
 pub trait MetadataListener: Send {
     fn on_change(&mut self, image: &Arc<MetadataImage>, delta: &MetadataDelta);
 }
@@ -141,14 +138,14 @@ pub enum ZabPeerError {
     Link(#[from] LinkError),
     #[error(transparent)]
     Conflict(#[from] Conflict),
-    /// The log is whole but cannot be what it should be.
+    /// The log is intact, but its records are invalid.
     #[error("the metadata at zxid {0:#x} cannot be applied: {1}")]
     Records(Zxid, RecordsError),
     #[error("cannot start the metadata thread: {0}")]
     Thread(std::io::Error),
 }
 
-/// Why a command has no reply. What became of it is not known.
+/// Why a command got no reply. Unless noted otherwise, the command may still have taken effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SubmitError {
     #[error("the node is shutting down")]
@@ -157,10 +154,10 @@ pub enum SubmitError {
     TimedOut,
     #[error("the ensemble leader runs an incompatible release")]
     Misunderstood,
-    /// Nothing of it was done.
+    /// The command had no effect.
     #[error("Unable to perform excessively large batch operation.")]
     TooLarge,
-    /// Nothing of it was done.
+    /// The command had no effect.
     #[error(
         "Node {0} was last seen running an older release that does not support this operation. Upgrade or unregister the node."
     )]
@@ -170,7 +167,7 @@ pub enum SubmitError {
 }
 
 impl From<SubmitError> for ApiError {
-    /// A server that is closing is not the controller for long; a client asks another.
+    /// A closing node will not stay the controller, so NOT_CONTROLLER sends the client to another node.
     fn from(error: SubmitError) -> Self {
         let code = match &error {
             SubmitError::Closed => ErrorCode::NotController,
@@ -184,16 +181,16 @@ impl From<SubmitError> for ApiError {
     }
 }
 
-/// What everybody may see of the ensemble.
+/// The ensemble state that is published to other threads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Shown {
     pub leader: Option<NodeId>,
     pub epoch: u32,
-    /// This node has been up to date with a leader.
+    /// This node has caught up with a leader at least once.
     pub joined: bool,
 }
 
-/// Everybody's way to the metadata.
+/// The shared handle to the metadata.
 #[derive(Debug, Clone)]
 pub struct MetadataHandle {
     image: Arc<ArcSwap<MetadataImage>>,
@@ -220,14 +217,14 @@ enum State {
 
 type Waiter = oneshot::Sender<Result<Answered, SubmitError>>;
 
-/// What the thread hears while there is room for it.
+/// A request that the thread accepts only while it is below its limit on open requests.
 enum Ask {
     Leader(Box<Asked>, Waiter),
-    /// Reads from then on are no older than this moment.
+    /// After the reply, reads reflect everything that was committed before this request.
     Sync(oneshot::Sender<Result<(), SubmitError>>),
 }
 
-/// What the thread hears.
+/// A message to the metadata thread.
 enum Message {
     Link(LinkEvent),
     Written(Written),
@@ -246,32 +243,32 @@ impl From<LinkEvent> for Message {
 }
 
 impl MetadataHandle {
-    /// Everything committed and applied here. It is a snapshot: it stays as it is.
+    /// An immutable snapshot of everything that is committed and locally applied.
     pub fn image(&self) -> Arc<MetadataImage> {
         self.image.load_full()
     }
 
-    /// The node of the ZAB leader, as far as is known here.
+    /// The ZAB leader, as far as this node knows.
     pub fn leader(&self) -> Option<NodeId> {
         self.shown.borrow().leader
     }
 
-    /// Whether a server has gone a moment ago, so that the metadata may not say so yet.
+    /// Whether a node has just disconnected, which the metadata may not reflect yet.
     pub fn has_lost(&self, node: NodeId) -> bool {
         self.lost.is_lost(node, monotonic_clock)
     }
 
-    /// All of which that is so now.
+    /// All nodes for which `has_lost` is true.
     pub fn lost_servers(&self) -> Vec<NodeId> {
         self.lost.all(monotonic_clock)
     }
 
-    /// The next client that has come to the ensemble's port; none once the peer has stopped.
+    /// The next Kafka client that connects to the ensemble's port, or `None` once the peer has stopped.
     pub async fn next_tool(&self) -> Option<std::net::TcpStream> {
         self.tools.lock().await.recv().await
     }
 
-    /// How often a server was lost, however shortly.
+    /// How many times a node was lost, however briefly.
     pub(crate) fn losses(&self) -> u64 {
         self.lost.losses()
     }
@@ -282,32 +279,32 @@ impl MetadataHandle {
         self.lost.find(node);
     }
 
-    /// What answers from what this node leads rest on.
+    /// The lease on which responses about locally led partitions depend.
     pub fn lease(&self) -> &Arc<HeldLease> {
         &self.lease
     }
 
-    /// Of the leadership that this node knows.
+    /// The epoch of the leader that this node knows.
     pub fn epoch(&self) -> u32 {
         self.shown.borrow().epoch
     }
 
-    /// The peer as it was a moment ago.
+    /// The peer's most recently published status.
     pub fn last_status(&self) -> Option<Arc<Status>> {
         self.status.last()
     }
 
-    /// Whether a server has been a voter at some time since this one started.
+    /// Whether `node` has been a voter at any time since this node started.
     pub fn has_seen_vote(&self, node: NodeId) -> bool {
         self.status.has_seen_vote(node)
     }
 
-    /// Why this node has no leader, and whom it waits for; nothing while it has one.
+    /// Why this node has no leader, and which voters it waits for. `None` while it has a leader.
     pub fn waiting(&self) -> Option<Arc<Waiting>> {
         self.waiting.load_full()
     }
 
-    /// Whether the cluster counts on this server.
+    /// Whether the cluster considers this node alive.
     pub fn contact(&self) -> Contact {
         if self.waiting().is_some_and(|waiting| waiting.is_cut_off) {
             return Contact::Lost;
@@ -321,7 +318,7 @@ impl MetadataHandle {
         }
     }
 
-    /// This process, as its broker registers.
+    /// The incarnation id with which this process registers as a broker.
     pub fn incarnation(&self) -> Uuid {
         self.incarnation
     }
@@ -337,7 +334,7 @@ impl MetadataHandle {
         }
     }
 
-    /// From now on the listener hears of every change; first of all that there is.
+    /// Subscribes the listener to all changes. Its first call covers the whole current image.
     pub async fn attach(
         &self,
         listener: impl MetadataListener + 'static,
@@ -346,7 +343,7 @@ impl MetadataHandle {
         self.ask(&self.queue, message).await
     }
 
-    /// Comes back when this node has applied what was decided, or knows that nothing was.
+    /// Returns once this node has applied the result, or knows that the command changed nothing.
     pub async fn submit(&self, command: Command) -> Result<Reply, SubmitError> {
         if let Some(node) = self.image().too_old_for(&command) {
             return Err(SubmitError::TooOld(node));
@@ -365,7 +362,7 @@ impl MetadataHandle {
         }
     }
 
-    /// Comes back when the change is committed.
+    /// Returns once the change is committed.
     pub async fn add_voter(&self, voter: AddVoter) -> Result<(), ApiError> {
         self.change_voters(Asked::AddVoter(voter)).await
     }
@@ -386,7 +383,7 @@ impl MetadataHandle {
             .await?
     }
 
-    /// Comes back when this node has applied everything that was committed anywhere before the call.
+    /// Returns once this node has applied everything that was committed anywhere before the call.
     pub async fn sync(&self) -> Result<(), SubmitError> {
         self.ask(&self.asks, Ask::Sync).await?
     }
@@ -401,8 +398,8 @@ impl MetadataHandle {
         message: impl FnOnce(oneshot::Sender<T>) -> M,
     ) -> Result<T, SubmitError> {
         let (to, answered) = oneshot::channel();
-        // It takes its place when it is first polled, whatever else the task has done: who asks one thing after the
-        // other without waiting has them decided in that order.
+        // Enqueue on the first poll, regardless of the task's tokio budget. Commands that are submitted in sequence without waiting are then
+        // decided in that order.
         let sent = tokio::task::unconstrained(queue.send(message(to))).await;
         if sent.is_err() {
             return Err(self.why_stopped().await);
@@ -413,12 +410,12 @@ impl MetadataHandle {
         }
     }
 
-    /// The thread ended, or is about to.
+    /// Call only when the thread has exited or is about to.
     async fn why_stopped(&self) -> SubmitError {
         self.stopped().await.unwrap_or(SubmitError::Closed)
     }
 
-    /// Waits until the metadata stops; the error, unless it was closed.
+    /// Waits until the metadata thread stops. Returns its error, or `None` if it was closed.
     pub async fn stopped(&self) -> Option<SubmitError> {
         let mut state = self.state.clone();
         let state = state.wait_for(|state| *state != State::Running).await;
@@ -428,14 +425,14 @@ impl MetadataHandle {
         }
     }
 
-    /// What was submitted before is done, where there is a leader; then the thread ends. Waits for it.
+    /// Stops the thread and waits for it. If there is a leader, earlier commands complete first.
     pub async fn close(&self) {
         if self.queue.send(Message::Close).await.is_ok() {
             self.stopped().await;
         }
         let thread = self.thread.lock().take();
         if let Some(thread) = thread {
-            // It has said that it is done: the join is immediate.
+            // The thread has reported that it is done, so the join is immediate.
             let _ = thread.join();
         }
     }
@@ -464,7 +461,7 @@ fn compare_voters(peer: &Peer, options: &ZabPeerOptions) -> Result<(), Conflict>
     if options.links.is_none() {
         return founding::can_be_alone(options.node, voters);
     }
-    // Without `ensemble.voters` there is this server alone, and without an address.
+    // Without `ensemble.voters`, the list contains only this node, with no address.
     let names_places = options
         .voters
         .iter()
@@ -499,8 +496,8 @@ fn founding_in(proposals: &[zab::Proposal]) -> Option<u64> {
     })
 }
 
-/// Reads the disk, connects to the others and begins the node's life in the ensemble. Blocks on the disk, for some
-/// milliseconds when there is little to read. A new ensemble becomes a new cluster.
+/// Reads the metadata from disk, connects to the peers, and starts taking part in the ensemble. Blocks on disk I/O, for a few milliseconds if
+/// there is little to read. A new ensemble bootstraps a new cluster.
 pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerError> {
     let Opened {
         mut log,
@@ -516,7 +513,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
     let incarnation = Uuid::new_v4();
     let cluster_id = Some(committed.cluster_id()).filter(|id| !id.is_empty());
     let cluster_id = cluster_id.map(str::to_owned);
-    // Only a server that has joined knows that the first records of its log were committed.
+    // Only a node that has joined knows that the first records of its log were committed.
     let founding = options.cluster_id.as_ref().and_then(|_| {
         committed
             .founding()
@@ -555,7 +552,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
     let told = {
         let queue = queue.clone();
         move |written| {
-            // A peer that is closed does not want to know.
+            // A closed peer no longer needs the notification.
             let _ = queue.blocking_send(Message::Written(written));
         }
     };
@@ -617,25 +614,25 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         .name("zab-peer".into())
         .spawn(move || {
             if let Err(error) = runtime.block_on(driver.link(events)) {
-                // The directory is free again when this is heard.
+                // Release the directory before reporting the error.
                 drop(driver);
-                // Who starts it may be gone, here and below.
+                // Here and below, the caller may have stopped waiting.
                 let _ = told_linked.send(Err(error));
                 return;
             }
             let _ = told_linked.send(Ok(()));
-            // As a task among those of the links, which it is woken by: for what `block_on` itself waits for, tokio looks at
-            // all sockets first.
+            // Run the driver as a task, like the connection tasks that wake it. Before it resumes the future of `block_on` itself, tokio polls
+            // all sockets.
             let served = runtime.spawn(async move {
                 let ended = driver.run(messages, asked).await;
                 driver.unlink().await;
                 (driver, ended)
             });
             let Ok((driver, ended)) = runtime.block_on(served) else {
-                // It has panicked, and said so.
+                // The task panicked, which has already been reported.
                 return;
             };
-            // A name that is still looked up is not waited for.
+            // Do not wait for pending DNS lookups.
             runtime.shutdown_background();
             let ended = match ended {
                 Ok(()) => State::Closed,
@@ -644,13 +641,13 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
                     State::Failed(error.to_string().into())
                 }
             };
-            // What was asked to be written is, before anybody hears of the end.
+            // Finish the queued writes before announcing the exit.
             drop(driver);
-            // Nobody may be listening any more.
+            // There may be no receiver left.
             let _ = state_sender.send(ended);
         })
         .map_err(ZabPeerError::Thread)?;
-    // A thread that has panicked shows as one that has stopped.
+    // A thread that panicked is reported as stopped.
     let mut guard = CloseOnCancel(Some(&queue));
     if let Ok(linked) = linked.await {
         linked?;

@@ -21,7 +21,7 @@ enum Change {
 }
 
 impl Outage {
-    /// `is_led`: this server is up to date with a leader. After `patience_ms` without one others may have taken over what it leads.
+    /// `is_led` means that this node is up to date with a leader. After `patience_ms` without one, other brokers may have taken over its partitions.
     fn look(&mut self, is_led: bool, now: Tick, patience_ms: i64) -> Option<Change> {
         if is_led {
             self.has_joined = true;
@@ -37,7 +37,7 @@ impl Outage {
         Some(Change::Begins)
     }
 
-    /// Tells the log, and completes what others are shown.
+    /// Logs changes, and adds the outage's duration and severity to `waiting`.
     pub(super) fn see(
         &mut self,
         mut waiting: Option<Waiting>,
@@ -55,7 +55,7 @@ impl Outage {
         waiting
     }
 
-    /// Whether it has lasted so long that the cluster goes on without this server, or does not go on.
+    /// Whether the outage has lasted so long that the cluster has either continued without this node or stalled.
     fn lasts(&self) -> bool {
         self.is_told
     }
@@ -66,7 +66,7 @@ impl Outage {
     }
 }
 
-/// The line for it. `waiting` says who is missing.
+/// Logs the change. `waiting` lists the missing voters.
 fn tell(change: Change, waiting: Option<&Waiting>, leader: Option<NodeId>) {
     match (change, waiting) {
         (Change::Begins, Some(waiting)) => dohle_base::warn!(

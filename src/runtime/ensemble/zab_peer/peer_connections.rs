@@ -17,7 +17,7 @@ use dohle_zab::founding::Decision;
 use dohle_zab::{Hello, Input, Voter};
 
 impl Driver {
-    /// Listens to the other servers, where there may be some.
+    /// Starts the peer connections, if they are configured.
     pub(super) async fn link(&mut self, events: mpsc::Sender<Message>) -> Result<(), LinkError> {
         if let Some(options) = self.options.links.clone() {
             let metrics = Arc::clone(&self.options.metrics);
@@ -38,7 +38,7 @@ impl Driver {
         let now = self.now();
         match event {
             LinkEvent::Connected { hello, outbound } => {
-                // What was meant for the link before goes nowhere.
+                // Flush the output first, so that messages for the previous connection are dropped.
                 self.take_ready()?;
                 if let Some(why) = self.why_link_ends(&hello) {
                     outbound.close(why);
@@ -55,7 +55,7 @@ impl Driver {
                 self.identify();
                 self.dial();
             }
-            // Of a link that was ended here.
+            // Ignore events of a connection that this node has closed.
             LinkEvent::Disconnected { node, .. } if !self.hellos.contains_key(&node) => {}
             LinkEvent::Message { from, .. } if !self.outbound.contains_key(&from) => {}
             LinkEvent::Disconnected { node, by_other } => {
@@ -65,11 +65,11 @@ impl Driver {
                 if by_other {
                     self.sessions.on_closed(node, now);
                 } else {
-                    // It may live, and believe what it has heard last.
+                    // The node may still be alive, and acting on its last metadata.
                     self.sessions.on_lost(node, now.plus_ms(self.patience_ms()));
                 }
                 self.peer.step(Input::Disconnected(node), now);
-                // This node may be taken for gone there. A firewall can reset both sides.
+                // The leader may consider this node gone. A firewall can reset both ends of a connection.
                 if !by_other || self.peer.is_cut_off() {
                     self.lease.give_up();
                     self.held.set(Tick(0));
@@ -84,7 +84,7 @@ impl Driver {
                 self.peer.step(Input::Message { from, message }, now);
                 drop(room);
             }
-            // The link's own task has said so.
+            // The connection's task has already logged this.
             LinkEvent::Refused {
                 node: Some(node),
                 cluster,
@@ -97,14 +97,14 @@ impl Driver {
                 self.dial();
             }
             LinkEvent::Refused { .. } => {}
-            // While this node waits for its cluster, they are to try another.
+            // While this node waits for its cluster, tools should try another node.
             LinkEvent::Tool(_) if self.listener.is_none() => {}
             LinkEvent::Tool(stream) => drop(self.tools.try_send(stream)),
         }
         Ok(())
     }
 
-    /// What others are told, and what they are let in by.
+    /// The identity that is sent to peers, and the criteria for admitting them.
     fn identity(&self) -> Identity {
         let mut hello = self.peer.hello(self.incarnation);
         hello.founding = self.committed.founding().or(self.founding);
@@ -121,8 +121,9 @@ impl Driver {
         }
     }
 
-    /// Every voter, where `ensemble.voters` has it or else where the log has it: an observer finds the leader among them. Where one alone votes, or has no
-    /// address because it began alone, those that are named as well, and only them as long as it is they who are asked.
+    /// Dials every voter, at its address in `ensemble.voters` or else in the log. An observer finds the leader among them. If there is only one
+    /// voter, or a voter has no address because it started alone, also dials the nodes in `ensemble.voters`. While this node is waiting for
+    /// their bootstrap responses, it dials only those.
     pub(super) fn dial(&self) {
         let Some(links) = &self.links else { return };
         let status = self.peer.status();
@@ -156,7 +157,7 @@ impl Driver {
         why_link_ends(theirs, own)
     }
 
-    /// Before anything is sent, while this server does not know its cluster, and once more when it does.
+    /// Rechecks the connections before anything is sent: every time while this node does not know its cluster, and once more when it does.
     pub(super) fn judge_links_again(&mut self) {
         if std::mem::replace(&mut self.are_links_judged, self.cluster_known) {
             return;

@@ -16,13 +16,13 @@ use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::Zxid;
 
-/// All open commands together may be so many times as long as the longest.
+/// The total size limit of open commands, as a multiple of the limit for one command.
 const LONGEST_AT_ONCE: usize = 8;
 
 #[derive(Debug)]
 struct Waiting<T> {
     command: Arc<Asked>,
-    /// The same for another node's leader.
+    /// The encoded command, for a leader on another node.
     payload: Bytes,
     to: T,
     deadline: Tick,
@@ -36,12 +36,12 @@ struct Waiting<T> {
 pub(super) struct Requests<T> {
     last_seq: u64,
     waiting: BTreeMap<u64, Waiting<T>>,
-    /// Answers that wait for this node to apply a zxid, which never falls from one to the next.
+    /// Replies that wait for this node to apply a zxid. The zxids never decrease.
     answered: VecDeque<(Zxid, u64)>,
-    /// All below are sent.
+    /// All requests with lower sequence numbers have been sent.
     unsent: u64,
     limits: OpenLimits,
-    /// Of all that wait.
+    /// The total size of the waiting requests.
     bytes: usize,
 }
 
@@ -57,13 +57,13 @@ impl<T> Requests<T> {
         }
     }
 
-    /// Whether another may be asked.
+    /// Whether another request may be submitted.
     pub(super) fn has_room(&self) -> bool {
         self.waiting.len() < self.limits.requests
             && self.bytes <= (LONGEST_AT_ONCE - 1) * self.limits.request_bytes
     }
 
-    /// `to` comes back when the command is too long.
+    /// Returns `to` if the command is too large.
     pub(super) fn ask(
         &mut self,
         command: Asked,
@@ -99,7 +99,7 @@ impl<T> Requests<T> {
         self.waiting.is_empty()
     }
 
-    /// What the leader has not been asked yet, in order; from now on it has.
+    /// Returns the unsent requests in order, and marks them as sent.
     pub(super) fn take_unsent(&mut self) -> Vec<(u64, Arc<Asked>, Bytes)> {
         let unsent = self.waiting.range_mut(self.unsent..);
         let taken = unsent
@@ -113,7 +113,7 @@ impl<T> Requests<T> {
         taken
     }
 
-    /// There is no leader, or another one.
+    /// Called when the leader is lost or replaced.
     pub(super) fn on_leader_gone(&mut self) {
         for waiting in self.waiting.values_mut() {
             waiting.sent = false;
@@ -123,12 +123,12 @@ impl<T> Requests<T> {
         self.unsent = 1;
     }
 
-    /// The leader's answer to a command that changed nothing.
+    /// Handles the leader's reply to a command that changed nothing.
     pub(super) fn on_answer(&mut self, seq: u64, after: Zxid, reply: Answered) {
         if let Some(waiting) = self.waiting.get_mut(&seq).filter(|waiting| waiting.sent) {
             let granted = Answered::VotersChanged(Ok(()));
             waiting.was_granted |= reply == granted;
-            // A leader that removes itself goes as soon as that is committed. The next one finds it done.
+            // A leader that removes itself steps down as soon as that commits. The next leader finds the change already made.
             let is_done = matches!(&reply, Answered::VotersChanged(Err(refusal))
                 if [ErrorCode::VoterNotFound, ErrorCode::DuplicateVoter].contains(&refusal.error));
             waiting.answer = Some(if is_done && waiting.was_granted {
@@ -140,12 +140,12 @@ impl<T> Requests<T> {
         }
     }
 
-    /// The command is part of the image now.
+    /// Called once the command is applied to the image.
     pub(super) fn on_committed(&mut self, seq: u64) -> Option<T> {
         self.remove(seq).map(|waiting| waiting.to)
     }
 
-    /// Everything up to `applied` is part of the image.
+    /// Called once everything up to `applied` is in the image.
     pub(super) fn on_applied(&mut self, applied: Zxid) -> Vec<(T, Answered)> {
         let mut due = Vec::new();
         while let Some((_, seq)) = self.answered.pop_front_if(|(after, _)| *after <= applied) {
@@ -158,14 +158,14 @@ impl<T> Requests<T> {
         due
     }
 
-    /// A snapshot took the place of the proposals up to this command: what was answered is not known.
+    /// A snapshot replaced the proposals up to this command, so their replies are unknown.
     pub(super) fn on_skipped(&mut self, seq: u64) -> Vec<T> {
         let skipped: Vec<u64> = self.waiting.range(..=seq).map(|(seq, _)| *seq).collect();
         self.take(skipped)
     }
 
     pub(super) fn expired(&mut self, now: Tick) -> Vec<T> {
-        // Who came later waits longer.
+        // Later requests have later deadlines.
         let expired = self.waiting.iter();
         let expired = expired
             .take_while(|(_, waiting)| waiting.deadline <= now)
@@ -179,7 +179,7 @@ impl<T> Requests<T> {
         taken.map(|waiting| waiting.to).collect()
     }
 
-    /// Of the oldest: those behind it came later and wait as long.
+    /// The oldest request expires first, because all have the same timeout.
     pub(super) fn next_deadline(&self) -> Option<Tick> {
         self.waiting.values().next().map(|waiting| waiting.deadline)
     }
@@ -249,10 +249,10 @@ mod tests {
         requests.on_answer(3, Zxid::new(1, 7), reply());
         assert!(requests.on_applied(Zxid::new(1, 4)).is_empty());
         assert_eq!(requests.on_applied(Zxid::new(1, 6)), [("a", reply())]);
-        // The leader goes before 1.7 is committed: what it said rests on what may never be.
+        // The leader fails before 1.7 commits, so its reply depends on a proposal that may never commit.
         requests.on_leader_gone();
         assert!(requests.on_applied(Zxid::new(2, 9)).is_empty());
-        // A word of the old leader that comes late is none of the new one's.
+        // A late reply from the old leader is not mistaken for one from the new leader.
         requests.on_answer(3, Zxid::new(1, 7), reply());
         assert!(requests.on_applied(Zxid::new(2, 9)).is_empty());
         assert_eq!(seqs(&mut requests), [2, 3]);

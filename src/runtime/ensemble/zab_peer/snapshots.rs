@@ -12,13 +12,13 @@ use dohle_controller::MetadataImage;
 use dohle_zab::{Snapshot, Voters};
 use dohle_zab_log::SnapshotWriter;
 
-/// When the next snapshot is due.
+/// Decides when the next snapshot is due.
 pub(super) struct Snapshots {
     at_least: u64,
     after_bytes: u64,
-    /// The log that a restart would read.
+    /// The size of the log that a restart would read.
     pub(super) log_bytes: u64,
-    /// Until the log is shorter for it: before that its length still speaks for another.
+    /// Stays set until the log has been shortened. Before that, the log's size would trigger another snapshot.
     taking: bool,
     to_itself: mpsc::WeakSender<Message>,
 }
@@ -38,7 +38,7 @@ impl Snapshots {
         !self.taking && self.log_bytes >= self.after_bytes
     }
 
-    /// Whether one was begun. `writer` comes from the log.
+    /// Returns whether a snapshot was started. The log thread supplies `writer`.
     pub(super) fn begin(
         &mut self,
         image: Arc<MetadataImage>,
@@ -48,7 +48,7 @@ impl Snapshots {
         let to_itself = self.to_itself.clone();
         let work = move || {
             give_way();
-            // A log that has failed takes none.
+            // A failed log sends no writer.
             let Ok(writer) = writer.recv() else {
                 return;
             };
@@ -59,7 +59,7 @@ impl Snapshots {
             };
             let written = writer.write(&snapshot).map(|()| snapshot.body.len() as u64);
             if let Some(queue) = to_itself.upgrade() {
-                // A peer that is closed finds the snapshot when it opens again.
+                // A closed peer finds the snapshot when it reopens.
                 let _ = queue.blocking_send(Message::SnapshotWritten(snapshot.zxid, written));
             }
         };
@@ -67,14 +67,14 @@ impl Snapshots {
         self.taking
     }
 
-    /// Whether it is there.
+    /// Returns whether the snapshot was written.
     pub(super) fn on_written(&mut self, written: &std::io::Result<u64>) -> bool {
         match written {
             Ok(bytes) => {
                 self.after_bytes = self.at_least.max(*bytes);
                 true
             }
-            // The log has everything; another is tried when it has grown by as much again.
+            // The log still has everything. Retry when it has grown by another `at_least` bytes.
             Err(error) => {
                 self.taking = false;
                 dohle_base::warn!("failed to write a metadata snapshot: {error}");
@@ -89,23 +89,23 @@ impl Snapshots {
         self.taking = false;
     }
 
-    /// For a learner.
+    /// Takes a snapshot to send to a learner.
     pub(super) fn take(&self, image: Arc<MetadataImage>) {
         let to_itself = self.to_itself.clone();
         spawn("zab-snap", move || {
             let body = image.to_snapshot();
             if let Some(queue) = to_itself.upgrade() {
-                // A peer that is closed has no learners.
+                // A closed peer has no learners.
                 let _ = queue.blocking_send(Message::SnapshotTaken(image.applied(), body));
             }
         });
     }
 }
 
-/// A tenth of what an ordinary thread gets where both want a core.
+/// Under contention, this gives a tenth of the CPU time of a normal thread.
 const NICE: i32 = 10;
 
-/// Of this thread, for Linux counts them one by one.
+/// Lowers the priority of the calling thread only. On Linux, the nice value is per thread.
 fn give_way() {
     if let Err(error) = rustix::process::setpriority_process(None, NICE) {
         dohle_base::debug!("cannot lower the priority of the metadata snapshot thread: {error}");
@@ -145,7 +145,7 @@ mod tests {
             panic!("no snapshot was written");
         };
         assert!(snapshots.on_written(&written));
-        // Of a flush before the log heard of the snapshot.
+        // The size from a flush that happened before the log learned of the snapshot.
         snapshots.log_bytes = 1002;
         assert!(!snapshots.is_due());
         snapshots.on_log_shortened(300);

@@ -89,7 +89,7 @@ async fn a_reply_comes_after_the_image_and_the_listener() {
     handle.close().await;
 }
 
-/// Polls the command when its task has done all that tokio lets a task do at once.
+/// Polls the command after the task has used up its tokio budget.
 async fn poll_once_out_of_budget(command: &mut (impl Future + Unpin)) {
     std::future::poll_fn(|cx| {
         while std::pin::pin!(tokio::task::consume_budget())
@@ -141,7 +141,7 @@ async fn what_was_committed_survives_a_restart() {
     handle.close().await;
 }
 
-/// Counts flushes of files and can fail or hold them.
+/// Counts file flushes, and can fail or block them.
 #[derive(Debug, Default)]
 struct Flushes {
     count: AtomicUsize,
@@ -241,7 +241,7 @@ async fn nothing_is_answered_or_seen_before_it_is_on_disk_and_all_that_waited_sh
         let handle = handle.clone();
         waiting.spawn(async move { create(&handle, &format!("t{n}"), 10).await });
     }
-    // Every one of them gets as far as it can: it is proposed.
+    // Every command gets as far as being proposed.
     let proposed = || async { handle.status().await.unwrap().last_zxid.counter() };
     let already = handle.image().applied().counter();
     while proposed().await < already + 200 {
@@ -291,7 +291,7 @@ async fn who_asks_beyond_the_limit_waits_and_what_is_too_long_is_refused() {
     while proposed().await < already + 3 {
         tokio::task::yield_now().await;
     }
-    // Its thread has looked for more before each answer.
+    // The thread checks for more commands before each status reply.
     for _ in 0..50 {
         assert_eq!(proposed().await, already + 3);
     }
@@ -314,7 +314,7 @@ async fn one_command_after_the_other_costs_one_flush_each() {
     for n in 0..10 {
         create(&handle, &format!("t{n}"), 10).await;
     }
-    // What is refused or only validated is not written.
+    // Rejected and validate-only commands are not written.
     let refused = handle.submit(create_command("t0", 1)).await.unwrap();
     assert!(matches!(refused, Reply::CreateTopics(results) if results[0].is_err()));
     assert_eq!(flushes.count.load(Ordering::SeqCst) - before, 10);
@@ -395,7 +395,7 @@ async fn snapshots_are_taken_while_it_goes_on_and_start_the_next_life() {
     assert!(handle.image().partition("last", PartitionId(0)).is_some());
 }
 
-/// Prints times; it is a yardstick, not a check. `cargo test --release -- --ignored yardstick`
+/// A benchmark that prints timings and checks nothing. Run it with `cargo test --release -- --ignored yardstick`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "measures"]
 async fn yardstick() {

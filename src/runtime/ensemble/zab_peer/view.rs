@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use super::{MetadataHandle, Quorum};
 use dohle_base::types::Zxid;
 
-/// Somebody looks because the leader does not answer: they are not to wait long for that.
+/// Short, because users often check the status when the leader is not responding.
 const LEADER_WITHIN: Duration = Duration::from_secs(2);
 
-/// `None` when the metadata has stopped.
+/// Returns `None` if the metadata thread has stopped.
 pub async fn of(metadata: &MetadataHandle) -> Option<Value> {
     let status = metadata.status().await.ok()?;
     let quorum = tokio::time::timeout(LEADER_WITHIN, metadata.describe_quorum()).await;
@@ -43,7 +43,7 @@ pub async fn of(metadata: &MetadataHandle) -> Option<Value> {
     }))
 }
 
-/// The one it belongs to, or the one that it has heard of and waits for.
+/// The id of the cluster that this node belongs to, or has heard of and is waiting to join.
 pub fn cluster_id(metadata: &MetadataHandle) -> Option<String> {
     let joined = Some(metadata.image().cluster_id().to_owned()).filter(|id| !id.is_empty());
     joined.or_else(|| metadata.waiting()?.cluster_id.clone())
@@ -55,7 +55,7 @@ fn of_quorum(quorum: &Quorum) -> Value {
             "id": member.node.0,
             "voter": member.is_voter,
             "leader": member.node == quorum.leader,
-            // Of observers, and of a server alone, nobody has to know one.
+            // Observers and single nodes need no address.
             "address": (!member.host.is_empty()).then(|| format!("{}:{}", member.host, member.port)),
             "durable": member.durable.map(text),
             "up_to_date": member.is_up_to_date,
@@ -70,7 +70,7 @@ fn of_quorum(quorum: &Quorum) -> Value {
     })
 }
 
-/// Epoch and counter.
+/// Formats a zxid as `epoch.counter`.
 fn text(zxid: Zxid) -> String {
     format!("{}.{}", zxid.epoch(), zxid.counter())
 }

@@ -9,27 +9,27 @@ use dohle_base::types::NodeId;
 use dohle_zab::founding::{Decision, Missing};
 use dohle_zab::{Peer, Voter};
 
-/// Why there is no leader for this server yet.
+/// Why this node has no leader yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Waiting {
-    /// The one that it belongs to, or has heard of.
+    /// The cluster that the node belongs to, or has heard of.
     pub cluster_id: Option<String>,
     why: &'static str,
     missing: Vec<MissingVoter>,
-    /// For how long there has been none.
+    /// How long there has been no leader.
     pub(super) seconds: u64,
-    /// The cluster goes on without this server, or does not go on at all.
+    /// The cluster has either continued without this node or stalled.
     pub(super) is_cut_off: bool,
 }
 
-/// What this server and its cluster know of each other.
+/// The state of this node's contact with its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Contact {
     #[default]
     Kept,
-    /// No leader is heard: what this server leads may have other leaders by now, or no replica can leave its ISR.
+    /// No contact with the ensemble's leader. This node's partitions may have new leaders, or else their ISRs cannot shrink.
     Lost,
-    /// A leader is heard, and takes this server for gone.
+    /// The ensemble's leader is reachable, but considers this node gone.
     Fenced,
 }
 
@@ -41,7 +41,7 @@ struct MissingVoter {
 }
 
 impl Waiting {
-    /// `None` where it is up to date with a leader. `refusals` are the last words about each server without a link.
+    /// Returns `None` if the peer is up to date with a leader. `refusals` has the last failure reason for each disconnected node.
     pub(super) fn of(peer: &Peer, refusals: &BTreeMap<NodeId, String>) -> Option<Self> {
         if peer.is_current() {
             return None;
@@ -95,12 +95,12 @@ impl Waiting {
         self.is_cut_off
     }
 
-    /// Whom it cannot reach.
+    /// The unreachable voters.
     pub fn missing(&self) -> impl Iterator<Item = NodeId> {
         self.missing.iter().map(|missing| missing.node)
     }
 
-    /// The same with their addresses, and why.
+    /// Describes each unreachable voter, with its address and the reason.
     pub fn missing_in_words(&self) -> impl Iterator<Item = String> {
         let missing = self.missing.iter();
         missing.map(|MissingVoter { node, address, why }| match address {

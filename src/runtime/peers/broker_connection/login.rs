@@ -26,7 +26,7 @@ use dohle_protocol::messages::StrBytes;
 use dohle_security::certificate;
 use dohle_security::peer_login::{self, End, KnownKeys, NONCE_BYTES, Nonce, ProcessKey};
 
-/// How soon another server is asked again that has not heard of this process yet: first, and at last.
+/// The initial and maximum backoff for retrying at a node that does not know this process yet.
 const ASK_AGAIN: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
 
 impl Asks for SaslHandshakeRequest {
@@ -37,7 +37,7 @@ impl Asks for SaslAuthenticateRequest {
     const VERSION: i16 = 2;
 }
 
-/// Takes every certificate whose key the other side has, or only the one that is known.
+/// Accepts any certificate whose key the peer holds, or only `known` if it is set.
 #[derive(Debug)]
 struct HoldsKey {
     known: Option<CertificateDer<'static>>,
@@ -98,7 +98,7 @@ pub fn client_tls(known: Option<CertificateDer<'static>>) -> Result<ClientConfig
 
 static TLS: LazyLock<Result<ClientConfig, rustls::Error>> = LazyLock::new(|| client_tls(None));
 
-/// With the key that is shown if the other side asks for a certificate.
+/// `own` is presented if the peer requests a client certificate.
 pub(super) fn tls_showing(own: Option<Arc<SingleCertAndKey>>) -> io::Result<Arc<ClientConfig>> {
     let mut tls = TLS.as_ref().map_err(io::Error::other)?.clone();
     if let Some(own) = own {
@@ -107,8 +107,8 @@ pub(super) fn tls_showing(own: Option<Arc<SingleCertAndKey>>) -> io::Result<Arc<
     Ok(Arc::new(tls))
 }
 
-/// What other servers know this one by: the key of its process, and those of its listeners. A server that wants to see a certificate
-/// (`ssl.client.auth`) is shown that of the listener which has the same name here, as Kafka's brokers show it.
+/// The keys that identify this node to other nodes: its process key and its listeners' keys. If a peer requests a client certificate
+/// (`ssl.client.auth`), this node presents that of its own listener with the same name, as Kafka's brokers do.
 #[derive(Clone)]
 pub struct OwnKeys {
     of_listener: Arc<KeyOf>,
@@ -120,7 +120,7 @@ pub struct OwnKeys {
 type KeyOf = dyn Fn(&str) -> Option<Arc<SingleCertAndKey>> + Send + Sync;
 
 impl OwnKeys {
-    /// `key_of` is asked for the key of a listener as it is now.
+    /// `key_of` returns the current key of a listener.
     pub fn new(
         key_of: impl Fn(&str) -> Option<Arc<SingleCertAndKey>> + Send + Sync + 'static,
     ) -> Self {
@@ -134,7 +134,7 @@ impl OwnKeys {
         }
     }
 
-    /// `subject` is that of the certificate which this server shows to the ensemble.
+    /// `subject` is the subject of the certificate that this node presents to the ensemble.
     pub fn with_ensemble_subject(self, subject: Option<String>) -> Self {
         Self {
             ensemble_subject: subject.map(Arc::from),
@@ -150,22 +150,22 @@ impl OwnKeys {
         (self.of_listener)(listener)
     }
 
-    /// `None` where the system gives no randomness.
+    /// `None` if the system's random number generator failed.
     pub fn process(&self) -> Option<&ProcessKey> {
         self.process.as_deref()
     }
 
-    /// As it is registered.
+    /// The public process key, in the form in which it is registered.
     pub fn registered(&self) -> Option<ByteVec> {
         self.process().map(|key| key.public().to_vec().into())
     }
 
-    /// Another server does not know the key of this process: it is to be registered again.
+    /// Records that another node does not know this process's key, so the key needs to be registered again.
     pub fn note_unheard(&self) {
         self.unheard.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How often that was so.
+    /// How many times `note_unheard` was called.
     pub fn times_unheard(&self) -> u64 {
         self.unheard.load(Ordering::Relaxed)
     }
@@ -191,18 +191,18 @@ fn nonce() -> Result<Nonce, ConnectionError> {
     Ok(nonce)
 }
 
-/// A connection on which a server logs in.
+/// A connection on which a node authenticates.
 pub(super) struct Entry<'a>(pub(super) &'a mut Connection);
 
 impl Entry<'_> {
-    /// As one of the servers that an image shows, at another one.
+    /// Authenticates to `other` as a node of the cluster in `image`.
     pub(super) async fn enter(
         &mut self,
         (me, keys): (NodeId, &OwnKeys),
         other: &BrokerRegistration,
         image: &MetadataImage,
     ) -> Result<(), ConnectionError> {
-        // One that is not there yet, or is of the process before, will be.
+        // If the registration is missing, or belongs to the previous process, the new one will arrive.
         let is_registered = image.broker(me).is_none_or(|own| own.process_key.is_some());
         let known = KnownKeys {
             own: is_registered,
@@ -225,8 +225,8 @@ impl Entry<'_> {
         }
     }
 
-    /// Whether the other one knows the key of this process: it may hear of a start a moment later. `theirs` is what its own process is
-    /// registered with.
+    /// Returns whether the peer knows this process's key, which it may learn only shortly after a restart. `theirs` is the peer's registered
+    /// process key.
     async fn log_in_by(
         &mut self,
         own: &ProcessKey,
@@ -262,7 +262,7 @@ impl Entry<'_> {
         self.0.ask(request, R::VERSION).await
     }
 
-    /// What only the two ends of this TLS session know; nothing where there is none.
+    /// The channel binding, which only the two ends of this TLS session know. Empty without TLS.
     fn binding(&self) -> io::Result<Vec<u8>> {
         let Some(session) = self.0.tls() else {
             return Ok(Vec::new());
@@ -284,7 +284,7 @@ impl Entry<'_> {
         }
     }
 
-    /// Proves that this is a server of the cluster whose key that is, and that the other one is, too.
+    /// Mutually authenticates both nodes with the cluster's shared key.
     pub(super) async fn log_in(&mut self, me: NodeId, key: &[u8]) -> Result<(), ConnectionError> {
         let key = peer_login::channel_key(key, &self.binding()?);
         self.choose(peer_login::MECHANISM).await?;

@@ -16,14 +16,14 @@ use dohle_log::{
     is_process_limit,
 };
 
-/// When a flush is tried again that had no room to begin.
+/// The retry delay for a flush that could not start for lack of resources.
 const FLUSH_RETRY: Duration = Duration::from_secs(1);
 
-/// How long, and how often, room is waited for where a journal's file is to be given free.
+/// The interval and number of attempts when waiting for space in order to release a journal file.
 const SETTLE_WAIT: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 1000 });
 const SETTLE_ATTEMPTS: usize = 10;
 
-/// How a partition is brought to disk this time.
+/// How this flush makes a partition durable.
 #[derive(Debug)]
 pub(crate) enum FlushStep {
     Journal(JournalPart),
@@ -31,9 +31,8 @@ pub(crate) enum FlushStep {
 }
 
 impl Partition {
-    /// The flusher's part: gathers what is not on disk now, for the journal where that is no more than
-    /// `journal_bytes`, and the flusher is that of the log's directory: the log may have moved while it was
-    /// queued. `None` where there is nothing to do.
+    /// Called by the flusher to collect the unflushed data, or returns `None` if there is nothing to do. Uses the journal if the data is at
+    /// most `journal_bytes` and `by` is the flusher of the log's directory. The log may have moved while it was queued.
     pub(crate) fn begin_flush(
         self: &Arc<Self>,
         by: Option<&Flusher>,
@@ -41,7 +40,7 @@ impl Partition {
     ) -> Option<FlushStep> {
         self.begin(|state| {
             if state.flushes_held {
-                // It stays queued: the end of the swap queues it where it is then.
+                // The partition stays marked as queued. When the swap ends, it is queued in its directory at that time.
                 return Ok(None);
             }
             let same = by.is_some_and(|by| std::ptr::eq(by, &*state.place.flusher));
@@ -59,8 +58,8 @@ impl Partition {
         })
     }
 
-    /// Gathers what only the journal has. It must be: the journal's file is used again. Waits for room, and not
-    /// for ever.
+    /// Collects the data that is durable only in the journal. This must succeed, because the journal file is about to be reused. Waits a
+    /// limited time for space.
     pub(crate) fn begin_settling(self: &Arc<Self>) -> Option<FlushWork> {
         for attempt in 1.. {
             let mut state = self.state.lock();
@@ -95,7 +94,7 @@ impl Partition {
         }
         match gather(&mut state) {
             Ok(gathered) => gathered,
-            // Nothing has been synced yet, and so nothing has been lost.
+            // No fsync has been attempted, so nothing is lost.
             Err(error) if is_disk_full(&error) || is_process_limit(&error) => {
                 if !tell_of_limit(&error) {
                     state.place.flusher.monitor().on_no_space();
@@ -114,7 +113,7 @@ impl Partition {
         }
     }
 
-    /// A flush of the files has ended.
+    /// Called when a flush of the segment files has finished.
     pub(crate) fn finish_flush(self: &Arc<Self>, point: FlushPoint, result: io::Result<()>) {
         let mut state = self.state.lock();
         state.place.flusher.monitor().flushes.step();
@@ -123,7 +122,7 @@ impl Partition {
                 state.log.finish_flush(point);
                 self.advance_high_watermark(&mut state);
             }
-            // What was not synced may never be, whatever a second try would say.
+            // After a failed fsync, the data may never reach the disk, even if a retry succeeds.
             Err(error) => state.flush_failed(&error),
         }
     }
@@ -134,25 +133,25 @@ impl Partition {
         self.advance_high_watermark(&mut state);
     }
 
-    /// The journal did not take the part, and nothing else has happened.
+    /// Called when the journal did not accept the data, and nothing else has changed.
     pub(crate) fn abandon_journal(&self) {
         self.state.lock().log.abandon_flush();
     }
 
-    /// What its directory's checkpoint is to say of it.
+    /// Adds the partition's entry to its directory's checkpoint.
     pub fn add_to(&self, draft: &mut CheckpointDraft) {
         let state = self.state.lock();
         draft.add(&state.log, state.high_watermark);
     }
 
-    /// Whether only other replicas keep what lies below `end` from being committed: this node has done its part.
+    /// Whether this node has done its part, and the records below `end` wait only for other replicas.
     pub fn waits_for_replicas(&self, end: Offset) -> bool {
         let state = self.state.lock();
         let here = !state.config.durable_acks || state.log.durable_offset() >= end;
         here && state.high_watermark < end
     }
 
-    /// Flushes by the files, here and now. Blocks on the disk.
+    /// Flushes the segment files synchronously, bypassing the journal.
     pub fn flush(self: &Arc<Self>) {
         if let Some(FlushStep::Files(work)) = self.begin_flush(None, 0) {
             let point = work.up_to;
@@ -172,7 +171,7 @@ impl Partition {
         self.begin(|state| state.log.begin_last_flush())
     }
 
-    /// For a clean shutdown: everything is flushed, and the directory says so.
+    /// Flushes everything, and records a clean shutdown in the directory.
     pub fn close_clean(self: &Arc<Self>) -> io::Result<()> {
         self.close_by(PartitionLog::close_clean)
     }
@@ -191,13 +190,13 @@ impl Partition {
         future.map_or(Ok(()), |future| future.close_clean())
     }
 
-    /// `flush.ms` counts from the first record that is not on disk.
+    /// `flush.ms` counts from the first unflushed record.
     pub(super) fn start_flush_timer(self: &Arc<Self>, state: &mut State) {
         if state.flush_timer || state.queued_to_flush || state.config.flush_ms == i64::MAX {
             return;
         }
         let wait = Duration::from_millis(u64::try_from(state.config.flush_ms).unwrap_or(0));
-        // One that ends beyond all time never ends.
+        // A deadline that overflows never expires.
         if let Some(due) = Instant::now().checked_add(wait) {
             state.flush_timer = true;
             state.place.flusher.enqueue_at(due, self);

@@ -9,14 +9,14 @@ use dohle_base::types::Offset;
 
 #[derive(Debug, Default)]
 pub(super) struct FlushedBytes {
-    /// For each flush under way: where the log ended when it began, and the bytes appended until then.
+    /// For each flush in progress: the log end offset and the total bytes appended when it began.
     under_way: VecDeque<(Offset, u64)>,
     done: u64,
 }
 
 impl FlushedBytes {
     pub(super) fn begin(&mut self, end: Offset, appended_bytes: u64) {
-        // The log was cut, or has not grown.
+        // The log was truncated, or has not grown.
         self.under_way.retain(|(earlier, _)| *earlier < end);
         self.under_way.push_back((end, appended_bytes));
     }
@@ -40,7 +40,7 @@ mod tests {
             bytes.begin(Offset(end), appended);
         }
         assert_eq!([0, 2, 2].map(|at| bytes.below(Offset(at))), [0, 20, 20]);
-        // Cut to 6, and written again.
+        // Truncated to 6, then appended to again.
         bytes.begin(Offset(7), 100);
         assert_eq!([5, 7, 9].map(|at| bytes.below(Offset(at))), [50, 100, 100]);
         assert!(bytes.under_way.is_empty());

@@ -18,27 +18,26 @@ use dohle_replication::flush_pipeline::FlushProgress;
 use dohle_replication::quota::Throttled;
 use dohle_replication::repair::FollowerAlert;
 
-/// Resolves when what was appended is on disk.
+/// Resolves when the appended data is durable.
 pub type OnDisk = oneshot::Receiver<CommitOutcome>;
 
-/// What a leader sent of a partition.
+/// One partition of a leader's fetch response.
 #[derive(Debug, Clone, Copy)]
 pub struct FromLeader<'a> {
-    /// Under which it was asked.
+    /// The leader epoch of the fetch request.
     pub leader_epoch: LeaderEpoch,
     pub records: &'a [u8],
     pub high_watermark: Offset,
     pub log_start: Offset,
 }
 
-/// Why nothing was taken.
+/// Why nothing was appended.
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
-    /// It follows somebody else by now, or nobody.
+    /// The replica now follows another leader, or none.
     #[error("the leader has changed")]
     Stale,
-    /// The leader's log begins within a batch, from this offset on: DeleteRecords has cut it there. A log that begins again there
-    /// takes it.
+    /// DeleteRecords has moved the leader's log start into a batch, which begins at this offset. The log can accept the batch after restarting there.
     #[error("the leader's log starts in the middle of a batch")]
     BeginsWithin(Offset),
     #[error(transparent)]
@@ -48,10 +47,10 @@ pub enum FollowError {
 }
 
 impl State {
-    /// What was asked under an earlier epoch of the same reign has come from the same leader.
+    /// A response for an earlier epoch of the same leadership term is valid, because it comes from the same leader.
     fn follows(&self, epoch: LeaderEpoch) -> Result<(), FollowError> {
         let is_its = (self.reign..=self.leader_epoch).contains(&epoch);
-        // A mirrored partition follows another cluster where it is led.
+        // The leader of a mirror partition follows the source cluster.
         if self.closed.is_none() && (self.leading.is_none() || self.mirrors) && is_its {
             Ok(())
         } else {
@@ -69,7 +68,7 @@ impl State {
         }
     }
 
-    /// Nothing is appended to a log that was cut before that is written down: what was cut could come back behind it.
+    /// Appends are refused until a truncation is persisted. Otherwise the truncated records could reappear after the new ones.
     pub(super) fn check_settled(&self) -> Result<(), ErrorCode> {
         match self.cut {
             Cut::Settled => Ok(()),
@@ -77,7 +76,7 @@ impl State {
         }
     }
 
-    /// Whether a batch of the leader's reaches into this log, which has nothing that is left in the leader's.
+    /// Whether a batch from the leader overlaps this log, while this log has no record that the leader still has.
     pub(super) fn begins_within(&self, batch: Offset, leaders_start: Offset) -> bool {
         let end = self.log.log_end_offset();
         let is_empty = self.log.log_start_offset() == end;
@@ -90,13 +89,13 @@ impl State {
         }
     }
 
-    /// The leader's marks, as far as this log goes.
+    /// Adopts the leader's high watermark and log start offset, as far as this log reaches.
     fn take_marks(&mut self, high_watermark: Offset, log_start: Offset) -> std::io::Result<()> {
         let reached = high_watermark.min(self.log.log_end_offset());
         if reached > self.high_watermark {
             self.high_watermark = reached;
             self.log.on_high_watermark_updated(reached);
-            // Consumers that read here.
+            // Wake the consumers that fetch from this follower.
             self.readers.iter().for_each(|reader| reader.wake());
         }
         if log_start > self.log.log_start_offset() {
@@ -110,7 +109,7 @@ impl State {
     }
 }
 
-/// How far a cut of the log is written down: see `ReplicaStore::settle_cuts`.
+/// The progress of persisting a truncation. See `ReplicaStore::settle_cuts`.
 #[derive(Debug, Default)]
 pub(super) enum Cut {
     #[default]
@@ -120,7 +119,7 @@ pub(super) enum Cut {
 }
 
 impl Partition {
-    /// What is to be written down of a cut, and in which directory.
+    /// Takes the truncation that needs to be persisted, with its log directory.
     pub(crate) fn take_cut(&self) -> Option<(Arc<LogDir>, CutLog)> {
         let mut state = self.state.lock();
         match std::mem::take(&mut state.cut) {
@@ -135,7 +134,7 @@ impl Partition {
         }
     }
 
-    /// That is done; unless the log was cut again meanwhile.
+    /// Marks the truncation as persisted, unless the log was truncated again meanwhile.
     pub(crate) fn cut_settled(&self) {
         let mut state = self.state.lock();
         if matches!(state.cut, Cut::Settling) {
@@ -144,14 +143,14 @@ impl Partition {
         }
     }
 
-    /// Where it is; `None` where it follows nobody.
+    /// The fetch position, or `None` if the replica is not following.
     pub fn position(&self) -> Option<Position> {
         let state = self.state.lock();
         let follows = state.closed.is_none() && state.leading.is_none();
         follows.then(|| state.position())
     }
 
-    /// Why the copying of this replica is throttled, if it is.
+    /// Why replication to this replica is throttled, if it is.
     pub fn throttled(&self) -> Throttled {
         let state = self.state.lock();
         let listed = &state.config.follower_replication_throttled_replicas;
@@ -161,8 +160,8 @@ impl Partition {
         }
     }
 
-    /// From where a leader is to be asked, and what must come first: the end of this log may have been written under another leader,
-    /// or as one, and not be on disk yet. `None` where it follows nobody.
+    /// Returns the position to fetch from, and a flush that must finish first: the end of this log may have been written under another leader,
+    /// or as leader, and not be durable yet. Returns `None` if the replica is not following.
     pub fn begin_following(self: &Arc<Self>) -> Option<(Position, Option<OnDisk>)> {
         let mut state = self.state.lock();
         let follows = state.closed.is_none() && state.leading.is_none();
@@ -172,7 +171,7 @@ impl Partition {
         })
     }
 
-    /// The receiver is there when the log must be on disk before a leader may be told that it is here.
+    /// Returns a receiver if the log must be flushed before its end offset may be reported to a leader.
     fn bring_to_disk(self: &Arc<Self>, state: &mut State) -> Option<OnDisk> {
         let target = state.log.log_end_offset();
         let durable = state.config.durable_acks;
@@ -213,7 +212,6 @@ impl Partition {
         Some(FlushProgress { durable, log_end })
     }
 
-    /// Takes up what the leader sent.
     pub fn append_from_leader(
         self: &Arc<Self>,
         sent: FromLeader<'_>,
@@ -268,7 +266,7 @@ impl Partition {
         Ok((state.position(), on_disk))
     }
 
-    /// Cuts what the leader does not have. Nothing is appended before `Partitions::settle_cuts`.
+    /// Truncates the records that the leader does not have. Appends are refused until `Partitions::settle_cuts`.
     pub fn truncate_to_leader(
         self: &Arc<Self>,
         leader_epoch: LeaderEpoch,
@@ -336,8 +334,8 @@ impl Partition {
         })
     }
 
-    /// The leader's log begins beyond this one's end, or ends before its beginning: nothing of it can be gone on with. Nothing is
-    /// appended before `Partitions::settle_cuts`.
+    /// Discards the whole log, because the leader's log starts after its end or ends before its start. Appends are refused until
+    /// `Partitions::settle_cuts`.
     pub fn start_again_at(
         self: &Arc<Self>,
         leader_epoch: LeaderEpoch,

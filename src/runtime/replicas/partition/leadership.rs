@@ -15,7 +15,7 @@ use dohle_controller::PartitionState;
 use dohle_replication::high_watermark::{self, ReplicaProgress};
 
 impl Partition {
-    /// Committed metadata says who leads, from which epoch on, and who is in sync.
+    /// Applies the committed leader, leader epoch and ISR.
     pub fn on_metadata(
         self: &Arc<Self>,
         committed: &PartitionState,
@@ -32,7 +32,7 @@ impl Partition {
         state.health.on_metadata(committed, me, is_new_epoch);
         state.moves_here = committed.is_throttled() && committed.adding_replicas().contains(&me);
         if is_new_reign {
-            // Of a follower others wait for its disk.
+            // On a follower, the waiters are those that wait for a flush.
             state.fail_waiters(ErrorCode::NotLeaderOrFollower);
             state.replicated = None;
             let elected = state.elected(committed);
@@ -47,7 +47,7 @@ impl Partition {
         }
         if state.leading.replace(epoch) != Some(epoch) {
             let end = state.log.log_end_offset();
-            // What another cluster writes has its epochs.
+            // Mirrored records keep the source cluster's epochs.
             if !state.mirrors {
                 state.log.assign_epoch_start(epoch, end);
             }
@@ -61,13 +61,13 @@ impl Partition {
         self.advance_high_watermark(&mut state);
     }
 
-    /// The same for a partition that nobody else has.
+    /// Like `on_metadata`, for a partition with a single replica.
     pub fn become_led(self: &Arc<Self>, leader: NodeId, epoch: LeaderEpoch, me: NodeId) {
         self.on_metadata(&PartitionState::alone(leader, epoch), me, &Arc::default());
     }
 
     pub(super) fn advance_high_watermark(self: &Arc<Self>, state: &mut State) {
-        // What a directory that has failed says it has is not believed.
+        // The offsets of a log in a failed directory cannot be trusted.
         if state.usable().is_err() {
             return;
         }
@@ -95,7 +95,7 @@ impl Partition {
             state.tell_last_stable();
             return;
         }
-        // Nobody has counted the bytes that this node did not append as the leader.
+        // Only bytes that this node appended as the leader were counted.
         let is_inherited = state.high_watermark < state.leading_from;
         state.high_watermark = reached;
         state.log.on_high_watermark_updated(reached);
@@ -113,7 +113,7 @@ impl Partition {
         let more = readable.saturating_sub(state.readable_bytes);
         state.readable_bytes = readable.max(state.readable_bytes);
         for reader in &state.readers {
-            // Far behind the log's end the bytes are known only roughly.
+            // Far behind the log end, byte counts are only approximate.
             match is_inherited || more == 0 {
                 true => reader.wake(),
                 false => reader.bytes_readable(more),
@@ -123,7 +123,7 @@ impl Partition {
         state.answer_commits(reached);
     }
 
-    /// What is not on disk is on its way there when it must be.
+    /// Queues a flush of unflushed data if one is required.
     pub(super) fn queue_flush(self: &Arc<Self>, state: &mut State, durable: bool) {
         if state.log.durable_offset() >= state.log.log_end_offset() {
             return;

@@ -23,37 +23,37 @@ use dohle_replication::high_watermark::{self, ReplicaProgress};
 use dohle_replication::quota::Throttled;
 use dohle_replication::replicas::{Durable, FollowerFetch, LeaderLog, Replicas};
 
-/// Ends of appends that are remembered; beyond it several share one.
+/// The most append boundaries that are remembered. Beyond this, several appends share an entry.
 const MARKS: usize = 1024;
-/// How often it is looked who is still there.
+/// How often to recheck which replicas are alive.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
-/// A follower asks several times in this time, also where there is nothing to fetch.
+/// A follower fetches several times in this period, even if there are no new records.
 const SILENT_MS: u64 = 3_000;
 
-/// What only the leader of several replicas keeps.
+/// The state of a leader that has followers.
 #[derive(Debug)]
 pub(super) struct Leading {
     pub(super) replicas: Replicas,
     pub(super) admission: Admission,
     changes: Arc<IsrChanges>,
-    /// Fetches of followers that wait for records.
+    /// Follower fetches that are waiting for records.
     waiting: Vec<Arc<FetchWaiter>>,
-    /// Where appends ended, and the bytes that had come by then: so many are readable when the high watermark gets there.
+    /// The end offset of each append, and the total bytes up to it, which become readable when the high watermark reaches that offset.
     marks: VecDeque<(Offset, u64)>,
-    /// Told when a follower has deleted records, too.
+    /// Signaled when a follower's log start offset advances.
     low_watermark: watch::Sender<()>,
 }
 
-/// An ISR that the controller is to be asked for.
+/// An ISR to request from the controller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WantedIsr {
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: i32,
-    /// With the broker epoch under which each fetches; -1 is unknown.
+    /// Each replica with the broker epoch of its fetches, or -1 if that is unknown.
     pub isr: Vec<(NodeId, i64)>,
-    /// All of them have on disk what is committed, and answer from there.
+    /// All members have the committed records on disk, and acknowledge only after flushing.
     pub on_disk: bool,
-    /// Instead of all that: another one is to lead.
+    /// If set, the request is for another leader instead of a new ISR.
     pub lacks: Option<Lack>,
 }
 
@@ -70,7 +70,7 @@ impl Leading {
         }
     }
 
-    /// For how long nobody else can have led, without a break; `None` where somebody may by now.
+    /// How long this node has certainly been the only leader, without interruption. `None` if another may have taken over.
     fn alone_for(&self) -> Option<Duration> {
         match self.replicas.has_heir() {
             true => self.changes.lease().held_for(),
@@ -106,7 +106,7 @@ impl Leading {
         }
     }
 
-    /// The bytes that had come when the log ended at or before an offset.
+    /// The total bytes of the appends that end at or before `offset`.
     pub(super) fn bytes_below(&mut self, offset: Offset) -> u64 {
         let mut below = 0;
         while let Some((end, bytes)) = self.marks.front()
@@ -129,7 +129,7 @@ impl Leading {
         }
     }
 
-    /// Followers hear of what has changed without waiting for records.
+    /// Ends the followers' waiting fetches, so that they learn of a change without new records.
     pub(super) fn wake_followers(&mut self) {
         self.waiting.drain(..).for_each(|follower| follower.wake());
     }
@@ -149,7 +149,7 @@ impl Leading {
 }
 
 impl Drop for Leading {
-    /// Who waits looks again, and is told who leads.
+    /// Wakes waiting followers, so that they learn of the new leader.
     fn drop(&mut self) {
         self.waiting.iter().for_each(|follower| follower.wake());
     }
@@ -160,7 +160,7 @@ impl State {
         self.leading_epoch().is_ok() && self.reign == reign
     }
 
-    /// Committed metadata says which replicas there are.
+    /// Applies the committed replica set.
     pub(super) fn lead_replicas(
         &mut self,
         committed: &PartitionState,
@@ -199,7 +199,7 @@ impl State {
         replicated.map_or(Some(Duration::MAX), |leading| leading.alone_for())
     }
 
-    /// Somebody follows a partition that has no other replica.
+    /// Creates the leader state for a partition with no other replica, such as when an observer follows it.
     pub(super) fn be_observed(&mut self) {
         if let (Some(epoch), None, Some(changes)) = (self.leading, &self.replicated, &self.changes)
         {
@@ -220,13 +220,14 @@ impl State {
 }
 
 impl Partition {
-    /// For how long nobody else can have led it, without a break, while this reign of this node lasts; `None` where somebody may by now.
+    /// How long this node has certainly been the only leader, without interruption. `None` if another may have taken over, or the leadership
+    /// term `reign` has ended.
     pub fn led_alone_for(&self, reign: LeaderEpoch) -> Option<Duration> {
         let state = self.state.lock();
         state.alone_for().filter(|_| state.leads_since(reign))
     }
 
-    /// Who may lead it by now, and the epoch in which this node does; `None` where nobody else can, or this node does not.
+    /// This node's leader epoch, and the replicas that may have taken over. `None` if none can have, or if this node is not the leader.
     pub fn heirs(&self) -> Option<(LeaderEpoch, Vec<NodeId>)> {
         let state = self.state.lock();
         let epoch = state.leading_epoch().ok()?;
@@ -235,7 +236,7 @@ impl Partition {
         is_unsure.then(|| (epoch, leading.replicas.heirs().collect()))
     }
 
-    /// Tells when all that is here now is committed, in the same reign; `None` when it is.
+    /// Returns a receiver that fires when the current log end is committed in the same leadership term, or `None` if it already is.
     pub fn committed_in(&self, reign: LeaderEpoch) -> Option<oneshot::Receiver<CommitOutcome>> {
         let mut state = self.state.lock();
         let end = state.log.log_end_offset();
@@ -245,15 +246,15 @@ impl Partition {
             return None;
         }
         let (sender, receiver) = oneshot::channel();
-        // Who confirms the end of the log knows of no other leader.
+        // A follower that acknowledges the log end knows of no other leader.
         if leads && !is_committed {
             state.commits.push_back((end, sender));
         }
         Some(receiver)
     }
 
-    /// A follower asked for what comes from an offset on: it has everything below. Why its copying is throttled, if it is, and whether it
-    /// is in sync.
+    /// Records a follower's fetch, which implies that it has everything below the fetch offset. Returns why it is throttled, if it is, and
+    /// whether it is in sync.
     pub fn on_follower_fetch(self: &Arc<Self>, fetch: FollowerFetch) -> (Throttled, bool) {
         self.on_pipelined_fetch(fetch, None)
     }
@@ -326,8 +327,7 @@ impl Partition {
         self.advance_high_watermark(state);
     }
 
-    /// What the controller should make of the ISR, if anything, and remembers that it is asked. `may_join` knows which
-    /// brokers are there.
+    /// Returns the ISR change to request, if any, and marks it as pending. `may_join` reports which brokers are active.
     pub fn ask_for_isr(&self, may_join: impl Fn(NodeId) -> bool) -> Option<WantedIsr> {
         let mut state = self.state.lock();
         if let Some(wanted) = state.wanted_to_yield() {
@@ -355,7 +355,7 @@ impl Partition {
         })
     }
 
-    /// The controller has answered, and all that it had decided by then has come here.
+    /// Called when the controller has responded, and all its decisions up to then have been applied here.
     pub fn isr_answered(self: &Arc<Self>) {
         let mut state = self.state.lock();
         if let Some(leading) = &mut state.replicated {
@@ -366,14 +366,14 @@ impl Partition {
         self.advance_high_watermark(&mut state);
     }
 
-    /// No answer has come: the ISR may be the one that was asked for.
+    /// Called when no response arrived. The requested ISR may still have been committed.
     pub fn isr_unanswered(&self) {
         if let Some(leading) = &mut self.state.lock().replicated {
             leading.replicas.unanswered();
         }
     }
 
-    /// A broker has gone, for whose replica it may have waited.
+    /// Called when a broker is gone, because the high watermark may have been waiting for its replica.
     pub fn go_on_without(self: &Arc<Self>) {
         let mut state = self.state.lock();
         if state.replicated.is_some() {
@@ -387,12 +387,12 @@ impl Partition {
         leading.is_some_and(|leading| leading.has_reading_followers())
     }
 
-    /// Whether this node leads it, and others are to have it, too.
+    /// Whether this node leads the partition, and it has followers.
     pub fn leads_replicas(&self) -> bool {
         self.state.lock().replicated.is_some()
     }
 
-    /// Resolves when no replica that is there has records below an offset any more, with the first offset that any of them has.
+    /// Resolves when no live replica has records below `offset`. Returns the lowest log start offset among them.
     pub async fn deleted_below(&self, offset: Offset, is_alive: impl Fn(NodeId) -> bool) -> Offset {
         loop {
             let mut news = {
@@ -408,12 +408,12 @@ impl Partition {
                 leading.wake_followers();
                 leading.low_watermark.subscribe()
             };
-            // Who has died is not waited for, and says nothing.
+            // Use a timeout, because a replica that dies sends no notification and must not be waited for.
             let _ = tokio::time::timeout(LOOK_AGAIN, news.changed()).await;
         }
     }
 
-    /// Where a consumer finds an offset nearer than here.
+    /// An in-sync replica that has `offset` and is closer to the consumer.
     pub fn nearest_replica(
         &self,
         offset: Offset,
@@ -427,8 +427,8 @@ impl Partition {
         })
     }
 
-    /// Whether it lacks in-sync replicas, and whether so many that `acks=all` is not answered; both false where another node leads. While the ensemble does not
-    /// hear this node nobody can leave the ISR: then those are counted that still fetch.
+    /// Returns whether the partition is under-replicated, and whether it is under the minimum ISR for `acks=all`. Both are false on a follower.
+    /// The ISR cannot shrink while this node is cut off from the ensemble, so then only replicas that still fetch are counted.
     pub fn under_replicated(&self) -> (bool, bool) {
         let state = self.state.lock();
         let Some(leading) = &state.replicated else {

@@ -15,27 +15,27 @@ use dohle_replication::fetcher::Position;
 use dohle_replication::link_lifecycle::cleanup::{self, DiskUsage};
 use dohle_replication::link_lifecycle::sealing;
 
-/// What the source sent of a partition.
+/// One partition of the source cluster's fetch response.
 #[derive(Debug, Clone, Copy)]
 pub struct FromSource<'a> {
-    /// Under which it was asked.
+    /// The leader epoch when the fetch was sent.
     pub leader_epoch: LeaderEpoch,
-    /// From where it was asked.
+    /// The fetch offset.
     pub offset: Offset,
     pub records: &'a [u8],
     pub log_start: Offset,
 }
 
-/// Why nothing was taken.
+/// Why nothing was appended.
 #[derive(Debug, thiserror::Error)]
 pub enum MirrorError {
-    /// It is led elsewhere by now, or promoted.
+    /// The partition has a new leader, or was promoted.
     #[error("this broker no longer mirrors the partition")]
     Stale,
-    /// Batches keep their epochs, and replicas take none that is ahead of the partition's own.
+    /// Batches keep their source epochs, and replicas reject any epoch that is ahead of the partition's.
     #[error("the source cluster's leader epoch {0} is not yet known to this cluster")]
     NewEpoch(LeaderEpoch),
-    /// The source's log begins within a batch, from this offset on. A log that begins again there takes it.
+    /// The source's log starts inside a batch, which begins at this offset. The log can accept the batch after restarting there.
     #[error("the source cluster's log starts in the middle of a batch")]
     BeginsWithin(Offset),
     #[error("the log directory is too full")]
@@ -54,13 +54,14 @@ impl State {
         cleanup::may_delete_records(self.may_be_mirrored())
     }
 
-    /// Whether the source's batches are taken here, and those asked for under this epoch are still wanted.
+    /// Whether this node appends mirrored batches, and those fetched in `epoch` are still valid.
     fn mirrors_under(&self, epoch: LeaderEpoch) -> bool {
         let is_its = (self.reign..=self.leader_epoch).contains(&epoch);
         self.mirrors && is_its && self.leading_epoch().is_ok() && self.check_settled().is_ok()
     }
 
-    /// A batch may bring records that are deleted at the source. They go as they are committed, before anybody reads them: the source need not answer again.
+    /// A batch may contain records that are deleted at the source. They are deleted here as they commit, before any consumer can read them, and
+    /// without another response from the source.
     pub(super) fn begin_with_source(&mut self) -> std::io::Result<()> {
         let start = self.source_start.min(self.high_watermark);
         match self.mirrors {
@@ -122,21 +123,21 @@ impl Partition {
         cleanup::may_compact(state.may_be_mirrored(), disk)
     }
 
-    /// From where the source is asked; `None` where it is not.
+    /// The position to fetch from the source, or `None` if this node is not mirroring the partition.
     pub fn mirrored_position(&self) -> Option<Position> {
         let state = self.state.lock();
         let epoch = state.leader_epoch;
         state.mirrors_under(epoch).then(|| state.position())
     }
 
-    /// Takes up what the source sent, and says where the log ends then.
+    /// Appends records from the source, and returns the new fetch position.
     pub fn append_from_source(
         self: &Arc<Self>,
         sent: FromSource<'_>,
         now: TimestampMs,
     ) -> Result<Position, MirrorError> {
         let mut state = self.state.lock();
-        // An answer to a question from before the log was cut would leave a hole.
+        // A response to a fetch from before a truncation would leave a gap.
         if !state.mirrors_under(sent.leader_epoch) || sent.offset > state.log.log_end_offset() {
             return Err(MirrorError::Stale);
         }
@@ -151,7 +152,7 @@ impl Partition {
                     let next = epoch_of(sent.records).filter(|next| *next > epoch);
                     return match next {
                         Some(next) => Err(MirrorError::NewEpoch(next)),
-                        // A batch that is cut off comes whole when it is asked for alone.
+                        // An incomplete batch arrives in full when it is fetched alone.
                         None => Ok(state.position()),
                     };
                 }
@@ -224,7 +225,7 @@ impl Partition {
     }
 }
 
-/// Of the first batch.
+/// The leader epoch of the first batch.
 fn epoch_of(records: &[u8]) -> Option<LeaderEpoch> {
     let batch = next_batch(records).ok()??;
     let header = BatchHeader::parse(batch).ok()?;

@@ -15,10 +15,10 @@ use dohle_base::disk::storage::read_exact_at;
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_log::{AppendError, LogConfig, LogDir, LogManager, PartitionLog, ReadError};
 
-/// So much is copied at most while the partition's lock is held.
+/// The most bytes that are copied while the partition is locked.
 const LAST_PIECE_BYTES: u64 = 256 << 10;
 
-/// The copy of a log that moves.
+/// The destination copy of a log that is being moved.
 #[derive(Debug)]
 pub struct FutureLog {
     log: Mutex<PartitionLog>,
@@ -26,7 +26,7 @@ pub struct FutureLog {
 }
 
 impl FutureLog {
-    /// Runs something short on it.
+    /// Runs a short closure on the copy.
     pub fn with_log<T>(&self, look: impl FnOnce(&mut PartitionLog) -> T) -> T {
         look(&mut self.log.lock())
     }
@@ -45,10 +45,10 @@ impl FutureLog {
     }
 }
 
-/// Why a step of a move was not made.
+/// Why a step of a move failed.
 #[derive(Debug, thiserror::Error)]
 pub enum MoveError {
-    /// Cancelled, deleted, or the log's own directory has failed.
+    /// The move was canceled, the partition was deleted, or the source directory failed.
     #[error("the replica move is no longer in progress")]
     Over,
     #[error("{0}")]
@@ -73,18 +73,17 @@ impl From<ReadError> for MoveError {
     }
 }
 
-/// What came of an attempt to change places.
+/// The result of an attempt to replace the log with its copy.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Swap {
     Done,
-    /// A flush or the cleaner is at work on the log: try again soon.
+    /// A flush or the cleaner is using the log. Retry soon.
     InUse,
-    /// Too much was appended meanwhile: copy on.
+    /// Too much was appended meanwhile. Continue copying.
     Behind,
 }
 
 impl Partition {
-    /// The copy, while there is one.
     pub fn future(&self) -> Option<Arc<FutureLog>> {
         self.state.lock().future.clone()
     }
@@ -93,10 +92,10 @@ impl Partition {
         self.future().map(|future| Arc::clone(&future.place.dir))
     }
 
-    /// Makes an empty copy in another directory.
+    /// Creates an empty copy in another directory.
     pub fn begin_move(&self, logs: &LogManager, place: Place) -> io::Result<()> {
         let mut state = self.state.lock();
-        // None begins while there is a copy (Kafka pauses it, too).
+        // No new cleaning starts while there is a copy. Kafka also pauses it.
         if state.log.is_being_cleaned() {
             state.log.abort_cleaning();
         }
@@ -109,7 +108,7 @@ impl Partition {
         Ok(())
     }
 
-    /// A copy that a former life has left.
+    /// Resumes a move with the copy that a previous process left.
     pub fn continue_move(&self, mut log: PartitionLog, place: Place) {
         let mut state = self.state.lock();
         log.set_config(LogConfig::from(&*state.config));
@@ -120,7 +119,7 @@ impl Partition {
         }));
     }
 
-    /// The move is over without having been one. Whose files the copy's are, is the caller's to decide.
+    /// Cancels the move. The caller decides what happens to the copy's files.
     pub fn cancel_move(self: &Arc<Self>) -> Option<Arc<FutureLog>> {
         let mut state = self.state.lock();
         let future = state.future.take();
@@ -128,12 +127,12 @@ impl Partition {
         future
     }
 
-    /// Copies what comes next, about `max_bytes` of it. How many bytes those were: 0 when the copy has everything.
+    /// Copies about `max_bytes` more. Returns the bytes copied, which is 0 once the copy has caught up.
     pub fn copy_to_future(&self, max_bytes: usize, now: TimestampMs) -> Result<u64, MoveError> {
         let future = self.future().ok_or(MoveError::Over)?;
         let mut copy = future.log.lock();
         let (end, epoch) = (copy.log_end_offset(), copy.latest_epoch());
-        // The copy's lock is this thread's own: nobody takes it and then the partition's.
+        // Only this thread takes the partition's lock while it holds the copy's.
         let (bounds, producers, slice) = {
             let state = self.state.lock();
             if state.unmovable(&future) {
@@ -155,13 +154,12 @@ impl Partition {
         Ok(bytes.len() as u64)
     }
 
-    /// Brings the copy to disk.
     pub fn flush_future(&self) -> Result<(), MoveError> {
         let future = self.future().ok_or(MoveError::Over)?;
         Ok(future.flush()?)
     }
 
-    /// Nothing is flushed from here on. False while a flush is under way that began before.
+    /// Suspends flushes. Returns false while an earlier flush is still in progress.
     fn hold_flushes(&self) -> bool {
         let mut state = self.state.lock();
         state.flushes_held = true;
@@ -176,7 +174,7 @@ impl Partition {
         }
     }
 
-    /// The copy, which has caught up, takes the log's place.
+    /// Replaces the log with its copy, which has caught up.
     pub fn swap_with_future(
         self: &Arc<Self>,
         logs: &LogManager,
@@ -194,7 +192,7 @@ impl Partition {
     fn try_swap(self: &Arc<Self>, logs: &LogManager, now: TimestampMs) -> Result<Swap, MoveError> {
         let future = self.future().ok_or(MoveError::Over)?;
         let to = logs.store_of(future.place.dir.path())?;
-        // What is durable stands still now: all of it goes to the copy's disk.
+        // The durable offset cannot advance now. Make everything below it durable in the copy.
         let durable = self.state.lock().log.durable_offset();
         while future.with_log(|log| log.log_end_offset()) < durable {
             if self.copy_to_future(LAST_PIECE_BYTES as usize, now)? == 0 {
@@ -224,7 +222,7 @@ impl Partition {
             state.future = None;
             copy
         };
-        // Served from the new place already; what was appended since is not durable before this is.
+        // The new location is already being served, but new appends are not durable until this step is.
         let from = logs.store_of(old.directory());
         if let Err(error) = from.and_then(|from| to.finish_promotion((&mut old, from), now)) {
             dohle_base::warn!(partition = %self, %error, "failed to remove the old directory of a moved replica");
@@ -242,7 +240,7 @@ impl State {
             || !future.place.dir.is_online()
     }
 
-    /// Copies what little is missing. False when it is too much, or what is durable is not on the copy's disk.
+    /// Copies the small remainder. Returns false if it is too large, or if the log's durable records are not durable in the copy.
     fn copy_last_piece(
         &mut self,
         copy: &mut PartitionLog,

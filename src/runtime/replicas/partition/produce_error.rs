@@ -5,15 +5,15 @@ use dohle_log::AppendError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ProduceError {
-    /// This node does not lead the partition, or cannot.
+    /// This node does not lead the partition, or cannot serve it.
     #[error("{0}")]
     Unavailable(ErrorCode),
-    /// Its log directory keeps what room is left: retriable.
+    /// The log directory has reached its free space minimum. Retriable.
     #[error(
         "The log directory of this partition is too full: {free} bytes are free, and the required minimum is {floor}."
     )]
     DiskFull { free: u64, floor: u64 },
-    /// Retriable: who has moved here already waits for the promotion.
+    /// Retriable, so that a producer that has already switched to this cluster waits for the promotion.
     #[error(
         "This topic is a mirror of a topic on another cluster and is read-only until it is promoted (dohle link promote)."
     )]

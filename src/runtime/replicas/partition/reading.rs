@@ -13,8 +13,7 @@ use dohle_log::{ReadError, Reads};
 use dohle_replication::quota::Throttled;
 
 impl Partition {
-    /// Reads without waiting for the disk, or at whatever it takes: see `Reads`. Only `Reads::Blocking` is sure to be
-    /// answered.
+    /// Reads with or without blocking on the disk; see `Reads`. Only `Reads::Blocking` always returns a result.
     pub fn read_as(&self, reads: Reads, request: ReadRequest) -> Result<ReadOutcome, NotRead> {
         let mut state = crate::long_work::lock(&self.state);
         state.check_epoch(request.current_leader_epoch)?;
@@ -80,7 +79,7 @@ impl Partition {
         Ok(outcome)
     }
 
-    /// Reads, whatever it takes.
+    /// Reads, and blocks on the disk if necessary.
     pub fn read(&self, request: ReadRequest) -> Result<ReadOutcome, ErrorCode> {
         match self.read_as(Reads::Blocking, request) {
             Ok(outcome) => Ok(outcome),
@@ -89,8 +88,7 @@ impl Partition {
         }
     }
 
-    /// Puts a waiting fetch on the list, or wakes it at once when there is already news of what it
-    /// saw when it read.
+    /// Registers a waiting fetch, or wakes it immediately if the partition has changed since the read that returned `seen`.
     pub fn watch(&self, waiter: &Arc<FetchWaiter>, seen: &ReadOutcome) {
         let mut state = self.state.lock();
         if waiter.isolation() == Isolation::LogEnd {
@@ -128,7 +126,7 @@ impl Partition {
 }
 
 impl State {
-    /// Puts what is there into the outcome.
+    /// Reads the available records into `outcome`.
     pub(super) fn read_log(
         &self,
         reads: Reads,

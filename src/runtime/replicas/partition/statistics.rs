@@ -4,12 +4,12 @@ use std::sync::atomic::AtomicU64;
 
 use dohle_base::types::Offset;
 
-/// What has gone through a topic on this node since it started.
+/// A topic's traffic on this node since startup.
 #[derive(Debug, Default)]
 pub struct TopicCounters {
     pub messages_in: AtomicU64,
     pub bytes_in: AtomicU64,
-    /// Offsets handed out to readers: what was compacted away in between counts, too.
+    /// Counts the offsets returned to readers, including gaps left by compaction.
     pub messages_out: AtomicU64,
     pub bytes_out: AtomicU64,
     pub failed_produces: AtomicU64,
@@ -21,7 +21,7 @@ pub struct PartitionOffsets {
     pub log_start: Offset,
     pub high_watermark: Offset,
     pub log_end: Offset,
-    /// Everything below is in the segment files on disk.
+    /// All records below this offset are durable in the segment files.
     pub recovery_point: Offset,
     pub size_bytes: u64,
     pub segments: usize,

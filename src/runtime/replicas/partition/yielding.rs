@@ -13,7 +13,7 @@ use dohle_controller::PartitionState;
 use dohle_replication::trust::{Elected, LogConfidence, Trust};
 
 impl State {
-    /// How this node has come to lead, if it has.
+    /// How this node was elected, if it is the leader.
     pub(super) fn elected(&self, committed: &PartitionState) -> Option<Elected> {
         let elected = if committed.recovering || committed.replicas.len() < 2 {
             Elected::AsItIs
@@ -32,7 +32,7 @@ impl State {
         self.trust.is_in_doubt() && leading.is_some_and(|leading| !leading.replicas.is_confirmed())
     }
 
-    /// What the controller is asked for while it yields.
+    /// The request to the controller while this node is giving up leadership.
     pub(super) fn wanted_to_yield(&self) -> Option<WantedIsr> {
         Some(WantedIsr {
             lacks: Some(self.trust.yields()?),
@@ -45,12 +45,12 @@ impl State {
 }
 
 impl Partition {
-    /// Before it hears who leads.
+    /// Must be called before the partition learns its leader.
     pub fn doubt(&self, doubt: LogConfidence) {
         self.state.lock().trust = Trust::new(doubt);
     }
 
-    /// A follower whose log ends so is about to be told to cut it at `cut`. An error where it is not to.
+    /// Called before a follower whose log ends at `theirs` is told to truncate to `cut`. Fails if it must not truncate.
     pub fn before_cut(
         self: &Arc<Self>,
         follower: NodeId,

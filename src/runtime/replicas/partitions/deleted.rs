@@ -13,7 +13,7 @@ use crate::replicas::partition::Partition;
 use dohle_base::types::{TimestampMs, TopicPartition};
 use dohle_log::{LogManager, MANY_LOGS};
 
-/// Closed, and not renamed yet. Held over each rename.
+/// Deleted partitions that are closed but not renamed yet. The lock is held during each rename.
 pub(super) type Deleted = Arc<Mutex<BTreeMap<TopicPartition, (Arc<Partition>, TimestampMs)>>>;
 
 impl Partitions {
@@ -24,7 +24,7 @@ impl Partitions {
             .insert(name, (Arc::clone(partition), now));
     }
 
-    /// After a commit that has deleted topics.
+    /// Called after a commit that deleted topics.
     pub(super) fn rename_soon(&self) {
         let (deleted, logs) = (Arc::clone(&self.deleted), Arc::clone(&self.logs));
         let rename = move || rename_all(&deleted, &logs);
@@ -35,12 +35,12 @@ impl Partitions {
         }
     }
 
-    /// All that are left, here and now.
+    /// Renames all remaining partitions synchronously.
     pub(crate) fn rename_deleted(&self) {
         rename_all(&self.deleted, &self.logs);
     }
 
-    /// Another topic has this name now.
+    /// Renames a deleted partition now, because a new topic needs its name.
     pub(super) fn make_name_free(&self, name: &TopicPartition) {
         let mut deleted = self.deleted.lock();
         if let Some((partition, at)) = deleted.remove(name) {
@@ -56,13 +56,13 @@ fn rename_all(deleted: &Deleted, logs: &LogManager) {
             return;
         };
         rename(logs, &partition, at);
-        // Or whoever makes many topics meanwhile would wait a while for each.
+        // Unlock fairly. Otherwise, creating many topics concurrently would stall on each one.
         parking_lot::MutexGuard::unlock_fair(deleted);
     }
 }
 
 fn rename(logs: &LogManager, partition: &Partition, at: TimestampMs) {
-    // In a directory that is offline the next start finds a log of no topic.
+    // If the directory is offline, the next startup finds the log as a stray.
     if partition.dir().is_online()
         && let Err(error) = partition.with_log(|log| logs.delete(log, at))
     {

@@ -19,11 +19,11 @@ use dohle_replication::trust::LogConfidence;
 
 #[derive(Debug, Default)]
 pub(super) struct RecreatedReplicas {
-    /// Of which it is not known yet whether another replica has everything.
+    /// Partitions for which it is not yet known whether another replica has all records.
     waiting: Mutex<BTreeMap<TopicId, BTreeSet<PartitionId>>>,
-    /// The process before had none of the disks that this one has.
+    /// The previous process had none of this process's disks.
     has_new_disks: AtomicBool,
-    /// The disks are as a process left them that was not the last one.
+    /// The disks were last written by a process older than the previous one.
     is_old_copy: AtomicBool,
 }
 
@@ -36,7 +36,7 @@ impl RecreatedReplicas {
         self.waiting.lock().remove(&topic);
     }
 
-    /// Those that this node leads now, each once. What was copied from another leader is complete.
+    /// Takes the partitions that this node now leads, each only once. Those that have caught up with another leader are complete, and are dropped.
     fn take_led(&self, topic: &TopicImage, me: NodeId) -> Vec<i32> {
         let mut all = self.waiting.lock();
         let Some(waiting) = all.get_mut(&topic.id) else {
@@ -60,14 +60,14 @@ impl RecreatedReplicas {
 }
 
 impl Partitions {
-    /// Before this process registers itself: metadata still knows the disks of the one before.
+    /// Must be called before this process registers, while the metadata still has the previous process's disks.
     pub fn compare_disks(&self, image: &MetadataImage) {
         let has_new_disks = self.has_other_disks(image);
         let known = &self.begun_anew.has_new_disks;
         known.store(has_new_disks, Ordering::Relaxed);
     }
 
-    /// At the same moment. `ended_cleanly` is the broker epoch of the process that has closed these logs.
+    /// Must also be called before this process registers. `ended_cleanly` is the broker epoch of the process that closed these logs.
     pub fn compare_stops(&self, image: &MetadataImage, ended_cleanly: Option<Zxid>) {
         let last = image.broker(self.me).map(|broker| broker.epoch);
         if ended_cleanly
@@ -81,7 +81,7 @@ impl Partitions {
         }
     }
 
-    /// Of a replica whose log was found, or is to be made.
+    /// How far a replica's log can be trusted, whether it was found or is about to be created.
     pub(super) fn doubt_of(
         &self,
         name: &TopicPartition,
@@ -109,18 +109,18 @@ impl Partitions {
         }
     }
 
-    /// An empty log was made for a partition that may have had records here.
+    /// Called when an empty log was created for a partition that may have had records here.
     pub(super) fn note_made(&self, (topic, index): (TopicId, PartitionId), state: &PartitionState) {
         let before = state.directory(self.me);
         let is_gone = match before.is_reserved() {
-            // What is made after the start is new.
+            // Logs created after startup belong to new replicas.
             true => {
                 self.begun_anew.has_new_disks.load(Ordering::Relaxed)
                     && !self.started.load(Ordering::Acquire)
             }
             false => !self.is_here(before),
         };
-        // An unclean election has begun it anew.
+        // An unclean election has restarted the partition with an empty log.
         if is_gone || state.recovering && state.leader == self.me {
             self.begun_anew.add(topic, index);
         }
@@ -142,7 +142,7 @@ impl Partitions {
         places.any(|place| place.id() == Some(directory))
     }
 
-    /// Whether this node was last registered with none of the directories that it has.
+    /// Whether this node's last registration has none of its current directories.
     fn has_other_disks(&self, image: &MetadataImage) -> bool {
         let registered = image.broker(self.me);
         registered.is_some_and(|broker| !broker.directories.iter().any(|dir| self.is_here(*dir)))

@@ -21,7 +21,7 @@ use dohle_controller::topic_image::PartitionState;
 use dohle_log::{FoundLog, LogConfig, LogDirOffline, PartitionLog, can_be_moved};
 
 impl Partitions {
-    /// The log of a partition that was on disk at the start; others of its name are out of the way.
+    /// Takes the partition's log that was found at startup, and sets aside other logs with the same name.
     pub(super) fn found_log(
         &self,
         name: &TopicPartition,
@@ -30,7 +30,7 @@ impl Partitions {
         now: TimestampMs,
     ) -> io::Result<Option<FoundLog>> {
         let found = self.found.lock().remove(name).unwrap_or_default();
-        // A topic of that name was deleted and made again while this node was away, or somebody has put a log here.
+        // Either the topic was deleted and recreated while this node was down, or an operator put a log here.
         let (mut found, stale): (Vec<FoundLog>, Vec<FoundLog>) = found
             .into_iter()
             .partition(|found| found.log.topic_id() == id);
@@ -53,7 +53,7 @@ impl Partitions {
         if state.emptied().contains(&self.me)
             && !at.and_then(|at| found.get(at)).is_some_and(has_records)
         {
-            // It was made while the disk of the other was away.
+            // The empty log was created while the other log's disk was unavailable.
             at = found.iter().position(has_records).or(at);
         }
         let Some(at) = at else {
@@ -83,7 +83,7 @@ impl Partitions {
         Ok(Some(right))
     }
 
-    /// Goes on with a move that a former life has left.
+    /// Resumes a move that a previous process left unfinished.
     pub(super) fn continue_move(
         &self,
         name: &TopicPartition,
@@ -102,7 +102,7 @@ impl Partitions {
                 partition.continue_move(future.log, place);
                 self.mover.add(Arc::clone(partition));
             }
-            // A copy of a log that is there.
+            // A copy of a log that still exists.
             _ if future.log.topic_id() == partition.topic_id => self.delete_log(future.log, now),
             _ => self.put_aside(
                 future.log,
@@ -112,7 +112,7 @@ impl Partitions {
         }
     }
 
-    /// No empty log beside a copy that is all there is: what it was copied from is somewhere else.
+    /// Refuses to create an empty log if only a partial copy exists, because the original must be elsewhere.
     fn refuse_beside_copy(
         &self,
         name: &TopicPartition,
@@ -131,7 +131,7 @@ impl Partitions {
         Ok(())
     }
 
-    /// Directories that get no new logs from here on; the controller is told where that changes something.
+    /// Applies `cordoned.log.dirs`, the directories that get no new logs. Changes are reported to the controller.
     pub fn cordon(&self, config: &BrokerConfig) {
         let is_cordoned = |dir: &Path| {
             let mut cordoned = config.cordoned_log_dirs.iter();
@@ -188,7 +188,7 @@ impl Partitions {
             return Ok(());
         }
         if !self.dirs.all_online() {
-            // A copy of it may be in a directory that is offline.
+            // A copy may exist in an offline directory.
             return Err(ErrorCode::KafkaStorageError);
         }
         partition
@@ -201,7 +201,7 @@ impl Partitions {
         Ok(())
     }
 
-    /// Ends a move; the copy's files go.
+    /// Cancels a move, and deletes the copy's files.
     pub(super) fn delete_future(&self, partition: &Arc<Partition>, now: TimestampMs) {
         let Some(future) = partition.cancel_move() else {
             return;
@@ -213,7 +213,7 @@ impl Partitions {
         }
     }
 
-    /// The controller may have been told of a directory that the log will not move to.
+    /// Reports the log's current directory, because the controller may have been told the destination of a canceled move.
     pub(crate) fn note_where_it_is(&self, partition: &Partition) {
         if let Some(id) = partition.dir().id() {
             let id = DirectoryId(id.0);
@@ -222,8 +222,8 @@ impl Partitions {
         }
     }
 
-    /// An empty log, where metadata says that it lies, or where it may lie. An error where a log with records in
-    /// it may be out of reach.
+    /// Creates an empty log in the directory that the metadata assigns, or else in any eligible one. Fails if a log with records may exist but
+    /// be unreachable.
     pub(super) fn make_log(
         &self,
         name: &TopicPartition,
@@ -250,7 +250,7 @@ impl Partitions {
                  lost and no other replica is the leader, run an unclean election for this partition to restart it with an empty log"
             )));
         }
-        // Said to be nowhere: it is new, or this node has ended before it could say where its log is.
+        // No directory is assigned: the replica is new, or this node exited before it could report the directory.
         let is_new = self.started.load(Ordering::Acquire)
             && !matches!(self.slot(id, name.partition), Slot::Offline);
         if !is_new && !self.dirs.all_online() {
@@ -268,8 +268,8 @@ impl Partitions {
         Err(last)
     }
 
-    /// Whether others had all that this one may have had, and no directory that is offline may still bring it. If none of them leads
-    /// any more, an unclean election may take this one last.
+    /// Whether other replicas had every record that this one may have had, and no offline directory may still hold its log. If none of them
+    /// leads any more, an unclean election may choose this replica as a last resort.
     fn is_to_be_copied_again(&self, name: &TopicPartition, state: &PartitionState) -> bool {
         (state.leader != NodeId::NONE || state.emptied().contains(&self.me))
             && !state.isr.contains(&self.me)
@@ -283,8 +283,8 @@ impl Partitions {
         (!assigned.is_reserved()).then_some(assigned)
     }
 
-    /// With several directories the controller has to know where the log is: a start must not make an
-    /// empty one elsewhere. With one only if it believes something else.
+    /// With several directories, the controller must know the log's location, so that a restart does not create an empty log elsewhere. With
+    /// one directory, it is reported only if the controller has a different one.
     pub(super) fn note_directory(
         &self,
         topic: TopicId,
@@ -303,8 +303,8 @@ impl Partitions {
         }
     }
 
-    /// Of a log that may lie in any of the directories that are offline the controller knows nothing yet, and would
-    /// leave clients waiting for this node.
+    /// Reports a replica as lost if its log may be in any offline directory. The controller would otherwise not know, and leave clients waiting
+    /// for this node.
     pub(super) fn note_lost(&self, topic: TopicId, index: PartitionId, state: &PartitionState) {
         if self.assigned_directory(state).is_none() && !self.dirs.all_online() {
             self.assignments.add(topic, index, DirectoryId::LOST);

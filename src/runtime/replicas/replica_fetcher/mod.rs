@@ -31,12 +31,12 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::topic_image::{PartitionState, TopicImage};
 use dohle_replication::fetcher::FollowedPartition;
 
-/// What a task is told.
+/// An instruction to a fetcher task.
 #[derive(Debug)]
 enum Change {
-    /// From where it is now, under the leader epoch that it knows now.
+    /// Starts from the partition's current position and leader epoch.
     Follow(Arc<Partition>),
-    /// Its leader goes on under a new epoch. It sends away whoever waits there, so that no fetch has to be given up for it.
+    /// The same leader continues in a new epoch. It ends waiting fetches itself, so none has to be canceled.
     GoOn(Arc<Partition>),
     /// Its damage cannot be repaired in place: it is truncated there and fetched again.
     Recopy(Arc<Partition>),
@@ -73,7 +73,7 @@ impl Handover {
     }
 }
 
-/// A leader, and which of the tasks that fetch from it.
+/// A leader, and the index of a task that fetches from it.
 type TaskId = (NodeId, usize);
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -96,7 +96,7 @@ struct AssignedState {
     epoch: LeaderEpoch,
 }
 
-/// What every fetcher needs of its node.
+/// The parts of the node that every fetcher needs.
 #[derive(Debug, Clone)]
 pub struct FetcherParts {
     pub me: NodeId,
@@ -115,7 +115,7 @@ pub struct ReplicaFetchers {
 }
 
 impl ReplicaFetchers {
-    /// Its tasks run where it is made.
+    /// The fetcher tasks run on the caller's runtime.
     pub fn new(parts: FetcherParts) -> Self {
         Self {
             parts,
@@ -124,7 +124,7 @@ impl ReplicaFetchers {
         }
     }
 
-    /// Acts on a commit that the partitions here know already.
+    /// Applies a metadata commit, after the partitions have applied it.
     pub fn apply(&self, image: &MetadataImage, delta: &MetadataDelta) {
         let mut table = self.table.lock();
         if table.is_stopped {
@@ -290,7 +290,7 @@ impl Table {
     }
 }
 
-/// Partitions of one topic go to different tasks.
+/// Spreads the partitions of a topic across tasks.
 fn spread((topic, index): (TopicId, PartitionId), tasks: usize) -> usize {
     let at = topic.0.as_u128() as usize;
     at.wrapping_add(usize::try_from(index.0).unwrap_or(0)) % tasks

@@ -31,11 +31,10 @@ use dohle_replication::fetcher::{Fetcher, FollowedPartition, NextFetch, Position
 use dohle_replication::flush_pipeline::FlushPipeline;
 use dohle_replication::quota::Side;
 
-/// Between two attempts to reach a leader.
 const RECONNECT_AFTER: Duration = Duration::from_millis(50);
-/// Partitions come in groups: a fetch that waits is ended once for all of them.
+/// Partition changes arrive in bursts. This delay lets a waiting fetch be canceled only once per burst.
 const GATHER: Duration = Duration::from_millis(3);
-/// A leader answers a little later than it was asked to wait.
+/// The fetch timeout. A leader responds slightly later than the fetch's maximum wait.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 /// How often all positions are compared with their logs. A partition with a response is compared at once.
 const REALIGN_EVERY_MS: i64 = 2_000;
@@ -55,13 +54,13 @@ pub(super) struct Task {
     /// Notified when a partition in the pipeline has been flushed.
     flushed: Arc<Notify>,
     connection: Option<BrokerConnection>,
-    /// The leader could not be reached, and that was said.
+    /// The leader is unreachable, and that has been logged.
     unreachable: bool,
     /// To be truncated at their damage before the next fetch.
     to_recopy: Vec<Arc<Partition>>,
 }
 
-/// What one answer leaves to be done.
+/// The follow-up work from one response.
 #[derive(Default)]
 struct Work {
     diverging: Vec<(Arc<Partition>, LeaderEpoch, LeadersEpoch)>,
@@ -69,7 +68,7 @@ struct Work {
     begins_within: Vec<BeginsWithin>,
 }
 
-/// What an empty log gets whose leader's begins within a batch.
+/// The data for an empty log whose leader's log starts inside a batch.
 struct BeginsWithin {
     partition: Arc<Partition>,
     offset: Offset,
@@ -97,7 +96,7 @@ impl Task {
         }
     }
 
-    /// The task's life: as long as somebody may tell it of partitions.
+    /// Runs until the channel of partition changes is closed.
     pub(super) async fn run(mut self) {
         let mut realign_at = Tick(0);
         loop {
@@ -130,7 +129,7 @@ impl Task {
             };
             match self.fetch(next, unflushed).await {
                 Ok(Some(answer)) => self.take_answer(answer).await,
-                // There is news of partitions.
+                // The partitions have changed.
                 Ok(None) => {}
                 Err(error) => {
                     self.lose_connection(&error);
@@ -150,7 +149,7 @@ impl Task {
                         self.pipeline.track(key, position, 0);
                         self.partitions.insert(key, partition);
                     }
-                    // It leads by now, or is gone: that comes here, too.
+                    // The replica is now the leader, or was removed. That change is also sent to this task.
                     None => self.fetcher.unfollow(key),
                 }
             }
@@ -249,7 +248,7 @@ impl Task {
         }
     }
 
-    /// Throttled replicas that are not in sync are left out while their quota is exceeded.
+    /// Leaves out throttled, out-of-sync replicas while their quota is exceeded.
     fn hold_back(&mut self) {
         let exceeded = self.parts.quotas.exceeded(Side::Follower);
         if !exceeded.is_any() {
@@ -264,7 +263,7 @@ impl Task {
         }
     }
 
-    /// False when there will be no other.
+    /// Returns false once the channel is closed.
     async fn wait_for_change(&mut self) -> bool {
         let rest = self.fetcher.next_deadline().map(until);
         let change = match rest {
@@ -273,7 +272,7 @@ impl Task {
                 Err(_) => return true,
             },
             None => {
-                // Nobody follows here: the leader need not keep a connection.
+                // There is nothing to fetch, so do not keep a connection open on the leader.
                 self.connection = None;
                 self.fetcher.begin_again();
                 self.changes.recv().await
@@ -306,7 +305,7 @@ impl Task {
         BrokerConnection::to(self.id.0, caller, client, &image).await
     }
 
-    /// `None` when news of partitions came first: the connection is given up then, for its leader goes on waiting.
+    /// Returns `None` if a partition change arrives first. The connection is then closed, because the leader is still holding the fetch.
     async fn fetch(
         &mut self,
         next: NextFetch,
@@ -419,7 +418,7 @@ impl Task {
 
     async fn take_answer(&mut self, answer: FetchResponse) {
         if answer.error_code != 0 {
-            // The session is not known there any more.
+            // The leader no longer has the fetch session.
             self.fetcher.begin_again();
             return;
         }
@@ -499,7 +498,7 @@ impl Task {
                 leader_epoch: asked.leader_epoch,
                 data,
             }),
-            // What it follows now is on its way here.
+            // The partition's new state is on its way to this task.
             Err(FollowError::Stale) => self.fetcher.refused(key, monotonic_clock()),
             Err(error) => {
                 dohle_base::warn!(%partition, leader = self.id.0.0, %error, "failed to append records from the leader; fetching them again");

@@ -21,7 +21,7 @@ fn reads(threads: i32) -> Arc<ColdReads> {
     Arc::new(ColdReads::for_tests(threads))
 }
 
-/// A partition of several segments on a disk of its own.
+/// A partition with several segments, on its own disk.
 fn partition(index: i32) -> (ColdStorage, Arc<Partition>) {
     let disk = ColdStorage::default();
     let overrides = ConfigOverrides::from([("durable.acks".to_owned(), "false".to_owned())]);
@@ -104,7 +104,7 @@ fn first_offset(result: &FetchResult) -> i64 {
     slice.first_offset.0
 }
 
-/// The thread of the test is the one that serves connections: held up once, the test hangs.
+/// The test's thread stands in for a network thread. If it ever blocks, the test hangs.
 #[tokio::test(flavor = "current_thread")]
 async fn a_fetch_of_old_records_waits_and_nobody_with_it() {
     let cold = reads(2);
@@ -118,7 +118,7 @@ async fn a_fetch_of_old_records_waits_and_nobody_with_it() {
     tokio::task::yield_now().await;
     disk.wait_for_waiting(1);
     assert!(!old.is_finished());
-    // Meanwhile, in the same partition. The active segment's file is opened by this.
+    // Meanwhile, use the same partition. This append opens the active segment's file.
     disk.release();
     produce(&partition);
     disk.hold();
@@ -181,7 +181,7 @@ async fn a_disk_that_fails_is_an_error_of_its_partition() {
     );
 }
 
-/// A file of its own disk, of so many pages that nobody has read.
+/// A file of `pages` uncached pages, on its own disk.
 fn file(pages: u64) -> (ColdStorage, Arc<dyn File>) {
     let disk = ColdStorage::default();
     disk.create_dir_all(Path::new("/")).unwrap();
@@ -200,7 +200,7 @@ async fn what_is_waited_for_comes_in_turn_and_before_what_is_read_ahead() {
     disk.hold();
     let first = cold.read_in(NotCached::range(Arc::clone(&one), 0, 1));
     disk.wait_for_waiting(1);
-    // The only thread waits. What comes now is done in its turn.
+    // The only thread is blocked, so the following work is queued.
     let (order, done) = mpsc::channel();
     let later = [file(1), file(1), file(1)];
     for ahead in 0..2 * READ_AHEAD_PIECES {

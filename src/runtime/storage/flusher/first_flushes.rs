@@ -19,10 +19,10 @@ pub(super) struct FirstFlushes(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// Those that wait or are being flushed, by their addresses. Somebody is in `flush` while there are any.
+    /// The addresses of the partitions that are waiting or being flushed. A thread is in `flush` while this is not empty.
     here: HashSet<usize>,
     waiting: Vec<Arc<Partition>>,
-    /// They have had more appended meanwhile.
+    /// Partitions that were appended to meanwhile.
     again: Vec<Arc<Partition>>,
 }
 
@@ -31,7 +31,7 @@ fn address(partition: &Arc<Partition>) -> usize {
 }
 
 impl FirstFlushes {
-    /// Takes them out of a round, unless they are few. True: somebody has to call `flush`.
+    /// Removes the partitions that need their first flush from a round, unless there are few. Returns true if the caller must start `flush`.
     pub(super) fn take_from(&self, dirty: &mut Vec<Arc<Partition>>) -> bool {
         let mut state = self.0.lock();
         let is_idle = state.here.is_empty();
@@ -55,7 +55,7 @@ impl FirstFlushes {
         is_idle
     }
 
-    /// Until nobody is left. Blocks on the disk.
+    /// Runs until no partition is waiting. Blocks on the disk.
     pub(super) fn flush(
         &self,
         of: &Flusher,

@@ -15,7 +15,7 @@ use super::{Flusher, JournalFile, Journaling, Queue};
 use crate::replicas::partition::Partition;
 use dohle_base::metrics::Metrics;
 
-/// Nobody looks at them.
+/// Never read.
 static METRICS: LazyLock<Arc<Metrics>> = LazyLock::new(|| Arc::new(Metrics::new([]).unwrap()));
 
 pub struct FlusherByHand {
@@ -24,9 +24,9 @@ pub struct FlusherByHand {
 }
 
 impl FlusherByHand {
-    /// Its journal is there from the start.
+    /// The journal files are created immediately.
     pub fn new(flusher: Arc<Flusher>) -> io::Result<Self> {
-        // They would be kept for ever.
+        // Otherwise the recorded samples would accumulate forever.
         METRICS.run_upkeep();
         let journal = flusher.journal.clone();
         let mut journaling = journal.map(|journal| Journaling::new(journal, &METRICS));
@@ -51,7 +51,7 @@ impl FlusherByHand {
     }
 }
 
-/// As if it were written down that a log was cut.
+/// Pretends that a truncation was persisted.
 pub fn forget_cut(partition: &Partition) {
     if partition.take_cut().is_some() {
         partition.cut_settled();
@@ -59,7 +59,7 @@ pub fn forget_cut(partition: &Partition) {
 }
 
 impl Drop for FlusherByHand {
-    /// What is queued keeps its partition, and that its flusher.
+    /// Breaks the reference cycle between queued partitions and their flusher.
     fn drop(&mut self) {
         *self.flusher.queue.lock() = Queue::default();
         if let Some(settling) = self.journaling.as_mut().and_then(|one| one.settling.take()) {

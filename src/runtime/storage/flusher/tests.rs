@@ -64,7 +64,7 @@ impl World {
             partitions,
             metrics: Arc::new(Metrics::new([]).unwrap()),
         };
-        // A log's first flush is one of its files.
+        // A log's first flush never uses the journal.
         world.append_to_all(10);
         flush_files(
             Round::begin(&world.flusher, world.queued(), 0).files,
@@ -87,7 +87,7 @@ impl World {
         std::mem::take(&mut self.flusher.queue.lock().dirty)
     }
 
-    /// Its first file is there.
+    /// A journal whose first file exists.
     fn journaling(&self, dir: &str, capacity: u64) -> Journaling {
         let mut journaling = self.without_files(dir, capacity);
         journaling.prepare(0, true);
@@ -149,7 +149,7 @@ fn much_of_one_partition_goes_to_its_own_files() {
     assert_eq!((round.parts.len(), round.files.len()), (0, 2));
     flush_files(round.files, None, &world.metrics);
     assert_eq!(world.high_watermarks(), [2; 2]);
-    // What is worth writing twice among others is not when it is alone.
+    // Data that is worth journaling alongside other partitions is not worth it alone.
     world.append_to_all(JOURNAL_LONE_PART_BYTES as usize);
     let mut queued = world.queued();
     let alone = Round::begin(&world.flusher, queued.split_off(1), JOURNAL_LONE_PART_BYTES);
@@ -212,7 +212,7 @@ fn a_full_journal_is_given_free_by_the_logs_own_files() {
             .flush(Round::begin(&world.flusher, world.queued(), JOURNAL_PART_BYTES).parts);
         assert!(refused.is_empty());
         assert_eq!(world.high_watermarks(), [round + 2; 3]);
-        // At no time is there more to go back to than two files hold.
+        // Recovery never has to replay more than the two files hold.
         let behind = round + 2 - world.recovery_points()[0];
         assert!(behind <= 10, "{behind}");
     }
@@ -237,7 +237,7 @@ fn what_the_journal_cannot_take_goes_to_the_files() {
     }
 }
 
-/// Its turn would be over before anything was written, and the next group would take what voids older entries away.
+/// The other file's turn would end with nothing written, and the next group would overwrite the data that invalidates older entries.
 #[test]
 fn a_group_that_no_file_can_hold_does_not_turn_to_the_other_one() {
     let world = World::new(3, &[]);
@@ -265,7 +265,7 @@ fn after_a_failed_sync_nothing_is_promised() {
     );
     world.append_to_all(200);
     let round = Round::begin(&world.flusher, world.queued(), JOURNAL_PART_BYTES);
-    // The write goes through, its sync does not.
+    // The write succeeds, but its sync fails.
     world.disk.fail_after(Some(1));
     assert!(journaling.flush(round.parts).is_empty());
     assert_eq!(world.high_watermarks(), [2; 3]);
@@ -277,7 +277,7 @@ fn after_a_failed_sync_nothing_is_promised() {
 #[test]
 fn flush_ms_counts_from_the_first_unflushed_record() {
     let world = World::new(1, &[("durable.acks", "false"), ("flush.ms", "60000")]);
-    // The world's own append was one, flushed ahead of its time.
+    // The setup's own append started a timer, and was flushed before it expired.
     world.flusher.queue.lock().due.clear();
     let partition = &world.partitions[0];
     partition.flush();
@@ -299,7 +299,7 @@ fn flush_ms_counts_from_the_first_unflushed_record() {
         &world.metrics,
     );
     assert_eq!(partition.offsets().recovery_point, Offset(3));
-    // The next record starts it again.
+    // The next record restarts the timer.
     world.append_to_all(10);
     assert_eq!(world.flusher.queue.lock().due.len(), 1);
 }
@@ -348,7 +348,7 @@ fn the_first_flushes_of_many_logs_hold_up_no_other() {
         world.high_watermarks()
     };
     assert_eq!(round(true)[..3], [2, 1, 1]);
-    // No second flush of a log may overtake its first.
+    // A log's second flush must not overtake its first.
     let mut queued_again = vec![Arc::clone(&world.partitions[1])];
     assert!(!newcomers.take_from(&mut queued_again) && queued_again.is_empty());
     assert_eq!(round(false)[..3], [3, 1, 1]);

@@ -40,7 +40,7 @@ fn start(disk: &FaultStorage, image: MetadataImage, dirs: &[&str]) -> TestNode {
     ] {
         config.set_static(name, value, Origin::File).unwrap();
     }
-    // Not the topics' own: what recovery makes of holes then hangs on the recovery points alone.
+    // Use a config other than the topics' own, so that recovery's handling of gaps depends only on the recovery points.
     let other = LogConfig::from(&dohle_base::config::topic::resolve(
         &config,
         &Default::default(),
@@ -51,7 +51,7 @@ fn start(disk: &FaultStorage, image: MetadataImage, dirs: &[&str]) -> TestNode {
     let partitions = Arc::new(Partitions::new(ME, Arc::new(logs), found, 0));
     let config = Arc::new(ArcSwap::from_pointee(config));
     let mut cleaner = LogCleaner::new(Arc::clone(&partitions), Arc::clone(&config));
-    // Old enough for the throttle to look.
+    // Enough elapsed time for the throttle to check the rate.
     cleaner.started -= Duration::from_secs(10);
     let node = TestNode {
         disk: disk.clone(),
@@ -130,7 +130,7 @@ impl TestNode {
     }
 }
 
-/// So many records with one of five keys, one by one, flushed.
+/// Appends `records` records one at a time, cycling through five keys, and flushes.
 fn fill(partition: &Arc<Partition>, records: i64) {
     for n in 0..records {
         let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
@@ -175,7 +175,7 @@ fn the_dirtiest_comes_first_and_the_checkpoint_says_how_far() {
     let checkpoint = node.text("/a/cleaner-offset-checkpoint");
     let lines = format!("\nlarge 0 {at_large}\nsmall 0 {at_small}\n");
     assert!(checkpoint.ends_with(&lines), "{checkpoint}");
-    // After a crash both are there as they were, and clean.
+    // After a crash, both logs are unchanged and still clean.
     let node = start(&node.disk, node.image, &["/a"]);
     assert_eq!(records(&node.partition("large")), left);
     assert_eq!(node.clean_all(), 0);
@@ -337,7 +337,7 @@ fn workers_come_and_go_with_the_options() {
     node.wait_for(|state| state.running.len() == 3);
     node.set("log.cleaner.threads", "1");
     node.wait_for(|state| state.running.len() == 1);
-    // They wait for ever: a change of options wakes them.
+    // The workers wait indefinitely, until a config change wakes them.
     fill(&partition, 60);
     node.set("log.cleaner.backoff.ms", "9223372036854775806");
     while partition.with_log(|log| log.cleaner_checkpoint()).is_none() {
@@ -349,7 +349,7 @@ fn workers_come_and_go_with_the_options() {
     assert_eq!(node.metric("dohle_log_cleaner_dead_threads"), 0.0);
 }
 
-/// A throttled cleaning waits where nothing but a stop wakes it.
+/// A throttled cleaning waits so long that only a stop can wake it.
 #[test]
 fn a_stop_ends_a_cleaning_that_waits_for_its_rate() {
     let mut node = new_node(&["/a"]);
@@ -364,7 +364,7 @@ fn a_stop_ends_a_cleaning_that_waits_for_its_rate() {
         plan: &plan,
         now: NOW,
     };
-    // The throttle looks no sooner: then its first look is at a rate that was far exceeded.
+    // The throttle does not check any earlier. Its first check then finds the rate far exceeded.
     while node.cleaner.started.elapsed() < Duration::from_millis(300) {
         std::thread::yield_now();
     }

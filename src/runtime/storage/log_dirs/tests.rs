@@ -82,7 +82,7 @@ impl TestNode {
         self.tell();
     }
 
-    /// As the task that tells the controller does; what the controller says to it is done, too.
+    /// Reports to the controller as the real task does, and applies the controller's decisions.
     fn tell(&mut self) {
         let assignments = self.partitions.assignments();
         let epoch = self.image.broker(ME).unwrap().epoch;
@@ -90,7 +90,7 @@ impl TestNode {
             let reply = run(&mut self.image, Command::ChangeBroker(news));
             assert_eq!(reply, Reply::ChangeBroker(Ok(())));
         }
-        // What the controller says may have a log made, which is told in turn.
+        // The controller's decision may create a log, which has to be reported too.
         for _ in 0..2 {
             let command = AssignReplicasToDirs {
                 broker: ME,
@@ -109,7 +109,7 @@ impl TestNode {
         );
     }
 
-    /// Who leads, as clients are told.
+    /// The leader that clients see.
     fn leader(&self, name: &str, index: i32) -> i32 {
         let state = self.image.partition(name, PartitionId(index)).unwrap();
         let knowing = if state.isr.is_empty() {
@@ -162,7 +162,7 @@ impl TestNode {
         found.map(drop).unwrap_err()
     }
 
-    /// The one in that directory; topics here have one partition in each.
+    /// The topic's partition in `dir`. These topics have one partition per directory.
     fn in_dir(&self, name: &str, dir: &str) -> Arc<Partition> {
         let all = self.partitions.all();
         let mut in_it = all
@@ -175,14 +175,14 @@ impl TestNode {
         self.partition(name, index).dir().path().to_owned()
     }
 
-    /// What the thread does with what has failed by now.
+    /// Handles the failures so far, as the real thread would.
     fn handle_failures(&self) {
         let failures = self.partitions.logs().failures();
         failures.close();
         handle_failures(&self.partitions);
     }
 
-    /// The process ends without a word; another takes the same disk.
+    /// Simulates a crash, and a restart on the same disk.
     fn restart(self, dirs: &[&str]) -> TestNode {
         try_start(&self.disk, self.image, dirs).unwrap()
     }
@@ -271,7 +271,7 @@ async fn a_flush_that_fails_takes_its_directory_offline_and_everybody_there_is_t
     node.disk.fail("/b", Op::Sync, EIO);
     t.flush();
     assert_eq!(failing.await.unwrap(), Err(ErrorCode::KafkaStorageError));
-    // Before anything else has happened, and where no file would be touched: the directory's own flag.
+    // The directory's offline flag takes effect immediately, even for operations that touch no file.
     assert_eq!(u.leader_epoch(), Err(ErrorCode::KafkaStorageError));
     let looked = u.with_leader_log(LeaderEpoch::UNKNOWN, |view| view.high_watermark);
     assert_eq!(looked, Err(ErrorCode::KafkaStorageError));
@@ -283,7 +283,7 @@ async fn a_flush_that_fails_takes_its_directory_offline_and_everybody_there_is_t
     assert_eq!(node.partitions.offline_count(), 2);
     assert_eq!(node.partitions.log_dirs().offline(), 1);
 
-    // The disk works again, and is not believed.
+    // The disk works again, but stays offline.
     node.disk.heal();
     node.disk.take_calls();
     u.flush();
@@ -301,7 +301,7 @@ async fn a_flush_that_fails_takes_its_directory_offline_and_everybody_there_is_t
     assert_eq!(node.leader("t", healthy.index.0), 1);
     assert_eq!(append(&t, false).unwrap_err(), ErrorCode::KafkaStorageError);
 
-    // The others go on, and what is new goes to them.
+    // The other directories keep working, and get the new partitions.
     let commit = append(&healthy, true).unwrap().commit.unwrap();
     healthy.flush();
     assert_eq!(commit.await.unwrap(), Ok(()));
@@ -365,7 +365,7 @@ fn a_full_disk_or_a_limit_is_no_failure() {
     }
 }
 
-/// Flushed records in the partition of each directory.
+/// A node with one partition of flushed records in each directory.
 fn filled(dirs: &[&str]) -> TestNode {
     let mut node = start(dirs);
     node.create("t", dirs.len() as i32);
@@ -400,7 +400,7 @@ fn what_lies_in_a_directory_that_is_offline_at_the_start_is_not_made_anew_elsewh
             (1, -1),
             "{op:?}"
         );
-        // Whatever metadata says of it again, and while new ones are made.
+        // The partition stays offline when the metadata is reapplied and new partitions are created.
         let whole = MetadataDelta::whole(&node.image);
         node.apply(&whole);
         node.grow("t", 3, &[1, 2]);
@@ -409,7 +409,7 @@ fn what_lies_in_a_directory_that_is_offline_at_the_start_is_not_made_anew_elsewh
         let inner = node.disk.clone();
         assert!(!inner.exists(Path::new("/a/t-1")), "{op:?}");
 
-        // The disk is whole again at the next start, and so is the partition.
+        // After a restart with a healthy disk, the partition is back.
         node.disk.heal();
         let node = node.restart(&["/a", "/b"]);
         assert!(read(&node.partition("t", 1)).unwrap() > 0, "{op:?}");
@@ -424,7 +424,7 @@ fn a_directory_that_is_gone_from_the_configuration_or_was_replaced_keeps_its_par
     let node = node.restart(&["/a"]);
     assert_eq!(node.why_not("t", 1), ErrorCode::KafkaStorageError);
     assert_eq!((node.leader("t", 0), node.leader("t", 1)), (1, -1));
-    // An empty disk in its place has another id.
+    // An empty replacement disk has a different directory id.
     node.disk.remove_dir_all(Path::new("/b")).unwrap();
     let node = node.restart(&["/a", "/b"]);
     assert_eq!(node.why_not("t", 1), ErrorCode::KafkaStorageError);
@@ -501,7 +501,7 @@ fn a_log_that_comes_back_counts_more_than_the_empty_one_in_its_place() {
     assert!(end > Offset::ZERO);
 }
 
-/// What is logged meanwhile.
+/// Captures the log output of `action`.
 fn logged(action: impl FnOnce()) -> String {
     #[derive(Clone, Default)]
     struct Lines(Arc<Mutex<Vec<u8>>>);
@@ -527,7 +527,7 @@ fn logged(action: impl FnOnce()) -> String {
 #[test]
 fn partitions_that_begin_anew_are_named_where_they_lead() {
     const WORDS: &str = "recreating partitions with empty logs";
-    // The only directory is another one.
+    // The only directory was replaced.
     let node = filled(&["/a"]);
     let image = node.image.clone();
     let text = logged(|| {
@@ -537,7 +537,7 @@ fn partitions_that_begin_anew_are_named_where_they_lead() {
     });
     assert!(text.contains("partitions=[0]"), "{text}");
     assert_eq!(text.matches(WORDS).count(), 1, "{text}");
-    // One of two is: its partition waits for somebody who gives it up.
+    // One of two directories was replaced. Its partition stays leaderless until an unclean election.
     let text = logged(|| {
         let node = filled(&["/a", "/b"]);
         node.disk.remove_dir_all(Path::new("/b")).unwrap();
@@ -549,12 +549,12 @@ fn partitions_that_begin_anew_are_named_where_they_lead() {
     });
     assert!(text.contains("partitions=[1]"), "{text}");
     assert_eq!(text.matches(WORDS).count(), 1, "{text}");
-    // Nothing is new here.
+    // No directory was replaced.
     let text = logged(|| drop(filled(&["/a", "/b"]).restart(&["/a", "/b"])));
     assert!(!text.contains(WORDS), "{text}");
 }
 
-/// Its disk may be whole again one day.
+/// The offline disk may still come back.
 #[test]
 fn nothing_begins_anew_while_a_directory_is_offline() {
     let node = filled(&["/a", "/b"]);
@@ -581,7 +581,7 @@ fn a_log_that_was_carried_into_the_only_directory_is_led_again() {
     assert!(read(&node.partition("t", 1)).unwrap() > 0);
 }
 
-/// The process ended between the making of the log and the controller's knowing of it.
+/// The process exited after creating the log, but before reporting it to the controller.
 #[test]
 fn a_partition_that_lies_nobody_knows_where_is_not_made_anew_while_a_directory_is_offline() {
     let disk = FaultStorage::new(Arc::new(MemStorage::default()));
@@ -685,7 +685,7 @@ fn a_deleted_topics_offline_log_is_put_aside_when_its_directory_is_back() {
     assert_eq!(strays(&node, "/b").len(), 1);
 }
 
-/// Logs that were put aside, with records in them.
+/// The stray logs in `dir`. Asserts that they contain records.
 fn strays(node: &TestNode, dir: &str) -> Vec<String> {
     node.partitions.logs().remove_doomed(TimestampMs(i64::MAX));
     let names = node.disk.list(Path::new(dir)).unwrap();
@@ -768,7 +768,7 @@ fn a_cordoned_directory_gets_no_new_logs_and_keeps_those_it_has() {
     assert_eq!(to(&node, 0, "/b"), Err(ErrorCode::InvalidReplicaAssignment));
     assert_eq!(to(&node, 1, "/b"), Err(ErrorCode::InvalidReplicaAssignment));
     assert_eq!(to(&node, 0, "/c"), Err(ErrorCode::LogDirNotFound));
-    // With both cordoned the controller gives this node nothing; what it has given already lies somewhere.
+    // With both directories cordoned, the controller assigns nothing new to this node. Replicas that it has already assigned still get a directory.
     assert_eq!(cordon(&mut node, "*"), 2);
     let image = node.image.clone();
     cordon(&mut node, "");

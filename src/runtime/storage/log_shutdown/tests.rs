@@ -16,7 +16,7 @@ use dohle_log::{AppendOrigin, LogConfig, LogManager, RecoveryProgress};
 const ME: NodeId = NodeId(1);
 const NOW: TimestampMs = TimestampMs(1000);
 const LOGS: i32 = MANY_LOGS as i32;
-/// One by one each log takes four.
+/// Closing the logs one by one takes four syncs per log.
 const FEW_SYNCS: usize = MANY_LOGS / 4;
 
 fn start(disk: impl Storage + 'static, image: &MetadataImage) -> Partitions {
@@ -37,7 +37,7 @@ fn append_to_all(partitions: &Partitions) {
     }
 }
 
-/// Each log has a record that is not flushed.
+/// Each log has one unflushed record.
 fn written() -> (CrashStorage, MetadataImage, Partitions) {
     let (disk, mut image) = (CrashStorage::default(), cluster_of(&[(1, None)]));
     make(&mut image, vec![topic("t", LOGS, 1)]);
@@ -117,7 +117,7 @@ fn many_deleted_logs_are_renamed_beside_the_commit() {
         NOW,
     );
     assert_eq!((counted, partitions.all().len()), (MANY_LOGS, 0));
-    // Nobody has to ask for the rest.
+    // The remaining logs are handled in the background.
     while partitions.logs().dirs()[0].log_count() > 0 {
         std::thread::yield_now();
     }

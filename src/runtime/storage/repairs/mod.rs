@@ -117,7 +117,7 @@ pub(crate) fn repair(
     skipped
 }
 
-/// The thread's life.
+/// The main loop of the repair thread.
 pub fn run(node: &Node, fetchers: &ReplicaFetchers, runtime: &Handle) {
     std::thread::scope(|scope| {
         let (mut damaged, mut running): (Vec<Watched>, Vec<ScopedJoinHandle<'_, ()>>) =

@@ -135,7 +135,7 @@ impl PartitionScrub<'_> {
     }
 }
 
-/// The thread's life.
+/// The main loop of the scrubber thread.
 pub(super) fn run(node: &Node) {
     let mut schedule = Schedule::new(monotonic_clock());
     while wait_until_due(node, &schedule) {

@@ -21,14 +21,14 @@ use dohle_log::{AppendOrigin, LogConfig, LogManager, RecoveryProgress};
 
 const ME: NodeId = NodeId(1);
 const NOW: TimestampMs = TimestampMs(1000);
-/// The first holds the metadata and no logs here.
+/// In these tests, the first directory holds only the metadata.
 const DIRS: [&str; 3] = ["/m", "/a", "/b"];
 
 struct TestNode {
     image: MetadataImage,
     partitions: Arc<Partitions>,
     told: Mutex<Vec<DirectoryAssignment>>,
-    /// How many steps the disk had taken when the controller was told.
+    /// The disk's step count at each report to the controller.
     told_at: Mutex<Vec<usize>>,
     steps: Box<dyn Fn() -> usize>,
 }
@@ -59,7 +59,7 @@ fn start(storage: Arc<dyn Storage>, mut image: MetadataImage) -> TestNode {
     node
 }
 
-/// `t-0` lies in `/a`.
+/// `t-0` is in `/a`.
 fn fresh(storage: Arc<dyn Storage>) -> TestNode {
     let mut node = start(storage, cluster_of(&[(1, None)]));
     let name = TopicPartition::new("t", 0);
@@ -116,7 +116,7 @@ impl TestNode {
         appended.unwrap().commit.unwrap()
     }
 
-    /// Makes one step of the move that is waiting. False when there is none.
+    /// Runs one step of the pending move. Returns false if there is none.
     fn step(&self) -> bool {
         let mover = self.partitions.mover();
         let Some(next) = mover.queue.lock().moves.pop_front() else {
@@ -177,7 +177,7 @@ async fn a_log_moves_while_it_is_written_and_read() {
     assert_eq!(node.alter("/b"), Ok(()), "it is on its way already");
     assert!(names(&disk, "/b")[0].ends_with("-future"));
     assert_eq!(node.dir(), Path::new("/a"));
-    // Written to between the steps, and waiting for a flush when the swap comes.
+    // Append between the steps, so that a flush is pending at the swap.
     assert!(node.step());
     let waiting = node.append(2);
     expected += 2;
@@ -211,7 +211,7 @@ async fn a_log_moves_while_it_is_written_and_read() {
         .map(|p| p.dir.log_count())
         .collect();
     assert_eq!(counts, [0, 0, 1]);
-    // And back, over a restart.
+    // Move it back, across a restart.
     node.alter("/a").unwrap();
     let image = node.image.clone();
     let image = told
@@ -245,7 +245,7 @@ fn a_flush_that_is_under_way_is_waited_for() {
     partition.finish_flush(point, work.run());
     node.finish();
     assert_eq!((node.dir(), node.batches().len()), ("/b".into(), 2));
-    // Flushes go on, in the new place.
+    // Flushes continue in the new directory.
     drop(node.append(1));
     partition.flush();
     assert_eq!(partition.offsets().high_watermark, Offset(3));
@@ -278,7 +278,7 @@ fn a_log_that_is_being_cleaned_is_not_swapped() {
     }
     partition.flush();
     node.alter("/b").unwrap();
-    // As a cleaner that had chosen it just before.
+    // Act as a cleaner that chose the log just before the move.
     let plan = partition.with_log(|log| log.begin_cleaning(Offset(2), NOW));
     assert!(plan.unwrap().is_some());
     for _ in 0..20 {
@@ -329,7 +329,7 @@ fn deleted_records_and_topics_and_changed_options_are_followed() {
         });
         cut.unwrap().unwrap();
     };
-    // In the middle of a batch, and then of another while nothing is left of the copy.
+    // Move the log start into the middle of a batch, and then into another one, past everything in the copy.
     delete(7);
     node.finish();
     let offsets = partition.offsets();
@@ -387,7 +387,7 @@ fn an_idempotent_producers_batch_is_known_after_a_move() {
     assert!(!send(0));
     assert!(!send(1));
     node.partition().flush();
-    // What is known of a producer outlives its batches.
+    // A producer's state outlives its batches.
     let cut = node
         .partition()
         .with_leader_log(LeaderEpoch::UNKNOWN, |view| {
@@ -510,16 +510,16 @@ fn a_full_target_is_waited_for() {
     assert_eq!(node.dir(), Path::new("/b"));
 }
 
-/// What was so at some number of steps of the disk.
+/// The state at each step count of the disk.
 struct History {
     disk: CrashStorage,
-    /// What had been promised as durable.
+    /// The offsets that were acknowledged as durable.
     promised: Vec<(usize, i64)>,
-    /// What the controller knew.
+    /// The controller's metadata.
     images: Vec<(usize, MetadataImage)>,
 }
 
-/// A life with moves in it, appended to throughout.
+/// Runs a node through several moves, with appends throughout.
 fn life(disk: &CrashStorage) -> History {
     let mut node = fresh(Arc::new(disk.clone()));
     let steps = disk.clone();
@@ -579,7 +579,7 @@ impl History {
         known.unwrap().1
     }
 
-    /// What the controller may know after so many steps: two things while it is told.
+    /// The images that the controller may have after `steps` steps. There are two while a report is in flight.
     fn images(&self, steps: usize) -> Vec<&MetadataImage> {
         let before = self.images.iter().rfind(|(at, _)| *at < steps);
         let told = self.images.iter().rfind(|(at, _)| *at == steps);
@@ -645,7 +645,7 @@ fn at_no_moment_of_a_move_does_a_crash_lose_the_log_or_leave_it_in_two_places() 
 
 #[test]
 fn a_move_that_ends_after_the_controller_was_told_is_taken_back() {
-    // Also when the failure was handled, and the controller told, before it heard of the new place.
+    // Also covers a failure that is handled and reported before the controller learns the new directory.
     for handled in [false, true] {
         let node = fresh(Arc::new(MemStorage::default()));
         drop(node.append(3));

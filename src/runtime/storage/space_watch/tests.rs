@@ -24,7 +24,7 @@ struct TestNode {
     partitions: Partitions,
 }
 
-/// With a floor of 1000 bytes and `t` of one partition.
+/// A node with a free space minimum of 1000 bytes, and a topic `t` with one partition.
 fn node() -> TestNode {
     let disk = FaultStorage::new(Arc::new(MemStorage::default()));
     let storage: Arc<dyn Storage> = Arc::new(disk.clone());
@@ -154,7 +154,7 @@ fn a_full_directory_gives_back_at_once_what_may_go() {
     assert_eq!(node.append(AppendOrigin::Client).unwrap(), end);
 }
 
-/// Somebody else's files have taken the last room before it was seen.
+/// Another process fills the disk before the space check notices.
 #[test]
 fn a_write_that_finds_the_disk_full_is_refused_and_the_next_one_goes_through() {
     let node = node();
@@ -171,7 +171,7 @@ fn a_write_that_finds_the_disk_full_is_refused_and_the_next_one_goes_through() {
     assert_eq!(node.append(AppendOrigin::Client).unwrap(), Offset(1));
 }
 
-/// The epochs of a log are written before its first flush.
+/// A log's leader epochs are written before its first flush.
 #[test]
 fn a_flush_without_room_to_begin_is_tried_again_and_is_no_failure() {
     let node = node();
@@ -186,7 +186,7 @@ fn a_flush_without_room_to_begin_is_tried_again_and_is_no_failure() {
     assert_eq!(partition.offsets().high_watermark, Offset(1));
 }
 
-/// What only the journal has is lost with it when it is not brought to the files.
+/// Data that is only in the journal would be lost if the journal file were reused before the segment files are flushed.
 #[test]
 fn a_log_that_cannot_be_settled_does_not_pass_for_settled() {
     let node = node();
@@ -202,7 +202,7 @@ fn a_log_that_cannot_be_settled_does_not_pass_for_settled() {
     partition.finish_journal(part.up_to);
     assert_eq!(partition.offsets().high_watermark, Offset(2));
     partition.become_led(ME, LeaderEpoch(1), ME);
-    // When there is room soon, it goes on.
+    // If space becomes available soon, the flush proceeds.
     node.disk.fail_times("/a/t-0", Op::Open, ENOSPC, 3);
     let work = partition.begin_settling().unwrap();
     assert_eq!(work.up_to.offset, Offset(2));

@@ -24,14 +24,14 @@ type Commits = VecDeque<oneshot::Sender<Result<(), ErrorCode>>>;
 struct FakeLog {
     end: AtomicI64,
     batches: AtomicU64,
-    /// Commits not told yet; `None`: everything is committed as it is appended.
+    /// Pending commits. With `None`, every append commits immediately.
     commits: Mutex<Option<Commits>>,
     failure: Mutex<Option<ErrorCode>>,
-    /// Of what was there before.
+    /// The commit of the log's earlier contents.
     tail: Mutex<Option<oneshot::Receiver<Result<(), ErrorCode>>>>,
-    /// Another one may lead it.
+    /// Another broker may have become the leader.
     has_heir: AtomicBool,
-    /// Since when no other one can have led it; `None`: always.
+    /// Since when this broker has certainly been the only leader. `None` means always.
     sole_since: Mutex<Option<Instant>>,
 }
 
@@ -203,7 +203,7 @@ async fn settle() {
     }
 }
 
-/// Starts a request and hands back where its reply will be.
+/// Spawns a request.
 fn ask(shard: &Arc<Shard>, request: Request) -> tokio::task::JoinHandle<Reply> {
     let shard = Arc::clone(shard);
     tokio::spawn(async move { shard.request(request).await })
@@ -217,7 +217,7 @@ async fn replies_leave_when_their_records_are_committed() {
     let second = ask(&shard, commit("g", 1, 6));
     let read = ask(&shard, fetch("g"));
     settle().await;
-    // What stands for no record leaves at once.
+    // A reply that depends on no record is sent immediately.
     assert_eq!(
         shard.request(heartbeat()).await,
         Reply::Heartbeat(ErrorCode::UnknownMemberId)
@@ -230,7 +230,7 @@ async fn replies_leave_when_their_records_are_committed() {
     assert_eq!(commit_error(first.await.unwrap()), ErrorCode::None);
     assert_eq!(commit_error(second.await.unwrap()), ErrorCode::None);
     assert_eq!(fetched(read.await.unwrap()), Ok(vec![6]));
-    // Nothing waits any more: a read is answered at once.
+    // Nothing is pending, so a read returns immediately.
     assert_eq!(fetched(shard.request(fetch("g")).await), Ok(vec![6]));
 }
 
@@ -264,7 +264,7 @@ async fn what_does_not_commit_in_time_fails() {
     );
     assert_eq!(fetched(read.await.unwrap()), Err(ErrorCode::NotCoordinator));
     assert_eq!(before.elapsed(), Duration::from_millis(5_000));
-    // The next append is not held up by it.
+    // The earlier append does not block the next one.
     let next = ask(&shard, commit("g", 1, 6));
     settle().await;
     log.commits.lock().as_mut().unwrap().pop_front();
@@ -314,7 +314,7 @@ async fn a_rebalance_takes_its_time_and_its_commit() {
         Reply::SyncGroup(sync) => assert_eq!(sync.assignment, "A"),
         other => panic!("{other:?}"),
     }
-    // The member falls silent: its session ends by itself, and the empty group is stored.
+    // The member stops sending heartbeats: its session expires, and the empty group is stored.
     let stored = log.end.load(Ordering::SeqCst);
     tokio::time::sleep(Duration::from_millis(10_001)).await;
     settle().await;
@@ -398,7 +398,7 @@ async fn offsets_and_groups_are_shown() {
     assert_eq!(groups, ["g Empty"]);
 }
 
-/// A member that it does not know may have joined at the next coordinator.
+/// An unknown member may have joined at the next coordinator.
 #[tokio::test(start_paused = true)]
 async fn who_may_have_an_heir_speaks_when_the_replicas_know_of_none() {
     let log = FakeLog::hold();
@@ -429,7 +429,7 @@ async fn who_may_have_an_heir_speaks_when_the_replicas_know_of_none() {
     assert!(!read.is_finished());
     log.end_next(Ok(()));
     assert_eq!(fetched(read.await.unwrap()), Ok(vec![]));
-    // They do not answer.
+    // The replicas do not respond.
     let before = Instant::now();
     assert_ne!(
         shard.request(heartbeat()).await,
@@ -451,7 +451,7 @@ async fn who_cannot_be_heard_keeps_his_place() {
             *log.commits.lock() = Some(VecDeque::new());
         }
         tokio::time::sleep(30 * second).await;
-        // While the replicas confirm that it coordinates, clients are answered, and a silent one is gone.
+        // While the replicas confirm the leadership, clients get responses and a silent member expires.
         assert_eq!(members(), usize::from(!confirmed));
         let asked = log.end.load(Ordering::SeqCst);
         assert!(asked < 40, "asked {asked} times in half a minute");

@@ -23,18 +23,18 @@ fn terms(node: i32, to: i32) -> Terms {
     }
 }
 
-/// How far two servers get, and why not further.
+/// The result of a handshake.
 #[derive(Debug, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "a test has one at a time")]
 enum Outcome {
-    /// What each side knows of the other, and the number that came in the proof.
+    /// Each side's view of the other, and the connection number from the proof.
     Link(Opening, Opening, Option<LinkId>),
     AcceptorRefuses(Refusal),
     DialerRefuses(Refusal),
     ProofRefused(Refusal),
 }
 
-/// `tamper` sees every frame on its way.
+/// `tamper` can modify each frame in transit.
 fn shake(dialer: &Terms, acceptor: &Terms, mut tamper: impl FnMut(&mut Vec<u8>)) -> Outcome {
     let (dialing, mut opening) = Dialer::new(dialer.clone());
     tamper(&mut opening);
@@ -63,7 +63,7 @@ fn clusters_of_one_id_are_told_apart_by_their_foundings() {
         terms.own.hello.founding = founding;
         terms
     };
-    // A server that is new, or of an earlier release, names none.
+    // A new node, or one of an earlier release, sends no cluster mark.
     for (founding, is_let_in) in [(Some(7), true), (None, true), (Some(8), false)] {
         let outcome = shake(&of(1, 2, founding), &of(2, 1, Some(7)), |_| {});
         assert_eq!(
@@ -79,7 +79,7 @@ fn both_sides_learn_who_the_other_is() {
     let (one, two) = (terms(1, 2), terms(2, 1));
     let link = Outcome::Link(one.own.clone(), two.own.clone(), Some(LinkId(77)));
     assert_eq!(shake(&one, &two, |_| {}), link);
-    // The same without a secret, and with a server that does not know its cluster yet.
+    // The same without a secret, and with a node that does not know its cluster id yet.
     let without = |mut terms: Terms| {
         terms.secret = None;
         terms.own.hello.cluster_id = None;
@@ -143,7 +143,7 @@ fn who_does_not_belong_together_hears_why() {
     let of_other_cluster = changed(1, 2, |terms| {
         terms.own.hello.cluster_id = Some("another".to_owned());
     });
-    // Not before it is proven who says so.
+    // The other cluster id is reported only after the peer is authenticated.
     let refusal = match shake(&of_other_cluster, &two, |_| {}) {
         Outcome::DialerRefuses(refusal) => refusal,
         other => panic!("{other:?}"),
@@ -172,7 +172,7 @@ fn who_does_not_belong_together_hears_why() {
     let on_one_side = Refusal::SecretOnOneSide { ours: true };
     assert_eq!(refused(&without_secret), on_one_side);
 
-    // The dialer reads it.
+    // The dialer can parse the refusal.
     let (dialer, _) = Dialer::new(terms(1, 2));
     let told = dialer.on_answer(&refusal.frame(NodeId(2))).unwrap_err();
     assert_eq!(
@@ -183,7 +183,7 @@ fn who_does_not_belong_together_hears_why() {
     let crossed = read_welcome(&Refusal::Duplicate.frame(NodeId(2))).unwrap_err();
     assert!(crossed.is_duplicate());
 
-    // Somebody else answers.
+    // A different node responds.
     let wrong = Refusal::WrongNode {
         wanted: NodeId(2),
         found: NodeId(3),
@@ -200,7 +200,7 @@ fn who_does_not_know_the_secret_gets_nowhere_on_either_side() {
     let outcome = shake(&terms(1, 2), &impostor, |_| {});
     assert_eq!(outcome, Outcome::DialerRefuses(Refusal::Secret));
 
-    // A dialer that takes any answer cannot prove itself, with any proof it can have seen.
+    // A dialer without the secret cannot authenticate with any proof that it could have seen.
     let two = terms(2, 1);
     let (mut guess, opening) = Dialer::new(terms(1, 2));
     guess.terms.secret = None;
@@ -236,7 +236,7 @@ fn whatever_is_changed_on_the_way_is_noticed() {
     shake(&one, &two, |frame| lens.push(frame.len()));
     let last = lens.len() - 1;
     for (at, len) in lens.into_iter().enumerate() {
-        // The link's number, which is for its ends to tell their links apart, is not proven.
+        // The proof does not cover the connection number, which only distinguishes the connections of two nodes.
         let len = if at == last { len - 8 } else { len };
         for position in 0..len {
             for change in [1, 0x80] {
@@ -281,7 +281,7 @@ proptest::proptest! {
         assert!(Dialer::new(terms(1, 2)).0.on_answer(&frame).is_err());
         assert!(Acceptor::new(&frame, &two).0.on_proof(&frame).is_err());
         if let Err(refusal) = read_welcome(&frame) {
-            // It goes to a log.
+            // The reason is logged.
             assert!(!refusal.to_string().contains('\n'));
             assert!(refusal.to_string().len() < 6000);
         }

@@ -25,10 +25,10 @@ fn a_log_begins_within_a_batch_where_its_leaders_does() {
     follower.start_again_at(epoch, Offset(0)).unwrap();
     let (position, _) = follower.append_from_leader(sent, now).unwrap();
     assert_eq!((position.log_start, position.offset), (start, Offset(4)));
-    // It refuses what it has, as before.
+    // Records that the follower already has are still rejected.
     let again = follower.append_from_leader(sent, now);
     assert!(matches!(again, Err(FollowError::Append(_))));
-    // Unless that is deleted where the leader's log begins, within a longer batch.
+    // The exception is a longer batch that contains the leader's log start, when the follower's records are all below that.
     let records = batch(0, 6, 1);
     let sent = FromLeader {
         records: &records,

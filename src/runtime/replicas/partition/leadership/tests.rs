@@ -50,7 +50,7 @@ fn producers_go_on_waiting_for_a_leader_that_stays() {
         change.leader = Some(ME);
         change.reign_goes_on = Some(true);
     };
-    // Who has to have the record then; nobody: its producer is sent away.
+    // The last column is the replica that must then have the record. `None` means that the producer gets an error.
     let table: [(&str, Wish, Option<i32>); 4] = [
         ("the follower is exchanged", exchanged, Some(3)),
         (
@@ -90,7 +90,7 @@ fn producers_go_on_waiting_for_a_leader_that_stays() {
     }
 }
 
-/// A third replica is taken away. The second one does not have to say again what it has.
+/// When a third replica is removed, the second does not have to report its offset again.
 #[test]
 fn what_a_follower_has_said_counts_under_the_next_epoch() {
     let partition = partition(&[("durable.acks", "false")]);

@@ -12,7 +12,7 @@ use dohle_protocol::record_batch::BatchBuilder;
 const ME: NodeId = NodeId(1);
 const NOW: TimestampMs = TimestampMs(1);
 
-/// The next state of a partition that this node leads on.
+/// Advances the state of a partition that this node continues to lead.
 fn changed(state: &mut PartitionState, mirrored: Option<bool>, at_least: i32) {
     let mut change = PartitionChangeRecord::new(TopicId::ZERO, PartitionId(0));
     (change.leader, change.reign_goes_on) = (Some(ME), Some(true));
@@ -21,7 +21,7 @@ fn changed(state: &mut PartitionState, mirrored: Option<bool>, at_least: i32) {
     state.apply(&change);
 }
 
-/// Three records at an offset, by the source's leader of an epoch.
+/// A batch of three records, written at the source in `epoch`.
 fn of_source(first: i64, epoch: i32) -> Vec<u8> {
     let mut builder = BatchBuilder::new(Offset(first), Compression::None);
     for _ in 0..3 {
@@ -51,7 +51,7 @@ fn a_mirrored_partition_is_written_by_its_source_alone_until_it_is_promoted() {
     let refused = produce().unwrap_err();
     assert!(matches!(refused, ProduceError::Mirrored), "{refused}");
     assert!(refused.code() == ErrorCode::NotEnoughReplicas && refused.code().is_retriable());
-    // What it gets has the epochs that it has there, and holes where those have some.
+    // Mirrored batches keep the source's epochs and offset gaps.
     let taken =
         |first, epoch| mirrored.append_from_source(sent(&of_source(first, epoch), 5, 0), NOW);
     let position = taken(0, 4).unwrap();
@@ -61,7 +61,7 @@ fn a_mirrored_partition_is_written_by_its_source_alone_until_it_is_promoted() {
     );
     assert_eq!(taken(10, 5).unwrap().offset, Offset(13));
     assert_eq!(mirrored.offsets().high_watermark, Offset(13));
-    // One that is later than the partition's own waits for that.
+    // A batch from a later epoch has to wait until the partition reaches that epoch.
     let refused = taken(13, 7);
     assert!(matches!(
         refused,
@@ -71,7 +71,7 @@ fn a_mirrored_partition_is_written_by_its_source_alone_until_it_is_promoted() {
     mirrored.on_metadata(&state, ME, &Arc::default());
     assert_eq!(taken(13, 7).unwrap().offset, Offset(16));
     assert!(matches!(taken(13, 7), Err(MirrorError::Append(_))), "twice");
-    // Promoted, it is this cluster's.
+    // After promotion, the partition accepts local writes.
     changed(&mut state, Some(false), 0);
     mirrored.on_metadata(&state, ME, &Arc::default());
     assert!(matches!(taken(16, 7), Err(MirrorError::Stale)));
@@ -105,7 +105,7 @@ fn a_mirror_begins_where_its_source_does() {
     );
 }
 
-/// Told that it is out of range, such a follower would give up its whole log while it counts as in sync.
+/// On an out-of-range error, such a follower would discard its whole log while it counts as in sync.
 #[test]
 fn a_follower_that_has_copied_a_later_epoch_than_its_leader_is_told_where_to_cut() {
     let mirrored = partition(&[("durable.acks", "false")]);
