@@ -15,14 +15,14 @@ macro_rules! error_codes {
             /// Every code, in wire order.
             pub const ALL: &'static [ErrorCode] = &[$(ErrorCode::$variant,)*];
 
-            /// Kafka's own name, as its documentation and metrics spell it.
+            /// The name that Kafka's documentation and metrics use.
             pub fn name(self) -> &'static str {
                 match self {
                     $(ErrorCode::$variant => $name,)*
                 }
             }
 
-            /// Whether a client may send the same request again.
+            /// Whether a client may retry the request.
             pub fn is_retriable(self) -> bool {
                 match self {
                     $(ErrorCode::$variant => $retriable,)*

@@ -27,13 +27,13 @@ pub use {self::names::LoggerName, tracing};
 
 use crate::config::LogFormat;
 
-/// What everything without a level of its own follows.
+/// The logger from which all loggers without their own level inherit.
 pub const ROOT: &str = "root";
 
-/// The logger of the lines that announce a ready server. Programs wait for them, so only a level of its own silences it.
+/// The logger of the messages that announce a ready node. Programs wait for them, so only its own level can silence it.
 pub const STARTED: &str = "dohle::started";
 
-/// The loggers that can be named before they have a level: this crate and its modules.
+/// The loggers that exist even without their own level: `dohle` and its modules.
 const MODULES: [&str; 13] = [
     "dohle",
     "dohle::api",
@@ -57,7 +57,7 @@ const LEVELS: [(&str, LevelFilter); 6] = [
     ("INFO", LevelFilter::INFO),
     ("WARN", LevelFilter::WARN),
     ("ERROR", LevelFilter::ERROR),
-    // Nothing is logged above an error here.
+    // dohle has no level above ERROR.
     ("FATAL", LevelFilter::ERROR),
 ];
 
@@ -67,7 +67,7 @@ struct Levels {
     own: BTreeMap<String, LevelFilter>,
 }
 
-/// `log.level` is not what it should be.
+/// An invalid `log.level`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' is neither a level (trace, debug, info, warn, error) nor target=level")]
 pub struct InvalidLevel(String);
@@ -110,7 +110,7 @@ impl Levels {
         }
     }
 
-    /// Its own level, or that of the nearest above it.
+    /// The logger's own level, or that of its nearest ancestor.
     fn effective(&self, logger: &str) -> LevelFilter {
         let mut name = logger;
         loop {
@@ -132,7 +132,7 @@ impl Levels {
     }
 }
 
-/// The levels as they are, and the way to change them.
+/// The current log levels, which can be changed at runtime.
 pub struct LogLevels {
     levels: Mutex<Levels>,
     apply: Box<dyn Fn(Targets) + Send + Sync>,
@@ -145,7 +145,7 @@ impl Debug for LogLevels {
 }
 
 impl LogLevels {
-    /// Levels that nothing follows, for a process (or a test) that keeps its log to itself.
+    /// Levels that are not connected to a subscriber, for a process or test that manages its own logging.
     pub fn detached(text: &str) -> Result<Self, InvalidLevel> {
         Ok(Self {
             levels: Mutex::new(text.parse()?),
@@ -153,7 +153,7 @@ impl LogLevels {
         })
     }
 
-    /// Every logger that can be named, with the level that it follows.
+    /// Every known logger and its effective level.
     pub fn loggers(&self) -> BTreeMap<String, &'static str> {
         let levels = self.levels.lock();
         let own = levels.own.keys().map(String::as_str);
@@ -167,7 +167,7 @@ impl LogLevels {
         logger == ROOT || MODULES.contains(&logger) || self.levels.lock().own.contains_key(logger)
     }
 
-    /// `false` when there is no such level.
+    /// Returns `false` for an unknown level.
     pub fn set(&self, logger: &str, level: &str) -> bool {
         let Some(level) = level_of(level) else {
             return false;
@@ -176,7 +176,7 @@ impl LogLevels {
         true
     }
 
-    /// The logger follows the one above it again.
+    /// Makes the logger inherit its level again.
     pub fn unset(&self, logger: &str) {
         self.change(|levels| {
             levels.own.remove(logger);
@@ -190,8 +190,7 @@ impl LogLevels {
     }
 }
 
-/// A field as it stands in a line of text. A line break in the name of a user begins no line of its own: what clients say cannot pass for
-/// what the broker says.
+/// Formats a field for a text log line. Line breaks are escaped, so that client input such as a user name cannot forge a log line.
 fn one_line(writer: &mut Writer<'_>, field: &Field, value: &dyn Debug) -> std::fmt::Result {
     if field.name() != "message" {
         write!(writer, "{}=", field.name())?;
@@ -205,13 +204,13 @@ fn one_line(writer: &mut Writer<'_>, field: &Field, value: &dyn Debug) -> std::f
     Ok(())
 }
 
-/// Starts writing the log. Once in a process: a second call changes nothing.
+/// Initializes logging. Only the first call in a process has an effect.
 pub fn init(level: &str, format: LogFormat) -> Result<Arc<LogLevels>, InvalidLevel> {
     let levels: Levels = level.parse()?;
     let (filter, handle) = reload::Layer::<Targets, Registry>::new(levels.targets());
     let lines = match format {
         LogFormat::Json => {
-            // What the standard library would write is no JSON.
+            // The default panic message is not JSON.
             std::panic::set_hook(Box::new(|panic| {
                 crate::error!("internal error (this is a bug): {panic}")
             }));
@@ -229,7 +228,7 @@ pub fn init(level: &str, format: LogFormat) -> Result<Arc<LogLevels>, InvalidLev
     Ok(Arc::new(LogLevels {
         levels: Mutex::new(levels),
         apply: Box::new(move |targets| {
-            // It fails when the subscriber is gone, and then nobody is listening.
+            // This fails only if the subscriber is gone, in which case nothing is logged anyway.
             let _ = handle.reload(targets);
         }),
     }))

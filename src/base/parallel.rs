@@ -4,7 +4,7 @@
 
 use parking_lot::Mutex;
 
-/// Calls `work` once with each item, on at most `threads` threads, the caller's among them.
+/// Calls `work` once per item, on at most `threads` threads, including the caller's.
 pub fn for_each<T: Send>(items: Vec<T>, threads: usize, work: impl Fn(T) + Sync) {
     let threads = threads.min(items.len());
     let queue = Mutex::new(items);
@@ -36,7 +36,7 @@ mod tests {
         seen.sort_unstable();
         assert_eq!(seen, (0..100).collect::<Vec<_>>());
 
-        // None would be done if they were done one after the other.
+        // The barrier would deadlock if the items ran sequentially.
         let (barrier, threads) = (Barrier::new(3), Mutex::new(BTreeSet::new()));
         for_each(vec![(); 3], 8, |()| {
             barrier.wait();

@@ -1,6 +1,6 @@
 //! The sampling windows over which quotas measure a rate.
 
-/// What a rate is an average over: `replication.quota.window.*`, `quota.window.*`, `controller.quota.window.*`.
+/// The windows over which a rate is averaged: `replication.quota.window.*`, `quota.window.*` and `controller.quota.window.*`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Windows {
     pub count: u64,
@@ -8,7 +8,7 @@ pub struct Windows {
 }
 
 impl Windows {
-    /// As two options say it.
+    /// From the options for the number of windows and their size.
     pub fn of(count: i32, seconds: i32) -> Self {
         let positive = |value: i32| u64::try_from(value).unwrap_or(1).max(1);
         Self {
@@ -19,7 +19,7 @@ impl Windows {
 }
 
 impl Default for Windows {
-    /// Kafka's, of all three.
+    /// Kafka's default for all three.
     fn default() -> Self {
         Self::of(11, 1)
     }

@@ -5,32 +5,31 @@ use std::time::Duration;
 
 use crate::types::TimestampMs;
 
-/// Milliseconds of a clock that never goes back: what deadlines are measured in.
+/// Milliseconds of a monotonic clock, for deadlines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Tick(pub u64);
 
 impl Tick {
-    /// The tick `delay_ms` later; a negative delay is none.
+    /// The tick `delay_ms` later. A negative delay counts as zero.
     pub fn plus_ms(self, delay_ms: i64) -> Tick {
         Tick(self.0.saturating_add(u64::try_from(delay_ms).unwrap_or(0)))
     }
 
-    /// The tick so long before, or the first.
+    /// The tick `time` earlier, saturating at zero.
     pub fn minus(self, time: Duration) -> Tick {
         let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         Tick(self.0.saturating_sub(ms))
     }
 }
 
-/// The moment a decision is taken at: the wall clock goes into records, the tick into deadlines, so a
-/// corrected wall clock expires nobody.
+/// The time of a decision. The wall clock is used for records and the tick for deadlines, so adjusting the wall clock expires nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
     pub wall: TimestampMs,
     pub tick: Tick,
 }
 
-/// Deadlines by name. Setting one again moves it; equal deadlines come in the order of their names.
+/// Named deadlines. Setting a name again moves its deadline. Equal deadlines fire in name order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timers<K: Ord> {
     by_deadline: BTreeSet<(Tick, K)>,
@@ -40,7 +39,7 @@ pub struct Timers<K: Ord> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Deadline {
     at: Tick,
-    /// For so long somebody has to be able to be heard before it counts.
+    /// How long this node must have been reachable before the deadline can fire.
     heard_ms: i64,
 }
 
@@ -54,12 +53,12 @@ impl<K: Ord> Default for Timers<K> {
 }
 
 impl<K: Ord + Clone> Timers<K> {
-    /// Due then, whatever happens until then.
+    /// Sets an unconditional deadline.
     pub fn schedule(&mut self, name: K, at: Tick) {
         self.set(name, Deadline { at, heard_ms: 0 });
     }
 
-    /// Somebody has so much time to be heard: time in which he could not be heard does not count.
+    /// Sets a timeout for hearing from a client or peer. Time in which this node was unreachable does not count.
     pub fn schedule_to_hear(&mut self, name: K, now: Tick, delay_ms: i64) {
         let deadline = Deadline {
             at: now.plus_ms(delay_ms),
@@ -92,12 +91,12 @@ impl<K: Ord + Clone> Timers<K> {
         self.deadlines.get(name).map(|deadline| deadline.at)
     }
 
-    /// Takes out the earliest name whose deadline is not after `now`.
+    /// Removes and returns the earliest name whose deadline is not after `now`.
     pub fn pop_due(&mut self, now: Tick) -> Option<K> {
         self.pop_due_heard(now, Tick(0))
     }
 
-    /// The same where nobody could be heard before `heard_since`: who has to be heard has all his time again from then on.
+    /// Like `pop_due`, if this node was unreachable before `heard_since`. Timeouts from `schedule_to_hear` restart in full at that tick.
     pub fn pop_due_heard(&mut self, now: Tick, heard_since: Tick) -> Option<K> {
         while self.by_deadline.first()?.0 <= now {
             let (_, name) = self.by_deadline.pop_first()?;
@@ -135,7 +134,7 @@ mod tests {
 
     #[test]
     fn time_in_which_nobody_is_heard_does_not_count() {
-        // Somebody has 10 ms from 100 on. Heard since, and when his time is over by then.
+        // A 10 ms timeout starts at 100. Each row has `heard_since` and the expected expiry.
         let table = [
             ("all the time", 0, 110),
             ("before he had a deadline", 99, 110),

@@ -52,11 +52,11 @@ number! {
     Offset(i64)
 }
 number! {
-    /// The number of one leader's reign over a partition (KIP-101); -1 is unknown.
+    /// A partition's leader epoch (KIP-101); -1 is unknown.
     LeaderEpoch(i32)
 }
 number! {
-    /// `node.id`: a server of the ensemble, and the broker on it.
+    /// `node.id`: identifies a node in the ensemble, and its broker.
     NodeId(i32)
 }
 number! {
@@ -93,7 +93,7 @@ impl LeaderEpoch {
 }
 
 impl NodeId {
-    /// On the wire: nobody.
+    /// The wire value for no node.
     pub const NONE: NodeId = NodeId(-1);
 }
 
@@ -104,7 +104,7 @@ impl ProducerId {
 impl ProducerEpoch {
     pub const NONE: ProducerEpoch = ProducerEpoch(-1);
 
-    /// The epoch after this one; the last one has none.
+    /// The next epoch, saturating at the maximum.
     pub fn next(self) -> ProducerEpoch {
         ProducerEpoch(self.0.saturating_add(1))
     }
@@ -130,14 +130,14 @@ impl Zxid {
     }
 }
 
-/// As ZAB's logs and tools write it.
+/// The format of zxids in logs and tools.
 impl fmt::LowerHex for Zxid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::LowerHex::fmt(&self.0, f)
     }
 }
 
-/// A topic's unique id (KIP-516). The zero id means «none» on the wire.
+/// A topic's unique id (KIP-516). The zero id means "none" on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct TopicId(pub Uuid);
 
@@ -149,13 +149,13 @@ impl TopicId {
     }
 }
 
-/// As Kafka prints its ids: URL-safe base64 without padding.
+/// Kafka's format for ids: URL-safe base64 without padding.
 impl fmt::Display for TopicId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const DIGITS: &[u8; 64] =
             b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
         let bits = self.0.as_u128();
-        // 22 digits of 6 bits carry 132: the last digit holds two bits and four zeroes.
+        // 22 digits of 6 bits hold 132 bits, so the last digit has two data bits and four zeros.
         for digit in 0..22u32 {
             let sextet = if digit < 21 {
                 (bits >> (122 - 6 * digit)) as usize & 63
@@ -220,7 +220,7 @@ impl<'b, C> minicbor::Decode<'b, C> for TopicId {
     }
 }
 
-/// A partition by the name of its topic: also the name of its directory, `topic-partition`.
+/// A partition, identified by its topic's name. Displays as its directory name, `topic-partition`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicPartition {
     pub topic: Arc<str>,
@@ -242,13 +242,12 @@ impl fmt::Display for TopicPartition {
     }
 }
 
-/// Who appends: a coordinator's batches are this broker's own work and are not doubted.
+/// The source of an append. A coordinator's batches come from this broker, and are trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AppendOrigin {
     Client,
     Coordinator,
-    /// Offsets that are committed in a client's transaction: the broker's own work as well, but only while the
-    /// transaction is known to be open.
+    /// Offsets committed in a client's transaction. They also come from this broker, but are accepted only while the transaction is known to be open.
     TransactionalOffsets,
     /// A transaction coordinator's marker, under the rules of the transaction's version.
     Marker {
@@ -269,7 +268,7 @@ mod tests {
 
     #[test]
     fn topic_ids_are_written_as_kafka_writes_them() {
-        // Kafka's own `Uuid.METADATA_TOPIC_ID` prints so.
+        // Kafka's `Uuid.METADATA_TOPIC_ID` prints the same way.
         let metadata = TopicId(Uuid::from_u128(1));
         assert_eq!(metadata.to_string(), "AAAAAAAAAAAAAAAAAAAAAQ");
         for bits in [

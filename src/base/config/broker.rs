@@ -31,23 +31,23 @@ impl Origin {
     }
 }
 
-/// The options of this node as they apply now. Reads like its fields.
+/// This node's effective options. Dereferences to `BrokerOptions`.
 #[derive(Clone, PartialEq, Default)]
 pub struct BrokerConfig {
     options: BrokerOptions,
     services: ServiceOptions,
-    /// What the file and the command line set, as plain text without units.
+    /// The static values, as plain text without units.
     statics: BTreeMap<&'static str, (Origin, String)>,
-    /// The same of single listeners, by their whole names.
+    /// The static per-listener values, by full option name.
     of_listeners: BTreeMap<String, (Origin, String)>,
-    /// What they set of options that only Kafka has.
+    /// Configured options that have no effect, because only Kafka has them.
     without_effect: Arc<Vec<WithoutEffect>>,
-    /// What was set for every broker, and for this one, while running.
+    /// The dynamic configs: the cluster-wide defaults, and this broker's overrides.
     pub(super) cluster: Arc<ConfigOverrides>,
     pub(super) node: Arc<ConfigOverrides>,
 }
 
-/// Without the text that options were set with, which may be a secret.
+/// Omits the raw option values, which may be secrets.
 impl std::fmt::Debug for BrokerConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut shown = f.debug_struct("BrokerConfig");
@@ -86,8 +86,7 @@ impl BrokerConfig {
         outcome.or_else(|| self.services.set(name, text))
     }
 
-    /// Sets a value before the start, with or without a unit. A later origin wins over an earlier. Nothing for an
-    /// option without a default unsets it.
+    /// Sets a static value, with or without a unit. A later origin overrides an earlier one. An empty value unsets an option that has no default.
     pub fn set_static(
         &mut self,
         name: &str,
@@ -122,7 +121,7 @@ impl BrokerConfig {
         Ok(())
     }
 
-    /// An option of one listener, known by its whole name.
+    /// Sets a per-listener option by its full name.
     fn set_of_listener(
         &mut self,
         name: &str,
@@ -141,12 +140,12 @@ impl BrokerConfig {
         Ok(())
     }
 
-    /// As it would be with this set for this broker while it runs.
+    /// The config that would result from these dynamic overrides for this broker.
     pub fn with_node(&self, node: &ConfigOverrides) -> BrokerConfig {
         self.with_dynamic(&self.cluster, node)
     }
 
-    /// Whether another value of these options may be another way to let clients in.
+    /// Whether the two configs may differ in how clients connect or authenticate.
     pub fn differs_in_listeners(&self, other: &BrokerConfig) -> bool {
         let of = |config: &BrokerConfig| -> BTreeMap<String, String> {
             let set = config.cluster.iter().chain(config.node.iter());
@@ -157,13 +156,13 @@ impl BrokerConfig {
         of(self) != of(other)
     }
 
-    /// What files and the command line set of single listeners, by their whole names, secrets among them.
+    /// The static per-listener options by full name, including secrets.
     pub(super) fn set_of_listeners(&self) -> impl Iterator<Item = (&str, &str)> + Clone {
         let set = self.of_listeners.iter();
         set.map(|(name, (_, value))| (name.as_str(), value.as_str()))
     }
 
-    /// What was set for one listener, by file and while running, its name and prefix left out.
+    /// One listener's static and dynamic options, without the `listener.name.<listener>.` prefix.
     pub(super) fn own_of(&self, listener: &str) -> BTreeMap<&str, &str> {
         let fixed = self.set_of_listeners();
         let dynamic = self.node.iter();
@@ -177,7 +176,7 @@ impl BrokerConfig {
         own.collect()
     }
 
-    /// The options as they apply to one listener, and where it matters to one of its SASL mechanisms.
+    /// The effective options of one listener and, where relevant, one of its SASL mechanisms.
     pub fn for_listener(&self, listener: &str, mechanism: Option<&str>) -> BrokerOptions {
         let fixed = self.set_of_listeners();
         let dynamic = self.node.iter();
@@ -198,7 +197,7 @@ impl BrokerConfig {
         services
     }
 
-    /// Options of single listeners, by their whole names: what is not a secret with its value.
+    /// The per-listener options by full name. The values of secrets are omitted.
     pub fn of_listeners(&self) -> impl Iterator<Item = (&str, Origin, Option<&str>)> {
         self.of_listeners.iter().map(|(name, (origin, value))| {
             let is_secret = security::own_option(name)
@@ -215,17 +214,17 @@ impl BrokerConfig {
         Arc::make_mut(&mut self.without_effect).push(option);
     }
 
-    /// What is refused is not without effect as well.
+    /// Ensures that a rejected option is not also reported as having no effect.
     pub(super) fn forget_without_effect(&mut self, is_refused: impl Fn(&str) -> bool) {
         Arc::make_mut(&mut self.without_effect).retain(|option| !is_refused(&option.name));
     }
 
-    /// What was set and changes nothing, since only Apache Kafka has it.
+    /// Configured options that have no effect, because only Apache Kafka has them.
     pub fn without_effect(&self) -> &[WithoutEffect] {
         &self.without_effect
     }
 
-    /// As the file and the command line have it.
+    /// The static config, without dynamic overrides.
     pub fn before_changes(&self) -> BrokerConfig {
         let mut config = BrokerConfig {
             statics: self.statics.clone(),
@@ -234,13 +233,13 @@ impl BrokerConfig {
             ..BrokerConfig::default()
         };
         for (name, (_, value)) in &self.statics {
-            // It was taken when it was set.
+            // The value was validated when it was set.
             let _ = config.set(name, value);
         }
         config
     }
 
-    /// The value before anything was changed while running, and where it comes from.
+    /// An option's static value and its origin.
     pub(super) fn static_value(&self, name: &str) -> Option<(Origin, &str)> {
         let (origin, value) = self.statics.get(name)?;
         Some((*origin, value))
@@ -250,7 +249,7 @@ impl BrokerConfig {
         self.statics.get(name).map(|(origin, _)| *origin)
     }
 
-    /// The options that this origin has set, those of single listeners behind the others.
+    /// The options that this origin has set, with per-listener options last.
     pub fn set_by(&self, origin: Origin) -> Vec<&str> {
         let set = self.statics.iter().map(|(name, (from, _))| (*name, from));
         let own = self.of_listeners.iter();
@@ -259,7 +258,7 @@ impl BrokerConfig {
         all.map(|(name, _)| name).collect()
     }
 
-    /// The options with what was changed while running. What does not parse any more is left out.
+    /// The config with these dynamic overrides. Values that no longer parse are ignored.
     pub fn with_dynamic(&self, cluster: &ConfigOverrides, node: &ConfigOverrides) -> BrokerConfig {
         let mut config = self.before_changes();
         for (name, value) in cluster.iter().chain(node) {
@@ -273,7 +272,7 @@ impl BrokerConfig {
     }
 }
 
-/// Whether an option may be given this value while running.
+/// Checks that an option may be set to this value dynamically.
 pub fn validate_dynamic(name: &str, value: &str) -> Result<(), InvalidConfig> {
     let is_list = spec(name).is_some_and(|spec| spec.config_type == ConfigType::List);
     let items = super::value::items(value);
@@ -284,13 +283,12 @@ pub fn validate_dynamic(name: &str, value: &str) -> Result<(), InvalidConfig> {
     }
     match BrokerConfig::default().set(name, value) {
         Some(set) => set,
-        // Kafka keeps what it does not know: a plug-in may.
+        // Kafka accepts unknown options, because a plugin may use them.
         None => security::check_own(name, value),
     }
 }
 
-/// Whether everything set for one broker, or for all, may be set so on a broker that runs with `base`. In Kafka's
-/// words.
+/// Validates per-broker or cluster-wide overrides for a broker that runs with `base`. The errors use Kafka's wording.
 pub fn validate_overrides(
     base: &BrokerConfig,
     overrides: &ConfigOverrides,
@@ -310,15 +308,15 @@ pub fn validate_overrides(
     cleaner_threads(base.log_cleaner_threads, changed.log_cleaner_threads)
 }
 
-/// Whether an option says where or how clients connect.
+/// Whether an option affects where or how clients connect.
 pub fn is_of_listeners(name: &str) -> bool {
     let parts = ["listener", "ssl.", "sasl."];
     parts.iter().any(|part| name.starts_with(part))
 }
 
-/// As much of that as can be said without the broker's other options.
+/// The checks of `validate_overrides` that do not depend on the broker's other options.
 fn validate_each(overrides: &ConfigOverrides, per_broker: bool) -> Result<(), InvalidConfig> {
-    // The singular name stands for the plural here.
+    // `log.dir` is an alias of `log.dirs`.
     let here = |name: &str| spec(if name == "log.dir" { "log.dirs" } else { name });
     let change = |name: &str| match here(name) {
         Some(spec) if spec.update == UpdateMode::PerListener => Some(KafkaOnly::PerListener),
@@ -359,14 +357,14 @@ fn validate_each(overrides: &ConfigOverrides, per_broker: bool) -> Result<(), In
     Ok(())
 }
 
-/// What Kafka says of a change that its parts refuse: the refusal is taken for the value.
+/// Kafka's message when a component rejects a change. The reason appears in place of the value.
 pub fn refused_change(why: impl std::fmt::Display) -> InvalidConfig {
     InvalidConfig::Other(format!(
         "Invalid value org.apache.kafka.common.config.ConfigException: {why} for configuration Invalid dynamic configuration"
     ))
 }
 
-/// Kafka lets their number at most double or halve at once.
+/// Kafka allows one change to at most double or halve the number of cleaner threads.
 fn cleaner_threads(now: i32, wanted: i32) -> Result<(), InvalidConfig> {
     let why = if wanted == now {
         return Ok(());
@@ -382,10 +380,10 @@ fn cleaner_threads(now: i32, wanted: i32) -> Result<(), InvalidConfig> {
     Err(refused_change(format_args!("Log cleaner threads {why}")))
 }
 
-/// Every log directory.
+/// The value that cordons every log directory.
 pub const ALL_CORDONED: &str = "*";
 
-/// As log directories are shown and compared.
+/// The form in which log directories are displayed and compared.
 pub fn absolute(dir: &Path) -> PathBuf {
     std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned())
 }
@@ -485,7 +483,7 @@ mod tests {
         );
         assert_eq!(dynamic.message_max_bytes, 40);
         assert_eq!(dynamic.log_retention_bytes, 5);
-        // Taken back, the static ones are there again.
+        // Removing the overrides restores the static values.
         assert_eq!(dynamic.with_dynamic(&map(&[]), &map(&[])), config);
     }
 
@@ -509,7 +507,7 @@ mod tests {
             told("message.max.bytes", "1KiB", false).unwrap(),
             "Invalid value 1KiB for configuration message.max.bytes: Not a number of type INT"
         );
-        // What only Kafka has follows Kafka's rules; what nobody has is kept.
+        // Kafka-only options follow Kafka's rules. Unknown options are kept.
         assert_eq!(
             told("broker.id", "10", true).unwrap(),
             "Cannot update these configs dynamically: [broker.id]"

@@ -9,7 +9,7 @@ use super::value::ConfigType;
 use super::{BrokerConfig, topic};
 use crate::url_credentials::hide_in_option;
 
-/// With Kafka's numbers.
+/// The discriminants are Kafka's wire values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(i8)]
 pub enum ConfigSource {
@@ -46,11 +46,11 @@ pub struct ConfigEntry {
     pub read_only: bool,
     pub config_type: ConfigType,
     pub documentation: &'static str,
-    /// The first is what applies.
+    /// In order of precedence. The first is the effective value.
     pub synonyms: Vec<ConfigSynonym>,
 }
 
-/// Every option of a topic that has set `overrides`.
+/// Describes every option of a topic with these `overrides`.
 pub fn topic(broker: &BrokerConfig, overrides: &ConfigOverrides) -> Vec<ConfigEntry> {
     let resolved = topic::resolve(broker, overrides);
     let schemas = SchemaOptions::of(overrides);
@@ -76,7 +76,7 @@ pub fn topic(broker: &BrokerConfig, overrides: &ConfigOverrides) -> Vec<ConfigEn
         .collect()
 }
 
-/// Every option of this broker.
+/// Describes every option of this broker.
 pub fn broker(config: &BrokerConfig) -> Vec<ConfigEntry> {
     let is_set = |name| {
         config.origin(name).is_some()
@@ -94,7 +94,7 @@ pub fn broker(config: &BrokerConfig) -> Vec<ConfigEntry> {
         .collect()
 }
 
-/// What was set for every broker.
+/// Describes the cluster-wide dynamic defaults.
 pub fn cluster_defaults(overrides: &ConfigOverrides) -> Vec<ConfigEntry> {
     overrides
         .iter()
@@ -141,14 +141,14 @@ fn entry(
     }
 }
 
-/// A list is shown in the order in which it was set, what comes again left out.
+/// A list is shown in its original order, without duplicates.
 fn as_set(spec: &OptionSpec, text: &str) -> Option<String> {
     let is_list = spec.config_type == ConfigType::List;
     let items = super::value::distinct(text).ok().filter(|_| is_list)?;
     Some(items.join(","))
 }
 
-/// The names under which an option may be set, the strongest first.
+/// The names under which an option can be set, in order of precedence.
 fn alternatives<'a>(name: &'a &'static str) -> &'a [&'static str] {
     const GROUPS: [&[&str]; 3] = [
         &[
@@ -166,8 +166,8 @@ fn alternatives<'a>(name: &'a &'static str) -> &'a [&'static str] {
         .map_or(std::slice::from_ref(name), |(_, from_here)| from_here)
 }
 
-/// Where the first of these broker options has a value, and the others behind it: the strongest first. As in Kafka
-/// nothing is told when the first has none, even where another decides.
+/// The sources that set these broker options, in order of precedence. As in Kafka, the list is empty if the first option has no value, even if
+/// another one determines the result.
 pub(super) fn places(config: &BrokerConfig, names: &[&str]) -> Vec<ConfigSynonym> {
     let at = |name: &str, value: &str, source| ConfigSynonym {
         name: name.to_owned(),
@@ -227,7 +227,7 @@ mod tests {
             [("retention.ms", "9", ConfigSource::DynamicTopic),],
             "nothing of log.retention.minutes, as in Kafka"
         );
-        // What Apache Kafka 4.4.0 answers: the value of the minutes, and no word of them.
+        // Apache Kafka 4.4.0 returns the value from the minutes option, but does not list that option as a synonym.
         let unset = find(topic(&config, &ConfigOverrides::new()), "retention.ms");
         assert_eq!(unset.value.as_deref(), Some("300000"));
         assert_eq!(unset.source, ConfigSource::Default);

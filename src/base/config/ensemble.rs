@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::value::{ConfigType, OptionValue, Refusal, distinct, trim};
 
-/// One of `ensemble.voters`: `id@host:port`.
+/// An entry of `ensemble.voters`: `id@host:port`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EnsembleVoter {
     pub node: i32,
@@ -45,7 +45,7 @@ impl OptionValue for Vec<EnsembleVoter> {
     }
 }
 
-/// `host:port`; an empty host is every address of the machine.
+/// `host:port`. An empty host means all interfaces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostPort {
     pub host: String,
@@ -67,7 +67,7 @@ impl HostPort {
     }
 }
 
-/// What is wrong with text that ends in an address: its port, or all of it.
+/// The error for text that should end in an address. It blames either the port or the whole text.
 pub(super) fn malformed(text: &str, form: &str) -> Refusal {
     let port = text.rsplit_once(':').map_or("", |(_, port)| port);
     let is_number = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
@@ -98,7 +98,7 @@ impl OptionValue for HostPort {
     }
 }
 
-/// Servers that are dialled.
+/// Addresses to connect to.
 impl OptionValue for Vec<HostPort> {
     const TYPE: ConfigType = ConfigType::List;
     fn parse(text: &str) -> Result<Self, Refusal> {
@@ -125,7 +125,7 @@ impl OptionValue for PathBuf {
     }
 }
 
-/// A secret. Neither logs nor replies show it.
+/// A secret, which never appears in logs or responses.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(String);
 

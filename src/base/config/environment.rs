@@ -13,16 +13,16 @@ use super::settings::{Setting, Settings};
 use super::value::OptionValue as _;
 use super::{broker, image_users, jaas_file, kafka_only, security};
 
-/// Where those images expect keys, and files with the passwords of keys.
+/// The directory in which the Kafka images expect keys and their password files.
 const SECRETS: &str = "/etc/kafka/secrets";
 const PREFIX: &str = "KAFKA_";
-/// Bitnami's images put it behind the first one. It wins, as there.
+/// Bitnami's images add this after `KAFKA_`. As in those images, such a variable takes precedence.
 const BITNAMI: &str = "CFG_";
-/// A file has the value: what Docker's and Bitnami's images call a secret.
+/// The suffix for a value that is stored in a file, as with Docker's and Bitnami's secrets.
 const FILE: &str = ".file";
 const IN_FILE: &str = "_FILE";
 
-/// What Java and the scripts read, and no broker. `OPTS` and the users are read here, too.
+/// Variables for Java and the startup scripts, which are not broker options. dohle also reads `OPTS` and the user variables.
 const FOR_SCRIPTS: [&str; 29] = [
     "VERSION",
     "HEAP_OPTS",
@@ -55,7 +55,7 @@ const FOR_SCRIPTS: [&str; 29] = [
     "CREATE_TOPICS_SEPARATOR",
 ];
 
-/// Variables whose value is the name of a file below `SECRETS`.
+/// Variables whose value is the name of a file in `SECRETS`.
 const IN_SECRETS: [(&str, &str, Holds); 5] = [
     (
         "SSL_KEYSTORE_FILENAME",
@@ -80,20 +80,20 @@ const IN_SECRETS: [(&str, &str, Holds); 5] = [
     ),
 ];
 
-/// Other names of options.
+/// Alternative names of options.
 const ALIASES: [(&str, &str); 2] = [
     ("KRAFT_CLUSTER_ID", "cluster.id"),
     (ROOT_LEVEL, "log.level"),
 ];
 
 const ROOT_LEVEL: &str = "LOG4J_ROOT_LOGLEVEL";
-/// Levels that only Log4j has, and the nearest ones here.
+/// Levels that only Log4j has, and their nearest equivalents.
 const LOG4J_LEVELS: [(&str, &str); 2] = [("OFF", "error"), ("ALL", "trace")];
 
-/// Who votes in a new cluster, as `kafka-storage format` is told: `id@host:port:directory`.
+/// The voters of a new cluster, in the format of `kafka-storage format`: `id@host:port:directory`.
 const CONTROLLERS: &str = "INITIAL_CONTROLLERS";
 
-/// Bitnami's, names and passwords.
+/// Bitnami's variables for user names and their passwords.
 const USERS: [(&str, &str); 2] = [
     ("KAFKA_CLIENT_USERS", "KAFKA_CLIENT_PASSWORDS"),
     ("KAFKA_INTER_BROKER_USER", "KAFKA_INTER_BROKER_PASSWORD"),
@@ -103,29 +103,29 @@ const JAVA_OPTIONS: &str = "KAFKA_OPTS";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Holds {
-    /// The option is the file's path.
+    /// The option's value is the file's path.
     Itself,
-    /// The option is what the file says.
+    /// The option's value is the file's contents.
     Value,
 }
 
-/// What the environment says of options.
+/// The options that environment variables set.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct FromEnvironment {
     /// Names and values.
     pub settings: Vec<(String, String)>,
-    /// The same, where nobody says anything else.
+    /// Names and values that apply only if no other source sets them.
     pub defaults: Vec<(String, String)>,
-    /// Variables that look like options and are none.
+    /// Variables that look like options but match none.
     pub unknown: Vec<String>,
-    /// What Bitnami's controllers log in with, if their listener speaks SASL.
+    /// The password that Bitnami's controllers use if their listener uses SASL.
     pub controller_password: Option<String>,
 }
 
 /// A variable whose file cannot be read, and why.
 pub(super) type Unreadable = (String, String);
 
-/// `read` gives the text of a file, or says why not.
+/// `read` returns the contents of a file, or an error message.
 pub(super) fn options(
     variables: &[(String, String)],
     read: &dyn Fn(&Path) -> Result<String, String>,
@@ -176,7 +176,7 @@ pub(super) fn options(
     Ok(found)
 }
 
-/// The images' scripts treat these as unset when they are empty. Compose makes an empty variable of every `${NAME}` that is not defined.
+/// The images' scripts treat these as unset when they are empty. Compose expands every undefined `${NAME}` to an empty value.
 fn empty_is_unset(name: &str) -> bool {
     let is_in_a_file = name.ends_with(IN_FILE) && !is_known(&spelt_out(name));
     is_in_a_file
@@ -185,7 +185,7 @@ fn empty_is_unset(name: &str) -> bool {
         || ALIASES.iter().any(|(known, _)| *known == name)
 }
 
-/// Bitnami's image needs no double underscore in the listener names `SASL_SSL` and `SASL_PLAINTEXT`. Returns the name with one.
+/// Bitnami's image needs no double underscore in the listener names `SASL_SSL` and `SASL_PLAINTEXT`. Returns the name with the double underscore.
 fn with_bitnamis_listener(name: &str) -> Option<String> {
     const LISTENER: &str = "LISTENER_NAME_SASL_";
     let rest = name.strip_prefix(LISTENER)?;
@@ -195,8 +195,8 @@ fn with_bitnamis_listener(name: &str) -> Option<String> {
     (is_protocol && is_known(&option)).then_some(name)
 }
 
-/// The images copy values into a file of Java properties, so people write them in that syntax: a backslash continues a line, and `\n`
-/// separates the lines of a PEM text. Other backslashes stay, because they may be part of a password.
+/// The images copy values into a Java properties file, so users write them in that syntax: a backslash continues a line, and `\n` separates the
+/// lines of a PEM text. Other backslashes are kept, because they may be part of a password.
 fn unfolded(value: &str) -> String {
     let mut lines = value.split("\\\n");
     let first = lines.next().unwrap_or_default().to_owned();
@@ -209,7 +209,7 @@ fn unfolded(value: &str) -> String {
     }
 }
 
-/// Variables that name no option, and are read by the scripts of those images.
+/// Variables that are not options, but that the images' scripts read.
 struct Script<'a> {
     variables: &'a [(String, String)],
     read: &'a dyn Fn(&Path) -> Result<String, String>,
@@ -222,7 +222,7 @@ impl Script<'_> {
         found.map(|(_, value)| value.as_str())
     }
 
-    /// As it is set, or in the file that is named instead.
+    /// The variable's value, or the contents of the file that its `_FILE` variant names.
     fn value(&self, variable: &str) -> Result<String, Unreadable> {
         let file = format!("{variable}{IN_FILE}");
         match (self.get(variable), self.get(&file)) {
@@ -233,7 +233,7 @@ impl Script<'_> {
     }
 }
 
-/// `None`: no option has this name.
+/// Returns `None` if no option has this name.
 fn option(
     name: &str,
     value: &str,
@@ -270,7 +270,7 @@ fn option(
     }
 }
 
-/// A server's disk has its own id here.
+/// Drops the directory ids, because dohle assigns each node's disk its own id.
 fn without_disks(controllers: &str) -> String {
     let voters = controllers
         .split(',')
@@ -287,7 +287,7 @@ fn spelt_out(name: &str) -> String {
     dotted.replace("...", "-").replace("..", "_")
 }
 
-/// The option that a variable would set, if there were one of that name.
+/// The option name that a variable maps to, whether or not that option exists.
 pub(super) fn option_of(variable: &str) -> String {
     let name = variable.strip_prefix(PREFIX).unwrap_or(variable);
     spelt_out(name.strip_prefix(BITNAMI).unwrap_or(name))
@@ -299,7 +299,7 @@ fn is_known(option: &str) -> bool {
         || kafka_only::without_effect(option).is_some()
 }
 
-/// A pod finds there where services are, one of the name `kafka` among them.
+/// Whether Kubernetes set this variable for service discovery, as it does for a service named `kafka`.
 fn is_of_kubernetes(name: &str, value: &str) -> bool {
     let is_service = name.contains("SERVICE_") && !name.ends_with("KERBEROS_SERVICE_NAME");
     value.starts_with("tcp://") || is_service || name.starts_with("PORT_")
@@ -328,7 +328,7 @@ impl FromEnvironment {
         }
     }
 
-    /// Users that are named otherwise than by options: in Bitnami's variables, and in a JAAS file.
+    /// Adds the users that are defined outside the options: in Bitnami's variables, or in a JAAS file.
     fn let_in(&mut self, script: &Script<'_>) -> Result<(), Unreadable> {
         const MECHANISMS: &str = "sasl.enabled.mechanisms";
         let mut users = BTreeMap::new();
@@ -367,13 +367,13 @@ impl FromEnvironment {
         Ok(())
     }
 
-    /// Who says only where clients reach the server means that it listens on the same ports, on every address.
+    /// If only the advertised listeners are set, the node listens on the same ports on all interfaces.
     fn listen_where_advertised(&mut self) {
         if self.get("listeners").is_some_and(|value| !value.is_empty()) {
             return;
         }
         let advertised = self.get("advertised.listeners").unwrap_or_default();
-        // What is no list of listeners is refused when it is read.
+        // An invalid listener list is rejected later, when the option is parsed.
         let Ok(mut listeners) = Vec::<Listener>::parse(advertised) else {
             return;
         };
@@ -387,8 +387,8 @@ impl FromEnvironment {
     }
 }
 
-/// A file that says what clients are told, where the environment or the command line says it otherwise: an image has such a file,
-/// and who starts it need not know.
+/// Drops stale advertised listeners from the file when the environment or the command line overrides the listeners. An image contains such a
+/// file, and its user may not know that.
 pub(super) fn forget_advertised(settings: &mut Settings) {
     const ADVERTISED: &str = "advertised.listeners";
     const PUBLISHED: &str = "advertised.published.host";
@@ -405,7 +405,7 @@ pub(super) fn forget_advertised(settings: &mut Settings) {
         return;
     };
     let parse = |text: &str| Vec::<Listener>::parse(text);
-    // What is no list of listeners is refused when it is read.
+    // An invalid listener list is rejected later, when the option is parsed.
     let (Ok(there), Ok(mut told)) = (parse(&listeners.value), parse(&value)) else {
         return;
     };
@@ -424,7 +424,7 @@ mod tests {
     use super::*;
     use crate::config::Origin;
 
-    /// `NAME=value` a line; files are the text in brackets of their names.
+    /// Parses one `NAME=value` per line. Each file's contents are its name in brackets.
     fn found(variables: &str) -> FromEnvironment {
         let pairs = variables.lines().map(str::trim).filter(|l| !l.is_empty());
         let pairs = pairs.map(|line| line.split_once('=').unwrap());
@@ -515,7 +515,7 @@ mod tests {
                 "CFG_LISTENER_NAME_SASL_SSL_SSL_CLIENT_AUTH",
                 "sasl_ssl.ssl.client.auth",
             ),
-            // These listeners are called SASL.
+            // These listeners are named SASL.
             (
                 "CFG_LISTENER_NAME_SASL_SSL_CLIENT_AUTH",
                 "sasl.ssl.client.auth",
@@ -541,7 +541,7 @@ mod tests {
             "KAFKA_LISTENERS=\nKAFKA_ADVERTISED_LISTENERS=A://h:1",
             &[("listeners", "A://:1"), ("advertised.listeners", "A://h:1")],
         );
-        // Here an empty value means something.
+        // For these options, an empty value is meaningful.
         says(
             "KAFKA_HTTP_LISTEN=\nKAFKA_LISTENERS=",
             &[("http.listen", ""), ("listeners", "")],
@@ -583,7 +583,7 @@ mod tests {
                 ("ssl.key.password", "in /run/secrets/key"),
             ],
         );
-        // An option of its own, whose value is the path.
+        // This is a real option, whose value is the path.
         let own = "KAFKA_ENSEMBLE_SECRET_FILE=/run/secrets/e";
         says(own, &[("ensemble.secret.file", "/run/secrets/e")]);
         let missing = [("KAFKA_SSL_KEY_CREDENTIALS".to_owned(), "x".to_owned())];
@@ -622,7 +622,7 @@ mod tests {
         let text = "KafkaServer { x.PlainLoginModule required user_c=\"d\"; };";
         let found = of(file, text).unwrap();
         assert!(found.get("sasl.jaas.config").unwrap().contains("user_c"));
-        // What is said in an option counts.
+        // An explicit option takes precedence.
         let option = format!("{file}\nKAFKA_SASL_JAAS_CONFIG=own");
         assert_eq!(
             of(&option, text).unwrap().get("sasl.jaas.config"),
@@ -671,7 +671,7 @@ mod tests {
             ("A://:1", Origin::Environment, Some("A://h:1")),
             ("B://:2", Origin::Environment, None),
             ("A://:1,B://:2", Origin::CommandLine, Some("A://h:1")),
-            // A mistake in the file itself stays one.
+            // A mistake within the file itself is still an error.
             ("B://:2", Origin::File, Some("A://h:1")),
         ];
         for (listeners, origin, expected) in table {

@@ -8,7 +8,7 @@ use super::group_options::{GROUP_OPTIONS, GroupConfig};
 use super::options::{InvalidConfig, OptionSpec};
 use super::overrides::ConfigOverrides;
 
-/// Lowest and highest value of an option, as a broker allows them to groups whose own options do not say otherwise.
+/// The minimum and maximum of each group option, unless the broker's options set other bounds.
 const BOUNDS: [(&str, i64, i64); 15] = [
     ("consumer.assignment.interval.ms", 0, 15_000),
     ("consumer.heartbeat.interval.ms", 5_000, 15_000),
@@ -27,7 +27,7 @@ const BOUNDS: [(&str, i64, i64); 15] = [
     ("streams.task.offset.interval.ms", 15_000, i64::MAX),
 ];
 const STREAMS_ASSIGNORS: [&str; 1] = ["sticky"];
-/// What `group.consumer.assignors` may name: by name, or by Kafka's classes as older files have it.
+/// The values that `group.consumer.assignors` accepts: short names, or Kafka's class names, which older files use.
 pub const CONSUMER_ASSIGNORS: [&str; 4] = [
     "uniform",
     "range",
@@ -39,7 +39,7 @@ pub fn spec(name: &str) -> Option<&'static OptionSpec> {
     GROUP_OPTIONS.iter().find(|spec| spec.name == name)
 }
 
-/// The options of a group that has set nothing.
+/// The options of a group without overrides.
 fn defaults(broker: &BrokerConfig) -> GroupConfig {
     let mut config = GroupConfig::default();
     for spec in GROUP_OPTIONS {
@@ -47,12 +47,12 @@ fn defaults(broker: &BrokerConfig) -> GroupConfig {
             let _ = config.set(spec.name, &value);
         }
     }
-    // Whichever the broker's option lists.
+    // The default does not depend on the list in the broker's option.
     config.streams_assignor_name = STREAMS_ASSIGNORS.first().map(|name| (*name).to_owned());
     config
 }
 
-/// What `group.<kind>.min.…` and `group.<kind>.max.…` of the broker say.
+/// The bound that the broker's `group.<kind>.min.…` or `group.<kind>.max.…` sets.
 fn bound(broker: &BrokerConfig, name: &str, which: &str, default: i64) -> i64 {
     let parts = name.split_once('.');
     let option = parts.map(|(kind, rest)| {
@@ -63,17 +63,17 @@ fn bound(broker: &BrokerConfig, name: &str, which: &str, default: i64) -> i64 {
     value.unwrap_or(default)
 }
 
-/// The options of a group as they apply.
+/// A group's effective options.
 pub fn resolve(broker: &BrokerConfig, overrides: &ConfigOverrides) -> GroupConfig {
     let mut config = defaults(broker);
     for (name, value) in overrides {
-        // Checked when it was set.
+        // The value was validated when it was set.
         let _ = config.set(name, value);
     }
     config
 }
 
-/// The broker option that no group of some kind can be run by, and why.
+/// A broker option whose value makes some type of group unusable, and the reason.
 pub(super) fn unusable(broker: &BrokerConfig) -> Option<(&'static str, String)> {
     let mut assignors = broker.group_consumer_assignors.iter();
     if let Some(unknown) = assignors.find(|name| !CONSUMER_ASSIGNORS.contains(&name.as_str())) {
@@ -96,7 +96,7 @@ pub(super) fn unusable(broker: &BrokerConfig) -> Option<(&'static str, String)> 
     is_silent.then_some(("group.share.heartbeat.interval.ms", told))
 }
 
-/// Whether everything that a group sets is known and valid on this broker, each by itself and together.
+/// Checks that a group's overrides are known and valid on this broker, individually and in combination.
 pub fn validate(broker: &BrokerConfig, overrides: &ConfigOverrides) -> Result<(), InvalidConfig> {
     let other = |why: String| Err(InvalidConfig::Other(why));
     let mut config = defaults(broker);
@@ -164,7 +164,7 @@ pub fn validate(broker: &BrokerConfig, overrides: &ConfigOverrides) -> Result<()
     Ok(())
 }
 
-/// Every option of a group that has set `overrides`, as DescribeConfigs shows it.
+/// Every option of a group with these `overrides`, as DescribeConfigs returns it.
 pub fn describe(broker: &BrokerConfig, overrides: &ConfigOverrides) -> Vec<ConfigEntry> {
     let resolved = resolve(broker, overrides);
     let shown = GROUP_OPTIONS
@@ -178,7 +178,7 @@ pub fn describe(broker: &BrokerConfig, overrides: &ConfigOverrides) -> Vec<Confi
         });
         let mut defaults = describe::places(broker, spec.synonyms);
         if defaults.is_empty() {
-            // The broker option of that name, if there is one, is only Kafka's: here nothing can set it.
+            // A broker option of this name exists only in Kafka, if at all, so nothing can set it here.
             defaults.push(ConfigSynonym {
                 name: spec.synonyms.first().unwrap_or(&spec.name).to_string(),
                 value: Some(spec.default.to_owned()),
@@ -202,7 +202,7 @@ pub fn describe(broker: &BrokerConfig, overrides: &ConfigOverrides) -> Vec<Confi
     entries.collect()
 }
 
-/// Options whose values are words.
+/// Validates the options whose values are keywords.
 fn words(config: &GroupConfig) -> Result<(), InvalidConfig> {
     let isolation = config.share_isolation_level.as_str();
     if !matches!(isolation, "read_committed" | "read_uncommitted") {
@@ -242,7 +242,7 @@ fn words(config: &GroupConfig) -> Result<(), InvalidConfig> {
     Ok(())
 }
 
-/// The milliseconds of an ISO 8601 duration of days, hours, minutes and seconds that is not negative.
+/// Parses a non-negative ISO 8601 duration of days, hours, minutes and seconds into milliseconds.
 pub fn duration_ms(text: &str) -> Option<i64> {
     let text = text.to_ascii_uppercase();
     let rest = text.strip_prefix('P')?;
@@ -261,7 +261,7 @@ pub fn duration_ms(text: &str) -> Option<i64> {
     Some(((days.unwrap_or(0.0) + time.unwrap_or(0.0)) * 1_000.0) as i64)
 }
 
-/// What numbers with units come to, the units in their order; `Some(None)` for no number.
+/// Sums numbers with units, which must appear in the order of `units`. Returns `Some(None)` if there is no number.
 fn seconds(text: &str, units: &[(char, f64)]) -> Option<Option<f64>> {
     let mut units = units.iter();
     let mut sum = None;
@@ -402,7 +402,7 @@ mod tests {
             told("consumer.session.timeout.ms", "45000"),
             "consumer.session.timeout.ms must be in the range 5000 to 20000 inclusive."
         );
-        // Held to the broker's session, not to Kafka's default.
+        // Checked against the broker's session timeout, not against Kafka's default.
         assert_eq!(
             told("consumer.heartbeat.interval.ms", "12000"),
             "consumer.session.timeout.ms must be greater than consumer.heartbeat.interval.ms"

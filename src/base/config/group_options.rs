@@ -6,7 +6,7 @@ use super::options::Valid::{Any, AtLeast};
 use super::options::option_table;
 
 option_table! {
-    /// A group's options as they apply.
+    /// A group's effective options.
     pub struct GROUP_OPTIONS as GroupConfig {
         consumer_assignment_interval_ms: i32 = "consumer.assignment.interval.ms" "1000" AtLeast(0), Ms, ClusterWide, ["group.consumer.assignment.interval.ms"] "The minimum time between two assignment calculations for a consumer group.";
         consumer_heartbeat_interval_ms: i32 = "consumer.heartbeat.interval.ms" "5000" AtLeast(1), Ms, ClusterWide, ["group.consumer.heartbeat.interval.ms"] "How often the members of a stable consumer group send heartbeats. During a rebalance they are told to send them more often.";

@@ -10,13 +10,13 @@ use super::login_module::LoginModule;
 use super::value::items;
 
 pub(super) const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule";
-/// What that image enables where nobody says otherwise.
+/// The mechanisms that Bitnami's image enables by default.
 pub(super) const MECHANISMS: &str = "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512";
 
-/// Whose password it is when no user is named.
+/// The default user name, if only a password is given.
 const USER: &str = "user";
 
-/// Names and passwords as the two variables list them, apart by commas, semicolons or blanks.
+/// Pairs the names and passwords from the two variables, which are separated by commas, semicolons or whitespace.
 pub(super) fn pairs(users: &str, passwords: &str) -> Result<BTreeMap<String, String>, String> {
     let words = |text: &str| -> Vec<String> {
         let words = text.split([',', ';', ' ', '\n']);
@@ -36,7 +36,7 @@ pub(super) fn pairs(users: &str, passwords: &str) -> Result<BTreeMap<String, Str
     Ok(users.into_iter().zip(passwords).collect())
 }
 
-/// Options and their values, for the mechanisms that are enabled.
+/// The options that define these users for the enabled mechanisms.
 pub(super) fn settings(
     users: &BTreeMap<String, String>,
     mechanisms: &str,

@@ -19,11 +19,11 @@ const KERBEROS_PROPERTIES: [(&str, &str); 2] = [
     ("-Djava.security.krb5.realm=", "sasl.kerberos.default.realm"),
 ];
 
-/// The file that options of Java name, if they do.
+/// The JAAS file that the Java options name, if any.
 pub(super) fn named_by(java_options: &str) -> Option<&str> {
     let mut words = java_options.split_whitespace();
     let file = words.find_map(|word| word.trim_matches(['"', '\'']).strip_prefix(PROPERTY))?;
-    // Two equals signs say that no other file counts; a file may be written as a URL.
+    // Two equals signs mean that no other file applies. The file may be given as a URL.
     let file = file.trim_start_matches('=').trim_matches(['"', '\'']);
     Some(file.strip_prefix("file:").unwrap_or(file))
 }
@@ -42,7 +42,7 @@ pub(super) fn kerberos_settings(java_options: &str) -> Vec<(String, String)> {
     settings.collect()
 }
 
-/// Options and their values. An error never has a password in it.
+/// Converts a JAAS file to options and their values. Errors never contain a password.
 pub(super) fn settings(text: &str) -> Result<Vec<(String, String)>, &'static str> {
     let mut tokens = StreamTokenizer::new(text);
     let mut found = Vec::new();
@@ -61,7 +61,7 @@ pub(super) fn settings(text: &str) -> Result<Vec<(String, String)>, &'static str
     Ok(found)
 }
 
-/// Up to the end of a section.
+/// Parses login modules up to the end of a section.
 fn modules(tokens: &mut StreamTokenizer<'_>) -> Result<Vec<LoginModule>, &'static str> {
     let mut modules = Vec::new();
     loop {
@@ -77,7 +77,7 @@ fn modules(tokens: &mut StreamTokenizer<'_>) -> Result<Vec<LoginModule>, &'stati
     }
 }
 
-/// `None`: the section is for clients.
+/// Returns `None` for a client section.
 fn option(section: &str, mechanism: &str, shared_option: &str) -> Option<String> {
     if section == SECTION {
         return Some(shared_option.to_owned());

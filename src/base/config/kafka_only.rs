@@ -10,15 +10,15 @@ use super::{BrokerConfig, SecurityProtocol};
 
 const TABLE: &str = include_str!("kafka_only_options.txt");
 
-/// How an option that only Kafka has can be changed while running.
+/// How a Kafka-only option can be changed dynamically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KafkaOnly {
     Mode(UpdateMode),
-    /// Secrets and stores, which only a name that begins with `listener.name.` changes.
+    /// Secrets and stores, which can be changed only with the `listener.name.` prefix.
     PerListener,
 }
 
-/// `None`: Kafka's brokers do not have it either, or it is here.
+/// Returns `None` if dohle has the option, or Kafka's brokers do not.
 pub fn kafka_only(name: &str) -> Option<KafkaOnly> {
     Some(match row(name)?.0 {
         "cluster-wide" => KafkaOnly::Mode(UpdateMode::ClusterWide),
@@ -29,17 +29,17 @@ pub fn kafka_only(name: &str) -> Option<KafkaOnly> {
     })
 }
 
-/// An option that was set and changes nothing.
+/// A configured option that has no effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WithoutEffect {
     pub name: String,
     pub reason: &'static str,
     topic: &'static str,
-    /// The option that may have been meant.
+    /// The option that the user may have meant.
     meant: Option<&'static str>,
 }
 
-/// `None`: nobody has an option of this name, or dohle does.
+/// Returns `None` if dohle has the option, or Kafka does not.
 pub(super) fn without_effect(name: &str) -> Option<WithoutEffect> {
     let topic = row(name).map(|(_, topic)| topic).or_else(|| {
         let (_, option) = per_listener(name)?;
@@ -48,7 +48,7 @@ pub(super) fn without_effect(name: &str) -> Option<WithoutEffect> {
             None => super::broker::spec(option).map(|_| "listener"),
         }
     });
-    // What a provider is told has no names of its own.
+    // The parameters of a config provider can have any name.
     let topic = topic.or_else(|| name.starts_with("config.providers.").then_some("providers"))?;
     Some(WithoutEffect {
         name: name.to_owned(),
@@ -58,7 +58,7 @@ pub(super) fn without_effect(name: &str) -> Option<WithoutEffect> {
     })
 }
 
-/// What a file of Kafka's says to a class that Kafka would load, which may have any name.
+/// An option in a Kafka config file that is meant for a plugin class, and can have any name.
 pub(super) fn of_a_plug_in(name: &str) -> WithoutEffect {
     WithoutEffect {
         name: name.to_owned(),
@@ -68,7 +68,7 @@ pub(super) fn of_a_plug_in(name: &str) -> WithoutEffect {
     }
 }
 
-/// An option of topics in a file of Kafka's, where a broker has the default of it under another name.
+/// A topic option in a Kafka config file, whose broker-level default has a different name.
 pub(super) fn of_topics(name: &str) -> Option<WithoutEffect> {
     let spec = TOPIC_OPTIONS.iter().find(|spec| spec.name == name)?;
     Some(WithoutEffect {
@@ -79,7 +79,7 @@ pub(super) fn of_topics(name: &str) -> Option<WithoutEffect> {
     })
 }
 
-/// What is spelt like an option and is heard by nobody: `capitals` or `absent` of a listener.
+/// A per-listener option that applies to no listener. `topic` is `capitals` or `absent`.
 pub(super) fn unheard(name: &str, topic: &'static str) -> WithoutEffect {
     WithoutEffect {
         name: name.to_owned(),
@@ -89,7 +89,7 @@ pub(super) fn unheard(name: &str, topic: &'static str) -> WithoutEffect {
     }
 }
 
-/// A variable of the environment that names no option, and the option that may be meant.
+/// An environment variable that matches no option, and the option that the user may have meant.
 pub(super) fn of_the_environment(variable: &str, meant: Option<&'static str>) -> WithoutEffect {
     let topic = match variable.contains("_LISTENER_NAME_") {
         true => "underscores",
@@ -101,14 +101,14 @@ pub(super) fn of_the_environment(variable: &str, meant: Option<&'static str>) ->
     }
 }
 
-/// Of those that a broker of Kafka's has, or had.
+/// The names of current and former Kafka broker options.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
     let rows = rows().filter(|(.., topic)| *topic != "client");
     rows.map(|(name, ..)| name)
 }
 
-/// `listener.name.inside.ssl.provider` is `ssl.provider` of the listener INSIDE. A mechanism may stand between
-/// them: `listener.name.inside.oauthbearer.sasl.oauthbearer.jwt.validator.class`.
+/// Splits `listener.name.inside.ssl.provider` into the listener and the option `ssl.provider`. A mechanism may come between them:
+/// `listener.name.inside.oauthbearer.sasl.oauthbearer.jwt.validator.class`.
 fn per_listener(name: &str) -> Option<(&str, &str)> {
     let (listener, option) = name.strip_prefix("listener.name.")?.split_once('.')?;
     let is_known = |option: &str| row(option).is_some() || super::broker::spec(option).is_some();
@@ -132,7 +132,7 @@ fn row(name: &str) -> Option<(&'static str, &'static str)> {
         .map(|(_, mode, topic)| (mode, topic))
 }
 
-/// Why an option of this topic changes nothing. The topics `authorizer`, `policy`, `tls` and `sasl` protect: `guard` judges them.
+/// Why options in this category have no effect. The categories `authorizer`, `policy`, `tls` and `sasl` affect security, and `guard` checks them.
 fn reason(topic: &str) -> &'static str {
     match topic {
         "absent" => "no listener with this name is configured in listeners",
@@ -179,7 +179,7 @@ fn reason(topic: &str) -> &'static str {
     }
 }
 
-/// Classes of Kafka's that do what dohle does: who names them asks for nothing else.
+/// Kafka classes whose behavior dohle has built in, so naming them changes nothing.
 const AS_HERE: [(&str, &str); 6] = [
     (
         "principal.builder.class",
@@ -201,13 +201,13 @@ const AS_HERE: [(&str, &str); 6] = [
     ("ssl.trustmanager.algorithm", "SunX509"),
 ];
 
-/// Whether this option, of all listeners or of one, is set to what holds here anyway.
+/// Whether this global or per-listener option is set to dohle's built-in behavior.
 pub(super) fn is_as_here(name: &str, value: &str) -> bool {
     let option = per_listener(name).map_or(name, |(_, option)| option);
     AS_HERE.contains(&(option, value.trim()))
 }
 
-/// Whether leaving an option out would open what it protects. Says so in words that follow its name.
+/// Returns an error if ignoring an option would weaken security. The text is meant to follow the option's name.
 pub(super) fn guard(option: &WithoutEffect, config: &BrokerConfig) -> Option<String> {
     let speaks = |what: fn(SecurityProtocol) -> bool| {
         let mut listeners = config.listeners.iter();
@@ -234,7 +234,7 @@ pub(super) fn guard(option: &WithoutEffect, config: &BrokerConfig) -> Option<Str
     needed.map(|who| format!("not supported, and ignoring it would make {who} less strict{advice}"))
 }
 
-/// A line for each reason: the options, and why they change nothing.
+/// One line per reason, which lists the options and explains why they have no effect.
 pub fn explain(options: &[WithoutEffect]) -> Vec<String> {
     let mut lines: Vec<(&str, Vec<String>)> = Vec::new();
     for option in options {

@@ -20,10 +20,10 @@ const BOOTSTRAP: &str = "controller.quorum.bootstrap.servers";
 const JAAS: &str = "sasl.jaas.config";
 const PROTOCOLS: &str = "listener.security.protocol.map";
 
-/// What cannot be: the option to blame, and why.
+/// An invalid configuration: the offending option, and the reason.
 pub(super) type Refused = (&'static str, String);
 
-/// Other names of options, and what happens when both are set: the second counts, unless the first was said nearer.
+/// Aliases and their options. If both are set, the second applies, unless the first comes from a source with higher precedence.
 const SYNONYMS: [(&str, &str); 3] = [
     ("broker.id", "node.id"),
     ("log.dir", "log.dirs"),
@@ -50,7 +50,7 @@ pub(super) fn translate(settings: &mut Settings) -> Result<(), Refused> {
     }
     let roles = Roles::of(settings)?;
     if !roles.broker {
-        // Compose files set it on every node. A server that only votes copies no records.
+        // Compose files set this on every node, but a controller-only node replicates no records.
         settings.take("inter.broker.listener.name");
     }
     let names = settings.get(NAMES).cloned();
@@ -66,7 +66,7 @@ pub(super) fn translate(settings: &mut Settings) -> Result<(), Refused> {
 #[derive(Debug, Clone, Copy)]
 struct Roles {
     broker: bool,
-    /// `None`: nothing is said, so that `ensemble.voters` tells.
+    /// `None` if no role is configured, in which case `ensemble.voters` decides.
     controller: Option<bool>,
 }
 
@@ -90,7 +90,7 @@ impl Roles {
     }
 }
 
-/// Takes them out of the listeners for clients.
+/// Removes the controller listeners from the client listeners, and returns them.
 fn controller_listeners(settings: &mut Settings, roles: Roles) -> Result<Vec<Listener>, Refused> {
     let names = settings
         .take(NAMES)
@@ -102,7 +102,7 @@ fn controller_listeners(settings: &mut Settings, roles: Roles) -> Result<Vec<Lis
         let Some(Setting { value, origin, .. }) = settings.get(option).cloned() else {
             continue;
         };
-        // What is no list of listeners is refused when it is read.
+        // An invalid listener list is rejected later, when the option is parsed.
         let Ok(listeners) = Vec::<Listener>::parse(&value) else {
             continue;
         };
@@ -205,7 +205,7 @@ fn node_id(settings: &Settings) -> i32 {
     set.unwrap_or_else(|| super::BrokerConfig::default().node_id)
 }
 
-/// Whether a server that others ask first is this one, as far as names can tell.
+/// Whether a bootstrap server is this node, as far as the host names show.
 fn is_own(server: &str, own: &[Listener]) -> bool {
     let Ok(server) = HostPort::parse(server) else {
         return false;
@@ -239,13 +239,13 @@ fn is_secured(settings: &Settings) -> bool {
     secured.iter().any(|name| settings.text(name).is_some())
 }
 
-/// A broker that has no listener of controllers secures what it says to them as its options for their listener say.
+/// A broker without a controller listener secures its connections to the controllers with its options for that listener.
 fn reach_controllers(settings: &mut Settings, names: &Setting) {
     let controllers = names.value.to_ascii_uppercase();
     let Some(name) = items(&controllers).first().copied() else {
         return;
     };
-    // What is missing there is what they refuse it for.
+    // If a setting is missing, the controllers reject the connection and report why.
     if let Ok(spoken) = protocol(settings, name)
         && spoken != SecurityProtocol::Plaintext
         && !is_secured(settings)
@@ -254,7 +254,7 @@ fn reach_controllers(settings: &mut Settings, names: &Setting) {
     }
 }
 
-/// Where the others are, and how it is secured.
+/// Derives the ensemble's listener and its security from the controller listener.
 fn ensemble_listener(settings: &mut Settings, own: &[Listener]) -> Result<(), Refused> {
     let Some(listener) = own.first() else {
         return Ok(());
@@ -287,7 +287,7 @@ fn ensemble_listener(settings: &mut Settings, own: &[Listener]) -> Result<(), Re
     let voters = settings.text("ensemble.voters").unwrap_or_default();
     let voters = Vec::<EnsembleVoter>::parse(voters).unwrap_or_default();
     let known = voters.iter().find(|voter| voter.node == node);
-    // Nobody looks for it elsewhere: what is not needed is not open.
+    // Peers use only the loopback address, so do not listen on other interfaces.
     let is_local = known.is_some_and(|own| own.port == listener.port && is_loopback(&own.host));
     if !(is_local && is_anywhere(&listener.host)) {
         let (host, port) = (listener.host.clone(), listener.port);
@@ -300,14 +300,14 @@ fn ensemble_listener(settings: &mut Settings, own: &[Listener]) -> Result<(), Re
     Ok(())
 }
 
-/// Whether a store is in PEM, by what is in it. `None`: it cannot be read here, so that its type has to say it.
+/// Whether a store's contents are PEM. Returns `None` if it cannot be read, in which case its configured type decides.
 fn is_pem(path: &Path) -> Option<bool> {
     let bytes = std::fs::read(path).ok()?;
     Some(bytes.windows(11).any(|window| window == b"-----BEGIN "))
 }
 
-/// What secures the controllers' listener in Kafka secures the ensemble: stores in PEM its TLS, the password that controllers share its
-/// secret. Whether all that is spoken there can be had.
+/// Applies the security settings of Kafka's controller listener to the ensemble: PEM stores configure TLS, and the controllers' shared password
+/// becomes the secret. Returns whether everything that the listener's protocol requires is available.
 fn takes_over(
     settings: &mut Settings,
     listener: &str,
@@ -326,7 +326,7 @@ fn takes_over(
     };
     let mut taken = Vec::new();
     if spoken.has_tls() {
-        // A locked key cannot be read there.
+        // The ensemble cannot read an encrypted key.
         let (Some(key), Some(ca), None) = (
             store("keystore"),
             store("truststore"),
@@ -337,13 +337,13 @@ fn takes_over(
         taken.push(("ensemble.tls.ca.file", ca));
         taken.push(("ensemble.tls.certificate.file", key.clone()));
         taken.push(("ensemble.tls.key.file", key));
-        // Without rules of its own those of all listeners hold, here and there.
+        // Without per-listener rules, the global rules apply, both in Kafka and in dohle.
         let rules = settings.text(&format!("{prefix}ssl.principal.mapping.rules"));
         let rules = rules.map(|rules| ("ensemble.tls.principal.mapping.rules", rules.to_owned()));
         taken.extend(rules);
     }
     if spoken.has_sasl() {
-        // The section `KafkaServer` of a JAAS file holds for every listener that has none of its own.
+        // The `KafkaServer` section of a JAAS file applies to every listener without its own section.
         let jaas = own_login(settings, &prefix).or(settings.text(JAAS));
         let Some(secret) = jaas.and_then(shared_password) else {
             return false;
@@ -368,7 +368,7 @@ fn own_login<'a>(settings: &'a Settings, prefix: &str) -> Option<&'a str> {
     own.map(|setting| setting.value.as_str())
 }
 
-/// Gives the controllers' listener a login with this password, if it speaks SASL and has none. Bitnami's image does the same.
+/// Adds a login with this password to the controller listener, if it uses SASL and has none. Bitnami's image does the same.
 pub(super) fn log_in_controllers(settings: &mut Settings, password: &str) {
     let names = settings
         .text(NAMES)
@@ -389,18 +389,18 @@ pub(super) fn log_in_controllers(settings: &mut Settings, password: &str) {
     }
 }
 
-/// What a server logs in with: the `password` of its login module.
+/// The `password` of a node's login module.
 fn shared_password(jaas: &str) -> Option<String> {
     let mut module = LoginModule::parse(jaas).ok()?;
     let password = module.options.remove("password");
     password.filter(|password| !password.is_empty())
 }
 
-/// As in Kafka: a name that no map knows speaks PLAINTEXT where nothing else is secured.
+/// As in Kafka, an unmapped listener name uses PLAINTEXT, provided that no other listener is secured.
 fn protocol(settings: &Settings, name: &str) -> Result<SecurityProtocol, Refused> {
     if let Some(map) = settings.text(PROTOCOLS) {
         let Ok(map) = ProtocolMap::parse(map) else {
-            // Refused when it is read.
+            // The map is rejected later, when the option is parsed.
             return Ok(SecurityProtocol::Plaintext);
         };
         let missing = || {

@@ -6,15 +6,15 @@ use super::value::{ConfigType, OptionValue, Refusal, distinct, items, trim};
 /// An address that clients or this broker use: `PLAINTEXT://host:port`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listener {
-    /// In capitals, as Kafka folds it.
+    /// In uppercase, as Kafka normalizes it.
     pub name: String,
-    /// Empty: every address of the machine.
+    /// Empty means all interfaces.
     pub host: String,
     pub port: u16,
 }
 
 impl Listener {
-    /// Whether it is one host, and not every address of the machine.
+    /// Whether the address names one host, and is not a wildcard.
     pub fn names_a_host(&self) -> bool {
         !["", "0.0.0.0", "::"].contains(&self.host.as_str())
     }
@@ -67,7 +67,6 @@ impl OptionValue for Vec<Listener> {
     }
 }
 
-/// What is spoken on a listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SecurityProtocol {
     Plaintext,
@@ -110,7 +109,7 @@ impl SecurityProtocol {
 pub struct ProtocolMap(Vec<(String, SecurityProtocol)>);
 
 impl ProtocolMap {
-    /// What the listener of this name (in capitals) speaks.
+    /// The protocol of a listener, whose name must be in uppercase.
     pub fn get(&self, listener: &str) -> Option<SecurityProtocol> {
         let mut pairs = self.0.iter();
         pairs

@@ -14,14 +14,14 @@ use super::security::{MAX_CONNECTIONS, MAX_CREATION_RATE, PAGES, own_option};
 use super::value::Refusal;
 use super::{BrokerConfig, ClientAuth, Listener};
 
-/// The option to blame, and why.
+/// The offending option, and the reason.
 type Fault = (&'static str, String);
 
 fn check(config: &BrokerConfig) -> Result<(), Fault> {
     faults(config).into_iter().next().map_or(Ok(()), Err)
 }
 
-/// All that cannot be beside each other.
+/// All conflicts among the listener options.
 pub(super) fn faults(config: &BrokerConfig) -> Vec<Fault> {
     let mut faults = Vec::new();
     let roles = &config.process_roles;
@@ -67,7 +67,7 @@ pub(super) fn faults(config: &BrokerConfig) -> Vec<Fault> {
     faults
 }
 
-/// What keeps one from being beside those before it.
+/// A listener's conflict with the listeners before it, if any.
 fn fault_of(config: &BrokerConfig, at: usize, listener: &Listener) -> Option<Fault> {
     let name = &listener.name;
     if config.listener_security_protocol_map.get(name).is_none() {
@@ -90,7 +90,7 @@ fn fault_of(config: &BrokerConfig, at: usize, listener: &Listener) -> Option<Fau
     is_taken.then_some(("listeners", told))
 }
 
-/// Whether an option is for a listener, or a mechanism, in letters that none has there.
+/// Whether an option's listener or mechanism contains uppercase letters, and therefore matches none.
 pub(super) fn has_capitals(option: &str) -> bool {
     own_option(option).is_some_and(|own| {
         let names = [Some(own.listener), own.mechanism];
@@ -99,7 +99,7 @@ pub(super) fn has_capitals(option: &str) -> bool {
     })
 }
 
-/// Options for listeners that are not there, or not by this name. `controllers` are served by the ensemble.
+/// Options for listeners that do not exist under that name. The ensemble serves the listeners in `controllers`.
 pub(super) fn unheard(config: &BrokerConfig, controllers: &[&str]) -> Vec<WithoutEffect> {
     let clients = config.listeners.iter();
     let mut known: BTreeSet<String> = clients.map(|l| l.name.to_ascii_lowercase()).collect();
@@ -117,19 +117,19 @@ pub(super) fn unheard(config: &BrokerConfig, controllers: &[&str]) -> Vec<Withou
 }
 
 impl BrokerConfig {
-    /// Options of listeners that were set while this node ran, in letters that no listener hears. As with Kafka they are kept.
+    /// Dynamic per-listener options whose spelling matches no listener. As in Kafka, they are kept.
     pub fn unheard_changes(&self) -> impl Iterator<Item = &str> {
         let names = self.node.keys().map(|name| name.as_str());
         names.filter(|name| has_capitals(name))
     }
 
-    /// Whether other brokers come by this listener, and clients by another: it has no part in the limits of the whole
-    /// server, so that clients cannot keep brokers from each other.
+    /// Whether this is the inter-broker listener and clients have another one. It is then exempt from the broker-wide limits, so that clients
+    /// cannot block connections between brokers.
     pub fn is_kept_free(&self, listener: &str) -> bool {
         self.listeners.len() > 1 && self.is_for_brokers(listener)
     }
 
-    /// Whether nobody gets in who does not say who it is, by a login or by a certificate. What is kept for brokers does not count.
+    /// Whether every client must authenticate, with SASL or a certificate. A listener that is reserved for brokers is ignored.
     pub fn knows_its_clients(&self) -> bool {
         let asks = |listener: &Listener| {
             let protocol = self.listener_security_protocol_map.get(&listener.name);
@@ -144,7 +144,7 @@ impl BrokerConfig {
         !self.listeners.is_empty() && of_clients.all(asks)
     }
 
-    /// Whether other brokers come by this listener, when there are some.
+    /// Whether this is the inter-broker listener.
     pub fn is_for_brokers(&self, listener: &str) -> bool {
         if let Some(name) = &self.inter_broker_listener_name {
             return name.eq_ignore_ascii_case(listener);
@@ -159,7 +159,7 @@ impl BrokerConfig {
         found.is_some_and(|found| found.name == listener)
     }
 
-    /// The host by which the other voters know this server.
+    /// The host name by which the other voters know this node.
     pub fn host_among_voters(&self) -> Option<&str> {
         let (own, others): (Vec<_>, Vec<_>) = self
             .ensemble_voters
@@ -169,7 +169,7 @@ impl BrokerConfig {
         Some(&own.host)
     }
 
-    /// Whether there are other brokers, or the options say by which way they would come.
+    /// Whether there are other brokers, or the options configure inter-broker connections.
     pub fn expects_brokers(&self) -> bool {
         let mut voters = self.ensemble_voters.iter();
         voters.any(|voter| voter.node != self.node_id)
@@ -177,10 +177,10 @@ impl BrokerConfig {
             || self.origin("security.inter.broker.protocol").is_some()
     }
 
-    /// What was set for one listener alone, beside what holds for the whole server.
+    /// One listener's own limits, which apply in addition to the broker-wide limits.
     pub fn connection_limits_of(&self, listener: &str) -> ConnectionLimits {
         let own = self.own_of(listener);
-        // They were taken when they were set.
+        // The values were validated when they were set.
         let limit = |option: &str| own.get(option).and_then(|value| value.trim().parse().ok());
         ConnectionLimits {
             connections: limit(MAX_CONNECTIONS),
@@ -193,14 +193,14 @@ impl BrokerConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConnectionLimits {
     pub connections: Option<i32>,
-    /// New ones a second.
+    /// New connections per second.
     pub creation_rate: Option<i32>,
 }
 
-/// Options of one listener that may change while it is there, beside its keys and certificates.
+/// The options of an existing listener that can change, in addition to its keys and certificates.
 const LIMITS: [&str; 3] = [MAX_CONNECTIONS, MAX_CREATION_RATE, "num.network.threads"];
 
-/// Whether a broker that runs with `now` may go on with `wanted`.
+/// Checks that a running broker can change its config from `now` to `wanted`.
 pub(super) fn check_change(now: &BrokerConfig, wanted: &BrokerConfig) -> Result<(), InvalidConfig> {
     let is_same_map = now.listener_security_protocol_map == wanted.listener_security_protocol_map;
     if now.listeners == wanted.listeners && is_same_map {
@@ -227,7 +227,7 @@ pub(super) fn check_change(now: &BrokerConfig, wanted: &BrokerConfig) -> Result<
     Ok(())
 }
 
-/// What a listener keeps for as long as it is there.
+/// The options that cannot change while a listener exists.
 fn fixed<'a>(config: &'a BrokerConfig, listener: &str) -> BTreeMap<&'a str, &'a str> {
     let mut own = config.own_of(listener);
     own.retain(|option, _| {

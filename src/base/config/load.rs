@@ -17,10 +17,10 @@ use super::{
     BrokerConfig, Origin, environment, kafka_roles, listener_rules, properties, providers, security,
 };
 
-/// What Kafka listens on where its file does not say: who moves the file finds the server where it was.
+/// Kafka's default for `listeners`. A file that is migrated from Kafka keeps the same address.
 const KAFKAS_LISTENERS: &str = "PLAINTEXT://:9092";
 
-/// An unknown name that begins like this is always refused: it may be meant to keep someone out.
+/// An unknown option with one of these prefixes is always rejected, because it may be meant to restrict access.
 const GUARDED: [&str; 10] = [
     "allow.",
     "authorizer.",
@@ -50,7 +50,7 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
-    /// The option that is to blame.
+    /// The offending option.
     pub(super) fn key(&self) -> &str {
         match self {
             Self::Option { key, .. } => key,
@@ -59,14 +59,14 @@ impl ConfigError {
     }
 }
 
-/// The options of a file, if there is one, and of the command line.
+/// Loads the options from an optional file and the command line.
 pub fn load(file: Option<&Path>, set: &[String]) -> Result<BrokerConfig, ConfigError> {
     let (config, faults) = examine(file, set, &[]);
     faults.into_iter().next().map_or(Ok(config), Err)
 }
 
-/// The same with what variables of the environment say, which counts for more than the file and for less than the command line:
-/// the options as far as they can be taken, and everything that is wrong with them.
+/// Like `load`, but also reads environment variables, which override the file and are overridden by the command line. Returns the valid options
+/// and all errors.
 pub fn examine(
     file: Option<&Path>,
     set: &[String],
@@ -149,13 +149,13 @@ pub fn examine(
     (config, faults)
 }
 
-/// Whether a line is about an option that was refused, so that it may say nothing of its own: what is judged then is its default.
+/// Whether a message concerns a rejected option. It may then be spurious, because the option's default was checked instead.
 pub fn follows(line: &str, refused: &[ConfigError]) -> bool {
     let mut keys = refused.iter().map(ConfigError::key);
     keys.any(|key| !key.is_empty() && line.contains(key))
 }
 
-/// What a file sets for a client, as Kafka's tools take it with `--command-config`: names and values, references to secrets filled in.
+/// Reads a client properties file, as Kafka's tools do for `--command-config`. Returns names and values, with references to secrets resolved.
 pub fn client_options(file: &Path) -> Result<Vec<(String, String)>, ConfigError> {
     let mut settings = Settings::default();
     for (key, value) in read(file)?.1 {
@@ -179,7 +179,7 @@ enum Format {
 }
 
 impl Format {
-    /// By the file's name, else by what is in it: `log.dirs=/data` is no TOML, and no key of properties is quoted.
+    /// Detects the format by the file extension, or else by the contents: `log.dirs=/data` is not TOML, and properties keys are never quoted.
     fn of(path: &Path, bytes: &[u8]) -> Self {
         match path.extension().and_then(std::ffi::OsStr::to_str) {
             Some("toml") => return Format::Toml,
@@ -243,7 +243,7 @@ fn apply(config: &mut BrokerConfig, setting: &Setting, format: Format) -> Result
     if spec(name).is_none() && security::own_option(name).is_none() {
         let is_kafkas = format == Format::Properties && *origin == Origin::File;
         let option = without_effect(name, is_kafkas).map_err(refused)?;
-        // Nothing is no value of an option that would protect.
+        // An empty value enables no protection, so it needs no report.
         if !value.trim().is_empty() && !kafka_only::is_as_here(name, value) {
             config.note_without_effect(option);
         }
@@ -276,7 +276,7 @@ fn apply(config: &mut BrokerConfig, setting: &Setting, format: Format) -> Result
         })
 }
 
-/// An option that only Kafka has, or why it is taken for a mistake.
+/// Classifies an unknown option as Kafka-only, or returns why it is considered a mistake.
 fn without_effect(key: &str, is_kafkas: bool) -> Result<WithoutEffect, String> {
     let of_topics = || kafka_only::of_topics(key).filter(|_| is_kafkas);
     if let Some(option) = kafka_only::without_effect(key).or_else(of_topics) {
@@ -285,7 +285,7 @@ fn without_effect(key: &str, is_kafkas: bool) -> Result<WithoutEffect, String> {
     let protects = GUARDED.iter().any(|prefix| key.starts_with(prefix));
     let typo = if begins_as_an_option(key) { 4 } else { 2 };
     match nearest(key) {
-        // Kafka ignores names that it does not know, so its files collect options of plug-ins and of releases long gone.
+        // Kafka ignores unknown names, so its files accumulate options of plugins and old releases.
         Some((distance, _)) if is_kafkas && distance > typo && !protects => {
             Ok(kafka_only::of_a_plug_in(key))
         }
@@ -296,14 +296,14 @@ fn without_effect(key: &str, is_kafkas: bool) -> Result<WithoutEffect, String> {
     }
 }
 
-/// The most similar name of an option, and how different it is.
+/// The most similar option name, and its edit distance.
 pub(super) fn nearest(key: &str) -> Option<(usize, &'static str)> {
     let ours = BROKER_OPTIONS.iter().map(|spec| spec.name);
     let names = ours.chain(kafka_only::names());
     names.map(|name| (distance(name, key), name)).min()
 }
 
-/// Whether the first word is one that options begin with.
+/// Whether the key's first component is also that of a known option.
 fn begins_as_an_option(key: &str) -> bool {
     let first = |name: &str| name.split('.').next().map(str::to_owned);
     let mut ours = BROKER_OPTIONS.iter().map(|spec| spec.name);
@@ -311,7 +311,7 @@ fn begins_as_an_option(key: &str) -> bool {
         || kafka_only::names().any(|name| first(name) == first(key))
 }
 
-/// Levenshtein's.
+/// The Levenshtein distance.
 fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
@@ -331,7 +331,7 @@ fn distance(a: &str, b: &str) -> usize {
     row.last().copied().unwrap_or(0)
 }
 
-/// What no single option can tell.
+/// Checks the constraints that involve several options.
 fn together(config: &BrokerConfig) -> Vec<ConfigError> {
     let fault = |key: &str, reason: String| ConfigError::Option {
         key: key.to_owned(),
@@ -358,7 +358,7 @@ fn together(config: &BrokerConfig) -> Vec<ConfigError> {
     faults
 }
 
-/// What would protect and is not there must not be left out in silence.
+/// Unsupported security options must not be ignored silently.
 fn guards(config: &BrokerConfig) -> Vec<ConfigError> {
     let refused = config.without_effect().iter().filter_map(|option| {
         let reason = kafka_only::guard(option, config)?;

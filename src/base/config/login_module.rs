@@ -9,12 +9,12 @@ use super::stream_tokenizer::{StreamTokenizer, Token};
 
 const FLAGS: [&str; 4] = ["required", "requisite", "sufficient", "optional"];
 
-/// Options may be secrets: not to be shown.
+/// The options may be secrets, and must not be displayed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct LoginModule {
-    /// Its Java class.
+    /// The Java class name.
     pub class: String,
-    /// The last one of a name counts.
+    /// For a repeated name, the last value applies.
     pub options: BTreeMap<String, String>,
 }
 
@@ -37,7 +37,7 @@ impl LoginModule {
         }
     }
 
-    /// What stands between its class and its semicolon.
+    /// Parses the part between the class name and the semicolon.
     pub(super) fn behind(
         class: String,
         tokens: &mut StreamTokenizer<'_>,
@@ -62,7 +62,7 @@ impl LoginModule {
                     "login module options must have the form key=\"value\"; only plain words may omit the quotes",
                 );
             };
-            // Java keeps what is called by a number or a symbol, too, where nobody finds it.
+            // Java also accepts options named by a number or a symbol, but nothing can look them up.
             if let Token::Text(name) = name {
                 options.insert(name, value);
             }
@@ -70,7 +70,7 @@ impl LoginModule {
         Ok(Self { class, options })
     }
 
-    /// As it is parsed again. Not to be shown.
+    /// Serializes the module so that it can be parsed again. The result may contain secrets.
     pub(super) fn written(&self) -> String {
         let quoted = |text: &str| {
             let text = text.replace('\\', r"\\").replace('"', "\\\"");

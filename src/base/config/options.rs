@@ -2,21 +2,21 @@
 
 use super::value::{ConfigType, Unit};
 
-/// What values an option takes.
+/// The values that an option accepts.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Valid {
     Any,
     AtLeast(i64),
     Between(i64, i64),
     BetweenReal(f64, f64),
-    /// A level in the range, or the codec's own default.
+    /// A level in the range, or the codec's default.
     LevelOrDefault(i64, i64),
     /// A list or text that must not be empty.
     NonEmpty,
 }
 
 impl Valid {
-    /// As Kafka's documentation writes it.
+    /// In the notation of Kafka's documentation.
     pub fn describe(self) -> String {
         match self {
             Valid::Any => String::new(),
@@ -28,7 +28,7 @@ impl Valid {
         }
     }
 
-    /// Kafka's words for what is wrong.
+    /// The errors use Kafka's wording.
     pub(super) fn check(self, number: Option<f64>, shown: Option<&str>) -> Result<(), String> {
         let range = |min: f64, max: f64| match number {
             Some(n) if n < min => Err(format!("Value must be at least {min}")),
@@ -55,15 +55,15 @@ impl Valid {
     }
 }
 
-/// How an option can be changed while running.
+/// How an option can be changed dynamically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UpdateMode {
     ReadOnly,
     /// For one broker.
     PerBroker,
-    /// For one listener of one broker, by a name that begins with `listener.name.`.
+    /// For one listener of one broker, with the `listener.name.` prefix.
     PerListener,
-    /// For all, and for one.
+    /// For all brokers, or for one.
     ClusterWide,
 }
 
@@ -83,17 +83,17 @@ impl UpdateMode {
 pub struct OptionSpec {
     pub name: &'static str,
     pub config_type: ConfigType,
-    /// Empty where there is none.
+    /// Empty if there is no default.
     pub default: &'static str,
     pub valid: Valid,
     pub unit: Unit,
     pub update: UpdateMode,
-    /// Of a topic option: the broker options that give its default, first found first.
+    /// For a topic option, the broker options that provide its default, in order of precedence.
     pub synonyms: &'static [&'static str],
     pub doc: &'static str,
 }
 
-/// Options that Kafka keeps to itself: taken, but shown only where they are set.
+/// Kafka's internal options. They are accepted, but described only if they are set.
 const INTERNAL: &[&str] = &[
     "consumer.assignor.offload.enable",
     "group.consumer.regex.refresh.interval.ms",
@@ -121,7 +121,7 @@ impl OptionSpec {
     }
 }
 
-/// A value that an option does not take. Displays as Kafka's `ConfigException`.
+/// An invalid option value. Displays like Kafka's `ConfigException`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidConfig {
     #[error("Invalid value {value} for configuration {name}: {reason}")]
@@ -146,7 +146,7 @@ impl InvalidConfig {
     }
 }
 
-/// Makes of a table: the struct with its typed fields, the list of its rows, and access by name.
+/// Generates a struct with typed fields, a list of option specs, and access by name from a table of options.
 macro_rules! option_table {
     (
         $(#[$doc:meta])*
@@ -174,7 +174,7 @@ macro_rules! option_table {
         ];
 
         impl $fields {
-            /// `None`: no such option.
+            /// Returns `None` for an unknown option.
             #[allow(clippy::too_many_lines, reason = "a match table, one arm a row")]
             pub(super) fn set(
                 &mut self,
@@ -189,7 +189,7 @@ macro_rules! option_table {
                 }
             }
 
-            /// The value as text; `None` where there is none.
+            /// The value as text, or `None` if it is unset.
             #[allow(clippy::too_many_lines, reason = "a match table, one arm a row")]
             pub fn get(&self, name: &str) -> Option<String> {
                 match name {
@@ -214,7 +214,7 @@ pub(super) use option_table;
 
 use super::value::{OptionValue, Refusal};
 
-/// The value that plain text is, in Kafka's steps: first what type it is, then whether it is in its range.
+/// Parses a value in the same order as Kafka: first the type, and then the range.
 pub(super) fn parse<T: OptionValue>(
     name: &str,
     text: &str,
@@ -235,7 +235,7 @@ pub(super) fn parse<T: OptionValue>(
     Ok(value)
 }
 
-/// A row's default. Every one is parsed by a test.
+/// Parses an option's default. A test parses all of them.
 #[expect(
     clippy::panic,
     reason = "a default that its own type refuses is a bug in the table"

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// A text of a config that requests, records and images share instead of copying it.
+/// A config string that requests, records and metadata images share instead of copying.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConfigText(Arc<str>);
 
@@ -62,8 +62,7 @@ impl<'b, C> minicbor::Decode<'b, C> for ConfigText {
     }
 }
 
-/// Keys and their values, in the order of the keys. There are few of them, and a cluster may have millions of
-/// these: no map pays here.
+/// Key-value pairs, sorted by key. Each set is small and a cluster may have millions of sets, so a map would waste memory.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct ConfigOverrides(Vec<Pair>);
 
@@ -148,7 +147,7 @@ impl IntoIterator for ConfigOverrides {
     }
 }
 
-/// A key that comes twice has its last value.
+/// For a repeated key, the last value applies.
 impl<K: AsRef<str>, V: Into<ConfigText>> FromIterator<(K, V)> for ConfigOverrides {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(pairs: I) -> Self {
         let mut overrides = Self::new();

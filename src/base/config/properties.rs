@@ -3,14 +3,14 @@
 //! Each line has a key and a value, separated by `=`, `:` or whitespace. `#` or `!` starts a comment. A backslash at the end of a line
 //! continues the line; elsewhere it starts an escape. Trailing whitespace is part of the value.
 
-/// What no line can be read as.
+/// A line with a malformed Unicode escape.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: \\u needs four hexadecimal digits (write \\\\ for a literal backslash)")]
 pub struct BadEscape {
     pub line: usize,
 }
 
-/// Keys and values in the order of the file. A key that comes again is there again; to Java the last one counts.
+/// Returns the pairs in file order, including repeated keys. Java uses the last value of a key.
 pub fn parse(text: &str) -> Result<Vec<(String, String)>, BadEscape> {
     let mut pairs = Vec::new();
     for (line, logical) in logical_lines(text) {
@@ -25,7 +25,7 @@ fn is_space(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\x0c')
 }
 
-/// Lines without comments and empty ones, with what is behind a backslash appended, and the number of the first.
+/// The logical lines, each with the number of its first line. Drops comments and blank lines, and joins continuation lines.
 fn logical_lines(text: &str) -> Vec<(usize, String)> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut lines = text.split('\n').enumerate();
@@ -46,13 +46,13 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
     logical
 }
 
-/// Whether the last backslash is no half of two.
+/// Whether the line ends with an unescaped backslash.
 fn goes_on(line: &str) -> bool {
     let without = line.trim_end_matches('\\');
     (line.len() - without.len()) % 2 == 1
 }
 
-/// Before and behind the first separator that is not escaped.
+/// Splits at the first unescaped separator.
 fn split(line: &str) -> (&str, &str) {
     let mut escaped = false;
     let end = line.find(|c: char| {
@@ -66,9 +66,9 @@ fn split(line: &str) -> (&str, &str) {
     (key, rest.trim_start_matches(is_space))
 }
 
-/// `None`: a `\u` without its digits.
+/// Returns `None` for a `\u` without its digits.
 fn unescape(text: &str) -> Option<String> {
-    // Java's characters are units of UTF-16: one beyond them is written as two escapes.
+    // Java strings are UTF-16, so a character outside the BMP is written as two escapes.
     let mut units: Vec<u16> = Vec::with_capacity(text.len());
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
@@ -98,7 +98,7 @@ fn unescape(text: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// Each as `java.util.Properties.load` takes it.
+    /// The expected values are those of `java.util.Properties.load`.
     #[test]
     fn every_form_is_read_as_java_reads_it() {
         let table: &[(&str, &[(&str, &str)])] = &[

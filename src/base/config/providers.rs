@@ -24,7 +24,7 @@ enum Provider {
     Directory,
     /// `${name:VARIABLE}`
     Environment,
-    /// A class that only Java loads.
+    /// A custom Java class, which dohle cannot load.
     Foreign(String),
 }
 
@@ -38,13 +38,13 @@ impl Provider {
         }
     }
 
-    /// Why it has none is told in words that follow the reference.
+    /// The error text is meant to follow the reference.
     fn fetch(&self, path: &str, key: &str) -> Result<String, String> {
         match self {
             Self::File => {
                 let text = read(Path::new(path))?;
                 let pairs = properties::parse(&text).map_err(|error| format!("{path}: {error}"))?;
-                // The last one counts.
+                // The last value applies.
                 let mut pairs = pairs.into_iter().rev();
                 let found = pairs.find(|(name, _)| name == key);
                 found
@@ -74,8 +74,8 @@ pub(super) fn read(path: &Path) -> Result<String, String> {
     text::decode(&bytes, Unmarked::Utf8).map_err(|error| refused(error.to_string()))
 }
 
-/// Puts what the providers fetch in the place of what refers to it. A provider that did all it was named for is done with. What
-/// refers to nothing is set no longer, and told.
+/// Replaces provider references with their values. A provider that resolved all its references is removed from the settings. An option with an
+/// unresolvable reference is unset and reported.
 pub(super) fn fetch(settings: &mut Settings) -> Vec<ConfigError> {
     let names = items(settings.text(PROVIDERS).unwrap_or_default());
     let named = names.into_iter().filter(|name| !name.is_empty());
@@ -155,7 +155,7 @@ mod tests {
         }
     }
 
-    /// One provider of each kind, and a value that may refer to them.
+    /// Resolves a value with one provider of each kind.
     fn value(value: &str) -> Result<String, String> {
         let class = |kind: &str| format!("{KAFKAS}.{kind}ConfigProvider");
         let settings = fetched(&[

@@ -9,7 +9,7 @@ use super::value::ConfigType;
 use super::{BrokerConfig, Origin, kafka_only};
 use crate::url_credentials::hide_in_option;
 
-/// Every option with its default, as comments in a file that can be used as it is.
+/// A usable config file that lists every option and its default in comments.
 pub fn reference() -> String {
     let mut text = String::from(
         "# All dohle options and their defaults. Generated from the options table.\n\
@@ -61,7 +61,7 @@ pub fn reference() -> String {
     text
 }
 
-/// A name as a key of TOML: in quotes where the names of others begin with it, which would make a table of it.
+/// Formats a name as a TOML key. It is quoted if it is a prefix of other names, because TOML would otherwise treat it as a table.
 fn key(name: &str) -> String {
     let begins = |other: &str| {
         let rest = other.strip_prefix(name);
@@ -73,14 +73,14 @@ fn key(name: &str) -> String {
     }
 }
 
-/// A string of TOML on one line. Rust's own escapes, such as `\u{308}`, are not valid there; those of JSON are.
+/// A single-line TOML string. JSON's escapes are valid in TOML, but Rust's, such as `\u{308}`, are not.
 fn quoted(value: &str) -> String {
     let json = serde_json::Value::from(value).to_string();
     json.replace('\x7f', "\\u007f")
 }
 
-/// One line an option: name, value, default, unit, origin; then what was set without effect. It is a file that has the same options, but for
-/// secrets, which are not in it.
+/// One line per option, with its name, value, default, unit and origin, followed by the options without effect. The output is a config file
+/// with the same options, except that secrets are omitted.
 pub fn listing(config: &BrokerConfig) -> String {
     let mut text = String::new();
     for spec in BROKER_OPTIONS {

@@ -7,10 +7,10 @@ use super::listener::SecurityProtocol;
 use super::options::{InvalidConfig, OptionSpec};
 use super::value::{ConfigType, OptionValue, Refusal, trim};
 
-/// What every option of one listener begins with.
+/// The prefix of per-listener options.
 pub const LISTENER_PREFIX: &str = "listener.name.";
 
-/// Whose options the pages have, where they have some of their own: `listener.name.http.ssl.keystore.location`.
+/// The listener name for the HTTP server's own options, as in `listener.name.http.ssl.keystore.location`.
 pub const PAGES: &str = "http";
 
 /// `ssl.client.auth`.
@@ -51,7 +51,7 @@ impl OptionValue for ClientAuth {
 /// `authorizer.class.name`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AuthorizerClass {
-    /// Nobody is asked.
+    /// Authorization is disabled.
     None,
     Standard,
 }
@@ -77,12 +77,12 @@ impl OptionValue for AuthorizerClass {
     }
 }
 
-/// `sasl.server.callback.handler.class`, as far as there is a choice: who judges the tokens of OAUTHBEARER.
+/// The supported values of `sasl.server.callback.handler.class`, which selects how OAUTHBEARER tokens are validated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TokenJudge {
-    /// They are signed by a key that is believed.
+    /// Tokens must be signed by a trusted key.
     Signed,
-    /// They are believed as they are.
+    /// Tokens are accepted without a signature.
     Unsecured,
 }
 
@@ -126,17 +126,17 @@ impl OptionValue for SecurityProtocol {
     }
 }
 
-/// `listener.name.<listener>.<option>`, taken apart.
+/// The parts of `listener.name.<listener>.<option>`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct OwnOption<'a> {
-    /// In small letters, else no listener is meant: so Kafka has it.
+    /// Must be in lowercase to match a listener, as in Kafka.
     pub(super) listener: &'a str,
-    /// In small letters; only some options are told apart by it.
+    /// In lowercase. Only some options can be set per mechanism.
     pub(super) mechanism: Option<&'a str>,
     pub(super) spec: &'static OptionSpec,
 }
 
-/// `None`: not an option that a listener can have of its own.
+/// Returns `None` if the option cannot be set per listener.
 pub(super) fn own_option(name: &str) -> Option<OwnOption<'_>> {
     let (listener, option) = name.strip_prefix(LISTENER_PREFIX)?.split_once('.')?;
     let is_own = |option: &str| {
@@ -172,13 +172,12 @@ const REAUTH: &str = "connections.max.reauth.ms";
 const CALLBACK: &str = "sasl.server.callback.handler.class";
 const OAUTH: &str = "sasl.oauthbearer.";
 
-/// What `listener.name.<listener>.<option>` is a value of.
+/// The option that `listener.name.<listener>.<option>` sets.
 pub fn option_of_listener(name: &str) -> Option<&'static OptionSpec> {
     own_option(name).map(|own| own.spec)
 }
 
-/// The options as they apply to one listener and one of its mechanisms: what was set for it alone comes after what
-/// holds for all.
+/// The effective options of one listener and one of its mechanisms. Per-listener values override the global ones.
 pub(super) fn for_listener<'a>(
     options: &BrokerOptions,
     own: impl Iterator<Item = (&'a str, &'a str)> + Clone,
@@ -189,7 +188,7 @@ pub(super) fn for_listener<'a>(
     let protocol = options.listener_security_protocol_map.get(listener);
     let is_pages = protocol.is_none() && listener == PAGES;
     if protocol == Some(SecurityProtocol::SaslSsl) || is_pages {
-        // Who logs in need not show a certificate, too, and who probes has none, unless this very listener says so.
+        // SASL clients need no certificate and health probes have none, so only a per-listener setting requires one.
         options.ssl_client_auth = ClientAuth::None;
     }
     for with_mechanism in [false, true] {
@@ -205,7 +204,7 @@ pub(super) fn for_listener<'a>(
                 }
             };
             if applies && option.listener == listener.to_ascii_lowercase() {
-                // It was taken when it was set.
+                // The value was validated when it was set.
                 let _ = options.set(option.spec.name, value);
             }
         }
@@ -214,8 +213,7 @@ pub(super) fn for_listener<'a>(
 }
 
 impl BrokerConfig {
-    /// What an option is called where it stands that holds for a listener and one of its mechanisms: by its plain name, if it is set for
-    /// all of them.
+    /// The name under which the effective value of an option is set for a listener and mechanism. It is the plain name if the global value applies.
     pub fn name_where_set(&self, listener: &str, mechanism: Option<&str>, option: &str) -> String {
         let is_asked = |of: &str| mechanism.is_some_and(|asked| asked.to_ascii_lowercase() == of);
         let is_wanted = |own: &OwnOption<'_>| {
@@ -231,7 +229,7 @@ impl BrokerConfig {
     }
 }
 
-/// Whether a value set for one listener is one that the option takes.
+/// Validates the value of a per-listener option.
 pub(super) fn check_own(name: &str, value: &str) -> Result<(), InvalidConfig> {
     let set = |own: OwnOption<'_>| {
         let outcome = BrokerOptions::default().set(own.spec.name, value);

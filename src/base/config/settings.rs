@@ -9,7 +9,7 @@ pub(super) struct Setting {
     pub origin: Origin,
 }
 
-/// In the order in which it was said. The command line wins over a file, what comes later over what came earlier.
+/// Settings in the order in which they were given. The command line overrides a file, and later values override earlier ones.
 #[derive(Debug, Default)]
 pub(super) struct Settings(Vec<Setting>);
 
@@ -33,7 +33,7 @@ impl Settings {
         self.0.iter().find(|setting| setting.name == name)
     }
 
-    /// What was set to something.
+    /// The value of an option, unless it is empty.
     pub fn text(&self, name: &str) -> Option<&str> {
         let value = self.get(name)?.value.trim();
         (!value.is_empty()).then_some(value)

@@ -8,9 +8,9 @@ use std::str::Chars;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Token {
-    /// A word, or what was in quotes.
+    /// A word or a quoted string.
     Text(String),
-    /// Java keeps it as a number: it is no text.
+    /// Java parses this as a number, not as a string.
     Number,
     Symbol(char),
 }
@@ -46,7 +46,7 @@ impl<'a> StreamTokenizer<'a> {
         Token::Text(word)
     }
 
-    /// Up to the same quote, or to the end of the line.
+    /// Reads up to the matching quote, or to the end of the line.
     fn quoted(&mut self, quote: char) -> Token {
         let mut text = String::new();
         while let Some(c) = self.0.next_if(|c| !['\n', '\r'].contains(c)) {
@@ -63,7 +63,7 @@ impl<'a> StreamTokenizer<'a> {
         let c = self.0.next()?;
         Some(match c {
             '0'..='7' => {
-                // Three digits where that fits a byte.
+                // Three octal digits, if the value fits in a byte.
                 let most = if c <= '3' { 2 } else { 1 };
                 let mut code = c.to_digit(8)?;
                 for _ in 0..most {
@@ -85,9 +85,9 @@ impl<'a> StreamTokenizer<'a> {
         })
     }
 
-    /// Behind a slash.
+    /// Skips a comment, after its first slash.
     fn comment(&mut self) {
-        // The character behind a slash alone is never looked at, be it the end of the line.
+        // The character after a single slash is always skipped, even if it is a line break.
         if self.0.next() != Some('*') {
             self.skip_while(|c| !['\n', '\r'].contains(&c));
             return;
@@ -106,7 +106,7 @@ fn begins_number(c: char) -> bool {
     c.is_ascii_digit() || c == '.' || c == '-'
 }
 
-/// Between ASCII and what Latin-1 prints there is nothing that a word is made of.
+/// The control characters between ASCII and printable Latin-1 are not word characters.
 fn is_letter(c: char) -> bool {
     c.is_ascii_alphabetic() || c == '_' || c == '$' || c >= '\u{a0}'
 }

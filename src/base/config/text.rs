@@ -1,6 +1,6 @@
 //! Decodes a configuration file as UTF-8 or UTF-16, with or without a byte-order mark, or as ISO-8859-1 if the format allows it.
 
-/// Why a file is no text. It follows the file's name.
+/// Why a file is not text. The message is meant to follow the file's name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotText {
     #[error(
@@ -13,11 +13,11 @@ pub enum NotText {
     Binary,
 }
 
-/// What text is without a mark that says so.
+/// The encoding to assume for text without a byte order mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unmarked {
     Utf8,
-    /// As Java reads properties. What is UTF-8 all the same is taken for it: nobody writes `Ã¶` and means it.
+    /// Java's encoding for properties. Valid UTF-8 is still read as UTF-8, because nobody writes `Ã¶` on purpose.
     Latin1,
 }
 
@@ -26,7 +26,7 @@ pub fn decode(bytes: &[u8], unmarked: Unmarked) -> Result<String, NotText> {
         [0xEF, 0xBB, 0xBF, text @ ..] => return utf8(text, Unmarked::Utf8),
         [0xFF, 0xFE, text @ ..] => Some((text, u16::from_le_bytes as fn([u8; 2]) -> u16)),
         [0xFE, 0xFF, text @ ..] => Some((text, u16::from_be_bytes as _)),
-        // No option file begins with a zero: two in a row are one character of ASCII.
+        // No config file starts with a NUL byte, so this pair is an ASCII character in UTF-16.
         [1..=255, 0, ..] => Some((bytes, u16::from_le_bytes as _)),
         [0, 1..=255, ..] => Some((bytes, u16::from_be_bytes as _)),
         _ => None,

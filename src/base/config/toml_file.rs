@@ -3,9 +3,9 @@
 use super::broker_options::BROKER_OPTIONS;
 use super::load::ConfigError;
 
-/// Names and values in the order of their names.
+/// Returns names and values, sorted by name.
 pub(super) fn parse(text: &str) -> Result<Vec<(String, String)>, TomlError> {
-    // Some editors end lines with a carriage return alone, which TOML does not know.
+    // Some editors end lines with a bare carriage return, which TOML does not allow.
     let text = &text.replace("\r\n", "\n").replace('\r', "\n");
     let table: toml::Table = text
         .parse()
@@ -15,13 +15,13 @@ pub(super) fn parse(text: &str) -> Result<Vec<(String, String)>, TomlError> {
     Ok(pairs)
 }
 
-/// A file that is no TOML, or a value that no option has.
+/// Invalid TOML, or a value that no option accepts.
 pub(super) enum TomlError {
     Syntax(String),
     Option(ConfigError),
 }
 
-/// The line, what is wrong with it, and what TOML cannot know: that a name is also the beginning of another.
+/// Describes the line and its error. Adds a hint that the TOML parser cannot give: that one option name is a prefix of another.
 fn syntax_error(text: &str, error: &toml::de::Error) -> String {
     let at = error.span().map_or(0, |span| span.start);
     let before = text.get(..at).unwrap_or(text);
@@ -42,7 +42,7 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> String {
     format!("line {}: {}{hint}", index + 1, error.message())
 }
 
-/// `log.dirs = …` makes tables of a dotted key: back to one key.
+/// TOML turns a dotted key such as `log.dirs` into nested tables. This restores the single key.
 fn flatten(
     prefix: &str,
     table: &toml::Table,

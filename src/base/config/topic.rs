@@ -14,8 +14,7 @@ pub fn spec(name: &str) -> Option<&'static OptionSpec> {
         .find(|spec| spec.name == name)
 }
 
-/// Whether everything that a topic sets is known and valid, each by itself and together. In Kafka's order: a name
-/// that nobody knows before a value.
+/// Checks that a topic's overrides are known and valid, individually and in combination. As in Kafka, unknown names are reported before invalid values.
 pub fn validate(overrides: &ConfigOverrides) -> Result<(), InvalidConfig> {
     if let Some(unknown) = overrides.keys().find(|name| spec(name).is_none()) {
         return Err(InvalidConfig::UnknownTopicOption(unknown.to_string()));
@@ -45,7 +44,7 @@ pub fn validate_beside(
     together(&resolve(broker, overrides))
 }
 
-/// What Kafka's `LogConfig` checks of options that bound each other.
+/// The checks of Kafka's `LogConfig` that involve several options.
 fn together(config: &TopicConfig) -> Result<(), InvalidConfig> {
     if config.min_compaction_lag_ms > config.max_compaction_lag_ms {
         return Err(InvalidConfig::Other(format!(
@@ -56,23 +55,23 @@ fn together(config: &TopicConfig) -> Result<(), InvalidConfig> {
     Ok(())
 }
 
-/// The options of a topic as they apply: its own, else the broker's, else the default.
+/// A topic's effective options: its own override, or else the broker's value, or else the default.
 pub fn resolve(broker: &BrokerConfig, overrides: &ConfigOverrides) -> TopicConfig {
     let mut config = TopicConfig::default();
     for spec in TOPIC_OPTIONS {
         if let Some((_, value)) = broker_default(broker, spec) {
-            // What the broker's own table took may lie outside a topic's range: then the default stays.
+            // A valid broker value may be outside the topic option's range. The default then applies.
             let _ = config.set(spec.name, &value);
         }
     }
     for (name, value) in overrides {
-        // Checked when it was set; what an older version let through is left at its default.
+        // The value was validated when it was set. If only an older version accepted it, the default applies.
         let _ = config.set(name, value);
     }
     config
 }
 
-/// The broker option that gives a topic option its default, and the value in the topic option's unit.
+/// The broker option that provides a topic option's default, and its value in the topic option's unit.
 pub(super) fn broker_default(
     broker: &BrokerConfig,
     spec: &OptionSpec,
@@ -81,7 +80,7 @@ pub(super) fn broker_default(
         let value = broker.get(name)?;
         let from = super::broker::spec(name).map_or(Unit::None, |spec| spec.unit);
         let value = in_unit(&value, from, spec.unit);
-        // To a broker every negative retention is «for ever».
+        // In a broker option, any negative retention means unlimited.
         let is_endless = spec.name == "retention.ms" && value.starts_with('-');
         Some((*name, if is_endless { "-1".to_owned() } else { value }))
     })
@@ -100,7 +99,7 @@ fn in_unit(value: &str, from: Unit, to: Unit) -> String {
 }
 
 impl TopicConfig {
-    /// Whether something that replicas have to do before a record is acknowledged is new.
+    /// Whether this config adds a requirement that replicas must meet before a record is acknowledged.
     pub fn is_stricter_than(&self, before: &Self) -> bool {
         self.min_insync_replicas > before.min_insync_replicas
             || self.durable_acks && !before.durable_acks

@@ -7,7 +7,7 @@ use super::options::option_table;
 use super::value::{CleanupPolicy, CompressionType, ThrottledReplicas, TimestampType};
 
 option_table! {
-    /// A topic's options as they apply.
+    /// A topic's effective options.
     pub struct TOPIC_OPTIONS as TopicConfig {
         cleanup_policy: CleanupPolicy = "cleanup.policy" "delete" Any, None, ClusterWide, ["log.cleanup.policy"] "How old data is removed: delete removes old segments, and compact keeps only the latest record for each key. Use compact,delete for both.";
         compression_gzip_level: i32 = "compression.gzip.level" "-1" LevelOrDefault(1, 9), None, ClusterWide, ["compression.gzip.level"] "The gzip level used when the broker recompresses batches. -1 selects gzip's default level.";

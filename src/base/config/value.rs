@@ -7,7 +7,7 @@ use regex::Regex;
 
 use crate::types::{NodeId, PartitionId};
 
-/// How Kafka's DescribeConfigs names types.
+/// The types that Kafka's DescribeConfigs reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(i8)]
 pub enum ConfigType {
@@ -40,7 +40,7 @@ impl ConfigType {
     }
 }
 
-/// What a plain number counts; other units may be written behind it.
+/// The unit of a plain number. A suffix can specify another unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
     None,
@@ -63,7 +63,7 @@ impl Unit {
         }
     }
 
-    /// How people write such a value; nothing where a number is all there is.
+    /// A hint on how to write such a value. Empty if it is always a plain number.
     pub(super) fn written(self) -> &'static str {
         match self {
             Unit::None => "",
@@ -86,9 +86,8 @@ impl Unit {
     }
 }
 
-/// Rewrites `7d` or `1GiB` as the plain number of the option's own unit. Only what people write takes units: a
-/// file, a command line; over the wire a number is plain, as in Kafka. Text without a known unit behind a number
-/// is left as it is, for the type to judge.
+/// Converts `7d` or `1GiB` to a plain number in the option's unit. Units are accepted only in files and on the command line. On the wire,
+/// numbers are plain, as in Kafka. Text without a known unit suffix is returned unchanged, for the type's parser to check.
 #[doc(hidden)]
 pub fn without_unit(text: &str, unit: Unit) -> Result<String, String> {
     let trimmed = text.trim();
@@ -112,7 +111,7 @@ pub fn without_unit(text: &str, unit: Unit) -> Result<String, String> {
     }
 }
 
-/// `1.5` is 15 over 10.
+/// Parses a decimal as a fraction: `1.5` is 15 over 10.
 fn decimal(text: &str) -> Option<(i128, i128)> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let scale = 10i128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
@@ -148,16 +147,16 @@ fn ms_in(suffix: &str) -> Option<i64> {
     })
 }
 
-/// Why text is no value of an option: the parts of Kafka's message.
+/// Why a text is not a valid option value, as the parts of Kafka's message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// «Invalid value *the text as it came* for configuration …: *this*».
+    /// "Invalid value *original text* for configuration …: *this*".
     Text(String),
-    /// The same of a value as it was understood.
+    /// The same message, with the parsed value.
     Value { value: String, reason: String },
-    /// «Invalid value *value* for configuration X: X *form*».
+    /// "Invalid value *value* for configuration X: X *form*".
     Form { value: String, form: &'static str },
-    /// «Configuration 'X' *this*».
+    /// "Configuration 'X' *this*".
     Of(&'static str),
 }
 
@@ -176,13 +175,13 @@ pub(super) trait OptionValue: Sized {
     fn number(&self) -> Option<f64> {
         None
     }
-    /// The value of an option that nobody sets and that has no default.
+    /// The value of an unset option that has no default.
     fn unset() -> Option<Self> {
         None
     }
 }
 
-/// As Java's `trim`: control characters go, too.
+/// Like Java's `trim`, this also removes control characters.
 pub(super) fn trim(text: &str) -> &str {
     text.trim_matches(|c| c <= ' ')
 }
@@ -210,7 +209,7 @@ number!(i16, Short);
 number!(i32, Int);
 number!(i64, Long);
 
-/// As Java reads and writes it.
+/// Parsed and formatted as in Java.
 impl OptionValue for f64 {
     const TYPE: ConfigType = ConfigType::Double;
     fn parse(text: &str) -> Result<Self, Refusal> {
@@ -300,7 +299,7 @@ impl<T: OptionValue> OptionValue for Option<T> {
     }
 }
 
-/// The items of a list as Kafka splits it: an item may be empty, a list that is empty has none.
+/// Splits a list as Kafka does. An item may be empty, but an empty string has no items.
 pub(super) fn items(text: &str) -> Vec<&str> {
     match trim(text) {
         "" => Vec::new(),
@@ -310,7 +309,7 @@ pub(super) fn items(text: &str) -> Vec<&str> {
 
 const NOT_EMPTY: &str = "values must not be empty.";
 
-/// Lists whose items count once: what comes again is dropped, and none may be empty.
+/// Splits a list, drops duplicates, and rejects empty items.
 pub(super) fn distinct(text: &str) -> Result<Vec<&str>, Refusal> {
     let mut kept: Vec<&str> = Vec::new();
     for item in items(text) {
@@ -372,7 +371,7 @@ pub struct ThrottledReplicas {
 }
 
 impl ThrottledReplicas {
-    /// Whether the replica of a partition on a broker is one of them.
+    /// Whether the list includes this partition's replica on this broker.
     pub fn has(&self, partition: PartitionId, broker: NodeId) -> bool {
         self.all || !self.replicas.is_empty() && self.replicas.contains(&(partition.0, broker.0))
     }
@@ -395,7 +394,7 @@ impl OptionValue for ThrottledReplicas {
             });
         }
         let pairs = items.iter().filter_map(|item| item.split_once(':'));
-        // No partition and no broker has a number that does not fit.
+        // A number that overflows matches no partition or broker.
         let replicas = pairs.filter_map(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
         Ok(Self {
             all,
@@ -408,7 +407,7 @@ impl OptionValue for ThrottledReplicas {
     }
 }
 
-/// `cleanup.policy`. Neither: records stay for ever.
+/// `cleanup.policy`. With neither policy, records are retained forever.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CleanupPolicy {
     pub compact: bool,
@@ -488,7 +487,7 @@ choice! {
     }
     "uncompressed, zstd, lz4, snappy, gzip, producer"
 }
-/// `group.consumer.migration.policy`, in any case.
+/// `group.consumer.migration.policy`, which is case-insensitive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum MigrationPolicy {
     Disabled,
@@ -505,7 +504,7 @@ impl MigrationPolicy {
         ("bidirectional", MigrationPolicy::Bidirectional),
     ];
 
-    /// From classic to consumer.
+    /// Whether a classic group may become a consumer group.
     pub fn allows_upgrade(self) -> bool {
         matches!(self, Self::Upgrade | Self::Bidirectional)
     }
@@ -549,7 +548,7 @@ choice! {
 pub struct TopicPattern(Regex);
 
 impl TopicPattern {
-    /// What is wrong with it is said in words.
+    /// The error is a human-readable message.
     pub fn new(text: &str) -> Result<Self, String> {
         let whole = Regex::new(&format!("^(?:{})$", trim(text)));
         whole.map(Self).map_err(|error| {

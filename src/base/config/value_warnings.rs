@@ -7,7 +7,7 @@ use super::value::ConfigType;
 use super::{BrokerConfig, Origin};
 use crate::url_credentials::hide_in_option;
 
-/// Options whose value is a name in the file system, or several.
+/// Options whose value is one or more paths.
 const PATHS: [&str; 4] = [
     "log.dirs",
     "ssl.keystore.location",
@@ -15,13 +15,13 @@ const PATHS: [&str; 4] = [
     "ensemble.secret.file",
 ];
 
-/// Secrets that are texts of several words.
+/// Secrets that consist of several words.
 const TEXTS: [&str; 2] = ["sasl.jaas.config", "scram.first.users"];
 
-/// How templates begin and end a value that is to be filled in.
+/// The delimiters of template placeholders.
 const TEMPLATES: [(&str, &str); 3] = [("${", "}"), ("{{", "}}"), ("<%", "%>")];
 
-/// A line for each, which begins with the option. No secret is in it.
+/// One warning per suspicious value. Each starts with the option's name, and contains no secret.
 pub fn doubts(config: &BrokerConfig) -> Vec<String> {
     let set = BROKER_OPTIONS.iter().filter_map(|spec| {
         let (_, value) = config.static_value(spec.name)?;
@@ -51,7 +51,7 @@ pub fn doubts(config: &BrokerConfig) -> Vec<String> {
         .collect()
 }
 
-/// Kafka's images read a variable as a line of Java properties. Here its value is taken as it is.
+/// Kafka's images parse a variable as a line of Java properties, but dohle does not unescape backslashes.
 fn doubled_backslashes(config: &BrokerConfig) -> impl Iterator<Item = String> {
     let names = config.set_by(Origin::Environment).into_iter();
     names.filter_map(|name| {
@@ -96,7 +96,7 @@ fn doubt(option: &str, value: &str) -> Option<&'static str> {
     }
 }
 
-/// Those whom nobody can be. Kafka does not start with some of them.
+/// Warns about entries that can match no principal. Kafka refuses to start with some of them.
 fn super_users(value: &str, has_groups: bool) -> impl Iterator<Item = String> {
     let begins = |user: &str| {
         let kind = user.trim_start().split_once(':');

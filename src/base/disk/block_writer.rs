@@ -8,24 +8,24 @@ use std::sync::Arc;
 
 use super::storage::File;
 
-/// What every file system and disk takes.
+/// A block size that every file system and disk accepts.
 pub const BLOCK_BYTES: usize = 4096;
-/// What a longer write took is given back.
+/// Buffer memory above this size is released after a large write.
 const KEPT_BYTES: usize = 8 << 20;
 
-/// Writes behind what a file has.
+/// Appends to a file in whole blocks.
 #[derive(Debug)]
 pub struct BlockWriter {
     file: Arc<dyn File>,
-    /// Where in the file the buffer begins.
+    /// The file position at which the buffer starts.
     base: u64,
     buffer: BlockBuffer,
-    /// So much of the buffer the file has already.
+    /// The number of buffered bytes that are already in the file.
     written: usize,
 }
 
 impl BlockWriter {
-    /// Goes on behind what counts in the file.
+    /// Resumes writing after `so_far`, the file's valid contents.
     pub fn behind(file: Arc<dyn File>, so_far: &[u8]) -> Self {
         let base = so_far.len() - so_far.len() % BLOCK_BYTES;
         let mut buffer = BlockBuffer::default();
@@ -42,7 +42,7 @@ impl BlockWriter {
         &*self.file
     }
 
-    /// Behind everything that was written.
+    /// The end of the written data.
     pub fn position(&self) -> u64 {
         self.base + self.written as u64
     }
@@ -52,14 +52,14 @@ impl BlockWriter {
         self.buffer.extend(bytes);
     }
 
-    /// Adds zeroes to the next write, to be filled.
+    /// Adds zeros to the next write, for the caller to fill in.
     pub fn push_zeroes(&mut self, len: usize) -> &mut [u8] {
         let from = self.buffer.len();
         self.buffer.resize(from + len);
         self.buffer.get_mut(from)
     }
 
-    /// What the next write will bring.
+    /// The bytes of the next write.
     pub fn pushed(&mut self) -> &mut [u8] {
         self.buffer.get_mut(self.written)
     }
@@ -69,8 +69,8 @@ impl BlockWriter {
         self.buffer.resize(self.written);
     }
 
-    /// Writes what was pushed, and at least so many zeroes behind it; gives where they end. What cannot be written is
-    /// forgotten. Durable once the file is synced.
+    /// Writes the pushed bytes, followed by at least `zeroes` zeros, and returns where the zeros end. On failure, the pushed bytes are
+    /// discarded. The data is durable once the file is synced.
     pub fn write(&mut self, zeroes: usize) -> io::Result<u64> {
         let end = self.buffer.len();
         let whole = (end + zeroes).next_multiple_of(BLOCK_BYTES);
@@ -90,11 +90,11 @@ impl BlockWriter {
     }
 }
 
-/// Bytes that begin at a block of memory.
+/// A block-aligned buffer.
 #[derive(Debug, Default)]
 struct BlockBuffer {
     bytes: Vec<u8>,
-    /// What lies before the block.
+    /// The padding before the aligned start.
     start: usize,
 }
 
@@ -117,7 +117,7 @@ impl BlockBuffer {
         self.bytes.resize(self.start + len, 0);
     }
 
-    /// Memory never moves but here.
+    /// Grows the buffer explicitly, because an implicit reallocation would break the alignment.
     fn reserve(&mut self, more: usize) {
         let needed = self.len() + more;
         if self.start + needed > self.bytes.capacity() {
@@ -125,7 +125,7 @@ impl BlockBuffer {
         }
     }
 
-    /// Less than a block.
+    /// Keeps only `range`, which is shorter than a block.
     fn keep(&mut self, range: std::ops::Range<usize>) {
         if self.bytes.capacity() > KEPT_BYTES + 2 * BLOCK_BYTES {
             self.move_to(BLOCK_BYTES, range);
@@ -158,7 +158,7 @@ mod tests {
     use super::super::storage::{OpenMode, RealStorage, Storage, read_exact_at};
     use super::*;
 
-    /// Takes nothing but whole blocks.
+    /// A file that accepts only whole blocks.
     #[derive(Debug, Default)]
     struct Blocks {
         bytes: Mutex<Vec<u8>>,
@@ -306,7 +306,7 @@ mod tests {
             read,
             (0..3).flat_map(|s| pattern(s, 3000)).collect::<Vec<_>>()
         );
-        // A write that is no whole block is made all the same.
+        // An unaligned write still succeeds.
         let odd = unbuffered(&path).unwrap();
         odd.write_at(&mut [IoSlice::new(b"odd")], 8999).unwrap();
         assert_eq!(file.len().unwrap(), 3 * BLOCK_BYTES as u64);

@@ -29,7 +29,7 @@ struct State {
     pages: BTreeSet<(PathBuf, u64)>,
     held: bool,
     waiting: usize,
-    /// Threads that asked the disk, by name, and how often.
+    /// The number of disk accesses, by thread name.
     asked: BTreeMap<String, usize>,
     /// Reads fail.
     broken: bool,
@@ -42,12 +42,12 @@ struct Disk {
 }
 
 impl Disk {
-    /// The disk is asked: waits while it is held.
+    /// Records a disk access, and blocks while the disk is stalled.
     fn ask(&self, learn: impl FnOnce(&mut State)) -> io::Result<()> {
         let mut state = self.state.lock();
         let thread = std::thread::current();
         let name = thread.name().unwrap_or_default().to_owned();
-        // Others would hang, and the test with them.
+        // Any other thread would hang, and so would the test.
         assert!(
             !state.held || name == "cold-read",
             "{name} waits for the disk"
@@ -85,7 +85,7 @@ impl Default for ColdStorage {
 }
 
 impl ColdStorage {
-    /// Nothing is open or in memory any more.
+    /// Closes all files and drops the page cache.
     pub fn forget(&self) {
         for _ in 0..2 {
             self.open.close_idle();
@@ -94,12 +94,12 @@ impl ColdStorage {
         self.forget_pages();
     }
 
-    /// Files stay open.
+    /// Drops the page cache, but keeps files open.
     pub fn forget_pages(&self) {
         self.disk.state.lock().pages.clear();
     }
 
-    /// From here on the disk answers nobody.
+    /// Stalls the disk.
     pub fn hold(&self) {
         self.disk.state.lock().held = true;
     }
@@ -113,7 +113,7 @@ impl ColdStorage {
         self.disk.state.lock().broken = true;
     }
 
-    /// Returns when so many threads wait for the held disk.
+    /// Waits until `threads` threads are blocked on the stalled disk.
     pub fn wait_for_waiting(&self, threads: usize) {
         let mut state = self.disk.state.lock();
         while state.waiting < threads {
@@ -121,7 +121,7 @@ impl ColdStorage {
         }
     }
 
-    /// Who asked the disk since this was last called, and how often.
+    /// The number of disk accesses per thread since the last call.
     pub fn take_asked(&self) -> BTreeMap<String, usize> {
         std::mem::take(&mut self.disk.state.lock().asked)
     }
@@ -135,7 +135,7 @@ struct ColdFile {
 }
 
 impl ColdFile {
-    /// The pages of a range, as far as the file goes.
+    /// The pages of a range, up to the end of the file.
     fn pages(&self, position: u64, len: u64) -> io::Result<Vec<(PathBuf, u64)>> {
         let end = self.inner.len()?.min(position + len);
         let pages = position / PAGE..end.div_ceil(PAGE).max(position / PAGE);

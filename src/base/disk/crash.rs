@@ -30,18 +30,18 @@ const SECTOR_BYTES: usize = 512;
 pub enum CrashOutcome {
     Nothing,
     Everything,
-    /// Some of it, the same for the same seed.
+    /// A pseudorandom part survives, determined by the seed.
     Seed(u64),
 }
 
 impl CrashOutcome {
-    /// Whether the next thing survives.
+    /// Whether the next unsynced change survives.
     fn strikes(&mut self) -> bool {
         match self {
             CrashOutcome::Nothing => false,
             CrashOutcome::Everything => true,
             CrashOutcome::Seed(state) => {
-                // xorshift: any state but 0.
+                // xorshift, which needs a nonzero state.
                 *state ^= *state << 13;
                 *state ^= *state >> 7;
                 *state ^= *state << 17;
@@ -153,9 +153,9 @@ struct Disk {
     names: Names,
     contents: Vec<Vec<u8>>,
     steps: Vec<Step>,
-    /// No step is taken from here on: the disk has failed.
+    /// The step from which the disk fails every change.
     fails_after: Option<usize>,
-    /// Of any kind, reads too.
+    /// The number of calls of any kind, including reads.
     calls: usize,
 }
 
@@ -191,7 +191,7 @@ impl Change {
             Change::Write(position, bytes) => {
                 let mut at = *position;
                 let mut rest = bytes.as_slice();
-                // The length may have come without the bytes.
+                // The new length may have reached the disk without the data.
                 if luck.strikes() && to.len() < at + rest.len() {
                     to.resize(at + rest.len(), 0);
                 }
@@ -212,17 +212,17 @@ impl Change {
     }
 }
 
-/// Files in memory whose history is kept.
+/// In-memory files that record their history.
 #[derive(Debug, Default, Clone)]
 pub struct CrashStorage(Arc<Mutex<Disk>>);
 
 impl CrashStorage {
-    /// How many steps were taken.
+    /// The number of steps so far.
     pub fn steps(&self) -> usize {
         self.0.lock().steps.len()
     }
 
-    /// How often something was synced.
+    /// The number of syncs so far.
     pub fn syncs(&self) -> usize {
         let synced = |step: &&Step| {
             matches!(
@@ -233,18 +233,18 @@ impl CrashStorage {
         self.0.lock().steps.iter().filter(synced).count()
     }
 
-    /// How often it was asked for anything.
+    /// The number of calls of any kind so far.
     pub fn calls(&self) -> usize {
         self.0.lock().calls
     }
 
-    /// Every change fails once so many more steps were taken; `None`: the disk works again.
+    /// Fails every change after `more` further steps. `None` makes the disk work again.
     pub fn fail_after(&self, more: Option<usize>) {
         let mut disk = self.0.lock();
         disk.fails_after = more.map(|more| disk.steps.len() + more);
     }
 
-    /// What a crash after the first `steps` steps leaves.
+    /// The state after a crash that follows the first `steps` steps.
     pub fn after_crash(&self, steps: usize, mut luck: CrashOutcome) -> MemStorage {
         let disk = self.0.lock();
         let taken = &disk.steps[..steps];
@@ -254,7 +254,7 @@ impl CrashStorage {
             storage.create_dir_all(dir).unwrap();
         }
         for (path, inode) in &names.files {
-            // A file whose directory did not survive is gone with it.
+            // A file is lost if its directory is lost.
             let Ok(file) = storage.open(path, OpenMode::Create) else {
                 continue;
             };
@@ -277,7 +277,7 @@ fn surviving_names(steps: &[Step], luck: &mut CrashOutcome) -> Names {
                 .push(naming),
             Step::SyncDir(dir) => {
                 let unsynced = disks.entry(disk_of(dir)).or_default();
-                // A journal writes in order: what came before goes with it.
+                // A journaling file system commits in order, so all earlier changes become durable too.
                 if let Some(last) = unsynced.iter().rposition(|naming| naming.touches(dir)) {
                     unsynced
                         .drain(..=last)
@@ -302,7 +302,7 @@ fn surviving_names(steps: &[Step], luck: &mut CrashOutcome) -> Names {
     names
 }
 
-/// The directory of the root that a path lies in.
+/// The top-level directory that contains a path.
 fn disk_of(path: &Path) -> PathBuf {
     path.components().take(2).collect()
 }

@@ -68,16 +68,16 @@ impl Op {
 
 #[derive(Debug, Default)]
 struct Faults {
-    /// And how often each still applies.
+    /// The fault rules, each with its remaining count.
     rules: Vec<(PathBuf, Op, i32, usize)>,
-    /// Bytes that may still be written; `None`: without end.
+    /// The number of bytes that can still be written. `None` means unlimited.
     room: Option<u64>,
     written: u64,
     space: Option<Space>,
     calls: Vec<(Op, PathBuf)>,
 }
 
-/// What lies below works; the faults are set while it runs.
+/// Wraps a working storage, and injects faults that are set at runtime.
 #[derive(Debug, Clone)]
 pub struct FaultStorage {
     inner: Arc<dyn Storage>,
@@ -92,40 +92,40 @@ impl FaultStorage {
         }
     }
 
-    /// From here on `op` on what lies below `path` fails.
+    /// Makes `op` fail for everything under `path`.
     pub fn fail(&self, path: impl Into<PathBuf>, op: Op, errno: i32) {
         self.fail_times(path, op, errno, usize::MAX);
     }
 
-    /// The same so many times.
+    /// Like `fail`, but only `times` times.
     pub fn fail_times(&self, path: impl Into<PathBuf>, op: Op, errno: i32, times: usize) {
         let rule = (path.into(), op, errno, times);
         self.faults.lock().rules.push(rule);
     }
 
-    /// Everything works again.
+    /// Removes all faults.
     pub fn heal(&self) {
         let mut faults = self.faults.lock();
         faults.rules.clear();
         faults.room = None;
     }
 
-    /// The disk takes so many bytes more.
+    /// Limits further writes to `bytes` bytes.
     pub fn room(&self, bytes: u64) {
         self.faults.lock().room = Some(bytes);
     }
 
-    /// Bytes that were ever written.
+    /// The total number of bytes written.
     pub fn written(&self) -> u64 {
         self.faults.lock().written
     }
 
-    /// What `space` answers.
+    /// Sets the result of `space`.
     pub fn set_space(&self, total: u64, usable: u64) {
         self.faults.lock().space = Some(Space { total, usable });
     }
 
-    /// What was asked for since the last call.
+    /// The operations since the last call.
     pub fn take_calls(&self) -> Vec<(Op, PathBuf)> {
         std::mem::take(&mut self.faults.lock().calls)
     }
@@ -146,7 +146,7 @@ impl FaultStorage {
         }
     }
 
-    /// How many of so many bytes there is room for.
+    /// Returns how many of `bytes` fit on the disk.
     fn take_room(&self, bytes: usize) -> usize {
         let mut faults = self.faults.lock();
         let room = faults.room.unwrap_or(u64::MAX);

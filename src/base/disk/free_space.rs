@@ -10,17 +10,17 @@ use std::time::Duration;
 use super::storage::Space;
 use crate::types::AppendOrigin;
 
-/// Nobody told us: the smaller of these.
+/// The default threshold is the smaller of these two.
 const DEFAULT_BYTES: u64 = 1 << 30;
 const DEFAULT_PERCENT: f64 = 1.0;
 
-/// Bytes a second that a disk may fill with before it was ever seen to.
+/// The fill rate to assume, in bytes per second, unless a higher one is observed.
 const ASSUMED_RATE: u64 = 256 << 20;
 const LOOK_AT_MOST: Duration = Duration::from_secs(1);
 const LOOK_AT_LEAST: Duration = Duration::from_millis(20);
 const LOOK_AT_LEAST_WHEN_IDLE: Duration = Duration::from_millis(100);
 
-/// `log.dirs.min.free.bytes` and `log.dirs.min.free.percent`: each -1 where it is not set.
+/// `log.dirs.min.free.bytes` and `log.dirs.min.free.percent`. Each is -1 if it is not set.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct MinFree {
     pub bytes: i64,
@@ -28,7 +28,7 @@ pub struct MinFree {
 }
 
 impl MinFree {
-    /// The larger of those that are set; 0: there is no floor.
+    /// The larger of the configured thresholds, in bytes. 0 disables the threshold.
     #[doc(hidden)]
     pub fn floor(self, total: u64) -> u64 {
         let share = |percent: f64| (total as f64 * percent / 100.0) as u64;
@@ -41,7 +41,7 @@ impl MinFree {
     }
 }
 
-/// Who is refused, from nobody on.
+/// Which writers are rejected, in increasing order of severity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Refused {
@@ -51,7 +51,7 @@ pub enum Refused {
 }
 
 impl Refused {
-    /// What follows when so many bytes are free.
+    /// The next state, with `usable` bytes free.
     fn next(self, usable: u64, floor: u64) -> Refused {
         let half = floor / 2;
         let enough = |floor: u64| usable >= floor.saturating_add(floor / 8);
@@ -65,16 +65,16 @@ impl Refused {
     }
 }
 
-/// What a look found.
+/// The result of a free space check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SpaceSeen {
     pub before: Refused,
     pub now: Refused,
-    /// When to look again.
+    /// The delay until the next check.
     pub next: Duration,
 }
 
-/// The free space of one log directory as it was last looked at.
+/// The free space of one log directory, as of the last check.
 #[derive(Debug, Default)]
 pub struct FreeSpace {
     refused: AtomicU8,
@@ -84,7 +84,7 @@ pub struct FreeSpace {
 }
 
 impl FreeSpace {
-    /// Who is refused now. A load: asked by every append.
+    /// Which writers are currently rejected. Every append calls this, so it is a single atomic load.
     pub fn refused(&self) -> Refused {
         match self.refused.load(Ordering::Relaxed) {
             0 => Refused::Nobody,
@@ -93,7 +93,7 @@ impl FreeSpace {
         }
     }
 
-    /// Whether an append may be made; one that may not is counted.
+    /// Whether an append is allowed. Counts rejections.
     pub fn admits(&self, origin: AppendOrigin) -> bool {
         let limit = match origin {
             AppendOrigin::Client => Refused::Producers,
@@ -108,7 +108,7 @@ impl FreeSpace {
         admitted
     }
 
-    /// Bytes that this process may still use.
+    /// The bytes that are available to this process.
     pub fn usable(&self) -> u64 {
         self.usable.load(Ordering::Relaxed)
     }
@@ -117,12 +117,12 @@ impl FreeSpace {
         self.floor.load(Ordering::Relaxed)
     }
 
-    /// Appends that were refused.
+    /// The number of rejected appends.
     pub fn refusals(&self) -> u64 {
         self.refusals.load(Ordering::Relaxed)
     }
 
-    /// Takes in what the file system says, `since` the last time. Called by one thread.
+    /// Processes a new measurement, taken `since` after the previous one. Only one thread calls this.
     pub fn look(&self, space: Space, min_free: MinFree, since: Duration) -> SpaceSeen {
         let floor = min_free.floor(space.total);
         let before = self.refused();
@@ -139,7 +139,7 @@ impl FreeSpace {
     }
 }
 
-/// A quarter of the time in which the distance to the floor can be gone.
+/// A quarter of the time in which the free space could fall to the threshold.
 fn next_look(distance: u64, used: u64, since: Duration) -> Duration {
     let rate = used as f64 / since.as_secs_f64().max(0.001);
     let rate = rate.max(ASSUMED_RATE as f64);

@@ -16,12 +16,12 @@ use super::free_space::FreeSpace;
 use super::log_dir_storage::wrong_path;
 use crate::types::TopicId;
 
-/// Which directory it is, of which node and cluster. A directory that lost this file is another one.
+/// Identifies the directory, its node and its cluster. A directory that has lost this file counts as a different directory.
 pub const META_PROPERTIES: &str = "meta.properties";
-/// The folder in which an import makes what a log directory is to hold. That may be the root of a volume.
+/// The subdirectory in which an import stages the contents of a log directory, which may itself be the root of a volume.
 pub const IMPORTING: &str = "importing";
 
-/// Said by every use of a directory that is offline.
+/// The error for any access to an offline directory.
 #[derive(Debug, thiserror::Error)]
 #[error("the log directory is offline")]
 pub struct LogDirOffline;
@@ -35,10 +35,10 @@ impl LogDirOffline {
 #[derive(Debug)]
 pub struct LogDir {
     path: PathBuf,
-    /// `directory.id` (KIP-858), once `meta.properties` was read.
+    /// `directory.id` (KIP-858), once `meta.properties` has been read.
     id: OnceLock<TopicId>,
     offline: AtomicBool,
-    /// It gets no new logs (KIP-1066).
+    /// A cordoned directory gets no new logs (KIP-1066).
     cordoned: AtomicBool,
     failure: OnceLock<String>,
     logs: AtomicUsize,
@@ -66,13 +66,13 @@ impl LogDir {
         &self.path
     }
 
-    /// `None` until it was read: of a directory that was offline from the start it never is.
+    /// `None` until the id has been read, which never happens if the directory was offline at startup.
     pub fn id(&self) -> Option<TopicId> {
         self.id.get().copied()
     }
 
     pub fn identify(&self, id: TopicId) {
-        // The same for the process's life.
+        // The id never changes while the process runs.
         let _ = self.id.set(id);
     }
 
@@ -84,17 +84,17 @@ impl LogDir {
         self.cordoned.load(Ordering::Relaxed)
     }
 
-    /// What it was before.
+    /// Returns the previous value.
     pub fn set_cordoned(&self, cordoned: bool) -> bool {
         self.cordoned.swap(cordoned, Ordering::Relaxed)
     }
 
-    /// What took it offline.
+    /// The error that took the directory offline.
     pub fn failure(&self) -> Option<&str> {
         self.failure.get().map(String::as_str)
     }
 
-    /// Takes it offline. Said once in the log; the rest follows by the channel. Safe under any lock.
+    /// Takes the directory offline, logs that once, and notifies the failure channel. Safe to call under any lock.
     pub fn fail(self: &Arc<Self>, what: &str, error: &io::Error) {
         if self.failure.set(format!("{what}: {error}")).is_err() {
             return;
@@ -110,17 +110,17 @@ impl LogDir {
         self.failures.push(Arc::clone(self));
     }
 
-    /// The room it has, as it was last looked at.
+    /// The free space as of the last check.
     pub fn space(&self) -> &FreeSpace {
         &self.space
     }
 
-    /// Logs that lie in it, ones that are moving in counted.
+    /// The number of logs in the directory, including those that are moving into it.
     pub fn log_count(&self) -> usize {
         self.logs.load(Ordering::Relaxed)
     }
 
-    /// Logs in it that belong to no partition and were put aside: as many as there were at the start, and since.
+    /// The number of stray logs: those found at startup, and those renamed since.
     pub fn stray_count(&self) -> usize {
         self.strays.load(Ordering::Relaxed)
     }
@@ -134,7 +134,7 @@ impl LogDir {
     }
 
     pub fn log_removed(&self) {
-        // A count that is wrong by a bug only places logs less evenly.
+        // A wrong count only makes log placement less even.
         let _ = self
             .logs
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |logs| {
@@ -149,7 +149,7 @@ struct Queue {
     closed: bool,
 }
 
-/// From whoever sees a directory fail to the one thread that acts on it.
+/// Passes failed directories from any thread to the one thread that handles them.
 #[derive(Debug, Default)]
 pub struct LogDirFailureChannel {
     queue: Mutex<Queue>,
@@ -162,7 +162,7 @@ impl LogDirFailureChannel {
         self.filled.notify_one();
     }
 
-    /// The next that failed; waits for one. `None` once the channel is closed.
+    /// Waits for the next failed directory. Returns `None` once the channel is closed.
     pub fn take_next(&self) -> Option<Arc<LogDir>> {
         let mut queue = self.queue.lock();
         loop {

@@ -16,7 +16,7 @@ use super::open_files::OpenFiles;
 use super::storage::{DirEntry, File, FileSystem, Lock, OpenMode, Space, Storage};
 use crate::types::TimestampMs;
 
-/// There is no room, and there may be some later: `ENOSPC`, `EDQUOT`, `EFBIG`.
+/// Whether the disk is out of space, which may be temporary: `ENOSPC`, `EDQUOT` or `EFBIG`.
 pub fn is_disk_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -24,7 +24,7 @@ pub fn is_disk_full(error: &io::Error) -> bool {
     )
 }
 
-/// An error as people read it: with what helps where the disk is full, or a path is the fault and no disk.
+/// Formats an error for users, with advice if the cause is a full disk or a wrong path.
 pub fn in_words(error: &io::Error) -> String {
     let helps = match error.kind() {
         _ if is_disk_full(error) => {
@@ -38,7 +38,7 @@ pub fn in_words(error: &io::Error) -> String {
     format!("{error}. {helps}")
 }
 
-/// What to do about a directory that cannot be had, though its disk may be well.
+/// Advice for a directory that is inaccessible although its disk may be healthy.
 pub(super) fn wrong_path(error: ErrorKind) -> Option<&'static str> {
     Some(match error {
         ErrorKind::PermissionDenied => {
@@ -54,7 +54,7 @@ pub(super) fn wrong_path(error: ErrorKind) -> Option<&'static str> {
     })
 }
 
-/// Too many open files, no memory: it passes, and says nothing of a disk.
+/// Too many open files, or out of memory. Such errors are transient, and do not indicate a disk failure.
 pub fn is_process_limit(error: &io::Error) -> bool {
     const EMFILE: i32 = rustix::io::Errno::MFILE.raw_os_error();
     const ENFILE: i32 = rustix::io::Errno::NFILE.raw_os_error();
@@ -87,7 +87,7 @@ fn is_failed_read(error: &io::Error) -> bool {
     is_broken_disk(error) && !is_unreadable(error)
 }
 
-/// Whether an operation that is no sync has met a broken disk.
+/// Whether an error from an operation other than a sync indicates a disk failure.
 fn is_broken_disk(error: &io::Error) -> bool {
     let expected = matches!(
         error.kind(),
@@ -98,7 +98,7 @@ fn is_broken_disk(error: &io::Error) -> bool {
             | ErrorKind::InvalidInput
             | ErrorKind::Interrupted
             | ErrorKind::Unsupported
-            // Not in memory, said the one read that asks for no more than that.
+            // A cache miss of a non-blocking read.
             | ErrorKind::WouldBlock
     );
     !expected && !is_disk_full(error) && !is_process_limit(error)
@@ -109,7 +109,7 @@ pub struct LogDirStorage {
     inner: Arc<dyn Storage>,
     dirs: Vec<Arc<LogDir>>,
     open_files: OpenFiles,
-    /// Of each directory, once it was asked for.
+    /// The file system of each directory, opened on first use.
     file_systems: Vec<OnceLock<Arc<dyn FileSystem>>>,
 }
 
@@ -135,7 +135,7 @@ impl LogDirStorage {
         self.file_systems.get(at)
     }
 
-    /// For what takes a descriptor.
+    /// For operations that need a file descriptor. Closes other files and retries if none is available.
     fn with_room<T>(&self, act: impl Fn() -> io::Result<T>) -> io::Result<T> {
         loop {
             match act() {
@@ -155,7 +155,7 @@ impl LogDirStorage {
         }
     }
 
-    /// Its disk is no longer mounted, or somebody has removed it.
+    /// Whether the directory was unmounted or removed.
     fn is_gone(&self, dir: &LogDir) -> bool {
         dir.id().is_some() && !self.inner.exists(&dir.path().join(META_PROPERTIES))
     }
@@ -245,12 +245,12 @@ impl Storage for LogDirStorage {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        // A name that is not there was deleted: nothing of it is left to sync.
+        // A missing directory was deleted, so there is nothing to sync.
         let failed = |error: &io::Error| error.kind() != ErrorKind::NotFound;
         self.watch(dir, "directory fsync failed", failed, |s| {
             let whole = self.file_system_of(dir).and_then(OnceLock::get);
             match (self.with_room(|| s.sync_dir(dir)), whole) {
-                // The directory could not be opened: no sync has failed.
+                // The directory could not be opened, so no sync has failed.
                 (Err(error), Some(whole))
                     if is_process_limit(&error) && error.kind() != ErrorKind::OutOfMemory =>
                 {
@@ -261,12 +261,12 @@ impl Storage for LogDirStorage {
         })
     }
 
-    /// Whoever holds it asks the logs' own files what an error of it means for them.
+    /// Errors are not classified here. After one, the caller must sync each log's own files to find out which are affected.
     fn file_system(&self, dir: &Path) -> io::Result<Arc<dyn FileSystem>> {
         let found = self.watch(dir, "cannot open the directory", is_broken_disk, |s| {
             s.file_system(dir)
         })?;
-        // One of its own: an error is told once to each.
+        // Open a separate handle, because an error is reported once per handle.
         if let Some(own) = self.file_system_of(dir).filter(|own| own.get().is_none())
             && let Ok(whole) = self.inner.file_system(dir)
         {

@@ -16,7 +16,7 @@ struct Tree {
     dirs: BTreeSet<PathBuf>,
 }
 
-/// Files that are gone with the process.
+/// In-memory files.
 #[derive(Debug, Default)]
 pub struct MemStorage {
     tree: Mutex<Tree>,

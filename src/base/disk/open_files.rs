@@ -15,11 +15,11 @@ use super::storage::File;
 
 #[cfg(any(test, feature = "test-hooks"))]
 thread_local! {
-/// In the place of the process's limit.
+/// Overrides the process's limit.
 pub static PRETENDED_LIMIT: std::cell::Cell<Option<usize>> = const { std::cell::Cell::new(None) };
 }
 
-/// What the process may open (`ulimit -n`).
+/// The process's limit on open files (`ulimit -n`).
 pub fn process_limit() -> usize {
     static LIMIT: LazyLock<usize> = LazyLock::new(|| {
         let limit = getrlimit(Resource::Nofile).current;
@@ -34,21 +34,21 @@ pub fn process_limit() -> usize {
     *LIMIT
 }
 
-/// How many files one reply or one round of flushes may hold: they stay open for so long, whatever is closed here.
+/// The maximum number of files that one response or one round of flushes may hold. Those files stay open even if this cache closes them.
 pub fn held_at_most() -> usize {
     (process_limit() / 8).max(32)
 }
 
-/// The place of one segment's file, open or not.
+/// A slot for one segment file, which may be open or closed.
 #[derive(Debug, Default)]
 pub struct OpenFile {
     file: Mutex<Option<Arc<dyn File>>>,
-    /// Since the hand was last here.
+    /// Whether the file was used since the clock hand last passed it.
     used: AtomicBool,
 }
 
 impl OpenFile {
-    /// The file, opened by `open` if it is not, and whether it was.
+    /// Returns the file, and whether `open` had to be called to open it.
     pub fn get(
         &self,
         open: impl FnOnce() -> io::Result<Arc<dyn File>>,
@@ -64,7 +64,7 @@ impl OpenFile {
     }
 
     pub fn close(&self) {
-        // Dropped outside the lock: closing the last handle of a removed file frees its blocks.
+        // Drop the file outside the lock, because closing the last handle of a deleted file frees its blocks.
         let file = self.file.lock().take();
         drop(file);
     }
@@ -81,12 +81,12 @@ impl OpenFile {
 #[derive(Debug)]
 pub struct OpenFiles {
     limit: AtomicUsize,
-    /// The hand is at the front.
+    /// The clock hand is at the front.
     ring: Mutex<VecDeque<Arc<OpenFile>>>,
 }
 
 impl OpenFiles {
-    /// Of at least one file.
+    /// The limit is at least one file.
     pub fn new(limit: usize) -> Self {
         Self {
             limit: AtomicUsize::new(limit.max(1)),
@@ -101,7 +101,7 @@ impl OpenFiles {
         }
     }
 
-    /// Closes half of them, for who could not open another file. Whether there was any.
+    /// Closes half of the files, after an open has failed. Returns whether any was closed.
     pub fn make_room(&self) -> bool {
         self.close_down_to(self.len() / 2)
     }
@@ -116,7 +116,7 @@ impl OpenFiles {
             let Some(oldest) = ring.pop_front() else {
                 break;
             };
-            // It may be the very one that the caller is opening.
+            // This may be the file that the caller is opening.
             let taken = oldest.file.try_lock().map(|mut file| file.take());
             match taken {
                 Some(file) => closed.push(file),
@@ -127,7 +127,7 @@ impl OpenFiles {
         !closed.is_empty()
     }
 
-    /// One more is open: another may be closed for it.
+    /// Registers a newly opened file, and closes another one if the limit is exceeded.
     pub fn add(&self, file: &Arc<OpenFile>) {
         let limit = self.limit.load(Ordering::Relaxed);
         let mut evicted = Vec::new();
@@ -138,7 +138,7 @@ impl OpenFiles {
                 let Some(oldest) = ring.pop_front() else {
                     break;
                 };
-                // When all are in use, the first is as good as any.
+                // If all files are in use, close the first.
                 if oldest.is_used() && spared < limit {
                     spared += 1;
                     ring.push_back(oldest);
@@ -151,7 +151,7 @@ impl OpenFiles {
         evicted.iter().for_each(|file| file.close());
     }
 
-    /// Closes what was not asked for since the last call.
+    /// Closes the files that have not been used since the last call.
     pub fn close_idle(&self) {
         let idle: Vec<Arc<OpenFile>> = {
             let mut ring = self.ring.lock();
@@ -194,7 +194,7 @@ mod tests {
         for file in &all[..3] {
             touch(&files, &storage, file);
         }
-        // The hand goes round once and leaves everybody one more chance; the first did not take it.
+        // The clock hand gives every file a second chance. The first file was not used again.
         touch(&files, &storage, &all[3]);
         let open = |all: &[Arc<OpenFile>]| all.iter().map(|f| f.is_open()).collect::<Vec<_>>();
         assert_eq!(open(&all), [false, true, true, true, false, false]);

@@ -9,14 +9,14 @@ use std::path::Path;
 const OWNERS: u32 = 0o700;
 const OTHERS: u32 = 0o077;
 
-/// How a file is opened that its owner alone may read, if it is made.
+/// Open options that make a newly created file readable only by its owner.
 pub fn options() -> OpenOptions {
     let mut options = File::options();
     options.mode(OWNERS & 0o666);
     options
 }
 
-/// Makes a directory, and those above it as any others; closes one that is there, with all files in it.
+/// Creates a private directory, and its parents with default permissions. An existing directory and its files are made private.
 pub fn create_dir(dir: &Path) -> io::Result<()> {
     if let Some(above) = dir.parent() {
         fs::create_dir_all(above)?;
@@ -35,7 +35,7 @@ pub fn create_dir(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Takes it from everybody but its owner. Where that cannot be done, on a file system without owners for instance, the log says so.
+/// Removes all permissions except the owner's. Logs a failure, for example on a file system without owners.
 fn close(path: &Path) -> io::Result<()> {
     let mode = fs::metadata(path)?.permissions().mode();
     if mode & OTHERS == 0 {
@@ -53,7 +53,7 @@ fn close(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Puts a file in the place of the one that is there: who has that one open reads nothing new.
+/// Replaces the file instead of overwriting it, so that a process that has the old file open cannot read the new contents.
 pub fn write(path: &Path, text: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
@@ -85,7 +85,7 @@ mod tests {
         let new = dir.join("new");
         write(&new, b"hush").unwrap();
         assert_eq!(mode(&new), 0o600);
-        // As an earlier release left them.
+        // The permissions that an earlier release used.
         let (old, inner) = (dir.join("old"), dir.join("inner"));
         fs::write(&old, "hush").unwrap();
         fs::create_dir(&inner).unwrap();

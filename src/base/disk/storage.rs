@@ -20,21 +20,20 @@ use super::open_files::OpenFiles;
 use super::private;
 use crate::types::TimestampMs;
 
-/// How `Storage::open` treats a name that exists, or does not.
+/// How `Storage::open` treats existing and missing files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenMode {
-    /// It must exist; writes fail.
+    /// The file must exist, and writes fail.
     Read,
-    /// It must exist.
+    /// The file must exist.
     Write,
-    /// It is made when it does not exist; what it holds stays.
+    /// Creates the file if it is missing, and keeps existing contents.
     Create,
-    /// It must exist. What is written does not stay in memory, where the file system can do without: for what only a
-    /// recovery reads. Written by a `BlockWriter`.
+    /// The file must exist. Writes bypass the page cache if the file system supports it. For files that only recovery reads, and that a
+    /// `BlockWriter` writes.
     Unbuffered,
 }
 
-/// A name in a directory.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DirEntry {
     pub name: String,
@@ -45,101 +44,99 @@ pub struct DirEntry {
 
 /// A file system as a whole.
 pub trait FileSystem: Debug + Send + Sync {
-    /// Syncs every file and name: for many files, where one at a time would take long. An error may be one of a file
-    /// that is somebody else's, and of any time since this was made.
+    /// Syncs all files and directories, which is faster than syncing many files one by one. An error may concern an unrelated file, and may
+    /// date from any time since this handle was created.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// A tree of files. `LogDirStorage` passes every method on: one that has a default here needs a line there.
+/// A tree of files. `LogDirStorage` must forward every method, including those with a default implementation.
 pub trait Storage: Debug + Send + Sync {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
-    /// The names in a directory, sorted.
+    /// The entries of a directory, sorted by name.
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>>;
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
-    /// One whose owner alone reads what is in it. One that is there, and its files, are taken from everybody else.
+    /// Creates a directory that only its owner can read. An existing directory and its files are made private.
     fn create_private_dir(&self, dir: &Path) -> io::Result<()> {
         self.create_dir_all(dir)
     }
-    /// A file for `OpenMode::Create`, that its owner alone reads.
+    /// Like `OpenMode::Create`, but only the owner can read the file.
     fn create_private(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.open(path, OpenMode::Create)
     }
-    /// Replaces `to` when it exists.
+    /// Replaces `to` if it exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()>;
     fn exists(&self, path: &Path) -> bool;
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// The file system that a directory lies on.
+    /// The file system that contains a directory.
     fn file_system(&self, _dir: &Path) -> io::Result<Arc<dyn FileSystem>> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// Who bounds the number of segment files that are open; `None`: nobody.
+    /// The cache that limits the number of open segment files, if any.
     fn open_files(&self) -> Option<&OpenFiles> {
         None
     }
-    /// Holds a file against other processes until the value is dropped; `None` when another has it.
+    /// Locks a file until the result is dropped. Returns `None` if another process holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Option<Lock>>;
-    /// Of the file system that a directory lies on.
+    /// The space of the file system that contains a directory.
     fn space(&self, dir: &Path) -> io::Result<Space>;
 }
 
-/// Whatever keeps a lock.
+/// A guard that holds a file lock.
 pub type Lock = Box<dyn std::any::Any + Send + Sync>;
 
 /// In bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
     pub total: u64,
-    /// What this process may still use.
+    /// The bytes that are available to this process.
     pub usable: u64,
 }
 
-/// An open file. It stays readable after its name is gone. `LogDirStorage` passes every method on: one that has a
-/// default here needs a line there.
+/// An open file, which stays readable after it is deleted. `LogDirStorage` must forward every method, including those with a default implementation.
 pub trait File: Debug + Send + Sync {
     fn len(&self) -> io::Result<u64>;
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
-    /// As many bytes as are there, up to the buffer's length: 0 at the end.
+    /// Reads up to the buffer's length. Returns 0 at the end of the file.
     fn read_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize>;
-    /// The same of what is in memory only: `WouldBlock` where the disk would have to be asked.
+    /// Like `read_at`, but fails with `WouldBlock` if the data is not in the page cache.
     fn read_cached_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
         self.read_at(buf, position)
     }
-    /// Brings a range into memory. Blocks on the disk.
+    /// Loads a range into the page cache. Blocks on disk I/O.
     fn read_in(&self, _position: u64, _len: u64) -> io::Result<()> {
         Ok(())
     }
-    /// All of the slices, one behind the other.
+    /// Writes all slices contiguously.
     fn write_at(&self, slices: &mut [IoSlice<'_>], position: u64) -> io::Result<()>;
     fn truncate(&self, len: u64) -> io::Result<()>;
     fn sync_data(&self) -> io::Result<()>;
-    /// Takes room on the disk for the first `len` bytes; the file does not get longer.
+    /// Preallocates disk space for the first `len` bytes, without changing the file's length.
     fn reserve(&self, _len: u64) -> io::Result<()> {
         Ok(())
     }
-    /// When it was last written to; `None` where nobody keeps count.
+    /// The modification time, or `None` if the storage does not track it.
     fn modified(&self) -> io::Result<Option<TimestampMs>> {
         Ok(None)
     }
-    /// As if it had been written to then.
     fn set_modified(&self, _at: TimestampMs) -> io::Result<()> {
         Ok(())
     }
-    /// A read around this trait (`sendfile`) has met a broken disk.
+    /// Reports a disk failure in a read that bypassed this trait (`sendfile`).
     fn read_failed(&self, _error: &io::Error) {}
-    /// For `sendfile`; `None` where there is no real file below.
+    /// For `sendfile`. Returns `None` if there is no underlying OS file.
     fn fd(&self) -> Option<BorrowedFd<'_>>;
 }
 
-/// The kernel reads ahead and forgets in pieces of about this size: one look at each is enough.
+/// The kernel reads ahead and evicts in chunks of about this size, so one probe per chunk is enough.
 const PROBE_STEP_BYTES: u64 = 128 << 10;
-/// What is read in goes through a buffer of this size.
+/// The buffer size for prefetching.
 const READ_IN_STEP_BYTES: usize = 64 << 10;
 
-/// Whether a range is in memory, as a few looks at it tell. What cannot be read is: its reader will hear why.
+/// Whether a range is in the page cache, according to a few probes. An unreadable range counts as cached, so that its reader gets the error.
 pub fn is_cached(file: &dyn File, position: u64, len: u64) -> bool {
     let cached = |at| {
         let looked = file.read_cached_at(&mut [0], at);
@@ -160,7 +157,7 @@ pub fn read_exact_at(file: &dyn File, buf: &mut [u8], position: u64) -> io::Resu
     read_exact(buf, position, |buf, position| file.read_at(buf, position))
 }
 
-/// The same of what is in memory only.
+/// Like `read_exact_at`, but reads only from the page cache.
 pub fn read_exact_cached_at(file: &dyn File, buf: &mut [u8], position: u64) -> io::Result<()> {
     read_exact(buf, position, |buf, position| {
         file.read_cached_at(buf, position)
@@ -188,7 +185,7 @@ pub fn write_atomically(storage: &dyn Storage, path: &Path, text: &[u8]) -> io::
     replace(storage, path, text, &create)
 }
 
-/// The same of a file that its owner alone reads.
+/// Like `write_atomically`, but only the owner can read the file.
 pub fn write_privately(storage: &dyn Storage, path: &Path, text: &[u8]) -> io::Result<()> {
     replace(storage, path, text, &|path| storage.create_private(path))
 }
@@ -213,7 +210,7 @@ fn replace(
     }
 }
 
-/// The machine's own file system.
+/// The operating system's file system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealStorage;
 
@@ -332,7 +329,7 @@ impl Storage for RealStorage {
     }
 }
 
-/// Past the page cache, or through it; whether that changed.
+/// Enables or disables direct I/O. Returns whether the setting changed.
 fn set_direct(file: &fs::File, direct: bool) -> bool {
     let Ok(flags) = rustix::fs::fcntl_getfl(file) else {
         return false;
@@ -354,15 +351,15 @@ impl File for RealFile {
     fn read_cached_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
         let mut slices = [IoSliceMut::new(buf)];
         match rustix::io::preadv2(&self.0, &mut slices, position, ReadWriteFlags::NOWAIT) {
-            // Not every file system and kernel can tell.
+            // Some file systems and kernels do not support non-blocking reads.
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => self.0.read_at(buf, position),
             other => Ok(other?),
         }
     }
 
     fn read_in(&self, position: u64, len: u64) -> io::Result<()> {
-        // All of it is on its way at once where the file system takes the hint; the reads wait for it, or make up
-        // for what the hint was cut down to.
+        // If the file system honors the hint, it fetches the whole range at once. The reads below wait for that, and fetch whatever the hint
+        // did not cover.
         let _ = rustix::fs::fadvise(
             &self.0,
             position,
@@ -392,7 +389,7 @@ impl File for RealFile {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => written,
                 Err(Errno::INTR) => continue,
-                // Not by such pieces, or not here at all.
+                // Direct I/O does not support this alignment or this file system. Retry through the page cache.
                 Err(Errno::INVAL) if set_direct(&self.0, false) => continue,
                 Err(error) => return Err(error.into()),
             };
@@ -412,7 +409,7 @@ impl File for RealFile {
 
     fn reserve(&self, len: u64) -> io::Result<()> {
         match rustix::fs::fallocate(&self.0, FallocateFlags::KEEP_SIZE, 0, len) {
-            // The file system has no way to: then nothing is reserved.
+            // The file system does not support preallocation.
             Err(Errno::OPNOTSUPP) => Ok(()),
             other => Ok(other?),
         }

@@ -54,12 +54,12 @@ struct ApiHandles {
     stages: StageTimes,
 }
 
-/// Kafka's key of Fetch, whose requests are told apart by who sent them.
+/// The API key of Fetch, whose requests are counted separately for consumers and followers.
 const FETCH: i16 = 1;
 const FETCH_CONSUMER: &str = "FetchConsumer";
 const FETCH_FOLLOWER: &str = "FetchFollower";
 
-/// Fetches of consumers, then those of followers.
+/// Fetch metrics, for consumers first and then for followers.
 #[derive(Debug)]
 struct FetchHandles {
     durations: [Histogram; 2],
@@ -71,7 +71,7 @@ pub struct Metrics {
     handle: PrometheusHandle,
     apis: Vec<ApiHandles>,
     fetches: FetchHandles,
-    /// Open connections, by listener, for as long as there is one.
+    /// The open connections of each listener, for as long as the listener exists.
     listeners: Mutex<Vec<(String, Weak<AtomicUsize>)>>,
     fetches_paced: Counter,
     network_in: Counter,
@@ -81,7 +81,7 @@ pub struct Metrics {
     log_flush: Histogram,
     journal_flush: Histogram,
     journal_bytes: Counter,
-    /// Of logs and journals together: how many there were, and their microseconds.
+    /// The number and total microseconds of log and journal flushes.
     flushes: [AtomicU64; 2],
     cold_reads: Counter,
     cold_read_bytes: Counter,
@@ -118,7 +118,7 @@ fn key(spec: MetricSpec, labels: &[&'static str]) -> Key {
 }
 
 impl Metrics {
-    /// For the APIs served, by key and name.
+    /// `apis` has the key and name of each supported API.
     pub fn new(apis: impl IntoIterator<Item = (i16, &'static str)>) -> Result<Self, BuildError> {
         let mut builder = PrometheusBuilder::new();
         for spec in METRICS.iter().filter(|s| s.kind == MetricKind::Histogram) {
@@ -202,7 +202,7 @@ impl Metrics {
         })
     }
 
-    /// Asks it at every scrape from now on.
+    /// Calls the collector at every scrape.
     pub fn register_collector(&self, collector: Arc<dyn Collect>) {
         self.collectors.write().push(collector);
     }
@@ -231,7 +231,7 @@ impl Metrics {
         }
     }
 
-    /// Where the time of a request went. `by_follower`: a replica has fetched.
+    /// Records a request's time per stage. `by_follower` is set for a replica's fetch.
     pub fn request_staged(&self, api_key: i16, by_follower: bool, stages: Stages) {
         let Some(api) = self.api(api_key) else {
             return;
@@ -253,7 +253,7 @@ impl Metrics {
         }
     }
 
-    /// Requests of an API since the start, and the seconds that they took together.
+    /// The number of requests of an API since startup, and their total seconds.
     pub fn staged(&self, api_key: i16) -> (u64, f64) {
         let found = self.api(api_key).map(|api| &api.stages);
         found.map_or((0, 0.0), |stages| {
@@ -261,18 +261,18 @@ impl Metrics {
         })
     }
 
-    /// The same seconds by stage.
+    /// An API's total time per stage.
     pub fn stages(&self, api_key: i16) -> Stages {
         let found = self.api(api_key).map(|api| api.stages.sums());
         found.unwrap_or_default()
     }
 
-    /// Requests of all APIs since the start, those of followers apart.
+    /// The number of requests of all APIs since startup, excluding followers' fetches.
     pub fn all_staged(&self) -> u64 {
         self.apis.iter().map(|api| api.stages.requests()).sum()
     }
 
-    /// Shows how many connections a listener has while it is there.
+    /// Reports a listener's connection count for as long as the listener exists.
     pub fn show_listener(&self, name: &str, open: &Arc<AtomicUsize>) {
         let mut listeners = self.listeners.lock();
         listeners.retain(|(_, open)| open.strong_count() > 0);
@@ -290,7 +290,7 @@ impl Metrics {
         self.fetches.of_followers.collect(FETCH_FOLLOWER, samples);
         let mut by_listener: BTreeMap<String, usize> = BTreeMap::new();
         for (name, open) in &*self.listeners.lock() {
-            // One that was replaced still answers those that it had.
+            // A replaced listener still serves its existing connections.
             if let Some(open) = open.upgrade() {
                 *by_listener.entry(name.clone()).or_default() += open.load(Ordering::Relaxed);
             }
@@ -300,7 +300,7 @@ impl Metrics {
         }
     }
 
-    /// A reply has said this, once.
+    /// Counts one occurrence of an error code in a response.
     pub fn replied_error(&self, api_key: i16, code: ErrorCode) {
         let Some(api) = self.api(api_key).filter(|_| code.is_error()) else {
             return;
@@ -358,7 +358,7 @@ impl Metrics {
         micros.fetch_add(elapsed, Ordering::Relaxed);
     }
 
-    /// Flushes of logs and journals since the start, and the time that they took together.
+    /// The number of log and journal flushes since startup, and their total time.
     pub fn flushes(&self) -> (u64, Duration) {
         let [count, micros] = self
             .flushes
@@ -429,13 +429,12 @@ impl Metrics {
         self.zab_link_received.increment(bytes as u64);
     }
 
-    /// Folds recorded durations into their buckets: to be called now and then, since they wait until
-    /// then in a list.
+    /// Moves recorded durations into their buckets. Must be called periodically, because they accumulate in a list until then.
     pub fn run_upkeep(&self) {
         self.handle.run_upkeep();
     }
 
-    /// What `/metrics` answers.
+    /// The body of the `/metrics` response.
     pub fn render(&self) -> String {
         let mut text = self.handle.render();
         let mut samples = Samples::default();

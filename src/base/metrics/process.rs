@@ -5,7 +5,7 @@ use std::fs;
 use super::samples::{Collect, Samples};
 use super::table;
 
-/// Reads `/proc/self`; what cannot be read is left out.
+/// Reads `/proc/self`, and omits the values that cannot be read.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Process;
 
@@ -37,7 +37,7 @@ struct Stat {
 
 fn read_stat() -> Option<Stat> {
     let text = fs::read_to_string("/proc/self/stat").ok()?;
-    // The name may hold anything: fields are counted from behind it.
+    // The process name can contain any character, so count the fields from its end.
     let (_, rest) = text.rsplit_once(')')?;
     let fields: Vec<f64> = rest
         .split_whitespace()

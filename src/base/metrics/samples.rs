@@ -20,14 +20,14 @@ impl<T: Collect> Collect for std::sync::Weak<T> {
     }
 }
 
-/// The families of one scrape.
+/// The metric families of one scrape.
 #[derive(Debug, Default)]
 pub struct Samples {
     families: BTreeMap<&'static str, (MetricSpec, String)>,
 }
 
 impl Samples {
-    /// One value; the labels' values in the order of the row.
+    /// Adds one sample. `labels` has the label values in the order of `spec`.
     pub fn push(&mut self, spec: MetricSpec, labels: &[&str], value: f64) {
         debug_assert_eq!(spec.labels.len(), labels.len(), "{}", spec.name);
         let (_, text) = self

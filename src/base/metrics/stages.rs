@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use super::{Samples, table};
 
-/// Of one request that was answered.
+/// The time per stage of one completed request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stages {
-    /// Until it first had to wait for something.
+    /// The time until the request first had to wait.
     pub local: Duration,
-    /// For the disk, for replicas, for records to come.
+    /// Waiting for the disk, for replicas, or for new records.
     pub remote: Duration,
-    /// For the answers before its own.
+    /// Waiting for earlier responses on the connection.
     pub response_queue: Duration,
-    /// Nothing more is heard of the client for so long.
+    /// The time for which the client's connection is muted.
     pub throttle: Duration,
 }
 
@@ -55,7 +55,7 @@ impl StageTimes {
         self.requests.load(Ordering::Relaxed)
     }
 
-    /// In seconds, throttling apart.
+    /// Excludes throttle time.
     pub(super) fn busy_seconds(&self) -> f64 {
         let stages = self.nanos_by_stage.iter().take(NAMES.len() - 1);
         let nanos: u64 = stages.map(|nanos| nanos.load(Ordering::Relaxed)).sum();
@@ -74,7 +74,7 @@ impl StageTimes {
         }
     }
 
-    /// Nothing of what nobody has asked for.
+    /// Emits nothing for an API without requests.
     pub(super) fn collect(&self, api: &str, samples: &mut Samples) {
         let requests = self.requests.load(Ordering::Relaxed);
         if requests == 0 {

@@ -20,7 +20,7 @@ macro_rules! metrics {
             help: $help,
         };)*
 
-        /// Every metric there is.
+        /// All metrics.
         pub const METRICS: &[MetricSpec] = &[$($constant,)*];
     };
 }
@@ -226,7 +226,7 @@ mod tests {
         );
     }
 
-    /// Metrics by name, as far as it is one of ours.
+    /// The names of dohle's metrics that occur in `text`.
     fn named(text: &str) -> Vec<&str> {
         let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
         let words = text.split(|c| !is_word(c));
@@ -258,7 +258,7 @@ mod tests {
         }
     }
 
-    /// Every `by (…)` and every legend of the dashboard, against the labels of the metrics beside it.
+    /// Checks every `by (…)` and legend in the dashboard against the labels of its metrics.
     #[test]
     fn the_dashboard_goes_by_labels_that_exist() {
         let text = include_str!("../../../config/grafana-dashboard.json");

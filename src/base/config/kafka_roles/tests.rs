@@ -108,7 +108,7 @@ fn a_broker_asks_controllers_who_votes() {
         "ensemble.voters=1@c:1 ensemble.bootstrap.servers=-",
     );
     refuses(&broker.replace("a:9093", "a"), "not of the form host:port");
-    // By what controllers ask of each other.
+    // The secret comes from the password that controllers use with each other.
     for (own, secret) in [(None, "hush"), (Some("own"), "own")] {
         let mut settings = Settings::default();
         let jaas = "x.PlainLoginModule required username=c password=hush;";
@@ -219,7 +219,7 @@ fn what_secures_controllers_secures_the_ensemble() {
             .iter()
             .all(|one| !one.name.starts_with("listener.name."))
     );
-    // Whatever its type is said to be, a store is what is in it.
+    // A store's contents decide its format, regardless of its configured type.
     let dir = tempfile::tempdir().unwrap();
     let store = |name: &str, bytes: &str| {
         let path = dir.path().join(name);
@@ -240,7 +240,7 @@ fn what_secures_controllers_secures_the_ensemble() {
         }
         assert_eq!(translate(&mut settings).is_ok(), is_taken, "{of_clients}");
     }
-    // Half of it is not enough.
+    // Partial security settings are not enough.
     for (without, value) in [(9, "x.ScramLoginModule required;"), (5, "JKS")] {
         let mut settings = Settings::default();
         for (at, (name, set)) in common.into_iter().enumerate() {

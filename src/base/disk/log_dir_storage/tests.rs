@@ -33,7 +33,7 @@ fn disk() -> Disk {
     }
 }
 
-/// All but the sync of a whole file system, which its holder judges.
+/// All operations except syncing a whole file system, whose errors the caller classifies.
 fn ops() -> impl Iterator<Item = Op> {
     Op::ALL.into_iter().filter(|op| !matches!(op, Op::SyncAll))
 }
@@ -118,7 +118,7 @@ fn a_name_that_is_not_there_is_no_failure_unless_the_directory_itself_is_gone() 
     disk.faults.fail("/a/t-0", Op::SyncDir, ENOENT);
     disk.storage.sync_dir(Path::new("/a/t-0")).unwrap_err();
     assert!(disk.dirs[0].is_online());
-    // Its disk is unmounted: the mount point stays.
+    // The disk is unmounted, but the mount point remains.
     disk.dirs[0].identify(crate::types::TopicId(uuid::Uuid::from_u128(1)));
     disk.storage
         .open(Path::new("/a/t-9/g"), OpenMode::Create)
@@ -147,7 +147,7 @@ fn a_file_that_is_not_in_memory_or_cannot_be_read_leaves_its_directory_online() 
     assert!(dir.is_online());
 }
 
-/// The methods of a trait, or of an implementation of it, that begins with some line.
+/// The methods of the trait or impl block that starts with `head`.
 fn methods<'a>(source: &'a str, head: &str) -> Vec<&'a str> {
     let body = source.split(head).nth(1).unwrap();
     let body = body.split("\n}\n").next().unwrap();
@@ -167,14 +167,14 @@ fn every_method_of_the_storage_traits_is_passed_on() {
         let declared = methods(traits, declared);
         assert!(declared.len() >= own, "{declared:?}");
         for method in declared {
-            // Its default asks another method.
+            // The default implementation calls another method.
             let derived = method == "is_empty";
             assert!(derived || passed_on.contains(&method), "{method}");
         }
     }
 }
 
-/// Notes what it was asked; answers what no default does.
+/// Records its calls, and returns values that no default implementation returns.
 #[derive(Debug, Default)]
 struct Probe(parking_lot::Mutex<Vec<&'static str>>);
 
@@ -264,7 +264,7 @@ fn a_file_passes_on_what_the_traits_defaults_would_answer_themselves() {
         "fd",
     ];
     assert_eq!(*probe.0.lock(), asked);
-    // A read around the trait is judged here, and told to nobody below.
+    // The failure of a read that bypasses the trait is classified here, and is not forwarded.
     file.read_failed(&io::Error::from_raw_os_error(EIO));
     assert!(dir.is_online());
     file.read_failed(&io::Error::from_raw_os_error(EROFS));
@@ -303,7 +303,7 @@ fn segment_files_are_closed_for_who_finds_no_descriptor() {
     }
     segments[0].close();
     disk.faults.fail_times("/a", Op::Open, EMFILE, 1);
-    // The oldest is the one that is being opened.
+    // The oldest file is the one being opened.
     let opened = segments[0].get(open);
     assert!(opened.is_ok() && !segments[1].is_open());
 }
