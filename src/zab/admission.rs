@@ -7,25 +7,25 @@ use crate::founding::Past;
 use crate::voters::{Voter, Voters};
 use dohle_base::types::NodeId;
 
-/// Of the messages and of the handshake.
+/// The version of the messages and the handshake.
 pub const PROTOCOL_VERSION: u16 = 1;
 
-/// What each end of a connection says first.
+/// The first message that each end of a connection sends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
     pub version: u16,
-    /// None of a node that has never been part of a cluster.
+    /// `None` for a node that has never belonged to a cluster.
     pub cluster_id: Option<String>,
-    /// Nothing of the ensemble is on its disk; `None` of an older release, which does not say.
+    /// Whether the disk has no metadata. `None` for an older release, which does not report this.
     pub is_new: Option<bool>,
-    /// What tells its cluster from another one with the same id, where it knows that.
+    /// The cluster mark, if known, which distinguishes clusters with the same id.
     pub founding: Option<u64>,
     pub node: NodeId,
-    /// Of the node's `zab` directory; a wiped disk has another.
+    /// The id of the node's `zab` directory. A wiped disk has a new one.
     pub directory: Uuid,
-    /// What it takes itself for.
+    /// Whether the node considers itself a voter.
     pub is_voter: bool,
-    /// Of the process: a restart has another.
+    /// Identifies the process, and changes on every restart.
     pub incarnation: Uuid,
 }
 
@@ -40,7 +40,7 @@ impl Hello {
     }
 }
 
-/// Why a connection is refused. The words go to the log of the one who is refused, too.
+/// Why a connection is rejected. The rejected node logs the same message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error(
@@ -74,7 +74,7 @@ pub enum Refusal {
     },
 }
 
-/// Decides on one end's `Hello`, by what the other end is.
+/// Checks a peer's `Hello` against the local node's state.
 pub fn admit(
     hello: &Hello,
     node: NodeId,
@@ -113,7 +113,7 @@ pub fn admit(
     }
 }
 
-/// The option `cluster.id` gives its id to every cluster that is founded under it.
+/// Compares the cluster marks, because all clusters that are bootstrapped with the same `cluster.id` have the same id.
 pub fn is_of_same_founding(theirs: &Hello, own: &Hello) -> Result<(), Refusal> {
     match theirs.founding.zip(own.founding) {
         Some((one, other)) if one != other => Err(Refusal::Founding(theirs.node)),
@@ -129,14 +129,16 @@ pub use self::LocalMembership as Belonging;
 pub struct LocalMembership<'a> {
     pub cluster_id: Option<&'a str>,
     pub founding: Option<u64>,
-    /// It leads, or is elected to.
+    /// This node is the leader, or has been elected.
     pub leads: bool,
     pub voters: &'a Voters,
 }
 
-/// Why a link that is up has to end. A server that was new at the handshake had nothing to compare, so it compares when it knows its cluster.
+/// Why an established peer connection must be closed. A node that was new at the handshake had nothing to compare, so it checks again once it
+/// knows its cluster.
 ///
-/// Until then it leads no observer that has one: it may be founding another. Voters stay, for the founding needs them and they have said that they were new.
+/// Until then, it must not lead an observer that already has a cluster, because it may be bootstrapping a different one. Voters stay connected,
+/// because the bootstrap needs them and they reported new disks.
 pub fn why_link_ends(theirs: &Hello, own: LocalMembership<'_>) -> Option<&'static str> {
     let Some(ours) = own.cluster_id else {
         let is_observer = theirs.cluster_id.is_some() && !own.voters.contains(theirs.node);
@@ -160,7 +162,7 @@ mod tests {
         let (new, first) = ((None, None), (Some("c"), Some(1)));
         let (unmarked, second, other) =
             ((Some("c"), None), (Some("c"), Some(2)), (Some("d"), None));
-        // The other's node and cluster, this server's, whether it leads, and whether the link stays.
+        // The peer's id and cluster, this node's cluster, whether this node leads, and whether the connection stays open.
         let table = [
             (9, new, new, true, true),
             (9, first, new, false, true),

@@ -27,7 +27,7 @@ impl Peer {
         let mut zxid = Zxid(last.0.wrapping_add(1));
         if last.counter() >= self.settings.last_counter {
             if !mutated!(self, CounterOverflow) {
-                // Only an election gives new counters.
+                // The counter is exhausted, and only a new epoch resets it.
                 self.elect();
                 return Err(NotLeading);
             }
@@ -46,8 +46,7 @@ impl Peer {
         Ok(zxid)
     }
 
-    /// Sends every learner what it has not been sent: proposals to all who take them, to observers
-    /// only with their commit; then how far it is committed.
+    /// Sends each learner the proposals that it lacks, followed by the commit point. Observers get a proposal only once it is committed.
     pub(crate) fn replicate(&mut self) {
         let committed = self.committed;
         let only_up_to_date = mutated!(self, ProposeToUpToDateOnly);
@@ -85,7 +84,7 @@ impl Peer {
         }
     }
 
-    /// NEWLEADER's acknowledgement came from it, and there is a quorum of them.
+    /// Called once this learner and a quorum have acknowledged NEWLEADER.
     pub(crate) fn on_synchronized(&mut self, node: NodeId) {
         let sends_old_commit = mutated!(self, UpToDateCarriesOldCommit);
         let latest = self.committed;
@@ -105,7 +104,7 @@ impl Peer {
             self.send(node, Message::UpToDate { committed });
             self.start_session(node);
         }
-        // What it has may make a quorum.
+        // This learner's history may complete a quorum.
         self.advance_commit();
         self.replicate();
         self.after_commit();
@@ -138,7 +137,7 @@ impl Peer {
             return;
         };
         let Some(learner) = leading.learners.get_mut(&from) else {
-            // Of an earlier connection, or of an attempt that is over.
+            // The message belongs to an earlier connection or attempt.
             return;
         };
         learner.last_heard = now;
@@ -214,8 +213,8 @@ impl Peer {
         self.advance_commit();
     }
 
-    /// What a quorum has is committed, by the newest configuration. An acknowledgement counts only of
-    /// who has the initial history and its epoch durably, too.
+    /// Commits what a quorum of the newest configuration has acknowledged. An acknowledgment counts only if its sender has also made the
+    /// initial history and the epoch durable.
     pub(crate) fn advance_commit(&mut self) {
         let Role::Leading(leading) = &self.role else {
             return;
@@ -233,7 +232,7 @@ impl Peer {
         self.after_commit();
     }
 
-    /// How far a quorum has come.
+    /// The highest zxid that a quorum has acknowledged.
     fn acknowledged(&self, leading: &Leading) -> Zxid {
         let voters = self.counting_voters();
         let counts = |node| leading.history_acks.contains(&node) && !self.is_other_disk(node);

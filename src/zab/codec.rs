@@ -11,7 +11,7 @@ use crate::message::{LearnerInfo, Message, Notification, Proposal, ProposalKind,
 use crate::voters::Voters;
 use dohle_base::types::{NodeId, Zxid};
 
-/// Bytes that are no message.
+/// The bytes are not a valid message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
     #[error("truncated message")]
@@ -176,7 +176,7 @@ fn put_proposal(tag: u8, proposal: &Proposal, into: &mut BytesMut) {
     into.put_slice(&proposal.payload);
 }
 
-/// One message, and nothing behind it. Takes what it reads off the front.
+/// Decodes exactly one message, and rejects trailing bytes. Consumes the bytes from `from`.
 pub fn decode(from: &mut Bytes) -> Result<Message, MessageError> {
     let mut reader = Reader { from, tag: 0 };
     reader.tag = reader.u8()?;
@@ -484,7 +484,7 @@ mod tests {
             prop_assert_eq!(decode(&mut bytes_of(&message)), Ok(message));
         }
 
-        /// Whatever comes is a message, which then is written in those bytes, or an error.
+        /// Any input either fails to decode, or decodes to a message that encodes to the same bytes.
         #[test]
         fn any_bytes_are_a_message_or_an_error(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
             let bytes = Bytes::from(bytes);
@@ -498,7 +498,7 @@ mod tests {
             let whole = bytes_of(&message);
             let short = whole.slice(..cut.index(whole.len()));
             if let Ok(other) = decode(&mut short.clone()) {
-                // Only a payload may be shorter, for a frame says how long it is.
+                // Only a payload may be shorter, because its length comes from the frame.
                 prop_assert_eq!(std::mem::discriminant(&other), std::mem::discriminant(&message));
                 prop_assert_eq!(bytes_of(&other), short);
             }

@@ -20,8 +20,7 @@ pub struct Waiting {
 }
 
 impl Waiting {
-    /// Whether the other says all that this does: one ACK speaks for all before it. That of NEWLEADER speaks for the
-    /// initial history.
+    /// Whether `later` makes this message redundant. An ACK covers all earlier ones, and the ACK of NEWLEADER covers the initial history.
     fn is_said_by(&self, later: &Self) -> bool {
         (self.attempt, self.to) == (later.attempt, later.to)
             && matches!((&self.message, &later.message),
@@ -32,24 +31,24 @@ impl Waiting {
 #[derive(Debug, Default)]
 #[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub struct Disk {
-    /// Asked for since the last `take`.
+    /// The writes requested since the last `take`.
     writes: Vec<Write>,
     next_receipt: u64,
-    /// Receipts that are out, and where the history ends on disk with each.
+    /// The outstanding receipts, each with the durable end of the history once it returns.
     ends: VecDeque<(u64, Zxid)>,
     /// Oldest first.
     waiting: VecDeque<Waiting>,
-    /// Snapshots on their way to the disk.
+    /// Snapshots that are being written.
     restores: VecDeque<(u64, Snapshot)>,
-    /// Where the history ends on disk.
+    /// The end of the durable history.
     durable: Zxid,
 }
 
-/// What a receipt lets go.
+/// The actions that a receipt releases.
 #[derive(Debug, Default)]
 pub struct Released {
     pub messages: Vec<Waiting>,
-    /// The last one is what counts.
+    /// Only the latest snapshot is restored.
     pub restore: Option<Snapshot>,
 }
 
@@ -73,7 +72,7 @@ impl Disk {
         self.writes.push(write);
     }
 
-    /// Proposals behind each other share a flush.
+    /// Consecutive proposals share a flush.
     pub fn append(&mut self, proposal: Proposal) {
         match self.writes.last_mut() {
             Some(Write::Append(before)) => before.push(proposal),
@@ -81,10 +80,10 @@ impl Disk {
         }
     }
 
-    /// When everything asked for so far is durable. Gives the message back when it is.
+    /// Holds a message until all writes requested so far are durable. Returns the message if they already are.
     pub fn when_durable(&mut self, attempt: u64, to: NodeId, message: Message) -> Option<Message> {
         let receipt = if self.writes.is_empty() {
-            // The last write that is out, if any.
+            // The last outstanding write, if any.
             match self.ends.back() {
                 Some((receipt, _)) => *receipt,
                 None => return Some(message),
@@ -105,7 +104,7 @@ impl Disk {
         None
     }
 
-    /// `last` is where the history ends with all that was asked for.
+    /// `last` is the end of the history, including all requested writes.
     pub fn take(&mut self, last: Zxid) -> Option<Persist> {
         if self.writes.is_empty() {
             return None;

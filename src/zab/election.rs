@@ -14,7 +14,7 @@ use crate::message::{Notification, Standing};
 use crate::voters::Voters;
 use dohle_base::types::{NodeId, Zxid};
 
-/// Ordered as ZAB orders candidates: the epoch first, then the history, then the id.
+/// Ordered as ZAB ranks candidates: by epoch, then by last zxid, then by id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Vote {
     pub current_epoch: u32,
@@ -26,48 +26,47 @@ pub struct Vote {
 #[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub struct Election {
     round: u64,
-    /// What this server would be itself; an observer would not.
+    /// This node's vote for itself. `None` for an observer.
     own: Option<Vote>,
     vote: Option<Vote>,
-    /// Of this round.
+    /// The votes of this round.
     votes: BTreeMap<NodeId, Vote>,
-    /// Servers that are not looking: whom they follow, themselves when they lead.
+    /// The nodes that are not looking, with their leaders. A leader names itself.
     settled: BTreeMap<NodeId, Settled>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Settled {
     leader: NodeId,
-    /// 0 unless it leads itself and is established.
+    /// 0 unless the node is an established leader.
     epoch: u32,
     round: u64,
 }
 
-/// What a notification calls for.
+/// How to react to a notification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     Nothing,
-    /// The sender is behind: it has to hear this server's vote, be it again, for it may not have been looking yet
-    /// when it came.
+    /// The sender is behind, and needs this node's vote. Resend it, because the sender may not have been looking when it first arrived.
     Reply,
-    /// This server has changed its vote: everybody has to hear it.
+    /// This node has changed its vote, and must broadcast it.
     Changed,
 }
 
-/// What the votes say.
+/// The state of the election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Open,
-    /// A quorum is for it; a better one may come.
+    /// A quorum supports this candidate, but a better one may still appear.
     Quorum(NodeId),
-    /// Nobody is left who could change it.
+    /// No remaining voter could change the result.
     Unanimous(NodeId),
-    /// Somebody leads already.
+    /// A leader already exists.
     Joined(NodeId),
 }
 
 impl Election {
-    /// A round of its own, and its own vote.
+    /// Starts a new round with this node's own vote.
     pub fn begin(&mut self, me: NodeId, own: Option<Vote>) {
         self.round += 1;
         self.own = own;
@@ -81,7 +80,7 @@ impl Election {
         self.round
     }
 
-    /// Whom this server wants.
+    /// The candidate that this node votes for.
     pub fn candidate(&self) -> Option<NodeId> {
         self.vote.map(|vote| vote.candidate)
     }
@@ -118,8 +117,8 @@ impl Election {
         Outcome::Nothing
     }
 
-    /// A later round is taken up from anybody, with a vote or without: who counts this server, and is
-    /// not counted by it, has to hear from it in its own round.
+    /// Adopts a later round from any node, even one without a vote. A node that counts this one as a voter, but not vice versa, needs this
+    /// node's vote in its own round.
     fn on_looking(&mut self, me: NodeId, from: NodeId, round: u64, vote: Option<Vote>) -> Outcome {
         if round < self.round {
             return Outcome::Reply;
@@ -149,20 +148,19 @@ impl Election {
         }
     }
 
-    /// Its vote is worth nothing any more. Gives whether this server wanted it: then it has to begin
-    /// again.
+    /// Discards the node's vote. Returns whether the node was this node's candidate, in which case the election must restart.
     pub fn on_disconnected(&mut self, node: NodeId) -> bool {
         self.votes.remove(&node);
         self.settled.remove(&node);
         self.vote.is_some_and(|vote| vote.candidate == node)
     }
 
-    /// What it says is not the word of the voter under whose id it comes.
+    /// Discards the vote of a node that has a voter's id, but is not that voter.
     pub fn discount(&mut self, node: NodeId) {
         self.votes.remove(&node);
     }
 
-    /// `has_link` says whom this server can reach.
+    /// `has_link` returns whether this node is connected to a peer.
     pub fn verdict(
         &self,
         me: NodeId,
@@ -179,7 +177,7 @@ impl Election {
             return Verdict::Open;
         }
         let wanted = self.votes.iter().filter(|(_, of)| **of == vote);
-        // Who has decided in this round did so by this vote, and has not taken it back.
+        // A node that has decided in this round did so with this vote, and has not withdrawn it.
         let in_this_round = self
             .settled
             .iter()
@@ -197,8 +195,8 @@ impl Election {
         }
     }
 
-    /// One that says itself that it leads, with a quorum of voices behind it; this server's, which
-    /// is ready to follow, is one. To an observer the leader's own word is enough.
+    /// A node that reports itself as the leader and is supported by a quorum, counting this node, which is ready to follow. For an observer,
+    /// the leader's own report is enough.
     fn established_leader(
         &self,
         me: NodeId,
@@ -225,8 +223,7 @@ impl Election {
             .is_some_and(|settled| settled.epoch > 0)
     }
 
-    /// Takes the round of the leader it joins, be it lower: when that leader begins to look again,
-    /// its round is above.
+    /// Adopts the leader's round, even if it is lower, so that the leader's next election has a higher round than this node.
     pub fn join(&mut self, leader: NodeId) {
         if let Some(settled) = self.settled.get(&leader) {
             self.round = settled.round;

@@ -22,7 +22,7 @@ use dohle_base::types::{NodeId, Zxid};
 pub struct Following {
     pub leader: NodeId,
     stage: FollowingStage,
-    /// Of LEADERINFO.
+    /// The epoch from LEADERINFO.
     epoch: u32,
     last_heard: Tick,
     /// This node's history differs from the leader's, whose snapshot will replace it.
@@ -32,15 +32,15 @@ pub struct Following {
 #[derive(Debug)]
 #[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 enum FollowingStage {
-    /// FOLLOWERINFO is sent.
+    /// FOLLOWERINFO has been sent.
     Discovery,
-    /// The epoch is accepted.
+    /// The epoch has been accepted.
     EpochAccepted,
-    /// A snapshot comes.
+    /// Receiving a snapshot.
     Snapshot(Receiver),
-    /// The missing history comes.
+    /// Receiving the missing history.
     Synchronization,
-    /// NEWLEADER came.
+    /// NEWLEADER has arrived.
     NewLeader,
     UpToDate,
 }
@@ -54,7 +54,7 @@ impl Following {
         }
     }
 
-    /// LEADERINFO has come.
+    /// Whether LEADERINFO has arrived.
     pub fn is_accepted(&self) -> bool {
         !matches!(self.stage, FollowingStage::Discovery)
     }
@@ -64,7 +64,7 @@ impl Following {
     }
 }
 
-/// The leader said what it must not say.
+/// A protocol violation by the leader.
 struct Violation(&'static str);
 
 type Step = Result<(), Violation>;
@@ -89,7 +89,7 @@ impl Peer {
             Message::ObserverInfo(info)
         };
         self.send(leader, message);
-        // They wanted to follow this server.
+        // These nodes wanted to follow this node.
         let notification = Message::Notification(self.notification());
         for node in std::mem::take(&mut self.early_infos).into_keys() {
             self.send(node, notification.clone());
@@ -138,7 +138,7 @@ impl Peer {
                 }
                 Ok(())
             }
-            // Of an attempt before. To answer even a ping would speak for a promise that is over.
+            // The message belongs to an earlier attempt. Even answering a ping would confirm a promise that has ended.
             (Stage::Discovery, _) => Ok(()),
             (_, Message::Ping { round, committed }) => self.on_ping(round, committed),
             // Sent before the leader learned of the divergence.
@@ -217,7 +217,7 @@ impl Peer {
                 self.ready.synced.push((seq, zxid));
                 Ok(())
             }
-            // It has been told by FOLLOWERINFO that this server begins anew.
+            // FOLLOWERINFO has already told the leader that this node is starting over.
             (_, Message::LeaderInfo { .. }) => Ok(()),
             _ => Err(Violation(
                 "unexpected message for the current protocol phase",
@@ -231,7 +231,7 @@ impl Peer {
             return;
         };
         if epoch < accepted {
-            // A later leader has this server's promise.
+            // This node has promised a later epoch to another leader.
             self.elect();
             return;
         }
@@ -239,7 +239,7 @@ impl Peer {
         following.stage = FollowingStage::EpochAccepted;
         let leader = following.leader;
         if self.is_overruled(epoch) && !self.is_new() {
-            // Until its history is here, nobody else may have this server's vote.
+            // Until this node has that leader's history, it must not vote for any other node.
             self.remember_rival(leader);
         }
         let mut promised = epoch > accepted;
@@ -287,8 +287,8 @@ impl Peer {
         self.send_extension(from, &Extension::WantsSnapshot);
     }
 
-    /// Whether the leader has gone on alone from an older history, and others may have agreed upon what would be given up here, delivered
-    /// since the last start or not. Then this server ends.
+    /// Whether the leader has continued standalone from an older history, so that this node would discard proposals that may have been
+    /// committed, whether or not they were delivered since startup. If so, this node exits.
     fn ends_overruled(&mut self) -> bool {
         let leader = self
             .leader()
@@ -312,7 +312,7 @@ impl Peer {
         }
     }
 
-    /// What is behind `to` was never committed. What is left is a beginning of the leader's history.
+    /// The proposals after `to` were never committed. The rest is a prefix of the leader's history.
     fn on_trunc(&mut self, to: Zxid) -> Step {
         if mutated!(self, EpochBeforeHistory) {
             self.epochs.current = self.session_epoch();
@@ -418,7 +418,7 @@ impl Peer {
         self.take(proposal, true).map(|_| ())
     }
 
-    /// `false`: it was sent twice.
+    /// Returns `false` for a duplicate.
     fn take(&mut self, proposal: Proposal, is_written: bool) -> Result<bool, Violation> {
         if proposal.zxid <= self.history.last() && !mutated!(self, DuplicateProposeTaken) {
             return Ok(false);
@@ -431,7 +431,7 @@ impl Peer {
         Ok(true)
     }
 
-    /// The history was written before: writes keep their order.
+    /// Writes are ordered, so the history is durable before the epoch.
     fn on_new_leader(&mut self, epoch: u32) -> Step {
         let Role::Following(following) = &mut self.role else {
             return Ok(());
@@ -450,7 +450,7 @@ impl Peer {
         if self.rival.take().is_some() {
             self.decide_again();
         }
-        // From here on the leader may found a cluster without a word to this server. That it was new no longer counts.
+        // From now on, the leader may bootstrap a cluster without notifying this node, so its earlier report of a new disk no longer applies.
         if self.is_new() {
             self.learn_of_cluster(leader);
         }
@@ -463,7 +463,7 @@ impl Peer {
         Ok(())
     }
 
-    /// Everything that is committed was sent before.
+    /// The leader sends every proposal before its commit.
     fn commit_to(&mut self, zxid: Zxid) -> Step {
         if zxid > self.history.last() {
             return Err(Violation(

@@ -13,76 +13,76 @@ use std::fmt;
 use crate::voters::Voters;
 use dohle_base::types::NodeId;
 
-/// What a server says of its disk on every connection.
+/// The state of its disk that a node reports on every connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Past {
-    /// There is nothing of any cluster on it.
+    /// The disk has no data of any cluster.
     New,
-    /// It has been in a cluster, or is to begin one alone; in this one, if it knows the id already.
+    /// The node has belonged to a cluster, or will bootstrap one alone. Contains the cluster id if it is known.
     Member(Option<String>),
-    /// It is of a release that does not say, and names no cluster.
+    /// The node runs an older release that does not report this, and names no cluster.
     Untold,
 }
 
-/// What is known of another server.
+/// What this node knows about a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     Said(Past),
-    /// There is no connection to it.
+    /// The peer is not connected.
     Away,
 }
 
-/// What the own disk says.
+/// The state of this node's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Own<'a> {
-    /// Nothing of the ensemble is on it. Other log directories may know of a cluster.
+    /// The disk has no metadata. Other log directories may record a cluster id.
     New { remembers: Option<&'a str> },
-    /// The log of the ensemble is, with these voters.
+    /// The disk has a metadata log, with these voters.
     Member {
         cluster: Option<&'a str>,
         voters: &'a Voters,
     },
 }
 
-/// All there is to decide by.
+/// The inputs of the bootstrap decision.
 #[derive(Debug, Clone, Copy)]
 pub struct Situation<'a> {
     pub node: NodeId,
     pub own: Own<'a>,
-    /// `ensemble.voters`; this server alone where that is empty.
+    /// `ensemble.voters`, or only this node if that option is empty.
     pub named: &'a Voters,
-    /// `cluster.id`: the only one that will do.
+    /// `cluster.id`: the only cluster that this node accepts.
     pub wanted: Option<&'a str>,
-    /// Who led the same cluster with other changes, and was not heard since.
+    /// A node that has led this cluster with a different history, and has not been heard from since.
     pub rival: Option<NodeId>,
-    /// Of those that were asked.
+    /// The answers of the peers that have been contacted.
     pub answers: &'a BTreeMap<NodeId, Answer>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// A cluster begins, with the voters that are named.
+    /// Bootstrap a cluster with the configured voters.
     Found,
-    /// There is one: this server goes to it, and votes if the cluster's voters say so.
+    /// Join an existing cluster, as a voter if the cluster's configuration lists this node.
     Join,
-    /// The same of a server that is no voter: it goes wherever the voters are.
+    /// Join the voters' cluster as an observer.
     Observe,
     Wait(Vec<(NodeId, Missing)>),
-    /// No waiting helps.
+    /// A conflict that waiting cannot resolve.
     Refuse(Conflict),
 }
 
-/// Why a voter is waited for.
+/// Why this node is waiting for a voter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Missing {
-    /// It was not heard yet.
+    /// The voter has not been heard from yet.
     Unasked,
     Away,
-    /// Of an older release: whether its disk is new it cannot say.
+    /// The voter runs an older release, which cannot report whether its disk is new.
     Untold,
-    /// It is there, and its disk is not the one that has the vote.
+    /// The voter is connected, but with a different disk from the one that holds the vote.
     OtherDisk,
-    /// It led another part of the cluster, and neither leads now nor has an empty disk.
+    /// The voter led another part of the cluster, and now is neither the leader nor has an empty disk.
     Rival,
 }
 
@@ -100,7 +100,7 @@ impl fmt::Display for Missing {
     }
 }
 
-/// Two things that cannot both be so.
+/// A contradiction that prevents this node from running.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
     #[error(
@@ -147,7 +147,7 @@ pub enum Conflict {
     LedWithout(NodeId),
 }
 
-/// Whether a server that has no links, because `ensemble.voters` is not set, can do without. No waiting helps one that cannot.
+/// Checks that a node can run without peer connections, because `ensemble.voters` is not set. Waiting cannot resolve a failure.
 pub fn can_be_alone(node: NodeId, voters: &Voters) -> Result<(), Conflict> {
     match voters.nodes().all(|voter| voter == node) {
         true => Ok(()),
@@ -155,14 +155,14 @@ pub fn can_be_alone(node: NodeId, voters: &Voters) -> Result<(), Conflict> {
     }
 }
 
-/// Whether `ensemble.voters` and the disk have no voter in common. The disk may be another cluster's, or the option
-/// older than changes that were made while the cluster ran: those that are named can tell.
+/// Whether `ensemble.voters` and the disk have no voter in common. Either the disk belongs to another cluster, or the option predates later
+/// changes to the voters. The configured voters can tell which.
 pub fn are_strangers(named: &Voters, voters: &Voters) -> bool {
     voters.iter().all(|(node, voter)| {
         let is_named = named
             .get(node)
             .is_some_and(|named| (&named.host, named.port) == (&voter.host, voter.port));
-        // One that began alone has no address on its disk.
+        // A node that started alone has no address on its disk.
         !voter.host.is_empty() && !is_named
     })
 }
@@ -194,9 +194,9 @@ impl Situation<'_> {
         }
     }
 
-    /// It is in its cluster. But one that was alone there leads at once: before it does so beside servers that it knows
-    /// nothing of, it hears whether they have a cluster, too. So does one whose disk knows none of the places that are named: clients find it
-    /// as a server of theirs.
+    /// Decides for a node that already belongs to a cluster. A sole voter would become the leader immediately, so it first checks whether
+    /// unknown configured peers have a cluster of their own. So does a node whose disk has none of the configured addresses, because clients
+    /// would treat it as part of those peers' cluster.
     fn decide_member(&self, ours: Option<&str>, voters: &Voters) -> Decision {
         let is_alone = voters.len() == 1 && voters.contains(self.node);
         let asks = is_alone || are_strangers(self.named, voters);
@@ -232,7 +232,7 @@ impl Situation<'_> {
         if let (Some(one), Some(other)) = (cluster, known.next()) {
             return Decision::Refuse(Conflict::Disagreement(one.to_owned(), other.to_owned()));
         }
-        // Where one voter is named, a new server speaks as a member, too: only an id tells of a cluster.
+        // With only one configured voter, a new node also reports itself as a member, so only a cluster id proves that a cluster exists.
         let is_only_voter = self.named.nodes().eq([self.node]);
         let is_member = |answer: &Answer| match answer {
             Answer::Said(Past::Member(cluster)) => cluster.is_some() || !is_only_voter,

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::codec::{decode, encode};
 
-/// A message has one form, and anything else is an error.
+/// Every message has exactly one encoding. Any other input is an error.
 pub fn messages(data: &[u8]) {
     if let Ok(message) = decode(&mut Bytes::copy_from_slice(data)) {
         let mut again = BytesMut::new();

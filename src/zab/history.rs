@@ -9,8 +9,7 @@ use std::collections::VecDeque;
 use crate::message::Proposal;
 use dohle_base::types::Zxid;
 
-/// Whether a proposal may stand directly behind another: the next counter of the same epoch, or the
-/// first of a later one.
+/// Whether `next` may directly follow `last`: it has the next counter of the same epoch, or the first of a later epoch.
 pub fn follows(last: Zxid, next: Zxid) -> bool {
     if next.epoch() == last.epoch() {
         last.counter().checked_add(1) == Some(next.counter())
@@ -22,28 +21,28 @@ pub fn follows(last: Zxid, next: Zxid) -> bool {
 #[derive(Debug)]
 #[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub struct History {
-    /// What `proposals` begins behind.
+    /// The zxid just before the first of `proposals`.
     floor: Zxid,
     last: Zxid,
     delivered: Zxid,
     proposals: VecDeque<Proposal>,
-    /// Of the payloads.
+    /// The total size of the payloads.
     bytes: usize,
 }
 
-/// How a learner's history becomes the leader's.
+/// How to bring a learner's history in line with the leader's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Synchronization {
-    /// It is a beginning of the leader's.
+    /// The learner's history is a prefix of the leader's.
     Diff,
-    /// It is, up to here; what is behind was never committed.
+    /// The histories agree up to this zxid. The learner's later proposals were never committed.
     Trunc(Zxid),
-    /// What it lacks is not in memory any more.
+    /// The proposals that the learner lacks are no longer in memory.
     Snap,
 }
 
 impl History {
-    /// As the disk has it.
+    /// The history as recovered from disk.
     pub fn new(snapshot: Zxid, proposals: Vec<Proposal>) -> Self {
         Self {
             floor: snapshot,
@@ -74,8 +73,8 @@ impl History {
         self.proposals.push_back(proposal);
     }
 
-    /// Cuts off what is behind `to`, which is in the history. What was delivered was committed, and
-    /// is in every leader's history.
+    /// Removes the proposals after `to`, which must be in the history. Delivered proposals are never removed, because they were committed and
+    /// every leader has them.
     pub fn truncate(&mut self, to: Zxid) {
         assert!(
             to >= self.delivered,
@@ -88,7 +87,7 @@ impl History {
         self.last = self.proposals.back().map_or(self.floor, |last| last.zxid);
     }
 
-    /// A snapshot takes the place of everything. It counts as delivered when it is durable.
+    /// Replaces the history with a snapshot, which counts as delivered once it is durable.
     pub fn install(&mut self, zxid: Zxid) {
         self.floor = zxid;
         self.last = zxid;
@@ -105,10 +104,10 @@ impl History {
         self.delivered = self.delivered.max(zxid);
     }
 
-    /// Everything up to `zxid` that was not delivered before.
+    /// Appends the undelivered proposals up to `zxid` to `into`.
     pub fn deliver(&mut self, zxid: Zxid, into: &mut Vec<Proposal>) {
         if zxid <= self.delivered || self.floor > self.delivered {
-            // A snapshot that is not durable yet comes first.
+            // A snapshot must become durable and be delivered first.
             return;
         }
         let from = self.delivered;
@@ -120,18 +119,18 @@ impl History {
         }
     }
 
-    /// What is behind a zxid, as far as it is in memory.
+    /// The proposals after `zxid` that are in memory.
     pub fn after(&self, zxid: Zxid) -> impl Iterator<Item = &Proposal> {
         let from = self.proposals.partition_point(|p| p.zxid <= zxid);
         self.proposals.range(from..)
     }
 
-    /// What is behind a zxid is all in memory.
+    /// Whether all proposals after `zxid` are in memory.
     pub fn reaches(&self, zxid: Zxid) -> bool {
         zxid >= self.floor
     }
 
-    /// What it takes to bring in line a history that ends with `learner_last`.
+    /// How to synchronize a learner whose history ends at `learner_last`.
     pub fn synchronization(&self, learner_last: Zxid) -> Synchronization {
         if !self.reaches(learner_last) {
             return Synchronization::Snap;
@@ -148,7 +147,7 @@ impl History {
         }
     }
 
-    /// Forgets the oldest that were delivered, but nothing behind `keep_from`.
+    /// Drops the oldest delivered proposals, but none after `keep_from`.
     pub fn trim(&mut self, max_bytes: usize, keep_from: Zxid) {
         let limit = self.delivered.min(keep_from);
         while self.bytes > max_bytes {
@@ -221,9 +220,9 @@ mod tests {
             (z(1, 3), Diff),
             (z(1, 4), Diff),
             (z(3, 2), Diff),
-            // The old leader had more of epoch 1 than came through.
+            // The old leader had proposals of epoch 1 that never reached this leader.
             (z(1, 6), Trunc(z(1, 5))),
-            // An epoch that nobody else saw anything of.
+            // An epoch whose proposals no other node received.
             (z(2, 7), Trunc(z(1, 5))),
             (z(3, 9), Trunc(z(3, 2))),
             (Zxid::ZERO, Snap),

@@ -33,21 +33,21 @@ impl LeadingStage {
 #[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub struct Leading {
     pub stage: LeadingStage,
-    /// 0 until a quorum said which epochs it knows.
+    /// 0 until a quorum has reported its accepted epochs.
     pub epoch: u32,
-    /// currentEpoch and the end of the history when it began: nobody in the quorum may have more.
+    /// currentEpoch and the last zxid when this node was elected. No member of the quorum may be ahead of them.
     began_with: (u32, Zxid),
     began: Tick,
     pub learners: BTreeMap<NodeId, Learner>,
-    /// Who accepted this epoch, and no other leader's of this number.
+    /// The nodes that accepted this epoch from this leader, and from no other.
     epoch_acks: BTreeSet<NodeId>,
-    /// Who has the initial history, and currentEpoch.
+    /// The nodes that have the initial history and currentEpoch.
     pub history_acks: BTreeSet<NodeId>,
-    /// How far they have come since.
+    /// The last zxid that each of them has acknowledged.
     pub acks: BTreeMap<NodeId, Zxid>,
-    /// When each was heard last, of those who accepted the epoch.
+    /// When each node that accepted the epoch was last heard from.
     pub heard: BTreeMap<NodeId, Tick>,
-    /// Learners that were up to date, and whether they have fallen silent.
+    /// The learners that have been up to date, and whether each has become silent.
     pub sessions: BTreeMap<NodeId, bool>,
     pub next_ping: Tick,
     pub ping_round: u64,
@@ -55,7 +55,7 @@ pub struct Leading {
     pub snapshot_requested: bool,
 }
 
-/// A SYNC that waits for a quorum to answer a ping sent after it came.
+/// A SYNC that waits until a quorum answers a ping that was sent after its arrival.
 #[derive(Debug)]
 #[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub struct PendingSync {
@@ -73,14 +73,14 @@ impl Leading {
         }
     }
 
-    /// What was counted of it was of another disk.
+    /// Discards the node's acknowledgments, which came from a different disk.
     pub fn forget(&mut self, node: NodeId) {
         self.epoch_acks.remove(&node);
         self.history_acks.remove(&node);
         self.acks.remove(&node);
     }
 
-    /// Behind this the history has to stay in memory: it is still to be sent to somebody.
+    /// The history after this zxid must stay in memory, because a learner still needs it.
     pub fn needed_from(&self) -> Zxid {
         let served = self.learners.values();
         let served = served.filter(|learner| learner.is_served());
@@ -155,8 +155,7 @@ impl Peer {
         if epoch == 0 {
             self.choose_epoch();
         } else if info.accepted_epoch > epoch {
-            // It can never follow this leader, and what it promised it may have promised for good
-            // reason: the next epoch will be above.
+            // The learner can never follow this leader, and its promise may be valid. A new election yields a higher epoch.
             self.elect();
         } else {
             let attempt = info.attempt;
@@ -164,7 +163,7 @@ impl Peer {
         }
     }
 
-    /// The new epoch is above any that a quorum knows, so no older leader can have one.
+    /// The new epoch is higher than any that a quorum has accepted, so no older leader can have a quorum.
     fn choose_epoch(&mut self) {
         let Role::Leading(leading) = &self.role else {
             return;
@@ -223,7 +222,7 @@ impl Peer {
             return;
         }
         if promised && is_voter && (current, last) > leading.began_with && !goes_on_anyway {
-            // What it has may be committed: it has to lead, or somebody who has it, too.
+            // The learner's extra proposals may be committed, so the leader must be a node that has them.
             self.elect();
             return;
         }
@@ -233,7 +232,7 @@ impl Peer {
         self.begin_synchronization();
     }
 
-    /// A quorum has accepted the epoch, and nobody in it has more than this leader.
+    /// Called once a quorum has accepted the epoch, and none of its members is ahead of this leader.
     fn begin_synchronization(&mut self) {
         let Role::Leading(leading) = &self.role else {
             return;
@@ -261,7 +260,7 @@ impl Peer {
         }
     }
 
-    /// Of this leader's own history, or of a learner's.
+    /// Handles an acknowledgment of the initial history, from a learner or from this leader.
     pub(crate) fn on_new_leader_ack(&mut self, from: NodeId) {
         let end = self.history.last();
         let Some(leading) = self.leading() else {
@@ -274,7 +273,7 @@ impl Peer {
                 }
                 learner.history_end
             }
-            // Itself: nothing was proposed since.
+            // The leader itself, which has proposed nothing since.
             None => end,
         };
         leading.history_acks.insert(from);
@@ -287,8 +286,8 @@ impl Peer {
         }
     }
 
-    /// A quorum has the initial history: all of it is committed. So has this server, on its disk: it
-    /// delivers all of it before it proposes anything.
+    /// Called once a quorum and this node's disk have the initial history, which is therefore committed. The leader delivers all of it before
+    /// it proposes anything.
     fn establish(&mut self) {
         let Role::Leading(leading) = &self.role else {
             return;
@@ -318,7 +317,7 @@ impl Peer {
         let notification = self.notification();
         let links: Vec<NodeId> = self.links.iter().copied().collect();
         for node in links {
-            // To those who look for a leader and would ask only later.
+            // Notify the nodes that are still looking, which would otherwise ask only later.
             if self.learner(node).is_none() {
                 self.send(node, Message::Notification(notification));
             }
@@ -356,7 +355,7 @@ impl Peer {
         self.watch_sessions();
     }
 
-    /// When it gives up, if nothing changes until then.
+    /// When the leader steps down, unless something changes first.
     fn patience_ends(&self, leading: &Leading) -> Tick {
         let timeout_ms = self.settings.timeout_ms as i64;
         let without_quorum = || self.quorum_heard(leading).plus_ms(timeout_ms);
@@ -377,8 +376,8 @@ impl Peer {
         sessions_end.map_or(deadline, |end| end.min(deadline))
     }
 
-    /// When sessions end next, if nothing is heard until then. Servers that lose their power together have left the same pings without
-    /// an answer. They end together, with the last of them: else each takes over from the one before it, though it is gone, too.
+    /// When the next sessions expire, unless their nodes are heard from. Nodes that lose power together miss the same pings, and their sessions
+    /// expire together, with the last of them. Otherwise, each would take over from the previous one, although it is down too.
     pub(crate) fn sessions_end(&self, leading: &Leading) -> Option<Tick> {
         let timeout_ms = self.settings.session_timeout_ms as i64;
         let ping_ms = self.settings.ping_interval_ms as i64;
@@ -388,14 +387,14 @@ impl Peer {
             let heard = leading.heard.get(node).copied().unwrap_or_default();
             heard.plus_ms(timeout_ms).max(self.grace_until)
         });
-        // One of them may have answered once more than the others. Who lives has answered since.
+        // One of the failed nodes may have answered one more ping than the others. A live node has answered a later one.
         let together_ms = (2 * ping_ms).min(timeout_ms - 2 * ping_ms);
         let first = ends.clone().min()?;
         let ends = ends.filter(|end| *end <= first.plus_ms(together_ms));
         ends.max()
     }
 
-    /// When a quorum was heard last, this server being heard always.
+    /// When a quorum was last heard from. This node always counts as heard.
     fn quorum_heard(&self, leading: &Leading) -> Tick {
         let voters = self.counting_voters();
         voters.reached(|node| {

@@ -15,33 +15,33 @@ use dohle_base::types::Zxid;
 pub struct Learner {
     pub info: LearnerInfo,
     pub stage: Stage,
-    /// Sent up to here.
+    /// The last zxid that was sent.
     pub cursor: Zxid,
-    /// What NEWLEADER stands behind.
+    /// The end of the history that NEWLEADER covers.
     pub history_end: Zxid,
-    /// It was told of commits up to here.
+    /// The last commit that was sent.
     pub commit_sent: Zxid,
     pub last_heard: Tick,
-    /// The last round of pings it answered.
+    /// The last ping round that the learner answered.
     pub pong: u64,
-    /// What it says is durable there.
+    /// The last zxid that the learner has reported as durable.
     pub durable: Zxid,
 }
 
 #[derive(Debug)]
 #[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub enum Stage {
-    /// LEADERINFO is sent, or waits for the epoch.
+    /// LEADERINFO has been sent, or is waiting for the epoch to be chosen.
     Discovery,
-    /// ACKEPOCH came; synchronization waits for a quorum of them.
+    /// ACKEPOCH has arrived. Synchronization waits for a quorum of them.
     EpochAcked { last_zxid: Zxid },
-    /// A snapshot is to be taken for it.
+    /// Waiting for the driver to take a snapshot.
     AwaitsSnapshot,
-    /// A snapshot is on its way.
+    /// A snapshot is being sent.
     Snapshot(Transfer),
-    /// NEWLEADER is sent. When it is acknowledged and a quorum is not there yet, it waits.
+    /// NEWLEADER has been sent. After acknowledging it, the learner stays here until a quorum has done so.
     NewLeader { is_acked: bool },
-    /// UPTODATE is sent.
+    /// UPTODATE has been sent.
     UpToDate,
 }
 
@@ -63,12 +63,12 @@ impl Learner {
         matches!(self.stage, Stage::UpToDate)
     }
 
-    /// It takes proposals.
+    /// Whether the learner receives proposals.
     pub fn is_synchronized(&self) -> bool {
         matches!(self.stage, Stage::NewLeader { .. } | Stage::UpToDate)
     }
 
-    /// Its cursor says what it still has to get.
+    /// Whether the cursor shows which proposals the learner still needs.
     pub fn is_served(&self) -> bool {
         !matches!(self.stage, Stage::Discovery | Stage::EpochAcked { .. })
     }
@@ -78,7 +78,7 @@ impl Learner {
     }
 }
 
-/// A snapshot, sent piece by piece: only so many pieces are on their way at a time.
+/// A snapshot that is sent in chunks, with a limit on the chunks in flight.
 #[derive(Debug)]
 #[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub struct Transfer {

@@ -17,7 +17,7 @@
 //! * Proposals are delivered once each, in zxid order. A delivered proposal is durable locally, and was either acknowledged by a quorum or
 //!   part of an established leader's history.
 
-/// Whether a test broke the peer in this way on purpose; never, outside of tests.
+/// Whether a test has enabled this mutation. Always false outside tests.
 macro_rules! mutated {
     ($peer:expr, $mutation:ident) => {{
         #[cfg(any(test, feature = "test-hooks"))]
@@ -75,18 +75,18 @@ pub use standalone::Rival;
 pub use status::{LearnerStatus, Role, Status};
 pub use voters::{Voter, Voters};
 
-/// What a peer finds on its disk.
+/// The state that a peer loads from its disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Recovered {
-    /// The newest epoch it promised to follow.
+    /// The newest epoch that the peer has promised to follow.
     pub accepted_epoch: u32,
-    /// The newest epoch whose initial history it has whole.
+    /// The newest epoch whose complete initial history the peer has.
     pub current_epoch: u32,
-    /// Everything up to here is in the snapshot.
+    /// The last zxid in the snapshot.
     pub snapshot: dohle_base::types::Zxid,
-    /// As the snapshot has them; those of the configuration file when there is none.
+    /// The voters in the snapshot. Without a snapshot, the configured voters apply.
     pub voters: Option<Voters>,
-    /// What the log has after it, in order. Whether it is committed, only a leader can say.
+    /// The proposals after the snapshot, in order. Only a leader can determine whether they are committed.
     pub proposals: Vec<Proposal>,
     pub rival: Option<Rival>,
 }

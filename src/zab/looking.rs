@@ -9,21 +9,21 @@ use crate::standalone::is_leap;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Zxid};
 
-/// How often it says that it wants a server that it cannot reach, before it gives that up. Longer than it takes
-/// those who can reach it to decide.
+/// How many times a node repeats its vote for an unreachable candidate before it starts a new round. This gives the nodes that can reach the
+/// candidate enough time to decide.
 const PATIENCE: u32 = 4;
 const MAX_DOUBLINGS: u32 = 4;
 
 #[derive(Debug, Default)]
 #[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub struct Looking {
-    /// A quorum is for it; decided at the tick, if nothing better comes.
+    /// The candidate that has a quorum. It wins at this tick, unless a better vote arrives.
     deciding: Option<(NodeId, Tick)>,
-    /// When to say again how this server votes.
+    /// When to resend this node's vote.
     repeat_at: Tick,
-    /// Each time that it gave up it has twice the patience, so that those who need longer have their time.
+    /// The patience doubles after each abandoned round, so that slow nodes get enough time.
     doublings: u32,
-    /// How often in a row it has said that it wants somebody whom it cannot reach.
+    /// The number of consecutive votes for an unreachable candidate.
     in_vain: u32,
 }
 
@@ -37,7 +37,7 @@ impl Looking {
 }
 
 impl Peer {
-    /// Leaves whomever it followed or led, and looks for a leader from the beginning.
+    /// Stops following or leading, and starts a new election.
     pub fn elect(&mut self) {
         if !matches!(self.role, Role::Looking(_)) || self.elections == 0 {
             self.ready.events.push(Event::Looking);
@@ -70,9 +70,8 @@ impl Peer {
         self.consider_verdict();
     }
 
-    /// A voter; or one whose removal may not be committed: if nobody else has it in the log, only this
-    /// server can lead and see it through. What was in force before the newest change is its
-    /// predecessor, for that was committed when the newest was proposed.
+    /// Whether this node is a voter, or a former voter whose removal may not be committed. If no other log has the removal, only this node can
+    /// lead and commit it. The previous configuration then applies, because it was committed when the newest was proposed.
     fn may_lead(&self) -> bool {
         let newest = self.configurations.newest_zxid();
         let before = Zxid(newest.0.saturating_sub(1));
@@ -80,7 +79,7 @@ impl Peer {
         (self.is_voter() || was_voter) && self.may_support(self.id)
     }
 
-    /// Where this server stands.
+    /// This node's current election state.
     pub(crate) fn notification(&self) -> Notification {
         let round = self.election.round();
         let standing = match &self.role {
@@ -118,7 +117,7 @@ impl Peer {
         }
         let is_looking = matches!(notification.standing, Standing::Looking(_));
         if is_looking {
-            // Whatever it wanted of this server before is over.
+            // The sender's earlier request to follow this node is obsolete.
             self.early_infos.remove(&from);
         }
         if let Standing::Looking(Some(vote)) = notification.standing {
@@ -142,7 +141,7 @@ impl Peer {
                 }
                 match outcome {
                     Outcome::Nothing => {}
-                    // Two that have no vote to tell would answer each other for ever.
+                    // Two nodes without a vote would reply to each other forever.
                     Outcome::Reply if !self.takes_part() => {}
                     Outcome::Reply => self.tell(from),
                     Outcome::Changed => self.tell_all(),
@@ -151,8 +150,7 @@ impl Peer {
             }
             Role::Following(following) if following.leader == from => {
                 let has_left = match notification.standing {
-                    // What it said before it led is of the round in which it was elected, or before;
-                    // and it came before LEADERINFO.
+                    // A vote that the leader sent before it led belongs to its winning round or an earlier one, and arrives before LEADERINFO.
                     Standing::Looking(_) => following.is_accepted() || notification.round > round,
                     Standing::Following { .. } => notification.round >= round,
                     Standing::Leading { .. } => false,
@@ -167,16 +165,16 @@ impl Peer {
                 Standing::Leading { epoch: epoch @ 1.. }
                     if self.votes_alone() && (epoch, from) > (leading.epoch, self.id) =>
                 {
-                    // Nobody can be elected without it, and somebody was.
+                    // No leader can be elected without this node, yet one was.
                     self.end(Conflict::LedWithout(from));
                 }
                 Standing::Leading { epoch } if epoch > leading.epoch => self.elect(),
-                // It has yet to hear of this one.
+                // The sender has not heard of this leader yet.
                 Standing::Leading { epoch: epoch @ 1.. } if epoch < leading.epoch => {
                     self.tell(from);
                 }
                 Standing::Looking(_) => {
-                    // Said after its FOLLOWERINFO, if that has come.
+                    // This notification is newer than any FOLLOWERINFO from the sender.
                     self.on_learner_left(from);
                     self.tell(from);
                 }
@@ -185,7 +183,7 @@ impl Peer {
         }
     }
 
-    /// By somebody who was told to go on alone (`standalone`), and whose history is not on this disk.
+    /// Whether `epoch` belongs to a node that was made `standalone`, and whose history is not on this disk.
     pub(crate) fn is_overruled(&self, epoch: u32) -> bool {
         let last = self.history.last().epoch();
         let lost = self.doubt().map_or(0, |doubt| doubt.limit.epoch);
@@ -197,15 +195,15 @@ impl Peer {
         self.send(node, Message::Notification(notification));
     }
 
-    /// Acts on what the votes say by now.
+    /// Acts on the current votes.
     pub(crate) fn consider_verdict(&mut self) {
         if !matches!(self.role, Role::Looking(_)) || !self.takes_part() {
             return;
         }
         let followers = self.early_infos.keys().copied();
         if self.may_lead() && !self.awaits_voters() && self.is_quorum(followers.chain([self.id])) {
-            // They have decided, by their configuration; whom else this server would want, and waits
-            // for, they may never hear of.
+            // The others have decided under their own configuration. They may never hear of the candidate that this node would prefer and is
+            // waiting for.
             self.lead();
             return;
         }
@@ -213,7 +211,7 @@ impl Peer {
         let links = &self.links;
         let has_link = |node| links.contains(&node);
         let verdict = if lost_vote {
-            // Its voice decides nothing: it goes to whom the others have made their leader.
+            // This node's vote does not count, so it follows the leader that the others have elected.
             let others = self.configurations.newest().without(self.id);
             match self.election.verdict(self.id, &others, has_link) {
                 joined @ Verdict::Joined(_) => joined,
@@ -281,9 +279,8 @@ impl Peer {
         }
     }
 
-    /// Says again how it votes. A vote for a server that nobody who says so can reach would go round for ever,
-    /// each having it from another, be that server dead or wiped; so after a while it begins a new round, in which
-    /// only the living bring votes.
+    /// Resends this node's vote. Nodes could pass around a vote for an unreachable candidate forever, even if that candidate is dead or wiped.
+    /// After a while, this node therefore starts a new round, in which only live nodes are candidates.
     fn repeat(&mut self) {
         let repeat_at = self.repeat_at();
         let is_in_vain = self
@@ -303,7 +300,7 @@ impl Peer {
         }
     }
 
-    /// Not all in step.
+    /// Adds jitter, so that the nodes do not resend in lockstep.
     fn repeat_at(&mut self) -> Tick {
         let every_ms = self.settings.election_repeat_ms;
         let chance = self.next_chance(every_ms / 2);

@@ -12,14 +12,14 @@ use dohle_base::types::{NodeId, Zxid};
 /// What a proposal changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ProposalKind {
-    /// Whatever the driver makes of it.
+    /// A payload that only the driver interprets.
     #[default]
     Data,
-    /// The voters: the payload is `Voters::encode`, all of them as they are from here on.
+    /// A change of voters. The payload is the complete new set, in the format of `Voters::encode`.
     Reconfig,
 }
 
-/// A transaction and its place in the order of all of them.
+/// A transaction and its position in the total order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposal {
     pub zxid: Zxid,
@@ -37,22 +37,22 @@ impl Proposal {
     }
 }
 
-/// Election: where a server stands.
+/// Election: a node's current state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Notification {
-    /// Of the sender's last election; rounds are compared, nothing else is read from them.
+    /// The round of the sender's last election. Rounds are used only for comparison.
     pub round: u64,
     pub standing: Standing,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// Whom it wants to lead; an observer wants nobody until it has heard of somebody.
+    /// The sender's vote. An observer has none until it hears of a candidate.
     Looking(Option<Vote>),
     Following {
         leader: NodeId,
     },
-    /// The epoch is 0 while it is being agreed upon.
+    /// The epoch is 0 while it is being negotiated.
     Leading {
         epoch: u32,
     },
@@ -61,10 +61,10 @@ pub enum Standing {
 /// Discovery: how a learner introduces itself to a leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LearnerInfo {
-    /// Numbers the learner's attempts to follow; comes back in LEADERINFO.
+    /// Numbers the learner's attempts to follow. LEADERINFO echoes it.
     pub attempt: u64,
     pub accepted_epoch: u32,
-    /// Of its data directory: what tells a wiped server from the one that voted before.
+    /// The learner's directory id, which distinguishes a wiped node from the one that voted before.
     pub directory: Option<Uuid>,
 }
 
@@ -72,30 +72,30 @@ pub struct LearnerInfo {
 pub enum Message {
     /// Election.
     Notification(Notification),
-    /// Discovery, to the leader: the epoch that was accepted last.
+    /// Discovery, to the leader: the learner's last accepted epoch.
     FollowerInfo(LearnerInfo),
-    /// The same from one who thinks that it has no vote. Whether it has one, the leader knows better.
+    /// Like FOLLOWERINFO, from a node that believes it has no vote. The leader decides whether it has one.
     ObserverInfo(LearnerInfo),
-    /// Discovery, from the leader: the epoch that begins.
+    /// Discovery, from the leader: the new epoch.
     LeaderInfo {
         attempt: u64,
         epoch: u32,
     },
-    /// Discovery, to the leader: the epoch is accepted, durably; what the learner has.
+    /// Discovery, to the leader: the learner has durably accepted the epoch, and reports the state of its history.
     AckEpoch {
         attempt: u64,
-        /// No leader was promised this epoch before: only then it counts for this one.
+        /// The learner had not promised this epoch to any leader before. Only then does it count toward this leader's quorum.
         promised: bool,
         current_epoch: u32,
         last_zxid: Zxid,
     },
-    /// Synchronization, from the leader: the learner's history is the beginning of the leader's.
+    /// Synchronization, from the leader: the learner's history is a prefix of the leader's.
     Diff,
-    /// Synchronization: it is, when cut off behind `to`.
+    /// Synchronization: the learner must discard its proposals after `to`.
     Trunc {
         to: Zxid,
     },
-    /// Synchronization: a snapshot replaces it. `length` bytes follow in chunks.
+    /// Synchronization: a snapshot replaces the learner's history. `length` bytes follow in chunks.
     Snap {
         zxid: Zxid,
         voters: Voters,
@@ -107,15 +107,15 @@ pub enum Message {
         position: u64,
         bytes: Bytes,
     },
-    /// To the leader: the snapshot has come up to here.
+    /// To the leader: the snapshot has been received up to this position.
     SnapAck {
         position: u64,
     },
-    /// Synchronization: what came before is the initial history of the epoch.
+    /// Synchronization: the epoch's initial history has been sent completely.
     NewLeader {
         epoch: u32,
     },
-    /// Synchronization: a quorum has it; everything up to here is committed.
+    /// Synchronization: a quorum has the initial history, and all proposals up to `committed` are committed.
     UpToDate {
         committed: Zxid,
     },
@@ -127,28 +127,28 @@ pub enum Message {
     Commit(Zxid),
     /// Broadcast, to observers: PROPOSE and COMMIT in one.
     Inform(Proposal),
-    /// From the leader, to every learner.
+    /// From the leader to every learner.
     Ping {
         round: u64,
         committed: Zxid,
     },
-    /// The answer, with what is durable at the learner.
+    /// The response to a ping, with the learner's last durable zxid.
     Pong {
         round: u64,
         durable: Zxid,
     },
-    /// To the leader's driver.
+    /// A request to the leader's driver.
     Request {
         seq: u64,
         payload: Bytes,
     },
-    /// To the learner's driver, for when it has applied `after`.
+    /// A response to the learner's driver, which takes effect once the learner has applied `after`.
     Answer {
         seq: u64,
         after: Zxid,
         payload: Bytes,
     },
-    /// To the leader: how far must I come to have everything that was committed when I asked?
+    /// To the leader: asks for a zxid that covers everything committed at the time of this request.
     Sync {
         seq: u64,
     },

@@ -14,57 +14,57 @@
 pub enum Mutation {
     #[default]
     None,
-    /// 2845: what is truncated on disk stays in memory, and counts in the next election.
+    /// 2845: proposals that are truncated on disk stay in memory, and count in the next election.
     TruncatedOnDiskOnly,
     /// 3911, 3023, 4785: NEWLEADER is acknowledged before the history is durable.
     NewLeaderAckedEarly,
-    /// 4643: currentEpoch is written before the history it speaks of.
+    /// 4643: currentEpoch is written before that epoch's history.
     EpochBeforeHistory,
     /// 4646: a proposal is acknowledged before it is written.
     AckBeforeWrite,
-    /// 4685: proposals of the synchronization are acknowledged, and taken for NEWLEADER's acknowledgement.
+    /// 4685: proposals are acknowledged during synchronization, and those ACKs are mistaken for the ACK of NEWLEADER.
     EarlyAckCounts,
-    /// 4925: what is proposed between NEWLEADER and UPTODATE is not written by the learner.
+    /// 4925: the learner does not write the proposals between NEWLEADER and UPTODATE.
     HolesOnJoining,
-    /// 1277: the counter runs into the epoch.
+    /// 1277: the counter overflows into the epoch.
     CounterOverflow,
-    /// PROPOSE does not go to those who have not got UPTODATE yet.
+    /// PROPOSE is not sent to learners that have not received UPTODATE yet.
     ProposeToUpToDateOnly,
-    /// A proposal that comes twice is taken twice. (The leader sends one twice.)
+    /// A duplicate proposal is appended twice. The leader sends one twice.
     DuplicateProposeTaken,
-    /// UPTODATE carries what was committed when NEWLEADER was sent, and pings carry nothing.
+    /// UPTODATE carries the commit point from the time of NEWLEADER, and pings carry none.
     UpToDateCarriesOldCommit,
-    /// Half of the voters is a quorum.
+    /// Half of the voters count as a quorum.
     QuorumOffByOne,
     /// Observers count in quorums.
     ObserversCounted,
-    /// TRUNC is not carried out.
+    /// TRUNC is ignored.
     TruncationSkipped,
-    /// A configuration takes effect when it is committed.
+    /// A configuration takes effect only when it is committed.
     ReconfigAtCommit,
-    /// A voter may come or go while another change is not committed.
+    /// A voter can be added or removed while another change is uncommitted.
     ReconfigWhilePending,
     /// An epoch that was promised to another leader is promised again.
     EpochPromisedTwice,
-    /// A leader goes on although somebody in its quorum has a better history.
+    /// A leader continues although a member of its quorum has a better history.
     BetterHistoryIgnored,
-    /// ACKEPOCH goes before acceptedEpoch is durable.
+    /// ACKEPOCH is sent before acceptedEpoch is durable.
     AckEpochEarly,
-    /// Acknowledgements for an earlier leader are still sent.
+    /// Acknowledgments for an earlier leader are still sent.
     StaleAckSent,
     /// SYNC is answered without asking a quorum.
     SyncUnconfirmed,
-    /// A commit is delivered that is not durable here.
+    /// A committed proposal is delivered before it is durable locally.
     DeliverBeforeDurable,
-    /// A server with an empty disk founds a cluster although a voter cannot be asked.
+    /// A node with an empty disk bootstraps a cluster although a voter is unreachable.
     FoundsUnasked,
-    /// An emptied disk votes with what the one before it promised.
+    /// A wiped disk votes in place of the previous disk.
     AnyDiskVotes,
-    /// The vote of a lost disk goes to the new one in one step: quorums of before and after need not meet.
+    /// A lost disk's vote moves to the new disk in one step, so the old and new quorums need not overlap.
     DiskExchangedAtOnce,
-    /// Servers know their cluster by its id alone, which `cluster.id` gives to every founding.
+    /// Nodes identify their cluster only by its id, which `cluster.id` can give to several clusters.
     FoundingUnmarked,
-    /// Servers compare their clusters at the handshake only, when one that founds has none yet.
+    /// Nodes compare their clusters only at the handshake, when a bootstrapping node has none yet.
     LinksJudgedOnce,
     /// A log that has lost its end passes for complete, because nothing records how long it was.
     ExtentUnchecked,
@@ -79,7 +79,7 @@ pub enum Mutation {
 }
 
 impl Mutation {
-    /// Of the peer. `FoundingUnmarked` and `LinksJudgedOnce` are of its links.
+    /// The mutations of the peer. `FoundingUnmarked` and `LinksJudgedOnce` apply to peer connections instead.
     pub const ALL: [Mutation; 24] = [
         Mutation::TruncatedOnDiskOnly,
         Mutation::NewLeaderAckedEarly,

@@ -6,7 +6,7 @@ use crate::settings::Settings;
 use crate::voters::{InvalidVoters, Voters};
 use dohle_base::types::{NodeId, Zxid};
 
-/// Nothing can be proposed here now.
+/// This node cannot propose, because it is not an established leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this node is not the ensemble leader")]
 pub struct NotLeading;
@@ -15,28 +15,27 @@ pub struct NotLeading;
 pub enum EnsembleError {
     #[error("ensemble.voters lists no voters")]
     NoVoters,
-    /// The log is whole but cannot be what it should be.
+    /// The log is intact, but contains an invalid set of voters.
     #[error("cannot read the voter configuration at zxid {0:#x} of the metadata log: {1}")]
     Voters(Zxid, InvalidVoters),
 }
 
-/// What a peer is told of itself.
 #[derive(Debug, Clone)]
 pub struct PeerOptions {
     pub node: NodeId,
-    /// Of the `zab` directory. Without one it is not recorded with the voters.
+    /// The id of the `zab` directory. Without it, no directory id is recorded for this voter.
     pub directory: Option<Uuid>,
-    /// None until the cluster has one; else of any log directory that knows it.
+    /// The cluster id from any log directory that has one. `None` until the cluster has an id.
     pub cluster_id: Option<String>,
-    /// `cluster.id`: the only one that it founds or joins.
+    /// `cluster.id`: the only cluster that this node bootstraps or joins.
     pub wanted_cluster: Option<String>,
-    /// `ensemble.voters`: what counts until the log says otherwise. Who is not among them observes.
+    /// `ensemble.voters`, which applies until the log has a configuration. A node that is not listed is an observer.
     pub voters: Voters,
-    /// A server without a history, or alone in its cluster, hears the others before it takes part (`founding`). Otherwise the
-    /// voters are known to begin together.
+    /// Whether a node without a history, or a sole voter, hears from its peers before it participates (see `founding`). If false, the voters
+    /// are known to start together.
     pub asks: bool,
     pub settings: Settings,
-    /// Chance, as far as a peer needs any.
+    /// The seed for the peer's randomness.
     pub seed: u64,
 }
 

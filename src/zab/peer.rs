@@ -35,7 +35,7 @@ pub enum Phase {
     Broadcast,
 }
 
-/// The epochs as they are on disk, or will be when the writes before are.
+/// The epochs on disk, once all requested writes are durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Epochs {
     pub accepted: u32,
@@ -56,45 +56,45 @@ pub struct Peer {
     pub id: NodeId,
     pub directory: Option<Uuid>,
     pub cluster_id: Option<String>,
-    /// Of which other log directories know, whatever is on this one.
+    /// The cluster id in the other log directories, regardless of this one's contents.
     pub(crate) remembers: Option<String>,
     pub wanted_cluster: Option<String>,
     /// `ensemble.voters`.
     pub named: Voters,
-    /// Until it has been up to date with a leader it asks the others before it takes part.
+    /// Whether this node consults its peers before it participates. Cleared once it has been up to date with a leader.
     pub asks: bool,
     pub decision: Decision,
     pub answers: BTreeMap<NodeId, Answer>,
-    /// Why this server must not go on; it does nothing more.
+    /// Why this node must stop. Once set, the peer does nothing more.
     pub ended: Option<Conflict>,
-    /// Whom it has to hear before it takes part (`standalone::Rival`).
+    /// The node that this node must hear from before it participates (`standalone::Rival`).
     pub rival: Option<NodeId>,
-    /// Linked, and have not said yet whom they follow.
+    /// Connected peers that have not reported their leader yet.
     pub unheard: BTreeSet<NodeId>,
-    /// With which disk each server came last.
+    /// The directory id with which each node last connected.
     pub disks: BTreeMap<NodeId, Uuid>,
     pub settings: Settings,
     pub now: Tick,
-    /// After a pause of this server nobody's silence is held against them until here.
+    /// After this node has been paused, no peer times out before this tick.
     pub(crate) grace_until: Tick,
     pub chance: u64,
     pub links: BTreeSet<NodeId>,
     pub(crate) configurations: Configurations,
     pub(crate) epochs: Epochs,
-    /// The highest epoch that anybody said to have accepted.
+    /// The highest accepted epoch that any node has reported.
     pub(crate) seen_epoch: u32,
     pub history: History,
-    /// As far as is known here.
+    /// The highest zxid that this node knows to be committed.
     pub committed: Zxid,
     pub disk: Disk,
     pub(crate) election: Election,
     pub elections: u64,
-    /// Numbers the times that this server looked for a leader: what it promised in one is void in the next.
+    /// Counts this node's searches for a leader. A promise from one attempt is void in the next.
     pub attempt: u64,
     pub role: Role,
-    /// From those who took this server for the leader before it knew.
+    /// Requests to follow that arrived before this node knew that it was elected.
     pub(crate) early_infos: BTreeMap<NodeId, LearnerInfo>,
-    /// From this peer to itself.
+    /// Messages from this peer to itself.
     pub(crate) inbox: VecDeque<Message>,
     pub ready: Ready,
     /// While this node may have lost proposals that it acknowledged.
@@ -181,12 +181,12 @@ impl Peer {
         }
     }
 
-    /// Established: it may propose.
+    /// Whether this node is an established leader, and may propose.
     pub fn is_leading(&self) -> bool {
         matches!(&self.role, Role::Leading(leading) if leading.stage == LeadingStage::Broadcast)
     }
 
-    /// Whom this node follows or is, established or not.
+    /// The leader, which may be this node and need not be established yet.
     pub fn leader(&self) -> Option<NodeId> {
         match &self.role {
             Role::Looking(_) => None,
@@ -204,7 +204,7 @@ impl Peer {
         self.history.last()
     }
 
-    /// The last proposal that was handed out to be applied.
+    /// The last proposal that was delivered to the driver.
     pub fn delivered(&self) -> Zxid {
         self.history.delivered()
     }
@@ -221,24 +221,24 @@ impl Peer {
         self.configurations.newest()
     }
 
-    /// As of a place in the log: what belongs into a snapshot at it.
+    /// The voters as of `zxid`, which a snapshot at that zxid must contain.
     pub fn voters_at(&self, zxid: Zxid) -> &Voters {
         self.configurations.at(zxid)
     }
 
-    /// As of what was handed out to be applied.
+    /// The voters as of the last delivered proposal.
     pub fn voters_applied(&self) -> &Voters {
         self.voters_at(self.delivered())
     }
 
-    /// Not of a cluster that it has only heard of: who votes there is not known yet.
+    /// False for a cluster that this node has only heard of, because its voters are not known yet.
     pub fn is_voter(&self) -> bool {
         self.votes_in(self.counting_voters())
             && (!self.is_new() || self.decision == Decision::Found || self.is_damaged())
     }
 
-    /// Whether it is one of them, with this disk: who was recorded with another is not the one that promised and
-    /// acknowledged.
+    /// Whether this node is one of `voters`, with its current disk. If a different disk is recorded, this node does not have that voter's
+    /// promises and acknowledged proposals.
     pub(crate) fn votes_in(&self, voters: &Voters) -> bool {
         let recorded = voters.get(self.id).map(|voter| voter.directory);
         recorded.is_some_and(|disk| {
@@ -246,23 +246,23 @@ impl Peer {
         })
     }
 
-    /// It leads, or gathers its followers.
+    /// Whether this node has been elected, even if it is not established yet.
     pub fn is_elected(&self) -> bool {
         matches!(self.role, Role::Leading(_))
     }
 
-    /// Once the cluster has one.
+    /// Called once the cluster has an id.
     pub fn set_cluster_id(&mut self, cluster_id: String) {
         self.cluster_id = Some(cluster_id);
     }
 
-    /// Up to date with a leader now, itself perhaps.
+    /// Whether this node is up to date with a leader, which may be itself.
     pub fn is_current(&self) -> bool {
         self.phase() == Phase::Broadcast
     }
 
-    /// Whether others may have another leader by now without a word to this server: it is not linked to its own, or leads and is not linked to
-    /// a quorum.
+    /// Whether the others may have elected another leader without this node's knowledge: it is not connected to its leader, or it leads and is
+    /// not connected to a quorum.
     pub fn is_cut_off(&self) -> bool {
         match &self.role {
             Role::Looking(_) => true,
@@ -271,7 +271,7 @@ impl Peer {
         }
     }
 
-    /// What this node says first on a connection; `incarnation` is the process.
+    /// This node's first message on a connection. `incarnation` identifies the process.
     pub fn hello(&self, incarnation: Uuid) -> Hello {
         Hello {
             version: PROTOCOL_VERSION,
@@ -285,14 +285,14 @@ impl Peer {
         }
     }
 
-    /// Whether a connection may be used; to be asked on both ends, before `Input::Connected`.
+    /// Checks whether a connection may be used. Both ends must call this before `Input::Connected`.
     pub fn admit(&self, hello: &Hello) -> Result<(), Refusal> {
         admit(hello, self.id, self.cluster_id.as_deref(), self.voters())
     }
 
     pub fn step(&mut self, input: Input, now: Tick) {
         if self.now.plus_ms((self.settings.timeout_ms / 2) as i64) < now {
-            // Not woken for long: what others sent meanwhile is still to come.
+            // This node was paused, so the messages that peers sent in the meantime have yet to arrive.
             self.grace_until = now.plus_ms(self.settings.ping_interval_ms as i64);
         }
         self.now = now.max(self.now);
@@ -305,7 +305,7 @@ impl Peer {
             Input::Durable(receipt) => self.on_durable(&receipt),
             Input::Connected(node) => self.on_connected(node),
             Input::Disconnected(node) => {
-                // Not where another connection replaces it: what was said on that one counts.
+                // Not done when a new connection replaces the old one, because the answer on the new one applies.
                 self.forget_answer(node);
                 self.on_disconnected(node);
             }
@@ -320,14 +320,13 @@ impl Peer {
         self.diverged_from.take()
     }
 
-    /// Everything there is to do, once.
+    /// Returns all pending work. Each item is returned only once.
     pub fn ready(&mut self) -> Ready {
         self.ready.persist = self.disk.take(self.history.last());
         std::mem::take(&mut self.ready)
     }
 
-    /// When `Input::Tick` is due, if nothing happens before. It is never far away: a tick that comes
-    /// late is how a pause is noticed.
+    /// When `Input::Tick` is due, unless another input comes first. It is always soon, because a late tick is how the peer detects a pause.
     pub fn next_deadline(&self) -> Tick {
         let deadline = match &self.role {
             Role::Looking(looking) => looking.next_deadline(),
@@ -359,7 +358,7 @@ impl Peer {
     fn on_durable(&mut self, receipt: &Receipt) {
         let released = self.disk.on_durable(receipt);
         if let Some(snapshot) = released.restore {
-            // Whatever was to be applied before is in it.
+            // The snapshot includes all proposals that were waiting to be applied.
             self.ready.apply.clear();
             self.history.on_restored(snapshot.zxid);
             self.committed = self.committed.max(snapshot.zxid);
@@ -396,7 +395,7 @@ impl Peer {
         self.links.remove(&node);
         self.greeted_by.remove(&node);
         self.unheard.remove(&node);
-        // What was to go over that connection must not go over the next.
+        // Messages for the old connection must not be sent on the next one.
         self.ready.send.retain(|(to, _)| *to != node);
         self.early_infos.remove(&node);
         match &self.role {
@@ -426,20 +425,20 @@ impl Peer {
                     self.on_message_from_leader(message);
                 }
                 Role::Leading(_) => self.on_message_from_learner(from, message),
-                // From somebody who was left.
+                // From a leader that this node no longer follows.
                 _ => {}
             },
         }
     }
 
-    /// Over the connection there is; without one it is lost, like the connection.
+    /// Sends on the current connection. Without one, the message is dropped.
     pub fn send(&mut self, to: NodeId, message: Message) {
         if self.links.contains(&to) {
             self.ready.send.push((to, message));
         }
     }
 
-    /// Once all that was asked of the disk is done, unless this attempt is over by then.
+    /// Sends once all requested writes are durable, unless this attempt has ended by then.
     pub(crate) fn send_when_durable(&mut self, to: NodeId, message: Message) {
         let Some(message) = self.disk.when_durable(self.attempt, to, message) else {
             return;
@@ -451,8 +450,7 @@ impl Peer {
         }
     }
 
-    /// What is committed and on this node's own disk: what was once applied here is here after a
-    /// restart, too.
+    /// Delivers the proposals that are both committed and durable locally, so that everything applied survives a restart.
     pub(crate) fn deliver(&mut self) {
         let mut up_to = self.committed.min(self.disk.durable());
         if mutated!(self, DeliverBeforeDurable) {
@@ -466,7 +464,7 @@ impl Peer {
         self.history.trim(self.settings.history_bytes, keep_from);
     }
 
-    /// At the end of the history and of the log; a configuration takes effect.
+    /// Appends to the history and the log. A new configuration takes effect immediately.
     pub fn append(&mut self, proposal: Proposal, is_written: bool) -> Result<(), InvalidVoters> {
         if proposal.kind == ProposalKind::Reconfig {
             let voters = Voters::decode(&proposal.payload)?;
@@ -491,8 +489,8 @@ impl Peer {
         (mixed ^ (mixed >> 31)) % below.max(1)
     }
 
-    /// Puts a transaction behind all others. When the epoch's counters are used up there is an
-    /// election first: the caller proposes again once somebody leads.
+    /// Proposes a transaction. If the epoch's counter is exhausted, an election starts instead, and the caller must propose again once there is
+    /// a leader.
     pub fn propose(&mut self, payload: Bytes) -> Result<Zxid, NotLeading> {
         let zxid = self.propose_kind(ProposalKind::Data, payload);
         self.drain_inbox();

@@ -15,49 +15,49 @@ use crate::standalone::Rival;
 use crate::voters::Voters;
 use dohle_base::types::{NodeId, Zxid};
 
-/// What happens to a peer.
+/// An event that the driver passes to a peer.
 #[derive(Debug)]
 pub enum Input {
     /// Once, first.
     Start,
-    /// Time went by.
+    /// Time has passed.
     Tick,
-    /// What `Ready::persist` asked for, and everything asked for before, is on disk.
+    /// The writes of this `Ready::persist`, and all earlier ones, are durable.
     Durable(Receipt),
-    /// A connection to a node whose `Hello` was admitted. When there was one before, it is gone.
+    /// A connection to a node whose `Hello` was admitted. It replaces any earlier connection.
     Connected(NodeId),
-    /// The connection is gone. Its messages never come after this, nor after the next `Connected`.
+    /// The connection has closed. None of its messages arrive after this, or after the next `Connected`.
     Disconnected(NodeId),
     Message {
         from: NodeId,
         message: Message,
     },
-    /// What `Ready::wants_snapshot` asked for: the image when exactly `zxid` was applied.
+    /// The response to `Ready::wants_snapshot`: the metadata image as of exactly `zxid`.
     SnapshotTaken {
         zxid: Zxid,
         body: Bytes,
     },
 }
 
-/// What a peer wants done.
+/// The work that a peer requests from its driver.
 #[derive(Debug, Default)]
 #[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub struct Ready {
-    /// To be written in this order and made durable, then answered by `Input::Durable`.
+    /// Writes to perform in order and make durable. The driver then sends `Input::Durable`.
     pub persist: Option<Persist>,
-    /// To other servers.
+    /// Messages to other nodes.
     pub send: Vec<(NodeId, Message)>,
-    /// Replaces the whole image, before anything of `apply`; it is durable.
+    /// A durable snapshot that replaces the whole image. It must be restored before `apply`.
     pub restore: Option<Snapshot>,
-    /// Committed, and durable here: to be applied in this order. Who applies Data counts Reconfig, too.
+    /// Committed and locally durable proposals, to be applied in order. Reconfig proposals also advance the applied zxid.
     pub apply: Vec<Proposal>,
-    /// A learner needs a snapshot of what is applied: `Input::SnapshotTaken`, at leisure.
+    /// A learner needs a snapshot of the applied state. The driver may send `Input::SnapshotTaken` at any later time.
     pub wants_snapshot: bool,
-    /// To this node as the leader: for `Peer::answer`.
+    /// Requests to this node as the leader, to be answered with `Peer::answer`.
     pub requests: Vec<Request>,
-    /// To this node's own requests: each counts when `after` is applied here.
+    /// Responses to this node's requests. Each takes effect once `after` is applied locally.
     pub answers: Vec<Answer>,
-    /// To this node's own SYNCs: when `zxid` is applied here, reads are current.
+    /// Responses to this node's SYNCs. Reads are current once the zxid is applied locally.
     pub synced: Vec<(u64, Zxid)>,
     pub events: Vec<Event>,
 }
@@ -99,25 +99,25 @@ pub enum Write {
     AcceptedEpoch(u32),
     CurrentEpoch(u32),
     Rival(Rival),
-    /// At the end of the log. One flush may make all of them durable.
+    /// Appends to the log. One flush may cover all the proposals.
     Append(Vec<Proposal>),
-    /// Everything after the zxid goes, and never comes back.
+    /// Permanently removes all proposals after the zxid.
     Truncate(Zxid),
-    /// Replaces snapshot and log together, in one moment.
+    /// Replaces the snapshot and the log atomically.
     Install(Snapshot),
 }
 
-/// Everything up to a zxid.
+/// The state as of a zxid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
     pub zxid: Zxid,
-    /// As they were at the zxid.
+    /// The voters as of the zxid.
     pub voters: Voters,
-    /// The driver's own.
+    /// Only the driver interprets the body.
     pub body: Bytes,
 }
 
-/// Proof of a durable write. Only a peer makes one, and only with the write to do.
+/// Proof of a durable write. Only a peer creates one, together with the write.
 #[derive(Debug)]
 #[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub struct Receipt(pub(crate) u64);
@@ -149,22 +149,22 @@ pub struct Answer {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// An election began here: whatever was asked of the leader before may be lost.
+    /// This node has started an election. Earlier requests to the leader may be lost.
     Looking,
-    /// This node's leadership is established; everything before its epoch is in `apply`.
+    /// This node's leadership is established. All proposals of earlier epochs are in `apply`.
     Leading { epoch: u32 },
     /// This node is up to date with a leader.
     Following { leader: NodeId, epoch: u32 },
-    /// To a leader: the learner is up to date, or is heard again.
+    /// On the leader: the learner is up to date, or has been heard from again.
     LearnerConnected(NodeId),
-    /// To a leader: its connection is gone.
+    /// On the leader: the learner's connection has closed.
     LearnerClosed(NodeId),
-    /// To a leader: it was not heard for the session timeout.
+    /// On the leader: the learner has been silent for the session timeout.
     LearnerSilent(NodeId),
-    /// The newest configuration in the log is another one.
+    /// The newest configuration in the log has changed.
     VotersChanged,
-    /// It belongs to no cluster that it was told to join, and never will.
+    /// This node does not belong to the cluster that it is configured to join, and never will.
     Refused(Conflict),
-    /// The other one said what it must not say; this node goes to an election rather than believe it.
+    /// A peer violated the protocol. This node starts an election instead of trusting it.
     Violation { by: NodeId, what: &'static str },
 }

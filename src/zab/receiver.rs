@@ -12,7 +12,7 @@ pub(crate) struct Receiver {
     voters: Voters,
     length: u64,
     checksum: u32,
-    /// Grows with what comes, not with what was announced.
+    /// Grows with the received data, not with the announced length.
     body: BytesMut,
 }
 
@@ -35,7 +35,7 @@ impl Receiver {
         self.received() == self.length
     }
 
-    /// `false`: it is not the next piece.
+    /// Returns `false` if this is not the next chunk.
     pub fn on_chunk(&mut self, position: u64, bytes: &[u8]) -> bool {
         let fits = position == self.received()
             && !bytes.is_empty()
@@ -46,7 +46,7 @@ impl Receiver {
         fits
     }
 
-    /// Once; nothing when it is not what was sent.
+    /// Call this only once. Returns `None` if the body does not match what the leader announced.
     pub fn finish(&mut self) -> Option<(Zxid, Voters, Bytes)> {
         let body = std::mem::take(&mut self.body).freeze();
         let voters = std::mem::take(&mut self.voters);

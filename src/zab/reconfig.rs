@@ -10,16 +10,16 @@ use crate::peer::Peer;
 use crate::voters::{MAX_HOST_BYTES, MAX_VOTERS, Voter, Voters};
 use dohle_base::types::{NodeId, Zxid};
 
-/// The disk of a vote that nobody has: the voter's old one has lost it, and the new one is still to get it.
+/// The directory id of a vote that no disk holds: the voter's old disk has lost it, and the new disk has not gained it yet.
 pub const NOBODY: Uuid = Uuid::nil();
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// An observer that is up to date gets a vote.
+    /// An up-to-date observer becomes a voter.
     Add(NodeId, Voter),
     /// A voter becomes an observer.
     Remove(NodeId),
-    /// A voter has moved, or its disk is another one.
+    /// A voter has a new address or a new disk.
     Update(NodeId, Voter),
 }
 
@@ -44,7 +44,7 @@ pub enum ReconfigError {
 }
 
 impl Peer {
-    /// Committed when the zxid is; counts from now on.
+    /// The change takes effect immediately, and is committed with the returned zxid.
     pub fn reconfigure(&mut self, change: Change) -> Result<Zxid, ReconfigError> {
         if !self.is_leading() {
             return Err(ReconfigError::NotLeading);
@@ -65,7 +65,7 @@ impl Peer {
                     return Err(ReconfigError::Host(node));
                 }
                 if !voters.contains(node) && !self.is_learner_up_to_date(node) {
-                    // It would only make the quorum larger.
+                    // A lagging voter would only increase the quorum size.
                     return Err(ReconfigError::NotUpToDate(node));
                 }
                 voters.with(node, voter)
@@ -78,10 +78,10 @@ impl Peer {
         if let (true, Change::Remove(node)) = (changed.is_empty(), &change) {
             return Err(ReconfigError::LastVoter(*node));
         }
-        // Who changes the voters by hand has all of them as they are to be: nobody else is added.
+        // After a manual change, the set of voters is final, and no voter is added automatically.
         let changed = self.with_addresses(&changed);
         let zxid = self.propose_kind(ProposalKind::Reconfig, changed.encode());
-        // With a voter less, what is on the way may have its quorum.
+        // With one voter fewer, pending proposals may now have a quorum.
         self.advance_commit();
         self.drain_inbox();
         zxid.map_err(|_| ReconfigError::NotLeading)
@@ -91,23 +91,23 @@ impl Peer {
         self.configurations.newest_zxid() > self.committed
     }
 
-    /// What a leader sees to when something is committed, or a learner has come.
+    /// Makes the leader's automatic changes after a commit, or after a learner has joined.
     pub(crate) fn after_commit(&mut self) {
         if !self.is_leading() || self.has_pending_change() {
             return;
         }
         if !self.votes_in(self.counting_voters()) {
-            // It was removed, and everybody is told.
+            // This node's removal is committed, and all learners have been notified.
             self.elect();
             return;
         }
         if let Some(voters) = self.next_voters() {
-            // A counter that is used up ends the leadership; the next one sees to it.
+            // An exhausted counter ends this leadership, and the next leader makes the change.
             let _ = self.propose_kind(ProposalKind::Reconfig, voters.encode());
         }
     }
 
-    /// What the leader changes by itself, one step at a time.
+    /// The leader's next automatic change to the voters. It makes one at a time.
     fn next_voters(&self) -> Option<Voters> {
         let voters = self.configurations.newest();
         self.with_first_disks(voters)
@@ -115,7 +115,7 @@ impl Peer {
             .or_else(|| self.with_named_voters(voters))
     }
 
-    /// With which disk each voter votes: from then on no other counts under its id.
+    /// Records each voter's disk. From then on, no other disk can vote under that id.
     fn with_first_disks(&self, voters: &Voters) -> Option<Voters> {
         let mut known = voters.clone();
         for (node, voter) in voters.iter().filter(|(_, v)| v.directory.is_none()) {
@@ -130,8 +130,8 @@ impl Peer {
         (known != *voters).then_some(known)
     }
 
-    /// A voter has come back with another disk and has caught up. The vote of the old one ends before the new one gets it:
-    /// any quorum without either of them meets any with one of them.
+    /// Moves the vote of a voter that has returned with a new disk and has caught up. The old disk loses the vote before the new one gains it,
+    /// because any quorum without either disk overlaps any quorum with one of them.
     fn with_disk_exchanged(&self, voters: &Voters) -> Option<Voters> {
         voters.iter().find_map(|(node, voter)| {
             let (recorded, disk) = (voter.directory?, self.caught_up_disk(node)?);
@@ -145,8 +145,8 @@ impl Peer {
         })
     }
 
-    /// A server that began alone, and so without an address, has become one of several: when all that `ensemble.voters`
-    /// names have caught up they get their votes, one after the other, and then it gets its address.
+    /// Expands a node that started alone, and therefore has no address, into an ensemble. Once all nodes in `ensemble.voters` have caught up,
+    /// they become voters one at a time. The first node then gets its address.
     fn with_named_voters(&self, voters: &Voters) -> Option<Voters> {
         let named = &self.named;
         let has_address = |(_, voter): (NodeId, &Voter)| !voter.host.is_empty();
@@ -168,7 +168,7 @@ impl Peer {
         }
     }
 
-    /// Where the log has none, that of `ensemble.voters`.
+    /// Fills in missing addresses from `ensemble.voters`.
     fn with_addresses(&self, voters: &Voters) -> Voters {
         Voters::new(voters.iter().map(|(node, voter)| {
             let named = self.named.get(node).filter(|_| voter.host.is_empty());
@@ -185,13 +185,13 @@ impl Peer {
         }))
     }
 
-    /// Of a learner that has everything.
+    /// The directory id of a learner that has caught up.
     fn caught_up_disk(&self, node: NodeId) -> Option<Uuid> {
         let learner = self.learner(node).filter(|learner| learner.is_up_to_date());
         learner.and_then(|learner| learner.info.directory)
     }
 
-    /// By which elections and quorums go.
+    /// The voters that count in elections and quorums.
     pub(crate) fn counting_voters(&self) -> &Voters {
         if mutated!(self, ReconfigAtCommit) {
             return self.configurations.at(self.committed);

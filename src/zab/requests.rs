@@ -9,13 +9,13 @@ use crate::peer::{Peer, Role};
 use crate::ready::{Answer, Request};
 use dohle_base::types::{NodeId, Zxid};
 
-/// Nobody can be asked now.
+/// No leader is available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this node is not synchronized with an ensemble leader")]
 pub struct NoLeader;
 
 impl Peer {
-    /// This node's own SYNC.
+    /// Sends a SYNC from this node.
     pub fn sync(&mut self, seq: u64) -> Result<(), NoLeader> {
         let leader = self.leader_up_to_date()?;
         if leader == self.id {
@@ -26,7 +26,7 @@ impl Peer {
         Ok(())
     }
 
-    /// This node's own request, to the leader's driver.
+    /// Sends a request from this node to the leader's driver.
     pub fn request(&mut self, seq: u64, payload: Bytes) -> Result<(), NoLeader> {
         let leader = self.leader_up_to_date()?;
         if leader == self.id {
@@ -38,8 +38,8 @@ impl Peer {
         Ok(())
     }
 
-    /// The answer to a request, to count where it was asked when `after` is applied there. Who is gone
-    /// or follows somebody else gets none.
+    /// Responds to a request. The response takes effect once the requester has applied `after`. It is dropped if the requester has disconnected
+    /// or follows another leader.
     pub fn answer(&mut self, to: NodeId, seq: u64, after: Zxid, payload: Bytes) {
         if to == self.id {
             self.ready.answers.push(Answer {
@@ -67,8 +67,8 @@ impl Peer {
         }
     }
 
-    /// Answered when a quorum has said, after it came, that it still follows: then nobody else
-    /// committed anything before it came.
+    /// A SYNC is answered once a quorum has confirmed, after its arrival, that it still follows this leader. This proves that no other leader
+    /// had committed anything by then.
     pub(crate) fn on_sync(&mut self, from: NodeId, seq: u64) {
         let zxid = self.committed;
         if mutated!(self, SyncUnconfirmed) {
@@ -92,7 +92,7 @@ impl Peer {
         }
     }
 
-    /// The last round of pings that a quorum answered; this server needs no ping.
+    /// The last ping round that a quorum has answered. This node counts without a ping.
     fn confirmed_round(&self) -> u64 {
         let Role::Leading(leading) = &self.role else {
             return 0;
@@ -121,7 +121,7 @@ impl Peer {
                 None => break,
             }
         }
-        // Those that came while a round was out wait for the next.
+        // SYNCs that arrived during a round wait for the next one.
         if let Some(leading) = self.leading()
             && leading
                 .syncs
@@ -137,7 +137,7 @@ impl Peer {
         if to == self.id {
             self.ready.synced.push((seq, zxid));
         } else if self.is_learner_up_to_date(to) {
-            // Who has begun anew meanwhile asks again.
+            // A learner that has started over in the meantime asks again.
             self.send(to, Message::Synced { seq, zxid });
         }
     }

@@ -102,7 +102,7 @@ impl Peer {
         }
     }
 
-    /// As many pieces as may be on their way; behind the last one the history that follows.
+    /// Sends as many chunks as the window allows. After the last one, sends the history that follows the snapshot.
     pub(crate) fn send_snapshot(&mut self, node: NodeId) {
         let (bytes, window) = (
             self.settings.snapshot_chunk_bytes,
@@ -127,7 +127,7 @@ impl Peer {
         }
     }
 
-    /// Everything behind the cursor, then NEWLEADER. What is proposed from now on goes there, too.
+    /// Sends all proposals after the cursor, and then NEWLEADER. From then on, the learner also receives new proposals.
     fn send_history(&mut self, node: NodeId) {
         let committed = self.committed;
         let Role::Leading(leading) = &mut self.role else {

@@ -1,29 +1,28 @@
 //! A peer's timeouts and limits. The defaults match those of the corresponding options.
 
-/// Milliseconds unless named otherwise.
+/// Values are in milliseconds, unless the name says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// How long a vote that a quorum wants waits for a better one.
+    /// How long to wait for a better vote once a candidate has a quorum.
     pub election_settle_ms: u64,
-    /// How often a server that looks for a leader says so again.
+    /// How often a looking node resends its vote.
     pub election_repeat_ms: u64,
     /// How often a leader pings.
     pub ping_interval_ms: u64,
-    /// Silence that ends a following, and a leader's patience without a quorum.
+    /// How long a follower waits for its leader, and a leader for a quorum, before starting an election.
     pub timeout_ms: u64,
-    /// A new leader's patience until a quorum has its history.
+    /// How long a new leader waits for a quorum to receive its history.
     pub sync_timeout_ms: u64,
-    /// `broker.session.timeout.ms`: silence after which a learner's session ends.
+    /// `broker.session.timeout.ms`: how long a learner may be silent before its session expires.
     pub session_timeout_ms: u64,
-    /// Committed proposals kept in memory, in bytes: who is further behind gets a snapshot.
+    /// The bytes of committed proposals to keep in memory. A learner that is further behind gets a snapshot.
     pub history_bytes: usize,
-    /// What a snapshot is cut into.
     pub snapshot_chunk_bytes: usize,
-    /// Chunks on their way at a time.
+    /// The maximum number of chunks in flight.
     pub snapshot_window: usize,
-    /// A larger snapshot is refused.
+    /// A larger snapshot is rejected.
     pub max_snapshot_bytes: u64,
-    /// The last counter of an epoch; behind it there is an election. Less than `u32::MAX` only in tests.
+    /// The last counter of an epoch, after which an election starts. Only tests set it below `u32::MAX`.
     pub last_counter: u32,
 }
 

@@ -8,26 +8,25 @@ use uuid::Uuid;
 use crate::{Proposal, ProposalKind, Recovered, Voter, Voters, Write};
 use dohle_base::types::{NodeId, Zxid};
 
-/// Epochs between the old voters' and the first one of a voter alone: should the others go on by themselves after all, no change of
-/// theirs has the number of one made here.
+/// The number of epochs that a standalone voter skips. If the former voters continue by themselves, their zxids do not collide with its own.
 const LEAP: u32 = 1 << 16;
 
-/// Whether a leader's epoch is so far above the last one of a disk that elections cannot have brought it there.
+/// Whether a leader's epoch is too far above a disk's last epoch for elections to explain the gap.
 pub(crate) fn is_leap(from: u32, to: u32) -> bool {
     to.saturating_sub(from) >= LEAP / 2
 }
 
-/// Whom a server has to hear before it takes part in an election again: that one has led the same cluster with changes that this disk may
-/// not have. It counts until the disk's current epoch is another one.
+/// A node that this node must hear from before it joins another election, because it has led the same cluster with changes that this disk may
+/// lack. The entry applies until the disk's current epoch changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rival {
     pub node: NodeId,
-    /// The disk's own when this was written.
+    /// The disk's current epoch when this entry was written.
     pub current_epoch: u32,
 }
 
 impl Recovered {
-    /// If it still counts.
+    /// The rival, if the entry still applies.
     pub fn rival(&self) -> Option<NodeId> {
         let rival = self.rival.as_ref();
         let rival = rival.filter(|rival| rival.current_epoch == self.current_epoch);
@@ -40,7 +39,7 @@ impl Recovered {
         last.map_or(self.snapshot, |last| last.zxid)
     }
 
-    /// The newest in the log; `None` of an empty disk.
+    /// The newest voters in the log, or `None` for an empty disk.
     pub fn newest_voters(&self) -> Option<Voters> {
         let changes = self.proposals.iter().rev();
         let mut changes = changes.filter(|proposal| proposal.kind == ProposalKind::Reconfig);
@@ -50,8 +49,8 @@ impl Recovered {
     }
 }
 
-/// To be written in this order while the server does not run. `chance` tells two survivors apart that are rescued both. `None`
-/// when the epochs are used up.
+/// The writes that make a node standalone, to be performed in order while it is stopped. `chance` distinguishes two survivors that are both
+/// made standalone. Returns `None` if the epochs are exhausted.
 pub fn stand_alone(
     recovered: &Recovered,
     node: NodeId,
@@ -61,7 +60,7 @@ pub fn stand_alone(
     let newest = recovered.last_zxid().epoch();
     let newest = newest.max(recovered.accepted_epoch);
     let epoch = newest.checked_add(LEAP)?.checked_add(u32::from(chance))?;
-    // Without an address, as one that began alone: it becomes one of several again when others have caught up.
+    // No address, like a node that started alone, so that the ensemble grows again once other nodes have caught up.
     let voter = Voter::default().with_directory(directory);
     let change = Proposal {
         zxid: Zxid::new(epoch, 1),

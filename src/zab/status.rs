@@ -9,9 +9,9 @@ use dohle_base::types::{NodeId, Zxid};
 pub enum Role {
     Leader,
     Follower,
-    /// Without a vote, whether it follows or looks.
+    /// Has no vote, whether it is following or looking.
     Observer,
-    /// Has a vote and knows no leader.
+    /// A voter that has no leader.
     Looking,
 }
 
@@ -21,29 +21,29 @@ pub struct Status {
     pub phase: Phase,
     pub role: Role,
     pub leader: Option<NodeId>,
-    /// Whose initial history is here whole.
+    /// The newest epoch whose complete initial history this node has.
     pub current_epoch: u32,
     pub accepted_epoch: u32,
     /// The last proposal in the log.
     pub last_zxid: Zxid,
     pub durable: Zxid,
-    /// As far as is known here.
+    /// The highest zxid that this node knows to be committed.
     pub committed: Zxid,
     pub applied: Zxid,
-    /// Elections begun since the start.
+    /// The number of elections since startup.
     pub elections: u64,
     pub voters: Voters,
-    /// Of a leader only, itself apart.
+    /// Only on a leader. Excludes the leader itself.
     pub learners: Vec<LearnerStatus>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LearnerStatus {
     pub node: NodeId,
-    /// With the disk that it has now.
+    /// Whether the learner is a voter with its current disk.
     pub is_voter: bool,
     pub is_up_to_date: bool,
-    /// What is durable there.
+    /// The learner's last durable zxid.
     pub acked: Zxid,
     pub last_contact: Tick,
 }

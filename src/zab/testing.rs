@@ -26,11 +26,11 @@ use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Zxid};
 
 thread_local! {
-    /// How the machines of this thread's ensembles are broken, if they are.
+    /// The mutation for this thread's ensembles, if any.
     pub static BROKEN: Cell<Mutation> = const { Cell::new(Mutation::None) };
 }
 
-/// What a server has on disk: the writes carried out, without any bytes.
+/// A node's disk: the effects of its completed writes, without any encoding.
 #[derive(Debug, Clone, Default)]
 pub struct Disk {
     pub accepted_epoch: u32,
@@ -103,7 +103,7 @@ pub fn name(zxid: Zxid) -> String {
 pub struct Server {
     pub peer: Option<Peer>,
     pub disk: Disk,
-    /// Payloads in the order in which they were applied, since the beginning of time.
+    /// All payloads ever applied, in order.
     pub image: Vec<String>,
     pub events: Vec<Event>,
     pub ready: Ready,
@@ -116,16 +116,16 @@ pub struct Ensemble {
     pub servers: BTreeMap<NodeId, Server>,
     pub now: Tick,
     pub settings: Settings,
-    /// Of every server that is started.
+    /// Applied to every node that is started.
     pub mutation: Mutation,
     pub transcript: Vec<String>,
     voters: Voters,
     queues: BTreeMap<(NodeId, NodeId), VecDeque<Message>>,
-    /// Pairs between which nothing gets through.
+    /// Pairs of nodes that cannot communicate.
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// For each SYNC what was applied anywhere when it was asked.
+    /// For each SYNC, the highest zxid that any node had applied when it was sent.
     syncs: Vec<Zxid>,
-    /// What was applied anywhere, by zxid.
+    /// The proposals that any node has applied, by zxid.
     applied: BTreeMap<Zxid, Proposal>,
 }
 
@@ -154,7 +154,7 @@ impl Ensemble {
         ensemble
     }
 
-    /// Started and quiet; nodes above `voters` observe.
+    /// A started, idle ensemble. Nodes above `voters` are observers.
     pub fn started(voters: i32, observers: i32) -> Self {
         let mut ensemble = Self::new(voters);
         for node in 1..=voters + observers {
@@ -190,7 +190,7 @@ impl Ensemble {
         Uuid::from_u128(node as u128 + 0xd000)
     }
 
-    /// Reads the disk and connects to everybody.
+    /// Loads a node from its disk, and connects it to all others.
     pub fn start(&mut self, node: i32) {
         if !self.servers.contains_key(&NodeId(node)) {
             self.install(node, Disk::default());
@@ -249,13 +249,13 @@ impl Ensemble {
         }
     }
 
-    /// The connection breaks and there is no other until `mend`.
+    /// Closes the connection, and prevents a new one until `mend`.
     pub fn cut(&mut self, a: i32, b: i32) {
         self.cut.insert(pair(NodeId(a), NodeId(b)));
         self.disconnect(NodeId(a), NodeId(b));
     }
 
-    /// Nothing arrives any more, and nobody is told.
+    /// Drops all messages, without notifying either node.
     pub fn cut_silently(&mut self, a: i32, b: i32) {
         self.cut.insert(pair(NodeId(a), NodeId(b)));
         self.queues.remove(&(NodeId(a), NodeId(b)));
@@ -267,7 +267,7 @@ impl Ensemble {
         self.connect(NodeId(a), NodeId(b));
     }
 
-    /// What was not durable is gone.
+    /// Stops a node, and discards its writes that are not durable.
     pub fn crash(&mut self, node: i32) {
         let server = self.server(node);
         server.peer = None;
@@ -281,24 +281,24 @@ impl Ensemble {
         }
     }
 
-    /// From now on writes are not done.
+    /// Holds back all further writes.
     pub fn stall(&mut self, node: i32) {
         self.server(node).stalled = true;
     }
 
-    /// All writes that wait are done.
+    /// Completes all pending writes.
     pub fn unstall(&mut self, node: i32) {
         self.server(node).stalled = false;
         self.write(NodeId(node));
     }
 
-    /// One of the writes that wait is done.
+    /// Completes one pending write.
     pub fn write_one(&mut self, node: i32) {
         let persist = self.server(node).writing.pop_front().unwrap();
         self.do_write(NodeId(node), persist);
     }
 
-    /// One of the writes that wait is done, if any does.
+    /// Completes one pending write, if there is any.
     pub fn write_some(&mut self, node: i32) {
         if !self.server(node).writing.is_empty() {
             self.write_one(node);
@@ -420,13 +420,13 @@ impl Ensemble {
         true
     }
 
-    /// What is on its way.
+    /// The messages in flight.
     pub fn queue(&self, from: i32, to: i32) -> Vec<String> {
         let queue = self.queues.get(&(NodeId(from), NodeId(to)));
         queue.into_iter().flatten().map(describe).collect()
     }
 
-    /// Until nothing is on its way. Snapshots are taken when asked for.
+    /// Runs until no message is in flight. Takes snapshots on request.
     pub fn run(&mut self) {
         loop {
             let wanted = self.servers.iter_mut().find_map(|(node, server)| {
@@ -442,7 +442,7 @@ impl Ensemble {
         }
     }
 
-    /// Moves the clock, in steps of a millisecond, and everything that happens meanwhile happens at once.
+    /// Advances the clock in steps of one millisecond. All resulting work completes instantly.
     pub fn advance(&mut self, ms: u64) {
         self.run();
         for _ in 0..ms {
@@ -464,7 +464,7 @@ impl Ensemble {
         }
     }
 
-    /// Moves the clock and wakes whoever is due, without delivering anything.
+    /// Advances the clock and ticks the nodes that are due, without delivering messages.
     pub fn tick_all(&mut self, ms: u64) {
         self.now = self.now.plus_ms(ms as i64);
         let nodes: Vec<NodeId> = self.servers.keys().copied().collect();
@@ -481,7 +481,7 @@ impl Ensemble {
         self.applied.len()
     }
 
-    /// What was applied anywhere is what every running server has applied.
+    /// Checks that every running node has applied everything that any node has applied.
     pub fn check_nothing_is_lost(&mut self) {
         let data = self
             .applied
@@ -492,7 +492,7 @@ impl Ensemble {
         assert_eq!(self.image(), all);
     }
 
-    /// Long enough for an election.
+    /// Advances the clock long enough for an election.
     pub fn settle(&mut self) {
         self.advance(100);
     }
@@ -504,7 +504,7 @@ impl Ensemble {
         zxid
     }
 
-    /// For a message of failure.
+    /// For failure messages.
     fn statuses(&self) -> Vec<String> {
         let peers = self.servers.values().filter_map(|s| s.peer.as_ref());
         let mut lines: Vec<_> = peers.map(|peer| format!("{:?}", peer.status())).collect();
@@ -512,7 +512,7 @@ impl Ensemble {
         lines
     }
 
-    /// Asks how far to come, and looks at the answer when it comes.
+    /// Sends a SYNC, and checks the response when it arrives.
     pub fn sync(&mut self, node: i32) {
         let seq = self.syncs.len() as u64;
         if self.peer(node).sync(seq).is_ok() {
@@ -522,7 +522,7 @@ impl Ensemble {
         self.take_ready(NodeId(node));
     }
 
-    /// Who leads and is established.
+    /// The established leaders.
     pub fn leaders(&self) -> Vec<i32> {
         let leading = self.servers.iter().filter(|(_, server)| {
             let peer = server.peer.as_ref();
@@ -543,7 +543,7 @@ impl Ensemble {
         leading[0]
     }
 
-    /// What each server that runs has applied, which is all the same.
+    /// The applied payloads, which must be the same on all running nodes.
     pub fn image(&mut self) -> String {
         let running = self.servers.iter().filter(|(_, s)| s.peer.is_some());
         let images: Vec<_> = running.map(|(node, s)| (node, s.image.join(" "))).collect();
@@ -560,7 +560,7 @@ impl Ensemble {
         lines
     }
 
-    /// The transcript since the last call, of one kind of message or several.
+    /// The transcript since the last call, limited to these kinds of messages.
     pub fn transcript_of(&mut self, kinds: &[&str]) -> Vec<String> {
         let mut lines = std::mem::take(&mut self.transcript);
         lines.retain(|line| {
@@ -583,7 +583,7 @@ fn image_of(body: &Bytes) -> Vec<String> {
         .collect()
 }
 
-/// As the paper writes it.
+/// Formats a message in the notation of the ZAB paper.
 pub fn describe(message: &Message) -> String {
     let mut line = String::new();
     let written = match message {

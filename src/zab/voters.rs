@@ -11,17 +11,16 @@ use uuid::Uuid;
 
 use dohle_base::types::{NodeId, Zxid};
 
-/// More would not be an ensemble any more.
 pub const MAX_VOTERS: usize = 64;
 pub const MAX_HOST_BYTES: usize = 255;
 const VERSION: u8 = 1;
 
-/// Where a voter is, and which disk it votes with.
+/// A voter's address, and the disk that holds its vote.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Voter {
     pub host: String,
     pub port: u16,
-    /// Unknown until it has followed for the first time.
+    /// Unknown until the voter first follows a leader.
     pub directory: Option<Uuid>,
 }
 
@@ -42,11 +41,10 @@ impl Voter {
     }
 }
 
-/// The servers that vote.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Voters(BTreeMap<NodeId, Voter>);
 
-/// As `ensemble.voters` has them.
+/// In the format of `ensemble.voters`.
 impl fmt::Display for Voters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, (node, voter)) in self.iter().enumerate() {
@@ -62,7 +60,7 @@ impl fmt::Display for Voters {
     }
 }
 
-/// Bytes that are no configuration.
+/// The bytes are not a valid set of voters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid voter configuration")]
 pub struct InvalidVoters;
@@ -72,7 +70,7 @@ impl Voters {
         Self(voters.into_iter().collect())
     }
 
-    /// Voters of whom only the ids matter.
+    /// Voters that have only ids.
     pub fn of(nodes: impl IntoIterator<Item = NodeId>) -> Self {
         Self::new(nodes.into_iter().map(|node| (node, Voter::default())))
     }
@@ -118,14 +116,14 @@ impl Voters {
         self.0.len() / 2 + 1
     }
 
-    /// Who is not a voter does not count.
+    /// Nodes that are not voters are ignored.
     pub fn is_quorum(&self, nodes: impl IntoIterator<Item = NodeId>) -> bool {
         let agreeing: std::collections::BTreeSet<NodeId> =
             nodes.into_iter().filter(|n| self.contains(*n)).collect();
         agreeing.len() >= self.majority()
     }
 
-    /// The greatest value that a quorum has reached, given how far each node has come.
+    /// The greatest value that a quorum has reached, given each node's value.
     pub fn reached<T: Ord + Copy + Default>(&self, of: impl Fn(NodeId) -> T) -> T {
         let mut sorted: Vec<T> = self.nodes().map(of).collect();
         sorted.sort_unstable_by(|a, b| b.cmp(a));
@@ -154,7 +152,7 @@ impl Voters {
         bytes.freeze()
     }
 
-    /// Takes them off the front.
+    /// Decodes the voters from the start of `bytes`, and consumes them.
     pub fn decode_from(bytes: &mut impl Buf) -> Result<Self, InvalidVoters> {
         let version = bytes.try_get_u8().map_err(|_| InvalidVoters)?;
         let count = usize::from(bytes.try_get_u16().map_err(|_| InvalidVoters)?);
@@ -211,15 +209,15 @@ fn decode_voter(bytes: &mut impl Buf) -> Option<(NodeId, Voter)> {
     ))
 }
 
-/// The configurations of a history, by the zxid from which each counts.
+/// The configurations of a history, by the zxid at which each takes effect.
 #[derive(Debug)]
 #[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub(crate) struct Configurations {
-    /// Ascending; never empty. The first counts for everything before the second.
+    /// In ascending order, and never empty. The first applies to everything before the second.
     by_zxid: Vec<(Zxid, Voters)>,
 }
 
-/// Old ones are kept for snapshots that lag behind.
+/// Old configurations are kept for snapshots that lag behind.
 const KEPT_CONFIGURATIONS: usize = 64;
 
 impl Configurations {
@@ -229,17 +227,17 @@ impl Configurations {
         }
     }
 
-    /// The newest in the log.
+    /// The newest configuration in the log.
     pub fn newest(&self) -> &Voters {
         self.entry_at(Zxid(u64::MAX)).1
     }
 
-    /// Where it was appended.
+    /// The zxid of the newest configuration.
     pub fn newest_zxid(&self) -> Zxid {
         self.entry_at(Zxid(u64::MAX)).0
     }
 
-    /// As of a place in the log.
+    /// The configuration as of `zxid`.
     pub fn at(&self, zxid: Zxid) -> &Voters {
         self.entry_at(zxid).1
     }
@@ -261,12 +259,12 @@ impl Configurations {
         }
     }
 
-    /// A snapshot takes the place of everything.
+    /// Replaces all configurations with that of a snapshot.
     pub fn install(&mut self, zxid: Zxid, voters: Voters) {
         *self = Self::new(zxid, voters);
     }
 
-    /// Gives whether the newest is another one now.
+    /// Returns whether the newest configuration has changed.
     pub fn truncate(&mut self, last: Zxid) -> bool {
         let before = self.by_zxid.len();
         let first = self.by_zxid.iter().take(1).map(|(zxid, _)| *zxid).max();

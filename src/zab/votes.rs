@@ -19,24 +19,24 @@ use crate::voters::{Voter, Voters};
 use dohle_base::types::{NodeId, Zxid};
 
 impl Peer {
-    /// What the other end of a new connection says of itself: to be told before `Input::Connected`.
+    /// Records a new peer's `Hello`. Must be called before `Input::Connected`.
     pub fn meet(&mut self, hello: &Hello) {
         if !hello.directory.is_nil() {
             self.know_disk(hello.node, hello.directory);
         }
         let past = hello.past();
         if past != Past::New && self.is_new() && self.cluster_id.is_none() {
-            // From here on it looks for this one.
+            // From now on, this node looks for that cluster.
             self.cluster_id = hello.cluster_id.clone();
         }
         self.answers.insert(hello.node, Answer::Said(past));
         if self.rival == Some(hello.node) && hello.is_new == Some(true) {
-            // Its history is gone, so there is only this server's.
+            // The rival's history is gone, so only this node's history remains.
             self.rival = None;
         }
     }
 
-    /// There is no connection to a server that was to be reached. When it is of another cluster, that is an answer, too.
+    /// Records a failed attempt to connect to a peer. If the peer belongs to another cluster, that counts as an answer.
     pub fn miss(&mut self, node: NodeId, cluster: Option<String>) {
         if self.links.contains(&node) {
             return;
@@ -51,7 +51,7 @@ impl Peer {
         self.reconsider();
     }
 
-    /// That somebody is in a cluster stays true when it is gone; that a disk is new does not.
+    /// A peer's membership in a cluster stays valid after it disconnects, but its report of a new disk does not.
     pub(crate) fn forget_answer(&mut self, node: NodeId) {
         if !self.knows_cluster_of(node) {
             self.answers.insert(node, Answer::Away);
@@ -62,7 +62,7 @@ impl Peer {
         self.answers.get(&node).and_then(cluster_of).is_some()
     }
 
-    /// An established leader is in a cluster, whatever it said of itself before.
+    /// An established leader belongs to a cluster, whatever it reported earlier.
     pub(crate) fn learn_of_cluster(&mut self, node: NodeId) {
         let answer = self.answers.get_mut(&node);
         if let Some(answer @ Answer::Said(Past::New | Past::Untold)) = answer {
@@ -71,9 +71,9 @@ impl Peer {
         }
     }
 
-    /// A founding was interrupted: that server has its first proposal, and this one has begun a later epoch without it. So the proposal was never
-    /// committed. That server cannot lead this one, which would wait for it as for a member. The same holds for a leader that gave up before its first
-    /// proposal.
+    /// Handles an interrupted bootstrap: the peer has the first proposal, but this node has started a later epoch without it, so it was never
+    /// committed. The peer cannot lead this node, which must not wait for it as for a cluster member. The same applies to a leader that stepped
+    /// down before its first proposal.
     pub(crate) fn learn_of_false_start(&mut self, node: NodeId, vote: Vote) {
         let has_no_claim = vote.current_epoch < self.epochs.current || vote.last_zxid == Zxid::ZERO;
         let is_passed_over = vote.candidate == node && has_no_claim;
@@ -86,17 +86,17 @@ impl Peer {
         }
     }
 
-    /// Nothing of the ensemble is on its disk.
+    /// Whether the disk has no metadata.
     pub fn is_new(&self) -> bool {
         self.history.last() == Zxid::ZERO
     }
 
-    /// The one that it belongs to, or has heard of.
+    /// The cluster that this node belongs to, or has heard of.
     pub fn cluster_id(&self) -> Option<&str> {
         self.cluster_id.as_deref()
     }
 
-    /// Where a voter is reached, as far as the log or `ensemble.voters` says.
+    /// A voter's address, from the log or from `ensemble.voters`.
     pub fn address(&self, node: NodeId) -> Option<&Voter> {
         let known = [self.voters().get(node), self.named.get(node)];
         known
@@ -105,23 +105,23 @@ impl Peer {
             .find(|voter| !voter.host.is_empty())
     }
 
-    /// What others are told: it would found a cluster with them. One that is to begin alone asks nobody and is waited for by
-    /// nobody: it is as good as in its cluster.
+    /// Whether this node reports to its peers that it would bootstrap a cluster with them. A node that will start alone consults no peer and no
+    /// peer waits for it, so it counts as a member already.
     pub(crate) fn would_found(&self) -> bool {
         self.is_new() && self.named.len() > 1 && !self.is_damaged()
     }
 
-    /// What this server does, and why.
+    /// This node's bootstrap decision.
     pub fn decision(&self) -> &Decision {
         &self.decision
     }
 
-    /// It has a history, or has decided what to do without one.
+    /// Whether this node has a history, or has decided how to proceed without one.
     pub(crate) fn takes_part(&self) -> bool {
         !matches!(self.decision, Decision::Wait(_) | Decision::Refuse(_))
     }
 
-    /// What is true of two clusters only.
+    /// Stops this node because of a conflict, which shows that there are two clusters.
     pub fn end(&mut self, conflict: Conflict) {
         if let Conflict::LedWithout(leader) = conflict {
             self.remember_rival(leader);
@@ -130,7 +130,7 @@ impl Peer {
         self.elect();
     }
 
-    /// This server may be started again while that one is away. With others like it, it would then go on as a second cluster.
+    /// Persists the rival. Otherwise, this node could restart while the rival is down, and form a second cluster with other such nodes.
     pub(crate) fn remember_rival(&mut self, node: NodeId) {
         if self.rival.replace(node) != Some(node) {
             let current_epoch = self.epochs.current;
@@ -142,13 +142,13 @@ impl Peer {
         }
     }
 
-    /// Who led the same cluster with other changes: this server waits for it.
+    /// The node that this node waits for, because it has led the same cluster with a different history.
     pub fn rival(&self) -> Option<NodeId> {
         self.rival
     }
 
-    /// Whether this server goes to somebody without an election of its own: the voters on its disk decide nothing any more, or
-    /// not before it has heard its rival.
+    /// Whether this node follows `from` without an election. It does so if the voters on its disk no longer have authority, or have none until
+    /// it has heard from its rival.
     pub(crate) fn is_led_by(&self, from: NodeId, standing: Standing) -> bool {
         let Some(rival) = self.rival else {
             // A node in doubt helps to elect few candidates, but an established leader has all that was committed.
@@ -160,11 +160,11 @@ impl Peer {
             return false;
         }
         match standing {
-            // Whoever leads above what was promised to the rival knows of it.
+            // A leader whose epoch is at least the one promised to the rival knows about the rival.
             Standing::Leading { epoch: epoch @ 1.. } => {
                 from == rival || epoch >= self.epochs.accepted
             }
-            // It may need this server to be elected.
+            // The rival may need this node's vote to be elected.
             Standing::Looking(Some(vote)) => from == rival && vote.candidate == rival,
             _ => false,
         }
@@ -180,7 +180,7 @@ impl Peer {
         let cluster = self.cluster_id.as_deref();
         let mut answers = self.answers.clone();
         if self.votes_alone() {
-            // It would lead at once, beside whom they follow.
+            // This node would otherwise lead immediately, alongside the leader that those peers follow.
             answers.retain(|node, _| !self.unheard.contains(node));
         }
         let own = if self.is_new() {
@@ -201,13 +201,13 @@ impl Peer {
         situation.decide()
     }
 
-    /// By its own disk: nobody can be elected without it.
+    /// Whether this node is the only voter according to its disk, so that no leader can be elected without it.
     pub(crate) fn votes_alone(&self) -> bool {
         !self.is_new() && !self.is_damaged() && self.voters().nodes().eq([self.id])
     }
 
-    /// The first word of a server that has just been linked, or any while a rival is waited for. One that votes alone and hears of another
-    /// leader would be a second cluster.
+    /// Handles the first notification of a newly connected peer, or any notification while this node waits for a rival. A sole voter that hears
+    /// of another leader would be a second cluster.
     pub fn hear(&mut self, from: NodeId, standing: Standing) -> Result<(), Conflict> {
         if !self.unheard.contains(&from) && self.rival.is_none() {
             return Ok(());
@@ -215,7 +215,7 @@ impl Peer {
         if !self.takes_part() && self.votes_alone() {
             match standing {
                 Standing::Leading { epoch: 1.. } => return Err(Conflict::LedWithout(from)),
-                // Whom it follows may not be elected yet, and never be. It says so again.
+                // The peer's leader may not be elected yet, and may never be. The peer will report again.
                 Standing::Following { leader } if leader != self.id => return Ok(()),
                 _ => {}
             }
@@ -225,7 +225,7 @@ impl Peer {
         Ok(())
     }
 
-    /// Before it looks for a leader.
+    /// Called before this node looks for a leader.
     pub(crate) fn decide_again(&mut self) {
         let decision = self.decide_founding();
         if let Decision::Refuse(conflict) = &decision
@@ -236,7 +236,7 @@ impl Peer {
         self.decision = decision;
     }
 
-    /// Looks for a leader anew when it may do so now, or may not any more. Who follows or leads goes on.
+    /// Restarts the election if this node has just become able, or unable, to participate. A follower or leader continues.
     pub(crate) fn reconsider(&mut self) {
         let is_settled = !self.asks && self.takes_part();
         if is_settled || !matches!(self.role, Role::Looking(_)) {
@@ -249,7 +249,7 @@ impl Peer {
         }
     }
 
-    /// Which voters cannot help to elect a leader now, and why not.
+    /// The voters that cannot currently help to elect a leader, and the reasons.
     pub fn missing(&self) -> Vec<(NodeId, Missing)> {
         if let Decision::Wait(missing) = &self.decision {
             return missing.clone();
@@ -268,8 +268,7 @@ impl Peer {
         missing.collect()
     }
 
-    /// Whether what a server says is the word of a voter: it is one, and has the disk that the vote belongs to. A disk
-    /// that nobody has recorded yet is that of whoever comes first.
+    /// Whether a node counts as a voter: it is listed, and has the disk that holds the vote. If no disk is recorded yet, the first to connect counts.
     pub(crate) fn counts_in(&self, voters: &Voters, node: NodeId) -> bool {
         if node == self.id {
             return self.votes_in(voters);
@@ -283,13 +282,13 @@ impl Peer {
         }
     }
 
-    /// It comes under the id of a voter, and the vote is not its disk's.
+    /// Whether a node has a voter's id, but not the disk that holds the vote.
     pub(crate) fn is_other_disk(&self, node: NodeId) -> bool {
         let voters = self.counting_voters();
         voters.contains(node) && !self.counts_in(voters, node)
     }
 
-    /// With another disk a server is another one: what it promised and acknowledged before is not on this one.
+    /// A node with a new disk counts as a different node, because the disk lacks its earlier promises and acknowledged proposals.
     pub(crate) fn know_disk(&mut self, node: NodeId, disk: Uuid) {
         let before = self.disks.insert(node, disk);
         if before.is_some_and(|before| before != disk)

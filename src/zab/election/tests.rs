@@ -50,7 +50,7 @@ fn a_better_vote_changes_ones_mind_and_a_quorum_decides() {
         Outcome::Changed
     );
     assert_eq!(verdict(&election), Verdict::Quorum(NodeId(2)));
-    // A worse one does not, and hears of the better; when it comes round, all agree.
+    // A worse vote changes nothing, and its sender gets the better one. Once the sender adopts that, the vote is unanimous.
     let worse = vote(1, (1, 1), 3);
     assert_eq!(
         hear(&mut election, 3, 1, Standing::Looking(Some(worse))),
@@ -133,7 +133,7 @@ fn an_established_leader_is_joined_with_a_quorum_of_voices() {
     election.join(leader);
     assert_eq!(election.round(), 1);
 
-    // In an ensemble of five the leader and this server are too few.
+    // In an ensemble of five, the leader and this node are not a quorum.
     let five = Voters::of([1, 2, 3, 4, 5].map(NodeId));
     election.on_disconnected(NodeId(2));
     assert_eq!(election.verdict(ME, &five, |_| true), Verdict::Open);
@@ -142,7 +142,7 @@ fn an_established_leader_is_joined_with_a_quorum_of_voices() {
         election.verdict(ME, &five, |_| true),
         Verdict::Joined(leader)
     );
-    // It is looking itself by now.
+    // The leader has started looking again.
     hear(
         &mut election,
         3,
@@ -165,7 +165,7 @@ fn a_candidate_that_is_gone_is_not_waited_for() {
     assert!(election.on_disconnected(NodeId(3)));
 }
 
-/// Each of two may be a voter to one of them only: they must come to one round all the same.
+/// Two nodes may disagree about which of them is a voter, but must still converge on one round.
 #[test]
 fn a_later_round_is_taken_up_from_anybody() {
     let mine = vote(1, (1, 5), 1);
@@ -181,8 +181,8 @@ fn a_later_round_is_taken_up_from_anybody() {
     }
 }
 
-/// By a smaller configuration, which the others do not have yet, it was elected while they still waited for more
-/// votes. That it leads takes nothing away from what they had.
+/// A node was elected under a smaller configuration that the others do not have yet, while they waited for more votes. Its vote must still
+/// count for them.
 #[test]
 fn who_has_decided_in_this_round_still_counts() {
     let four = Voters::of([1, 2, 3, 5].map(NodeId));
@@ -201,7 +201,7 @@ fn who_has_decided_in_this_round_still_counts() {
         election.verdict(ME, &three(), |_| true),
         Verdict::Joined(leader)
     );
-    // But not who decided in another round.
+    // A node that decided in another round does not count.
     hear(&mut election, 3, 1, Standing::Looking(Some(best)));
     hear(&mut election, 2, 0, Standing::Leading { epoch: 0 });
     assert_eq!(election.verdict(ME, &four, |_| true), Verdict::Open);

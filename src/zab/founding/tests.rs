@@ -15,7 +15,7 @@ fn voters(nodes: &[i32]) -> Voters {
     Voters::of(nodes.iter().copied().map(NodeId))
 }
 
-/// Node 1 decides. `None` is a voter that could not be reached; who is not in the list was not asked.
+/// Decides for node 1. `None` is an unreachable voter. Voters that are not in the list have not been contacted.
 fn decide(own: Own<'_>, named: &[i32], answers: Answers) -> Decision {
     let answers = answers.iter().cloned().map(|(node, past)| {
         let answer = past.map_or(Answer::Away, Answer::Said);
@@ -320,7 +320,7 @@ fn the_disk_and_the_option_are_compared_before_anybody_is_asked() {
     }
     assert!(!are_strangers(&disk, &voters(&[1])), "it began alone");
 
-    // Whoever is named tells whose disk it is.
+    // The configured voters reveal which cluster the disk belongs to.
     let named = at(&[(1, "x"), (2, "y"), (3, "z")]);
     let refused = Decision::Refuse(Conflict::OtherCluster {
         node: NodeId(3),

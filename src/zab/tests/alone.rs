@@ -14,7 +14,7 @@ fn peer(recovered: Recovered) -> Peer {
     Peer::new(PeerOptions::new(NodeId(1), voters()), recovered).unwrap()
 }
 
-/// One line of a transcript: the phase, what is to be written, what is delivered.
+/// One transcript line: the phase, the requested writes, and the delivered proposals.
 fn line(peer: &Peer, ready: &Ready) -> String {
     assert!(ready.send.is_empty(), "there is nobody to send to");
     let writes = ready.persist.as_ref().map_or(&[][..], |p| &p.writes);
@@ -32,7 +32,7 @@ fn line(peer: &Peer, ready: &Ready) -> String {
     )
 }
 
-/// Takes what is ready, makes it durable, and so on until nothing is left to do.
+/// Processes `Ready` and completes its writes until no work remains.
 fn settle(peer: &mut Peer) -> Vec<String> {
     let mut transcript = Vec::new();
     loop {
@@ -100,7 +100,7 @@ fn proposals_are_delivered_when_they_are_durable() {
         line(&peer, &first),
         "Broadcast | write: append 1.1 | apply: "
     );
-    // While the first is being written, two more come: they share the next write.
+    // Two more proposals arrive while the first is being written. They share the next write.
     peer.propose(Bytes::from("b")).unwrap();
     peer.propose(Bytes::from("c")).unwrap();
     assert_eq!(peer.delivered(), Zxid::ZERO);
@@ -137,7 +137,7 @@ fn a_full_counter_forces_an_election_and_loses_nothing() {
     let mut peer = Peer::new(options, Recovered::default()).unwrap();
     peer.step(Input::Start, Tick(0));
     settle(&mut peer);
-    // ZOOKEEPER-1277 let the counter run into the epoch.
+    // In ZOOKEEPER-1277, the counter overflowed into the epoch.
     peer.propose(Bytes::from("x")).unwrap();
     assert_eq!(peer.propose(Bytes::from("y")), Ok(Zxid::new(1, 2)));
     let writing = peer.ready();
@@ -148,7 +148,7 @@ fn a_full_counter_forces_an_election_and_loses_nothing() {
         line(&peer, &discovery),
         "Discovery | write: acceptedEpoch=2 | apply: "
     );
-    // What the old epoch had on the way is not delivered by its late ACK but by the new epoch.
+    // The old epoch's pending proposal is delivered by the new epoch, not by its late ACK.
     peer.step(Input::Durable(writing.persist.unwrap().receipt), Tick(0));
     assert_eq!(names(&peer.ready().apply), "");
     peer.step(Input::Durable(discovery.persist.unwrap().receipt), Tick(0));

@@ -72,7 +72,7 @@ pub(super) fn nothing_is_acknowledged_before_it_is_durable() {
         ensemble.transcript_of(BROADCAST),
         ["2→3 ACK 1.1", "3→1 COMMIT 1.1", "3→2 COMMIT 1.1"]
     );
-    // 1 knows that it is committed, and applies what is on its own disk.
+    // Node 1 knows that the proposal is committed, but applies only what is on its own disk.
     assert_eq!(ensemble.server(1).image.join(" "), "");
     ensemble.unstall(1);
     ensemble.run();
@@ -194,7 +194,7 @@ fn sync_says_how_far_to_come() {
     }
 }
 
-/// 3 was left by everybody and does not know it yet.
+/// All followers have left node 3, which does not know that yet.
 #[test]
 pub(super) fn a_deposed_leader_answers_no_sync() {
     let mut ensemble = Ensemble::started(3, 1);
@@ -242,7 +242,7 @@ fn sessions_end_at_once_with_a_connection_and_by_timeout_with_silence() {
     assert!(events.contains(&connected(NodeId(1))), "{events:?}");
 }
 
-/// Both observe, so that the leader has its quorum. The second one answers another ping before it is gone, and says something more.
+/// Both nodes are observers, so the leader keeps its quorum. The second one answers another ping and sends another message before it fails.
 #[test]
 fn who_falls_silent_with_others_is_gone_with_them() {
     for later_ms in [200, 600] {
@@ -277,7 +277,7 @@ fn a_learner_that_is_heard_again_has_its_session_back() {
     }
     ensemble.settle();
     ensemble.server(3).events.clear();
-    // Pings come twice a second: each time it was silent, and is heard again.
+    // Pings are sent twice a second, so the learner is reported as silent and then heard again each time.
     ensemble.advance(600);
     let events = std::mem::take(&mut ensemble.server(3).events);
     let of_one: Vec<_> = events

@@ -5,8 +5,7 @@ use super::{broadcast, reconfiguration, synchronization};
 use crate::mutation::Mutation;
 use dohle_base::types::{NodeId, Zxid};
 
-/// A retained in-memory history makes logs diverge: after TRUNC the memory is as short as the disk, and
-/// so is the vote.
+/// A stale in-memory history makes logs diverge. After TRUNC, the memory and the vote must match the disk.
 #[test]
 fn zookeeper_2845_memory_follows_the_disk() {
     let mut ensemble = Ensemble::new(3);
@@ -17,7 +16,7 @@ fn zookeeper_2845_memory_follows_the_disk() {
     ensemble.settle();
     assert_eq!(ensemble.leader(), 2);
     assert_eq!(ensemble.server(1).disk.history(), "1.1");
-    // An election without a restart.
+    // Run an election without a restart.
     ensemble.transcript.clear();
     ensemble.cut(1, 2);
     ensemble.advance(2_500);
@@ -32,7 +31,7 @@ fn zookeeper_2845_memory_follows_the_disk() {
     assert_eq!(ensemble.image(), "1.1");
 }
 
-/// NEWLEADER is acknowledged when history and currentEpoch are durable, and not before.
+/// NEWLEADER is acknowledged only once the history and currentEpoch are durable.
 #[test]
 fn zookeeper_3911_3023_4785_new_leader_waits_for_the_history() {
     let mut ensemble = Ensemble::new(3);
@@ -89,7 +88,7 @@ fn zookeeper_4646_an_ack_is_a_promise_about_the_disk() {
     assert_eq!(ensemble.server(1).disk.history(), "");
 }
 
-/// An acknowledgement that comes early, or for something else, does not shut a new leader down.
+/// An early or unrelated acknowledgment does not shut down a new leader.
 #[test]
 fn zookeeper_4685_an_early_ack_harms_nobody() {
     let mut ensemble = Ensemble::new(3);
@@ -118,7 +117,7 @@ fn zookeeper_4685_an_early_ack_harms_nobody() {
     assert_eq!(ensemble.leader(), 3);
 }
 
-/// What is proposed while a learner joins is in its log, without a hole, after a restart.
+/// Proposals made while a learner joins are in its log after a restart, without a gap.
 #[test]
 fn zookeeper_4925_no_holes_in_the_log_of_who_joins() {
     let mut ensemble = Ensemble::started(2, 0);
@@ -142,7 +141,7 @@ fn zookeeper_4925_no_holes_in_the_log_of_who_joins() {
     assert_eq!(ensemble.server(3).disk.history(), "1.1 1.2 1.3 1.4");
 }
 
-/// The counter does not run into the epoch.
+/// The counter does not overflow into the epoch.
 #[test]
 fn zookeeper_1277_a_full_counter_ends_the_epoch() {
     let mut ensemble = Ensemble::new(3);
@@ -163,7 +162,7 @@ fn zookeeper_1277_a_full_counter_ends_the_epoch() {
     assert_eq!(ensemble.image(), "a b c");
 }
 
-/// Even with the largest counter there is.
+/// The same holds for the largest possible counter.
 #[test]
 fn zookeeper_1277_at_the_very_end() {
     let last = Zxid::new(1, u32::MAX);
@@ -181,7 +180,7 @@ fn zookeeper_1277_at_the_very_end() {
     assert_eq!(ensemble.propose(1, "a"), Zxid::new(2, 1));
 }
 
-/// Up to where it has been sent NEWLEADER, of epoch 1, and has not acknowledged it.
+/// Runs a node until it has been sent NEWLEADER for epoch 1, but has not acknowledged it.
 fn start_until_new_leader(ensemble: &mut Ensemble, node: i32) {
     ensemble.start(node);
     ensemble.stall(node);
@@ -193,7 +192,7 @@ fn start_until_new_leader(ensemble: &mut Ensemble, node: i32) {
     }
 }
 
-/// The notes of ZooKeeper's specification: PROPOSE goes to everyone who acknowledged the epoch.
+/// From the notes of ZooKeeper's specification: PROPOSE goes to every node that has acknowledged the epoch.
 #[test]
 fn a_proposal_goes_to_those_who_are_not_up_to_date_yet() {
     let mut ensemble = Ensemble::started(2, 0);
@@ -203,7 +202,7 @@ fn a_proposal_goes_to_those_who_are_not_up_to_date_yet() {
     assert_eq!(ensemble.queue(leader, 3), ["PROPOSE 1.1"]);
 }
 
-/// And a duplicate PROPOSE is tolerated.
+/// From the same notes: a duplicate PROPOSE is tolerated.
 #[test]
 fn a_proposal_that_comes_twice_is_taken_once() {
     let mut ensemble = Ensemble::started(3, 0);
@@ -224,7 +223,7 @@ fn a_proposal_that_comes_twice_is_taken_once() {
     assert_eq!(ensemble.image(), "a b");
 }
 
-/// And UPTODATE carries the leader's latest commit.
+/// From the same notes: UPTODATE carries the leader's latest commit.
 #[test]
 fn up_to_date_carries_what_is_committed_by_then() {
     let mut ensemble = Ensemble::started(2, 0);
@@ -240,7 +239,7 @@ fn up_to_date_carries_what_is_committed_by_then() {
     assert_eq!(ensemble.image(), "a");
 }
 
-/// An acknowledgement that waits for the disk dies with the attempt it belongs to.
+/// An acknowledgment that waits for the disk is dropped when its attempt ends.
 #[test]
 fn an_ack_for_an_earlier_leader_never_reaches_a_later_one() {
     let mut ensemble = Ensemble::started(3, 0);
@@ -257,7 +256,7 @@ fn an_ack_for_an_earlier_leader_never_reaches_a_later_one() {
     assert!(of_one[0].contains("ACKEPOCH"), "{of_one:?}");
 }
 
-/// ACKEPOCH is a promise about the disk, too.
+/// ACKEPOCH also promises that a write is durable.
 #[test]
 fn an_epoch_is_acknowledged_when_it_is_accepted_durably() {
     let mut ensemble = Ensemble::new(3);
@@ -274,7 +273,7 @@ fn an_epoch_is_acknowledged_when_it_is_accepted_durably() {
     );
 }
 
-/// Each scenario fails when the machine is broken in the way it is about.
+/// Each scenario must fail under the mutation that it tests for.
 #[test]
 fn the_scenarios_see_what_they_are_about() {
     use Mutation as M;
@@ -382,8 +381,7 @@ fn the_scenarios_see_what_they_are_about() {
     assert_eq!(scenarios.map(|(mutation, _)| mutation), Mutation::ALL);
 }
 
-/// A leader whose own disk is the last to have its history leads when it has: before, it would decide upon less than it
-/// has.
+/// A leader whose own disk is the slowest waits until its history is durable. Otherwise, it would make decisions on an incomplete state.
 #[test]
 fn a_leader_has_delivered_its_history_before_it_leads() {
     let mut ensemble = Ensemble::started(5, 0);
@@ -402,7 +400,7 @@ fn a_leader_has_delivered_its_history_before_it_leads() {
     assert_eq!((ensemble.leader(), ensemble.image()), (4, "a".to_owned()));
 }
 
-/// Whoever asked and has begun anew since hears SYNCED never, or it would take it for a breach.
+/// A learner that has started over since its SYNC must not get SYNCED, which it would treat as a protocol violation.
 #[test]
 fn synced_goes_to_nobody_who_is_not_up_to_date_any_more() {
     let mut ensemble = Ensemble::started(3, 0);
@@ -410,7 +408,7 @@ fn synced_goes_to_nobody_who_is_not_up_to_date_any_more() {
     ensemble.take_ready(NodeId(2));
     ensemble.deliver_from(2, 3);
     assert_eq!(ensemble.queue(3, 2), ["PING 1 0.0"]);
-    // 2 has heard nothing for too long, looks for a leader and finds the same over the same connection.
+    // Node 2 times out, starts an election, and finds the same leader on the same connection.
     for _ in 0..25 {
         ensemble.now = ensemble.now.plus_ms(100);
         ensemble.step(NodeId(2), Input::Tick);
@@ -418,7 +416,7 @@ fn synced_goes_to_nobody_who_is_not_up_to_date_any_more() {
     while ensemble.queue(3, 2) != ["LEADERINFO 1"] {
         assert!(ensemble.deliver_from(2, 3) || ensemble.deliver_from(3, 2));
     }
-    // Only now 1 confirms that 3 leads.
+    // Only now does node 1 confirm that node 3 leads.
     assert_eq!(ensemble.queue(3, 1), ["PING 1 0.0"]);
     ensemble.deliver_from(3, 1);
     while ensemble.deliver_from(1, 3) {}

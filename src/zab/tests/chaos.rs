@@ -80,7 +80,7 @@ impl World {
         }
     }
 
-    /// Everybody at once: what is left is what is on the disks.
+    /// Crashes all nodes at once. Only the disks survive.
     fn power_failure(&mut self) {
         for node in 1..=self.nodes {
             if self.is_up(node) {
@@ -94,7 +94,7 @@ impl World {
         }
     }
 
-    /// `faults` of a thousand steps break something.
+    /// `faults` out of 1,000 steps inject a fault.
     fn step(&mut self, faults: u64) {
         let (a, b) = (self.chance.node(self.nodes), self.chance.node(self.nodes));
         if self.chance.below(1000) < faults {
@@ -136,7 +136,7 @@ impl World {
         }
     }
 
-    /// Everything works again: what was applied anywhere is applied everywhere, and more can be.
+    /// Removes all faults, and checks that all nodes apply the same proposals and can commit more.
     fn heal(&mut self) {
         for (a, b) in std::mem::take(&mut self.cuts) {
             self.ensemble.mend(a, b);
@@ -163,7 +163,7 @@ fn live(seed: u64, steps: u64) -> World {
     let mut world = World::new(seed);
     for _ in 0..3 {
         for step in 0..steps {
-            // Time for an election now and then.
+            // Alternate with calm periods, in which an election can finish.
             world.step(if step % 500 < 250 { 40 } else { 2 });
         }
         world.heal();

@@ -19,7 +19,7 @@ fn two_of_three_agree_on_the_better_one() {
         [
             "1→2 NOTIFICATION round 1 votes 1 (1, 1.2)",
             "2→1 NOTIFICATION round 1 votes 2 (1, 1.1)",
-            // It may not have been looking when the first came.
+            // The receiver may not have been looking when the first vote arrived.
             "1→2 NOTIFICATION round 1 votes 1 (1, 1.2)",
             "2→1 NOTIFICATION round 1 votes 1 (1, 1.2)",
         ]
@@ -67,7 +67,7 @@ fn a_killed_leader_is_replaced_at_once() {
     assert!(ensemble.now <= Tick(killed.0 + 30));
 }
 
-/// 2 has noticed first, and 1 heard of its vote while it still followed.
+/// Node 2 notices the failure first, and its vote reaches node 1 while that is still following.
 #[test]
 fn a_vote_that_came_before_its_hearer_looked_is_told_again() {
     let mut ensemble = Ensemble::started(3, 0);
@@ -131,7 +131,7 @@ fn a_silent_leader_is_left_and_steps_down_and_comes_back() {
     assert_eq!(ensemble.peer(3).leader(), Some(NodeId(2)));
 }
 
-/// Its followers have left it for another, and it learns so before its own patience ends.
+/// The followers have moved to a new leader, and the old leader learns that before its own timeout.
 #[test]
 fn a_leader_that_hears_of_a_later_one_steps_down() {
     let mut ensemble = Ensemble::started(5, 0);
@@ -170,7 +170,7 @@ fn without_a_quorum_there_is_no_leader_and_no_change() {
     );
 }
 
-/// A SIGSTOP of the leader: when it goes on, the answers to its pings are already waiting.
+/// The leader is stopped with SIGSTOP. When it resumes, the responses to its pings are already waiting.
 #[test]
 fn a_pause_does_not_by_itself_cost_the_leadership() {
     let mut ensemble = Ensemble::started(3, 0);
@@ -180,7 +180,7 @@ fn a_pause_does_not_by_itself_cost_the_leadership() {
     ensemble.advance(3_000);
     assert_eq!(ensemble.leader(), 3);
     assert_eq!(ensemble.peer(3).current_epoch(), 1);
-    // Without anybody there it does.
+    // Without reachable followers, the pause does end the leadership.
     ensemble.cut_silently(1, 3);
     ensemble.cut_silently(2, 3);
     ensemble.now = ensemble.now.plus_ms(10_000);
@@ -207,7 +207,7 @@ fn observers_elect_nobody() {
     }
 }
 
-/// The candidate everybody agreed on dies before it leads.
+/// The unanimous candidate crashes before it becomes the leader.
 #[test]
 fn an_elected_server_that_dies_is_not_waited_for() {
     let mut ensemble = Ensemble::new(3);
@@ -222,27 +222,27 @@ fn an_elected_server_that_dies_is_not_waited_for() {
     assert_eq!(ensemble.leader(), 2);
 }
 
-/// 1 decides for 3 and introduces itself before 3 knows that it is elected.
+/// Node 1 chooses node 3, and sends FOLLOWERINFO before node 3 knows that it is elected.
 #[test]
 fn an_introduction_that_comes_early_is_kept() {
     let mut ensemble = Ensemble::new(3);
     for node in 1..=3 {
         ensemble.start(node);
     }
-    // 3 hears nobody yet.
+    // Node 3 receives nothing yet.
     while [(1, 2), (2, 1), (3, 1), (3, 2)]
         .iter()
         .any(|(a, b)| ensemble.deliver_from(*a, *b))
     {}
     assert_eq!(ensemble.peer(1).leader(), Some(NodeId(3)));
     assert_eq!(ensemble.peer(3).leader(), None);
-    // All that 1 said, the last of which is FOLLOWERINFO; the others' votes after it.
+    // Deliver all of node 1's messages, ending with FOLLOWERINFO, and then the others' votes.
     while ensemble.deliver_from(1, 3) {}
     ensemble.run();
     assert_eq!(ensemble.leader(), 3);
 }
 
-/// 3 is gone for good, and each of the others has its vote from the other.
+/// Node 3 is permanently down, and the other two keep passing its vote to each other.
 #[test]
 fn a_vote_for_one_whom_nobody_can_reach_does_not_go_round_for_ever() {
     let mut ensemble = Ensemble::new(3);
@@ -267,13 +267,13 @@ fn a_vote_for_one_whom_nobody_can_reach_does_not_go_round_for_ever() {
     assert_eq!(ensemble.leader(), 2);
 }
 
-/// What it says from memory rests on that.
+/// A node relies on this when it answers from its local state.
 #[test]
 fn a_server_knows_when_others_may_have_another_leader() {
     for (cut, is_cut_off) in [
         (&[][..], [false, false, false]),
         (&[(1, 2)], [false, false, false]),
-        // 3 leads, and 2 goes on with it.
+        // Node 3 leads, and keeps its quorum with node 2.
         (&[(1, 3)], [true, false, false]),
         (&[(1, 3), (2, 3)], [true, true, true]),
     ] {

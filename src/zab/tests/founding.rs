@@ -14,7 +14,7 @@ fn named(nodes: &[i32]) -> Voters {
     }))
 }
 
-/// As a broker is started: it asks the others before it takes part.
+/// Starts a node as in production, so that it consults its peers before it participates.
 fn start(ensemble: &mut Ensemble, node: i32, disk: u128, voters: Voters) {
     if !ensemble.servers.contains_key(&NodeId(node)) {
         ensemble.install(node, Disk::default());
@@ -33,7 +33,7 @@ fn one_of_three(ensemble: &mut Ensemble, node: i32, disk: u128) {
     start(ensemble, node, disk, named(&[1, 2, 3]));
 }
 
-/// With the disks 1, 2 and 3, and `a` on all of them.
+/// An ensemble with the disks 1, 2 and 3, which all contain `a`.
 fn three() -> Ensemble {
     let mut ensemble = Ensemble::new(3);
     for node in 1..=3 {
@@ -77,7 +77,7 @@ fn a_cluster_begins_when_the_last_voter_has_said_that_it_is_new() {
     );
 }
 
-/// 4 waits for 5, which it cannot reach, and the others have said that they are new.
+/// Node 4 waits for node 5, which it cannot reach. The others have reported new disks.
 #[test]
 fn who_waits_for_a_voter_joins_the_others_when_they_have_begun() {
     let mut ensemble = Ensemble::new(5);
@@ -117,7 +117,7 @@ pub(super) fn two_emptied_disks_do_not_vote_for_the_third() {
     assert!(ensemble.leaders().is_empty());
     let missing = [2, 3].map(|node| (NodeId(node), Missing::OtherDisk));
     assert_eq!(ensemble.peer(1).missing(), missing);
-    // One of the old disks is found again: two of three are a quorum.
+    // One of the old disks returns, and two of three are a quorum.
     ensemble.crash(3);
     let disk = ensemble.server(1).disk.clone();
     ensemble.install(3, disk);
@@ -135,7 +135,7 @@ fn a_replaced_disk_gets_the_vote_once_it_has_everything() {
     ensemble.settle();
     let leader = ensemble.leader();
     assert_eq!(disks(&mut ensemble, leader), [1, 12, 3]);
-    // It votes: any other may go.
+    // The node is a voter now, so any other node may fail.
     ensemble.crash(leader);
     ensemble.advance(2_500);
     let leader = ensemble.leader();
@@ -172,8 +172,8 @@ fn an_old_disk_that_is_put_back_has_no_vote_any_more_and_gets_it_again() {
     ensemble.check_nothing_is_lost();
 }
 
-/// 3 leads and has lost sight of 1 when the new disk of 2 gets the vote. What those two then agree upon, 1 and the old disk of 2 do not
-/// know of, and they were a quorum once.
+/// Node 3 leads and has lost contact with node 1 when node 2's new disk gets the vote. Node 1 and node 2's old disk, which once were a quorum,
+/// know nothing of what the other two then commit.
 #[test]
 pub(super) fn a_vote_is_given_to_nobody_before_it_is_given_to_another_disk() {
     let mut ensemble = three();
@@ -198,7 +198,7 @@ pub(super) fn a_vote_is_given_to_nobody_before_it_is_given_to_another_disk() {
     ensemble.check_nothing_is_lost();
 }
 
-/// `dohle standalone` on a server that does not run.
+/// Runs `dohle standalone` on a stopped node.
 fn stand_alone(ensemble: &mut Ensemble, node: i32, chance: u16) {
     let mut disk = ensemble.server(node).disk.clone();
     let directory = Uuid::from_u128(node as u128);
@@ -208,7 +208,7 @@ fn stand_alone(ensemble: &mut Ensemble, node: i32, chance: u16) {
     ensemble.install(node, disk);
 }
 
-/// A server that refuses ends.
+/// Stops the nodes that have reported a conflict.
 fn end_refused(ensemble: &mut Ensemble) -> Vec<(i32, Conflict)> {
     let mut refused = Vec::new();
     for _ in 0..500 {
@@ -229,7 +229,7 @@ fn end_refused(ensemble: &mut Ensemble) -> Vec<(i32, Conflict)> {
     refused
 }
 
-/// They were to come back empty, and have gone on with the disks that they had. Who is there first stays.
+/// The old voters should have returned with empty disks, but continued with their old ones. The side that was running first stays.
 #[test]
 fn the_old_voters_and_the_survivor_do_not_serve_beside_each_other() {
     for (is_cut, expected) in [
@@ -277,7 +277,7 @@ fn meet_the_survivor(is_cut: bool) -> (Ensemble, Vec<(i32, Conflict)>) {
     (ensemble, refused)
 }
 
-/// It has forgotten its old changes, so it cannot tell which of theirs it does not have.
+/// The survivor has compacted its old proposals, so it cannot tell which of the old voters' proposals it lacks.
 #[test]
 fn a_snapshot_of_the_survivor_replaces_no_changes_of_the_old_voters() {
     let mut ensemble = three();
@@ -314,7 +314,7 @@ fn a_snapshot_of_the_survivor_replaces_no_changes_of_the_old_voters() {
     assert!(ensemble.transcript.iter().any(was_sent));
 }
 
-/// As a supervisor does it, while the other side is away.
+/// Restarts the nodes that exited, as a supervisor would, while the other side is down.
 fn start_who_has_ended(is_cut: bool) -> (Ensemble, Vec<(i32, Conflict)>) {
     let (mut ensemble, refused) = meet_the_survivor(is_cut);
     for node in 1..=3 {
@@ -366,7 +366,7 @@ fn who_has_ended_so_goes_on_only_without_the_other_side() {
     }
 }
 
-/// The survivor is gone, and its disk empty. The others elect one of them, and crash at any moment of that.
+/// The survivor's disk has been wiped. The others elect a leader, and crash at any point of the election.
 #[test]
 fn an_election_without_the_survivor_may_be_cut_short() {
     for messages in (0..60).step_by(7) {
@@ -390,7 +390,7 @@ fn an_election_without_the_survivor_may_be_cut_short() {
     }
 }
 
-/// 2 has just chosen 3, which is not heard any more before it leads.
+/// Node 2 has just voted for node 3, which becomes unreachable before it leads.
 #[test]
 fn a_survivor_ends_for_no_leader_that_is_never_elected() {
     let mut ensemble = three();
@@ -491,7 +491,7 @@ fn one_server_becomes_three_in_whatever_order_they_start() {
         ensemble.propose(leader, "b");
         ensemble.run();
         assert_eq!(ensemble.image(), "a b");
-        // Who was taken out by hand stays out.
+        // A manually removed voter is not added again.
         let removed = ensemble.peer(leader).reconfigure(Change::Remove(NodeId(1)));
         removed.unwrap();
         ensemble.take_ready(NodeId(leader));
@@ -543,7 +543,7 @@ fn the_only_voter_begins_although_its_disk_was_slow_at_first() {
     assert!(ensemble.peer(2).is_current());
 }
 
-/// 3 has written the first proposal. The others have begun the next epoch without it, and were stopped before they proposed anything.
+/// Node 3 has written the first proposal. The others started the next epoch without it, and stopped before they proposed anything.
 #[test]
 fn a_founding_that_was_interrupted_twice_comes_to_an_end() {
     let mut ensemble = Ensemble::new(3);

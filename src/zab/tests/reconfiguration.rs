@@ -40,7 +40,7 @@ fn an_ensemble_grows_from_one_to_three_and_shrinks_again() {
         assert_eq!(voters_at(&mut ensemble, node), [1, 2, 3]);
         assert!(ensemble.peer(node).is_voter());
     }
-    // The first one is not needed any more.
+    // The first node is no longer needed.
     ensemble.crash(1);
     ensemble.settle();
     assert_eq!(ensemble.leader(), 3);
@@ -54,7 +54,7 @@ fn an_ensemble_grows_from_one_to_three_and_shrinks_again() {
     ensemble.propose(3, "c");
     ensemble.run();
     assert_eq!(ensemble.image(), "a b c");
-    // A restart finds the voters in the log, whatever the configuration file says.
+    // After a restart, the voters in the log override the configuration file.
     ensemble.crash(3);
     ensemble.start(3);
     ensemble.settle();
@@ -112,7 +112,7 @@ pub(super) fn a_configuration_counts_from_its_append() {
     assert_eq!(ensemble.peer(3).status().committed, Zxid::new(1, 1));
 }
 
-/// What is on its way when a voter comes reaches it, too.
+/// Proposals that are in flight when a voter is added also reach that voter.
 #[test]
 fn a_new_voter_gets_the_proposals_that_are_not_committed() {
     let mut ensemble = Ensemble::started(3, 1);
@@ -173,7 +173,7 @@ fn a_change_that_was_not_committed_is_undone_with_the_log() {
     assert_eq!(ensemble.image(), "a");
 }
 
-/// 2 removed itself while it led, and nobody else has that in its log: only it can lead.
+/// Node 2 removed itself while it led, and no other log has that change. Only node 2 can lead.
 #[test]
 fn a_removal_that_only_the_removed_has_can_be_seen_through() {
     let mut ensemble = Ensemble::started(2, 0);
@@ -188,8 +188,7 @@ fn a_removal_that_only_the_removed_has_can_be_seen_through() {
     assert_eq!(ensemble.peer(2).status().role, Role::Observer);
 }
 
-/// The same after a restart, when all that is known to be committed is a configuration before it had
-/// a vote at all.
+/// The same after a restart, when the only configuration known to be committed predates the node's vote.
 #[test]
 fn a_removed_voter_that_was_added_before_sees_it_through_after_a_restart() {
     let mut ensemble = Ensemble::started(1, 1);
@@ -216,7 +215,7 @@ fn a_removed_voter_that_was_added_before_sees_it_through_after_a_restart() {
     assert_eq!(voters_at(&mut ensemble, 2), [1]);
 }
 
-/// 4 has a vote and does not know it; the quorum of the others needs it.
+/// Node 4 does not know that it is a voter, but the others need it for a quorum.
 #[test]
 fn a_voter_that_does_not_know_it_has_a_vote_helps_all_the_same() {
     let mut ensemble = Ensemble::started(3, 1);
@@ -301,8 +300,8 @@ fn the_disks_of_voters_are_recorded_and_no_copy_of_one_is_admitted() {
     assert!(refused.contains("as voter 1"), "{refused}");
 }
 
-/// The removal is in its log because it came back as an observer: it is not the one that voted, and others, who do not
-/// know of the removal, would not have it.
+/// The node has the removal in its log because it returned as an observer with a new disk. It is not the original voter, and nodes that do not
+/// know of the removal would reject it.
 #[test]
 fn a_removed_voter_with_another_disk_does_not_see_its_removal_through() {
     for (directory, may_lead) in [
@@ -332,8 +331,8 @@ fn an_ensemble_of_one_without_a_directory_proposes_nothing_of_its_own() {
     assert_eq!(ensemble.peer(1).propose(payload), Ok(Zxid::new(1, 2)));
 }
 
-/// 1 added 3 and lost its leadership before 3 heard of it. 3 is in a later round, without a vote as
-/// it thinks, and 1 needs it.
+/// Node 1 added node 3, and lost its leadership before node 3 learned of that. Node 3 is in a later round and believes that it has no vote, but
+/// node 1 needs it.
 #[test]
 fn a_voter_that_was_being_added_is_met_in_its_later_round() {
     let mut ensemble = Ensemble::started(1, 1);

@@ -17,7 +17,7 @@ const SYNC: &[&str] = &[
     "INFORM",
 ];
 
-/// Of what one server says to another and back.
+/// The synchronization messages between two nodes.
 fn between(ensemble: &mut Ensemble, a: i32, b: i32) -> Vec<String> {
     let lines = ensemble.transcript_of(SYNC);
     let (to, from) = (format!("{a}→{b} "), format!("{b}→{a} "));
@@ -92,7 +92,7 @@ pub(super) fn what_only_the_old_leader_had_is_cut_off_and_never_comes_back() {
     let mut ensemble = Ensemble::started(3, 0);
     ensemble.propose(3, "a");
     ensemble.run();
-    // The old leader writes what nobody else gets to see.
+    // The old leader writes a proposal that no other node receives.
     ensemble.cut_silently(1, 3);
     ensemble.cut_silently(2, 3);
     ensemble.propose(3, "lost");
@@ -186,12 +186,12 @@ fn a_learner_that_is_far_behind_gets_a_snapshot() {
     assert_eq!(ensemble.image(), "first second third fourth");
 }
 
-/// What is proposed meanwhile comes after the snapshot, in order, each once.
+/// Proposals made during the transfer arrive after the snapshot, in order and exactly once.
 #[test]
 fn proposals_during_a_snapshot_are_neither_missed_nor_doubled() {
     let mut ensemble = with_snapshot();
     ensemble.start(1);
-    // Up to the second piece.
+    // Run until the second chunk.
     while !ensemble
         .transcript
         .iter()
@@ -266,8 +266,7 @@ fn proposals_between_new_leader_and_up_to_date_are_acknowledged_in_order() {
     assert_eq!(ensemble.image(), "a b");
 }
 
-/// A crash of the learner between any two of its writes leaves a server that can do no harm, and
-/// that comes back.
+/// A learner that crashes between any two writes is left in a safe state, and recovers.
 #[test]
 fn a_crash_between_any_two_writes_of_a_learner_is_survived() {
     let stages = [
@@ -304,7 +303,7 @@ fn a_crash_between_any_two_writes_of_a_learner_is_survived() {
             _ => (3, 1),
         };
         assert_eq!(epochs, expected, "{writes} writes");
-        // With either of the others it makes a quorum, which has everything.
+        // Together with either other node, it forms a quorum that has every proposal.
         ensemble.crash(3);
         ensemble.start(1);
         ensemble.settle();
@@ -313,7 +312,8 @@ fn a_crash_between_any_two_writes_of_a_learner_is_survived() {
     }
 }
 
-/// The voters of 2 know an epoch that was never established; it counts for the next, not for itself.
+/// Node 2's voters know an epoch that was never established. Their promise counts for choosing the next epoch, but not toward another leader of
+/// that epoch.
 #[test]
 pub(super) fn an_epoch_promised_to_one_leader_does_not_count_for_another() {
     let mut ensemble = Ensemble::new(3);
@@ -321,7 +321,7 @@ pub(super) fn an_epoch_promised_to_one_leader_does_not_count_for_another() {
     ensemble.start(1);
     ensemble.start(2);
     ensemble.start(3);
-    // 1 has promised epoch 1 to somebody. 2 leads, and 3's word gives it epoch 1.
+    // Node 1 has promised epoch 1 to another leader. Node 2 leads, and chooses epoch 1 based on node 3's report.
     ensemble.cut(1, 2);
     ensemble.cut(1, 3);
     ensemble.settle();
@@ -336,7 +336,7 @@ pub(super) fn an_epoch_promised_to_one_leader_does_not_count_for_another() {
     assert_eq!(ensemble.leader(), 3);
 }
 
-/// Somebody promised a later epoch to a leader that never came to be: it can join only a later one.
+/// A node has promised a later epoch to a leader that was never established, so it can join only an even later epoch.
 #[test]
 fn a_server_that_promised_a_later_epoch_brings_about_an_election() {
     let mut ensemble = Ensemble::new(3);
@@ -352,7 +352,7 @@ fn a_server_that_promised_a_later_epoch_brings_about_an_election() {
     assert_eq!(ensemble.image(), "a");
 }
 
-/// What the votes did not show, Discovery does.
+/// Discovery reveals a better history that the votes did not show.
 #[test]
 pub(super) fn a_prospective_leader_gives_up_before_a_better_history() {
     let mut ensemble = Ensemble::new(3);
@@ -360,7 +360,7 @@ pub(super) fn a_prospective_leader_gives_up_before_a_better_history() {
     ensemble.install(3, Disk::with(1, 1, &[(1, 1)]));
     ensemble.start(3);
     ensemble.run();
-    // Somebody makes 3 lead.
+    // Force node 3 to lead.
     ensemble.peer(3).lead();
     ensemble.take_ready(NodeId(3));
     ensemble.start(2);

@@ -36,7 +36,7 @@ fn what_a_quorum_has_is_what_all_but_a_minority_have() {
     assert_eq!(reached(3, &[(1, 7), (8, 9), (9, 9)]), Zxid(0));
 }
 
-/// Any quorum of a configuration meets any of the one with a voter more or less.
+/// Any quorum of a configuration overlaps any quorum of a configuration with one voter more or fewer.
 #[test]
 fn neighbouring_configurations_have_meeting_quorums() {
     for n in 1..=7i32 {
