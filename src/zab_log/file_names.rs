@@ -5,7 +5,7 @@
 
 use dohle_base::types::Zxid;
 
-/// Ordered as histories replace each other.
+/// Ordered so that a later history sorts after the one that it replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
     pub(crate) generation: u32,
@@ -13,7 +13,7 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// The first generation, which most servers never leave, is not named.
+    /// The name omits the first generation, which most nodes never leave.
     pub(crate) fn name(self, prefix: &str) -> String {
         let Self { generation, zxid } = self;
         match generation {

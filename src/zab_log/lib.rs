@@ -48,18 +48,18 @@ pub use snapshot::SnapshotWriter;
 
 const ACCEPTED_EPOCH: &str = "acceptedEpoch";
 const CURRENT_EPOCH: &str = "currentEpoch";
-/// Node and epoch of a `Rival`; most disks never have one.
+/// Stores the node and epoch of a `Rival`. Most disks never have this file.
 const RIVAL: &str = "rival";
 const LOCK: &str = ".lock";
 const LOG_PREFIX: &str = "log.";
-/// A segment that is longer is followed by another.
+/// A segment rolls once it exceeds this size.
 const SEGMENT_BYTES: u64 = 16 << 20;
-/// One flush in this many bytes makes a file grow; in a long file it is so much of its length, but no more than so
-/// many times as much, for whoever waits for that flush.
+/// A file grows by this many bytes at a time. A long file grows by its length divided by `PREALLOCATED_SHARE`, but by at most
+/// `PREALLOCATED_MOST` times this size, because a commit waits for that flush.
 const PREALLOCATED_BYTES: usize = 64 << 10;
 const PREALLOCATED_SHARE: u64 = 4;
 const PREALLOCATED_MOST: usize = 8;
-/// An older snapshot stays, with the log behind it, in case the newest cannot be read.
+/// An older snapshot and the log after it are kept, in case the newest snapshot is unreadable.
 const KEPT_SNAPSHOTS: usize = 2;
 
 #[derive(Debug)]
@@ -67,25 +67,25 @@ pub struct ZabLog {
     storage: Arc<dyn Storage>,
     dir: PathBuf,
     salt: u32,
-    /// Of all files that count.
+    /// The generation of all valid files.
     generation: u32,
-    /// Oldest first; the last one is written to.
+    /// Oldest first. The last is the active segment.
     segments: VecDeque<SegmentInfo>,
     open: Option<OpenSegment>,
     /// Oldest first.
     snapshots: VecDeque<Zxid>,
     spares: Spares,
-    /// Of the snapshot that is being taken.
+    /// The generation of the snapshot that is being taken.
     taking: Option<u32>,
     bytes_since_snapshot: u64,
-    /// How much is written ahead with zeroes.
+    /// The number of bytes to fill with zeros in advance.
     preallocated: usize,
     failed: bool,
     /// `None` until `track_extent`.
     extent: Option<ExtentFile>,
     /// Of the proposals up to the snapshot that were still in the log when it was opened.
     earlier_digests: Vec<Digest>,
-    /// Against another process.
+    /// Locks the directory against other processes.
     _lock: Lock,
 }
 
@@ -101,14 +101,14 @@ struct SegmentInfo {
 struct OpenSegment {
     writer: BlockWriter,
     stamp: Stamp,
-    /// Up to where the file was written, with batches or zeroes.
+    /// How far the file has been written, with batches or zeros.
     written: u64,
     /// The position and the header of the last batch that this process wrote.
     last_batch: Option<(u64, [u8; segment::BATCH_HEADER_LEN])>,
 }
 
 impl ZabLog {
-    /// All of it, in order; durable when it returns.
+    /// Performs the writes in order. They are durable on return.
     pub fn persist(&mut self, writes: &[Write]) -> Result<(), ZabLogError> {
         if self.failed {
             return Err(ZabLogError::Failed);
@@ -162,7 +162,7 @@ impl ZabLog {
         Ok(())
     }
 
-    /// Begins the segment that starts with `first`. Its header is durable before a batch is in it.
+    /// Creates the segment that starts with `first`. Its header is durable before any batch is written to it.
     fn roll(&mut self, first: Zxid) -> Result<(), ZabLogError> {
         let place = Place {
             generation: self.generation,
@@ -193,7 +193,7 @@ impl ZabLog {
         Ok(())
     }
 
-    /// A segment that is followed by another ends with its last batch: whatever else a start finds there is damage.
+    /// Truncates the last segment after its last batch, because startup treats trailing bytes in a closed segment as damage.
     fn finish_last(&self) -> Result<(), ZabLogError> {
         // The next snapshot makes up for a file that was deleted, and until then a restart notices the gap.
         let Some(last) = self
@@ -236,12 +236,12 @@ impl ZabLog {
         std::mem::take(&mut self.earlier_digests)
     }
 
-    /// The log that a restart would replay, in bytes.
+    /// The size of the log that a restart would replay.
     pub fn bytes_since_snapshot(&self) -> u64 {
         self.bytes_since_snapshot
     }
 
-    /// How much is written ahead with zeroes.
+    /// Sets the number of bytes to fill with zeros in advance.
     #[cfg(any(test, feature = "test-hooks"))]
     pub fn preallocate(&mut self, bytes: usize) {
         self.preallocated = bytes;
@@ -251,23 +251,22 @@ impl ZabLog {
         SnapshotWriter::new(self.storage.clone(), self.dir.clone(), self.generation)
     }
 
-    /// A snapshot is about to be taken: what comes now goes to a segment of its own, so that those
-    /// before can go once the snapshot is there.
+    /// Call this before taking a snapshot. Later proposals go to a new segment, so that the earlier segments can be removed once the snapshot exists.
     pub fn before_snapshot(&mut self) {
         self.open = None;
         self.bytes_since_snapshot = 0;
         self.taking = Some(self.generation);
     }
 
-    /// The snapshot is durable: removes what no restart needs any more.
+    /// Call this once the snapshot is durable. Removes the files that a restart no longer needs.
     pub fn after_snapshot(&mut self, zxid: Zxid) -> Result<(), ZabLogError> {
         let generation = self.taking.take().unwrap_or(self.generation);
         if generation != self.generation {
-            // A leader's was installed meanwhile: this one is of a history that is over, and gone if one was at its place before.
+            // A leader's snapshot was installed in the meantime, so this one belongs to a replaced history. Its file may already be gone.
             return self.remove_snapshot(Place { generation, zxid });
         }
         if self.snapshots.back() != Some(&zxid) {
-            // One at the same place has replaced the one before.
+            // A snapshot at the same zxid has overwritten the previous file, and needs no new entry.
             self.snapshots.push_back(zxid);
         }
         while self.snapshots.len() > KEPT_SNAPSHOTS {
@@ -279,7 +278,7 @@ impl ZabLog {
             return Ok(());
         };
         if self.snapshots.len() < KEPT_SNAPSHOTS {
-            // The only one there is: the log is the spare.
+            // With only one snapshot, the log is the fallback.
             return Ok(());
         }
         while self.segments.len() > 1
@@ -287,11 +286,11 @@ impl ZabLog {
         {
             self.retire(&segment)?;
         }
-        // Before anything is written over them they must not come back by their old names.
+        // Make the renames durable before the files are overwritten, so that they cannot reappear under their old names.
         self.sync_dir()
     }
 
-    /// No restart needs it.
+    /// Reuses or deletes a segment that a restart no longer needs.
     fn retire(&mut self, segment: &SegmentInfo) -> Result<(), ZabLogError> {
         if !self.spares.has_room() || !self.storage.exists(&segment.path) {
             return self.remove(&segment.path);
@@ -326,7 +325,7 @@ impl ZabLog {
 }
 
 impl OpenSegment {
-    /// `so_far` is all that counts in the file, which is `written` bytes long.
+    /// `so_far` is the valid part of the file, which is `written` bytes long.
     fn open(
         storage: &dyn Storage,
         path: &Path,
@@ -343,7 +342,7 @@ impl OpenSegment {
         })
     }
 
-    /// Where the next batch goes.
+    /// The position of the next batch.
     fn position(&self) -> u64 {
         self.writer.position()
     }
@@ -359,7 +358,7 @@ impl OpenSegment {
         self.writer.push(&batch);
         let end = self.position() + batch.len() as u64;
         let zeroes = if end > self.written {
-            // The file grows: by more than this batch, so that the next ones find it written, if there will be any.
+            // Grow the file by more than this batch, so that later batches find the space already written, unless the segment is about to roll.
             let most = usize::try_from(SEGMENT_BYTES.saturating_sub(end)).unwrap_or(0);
             written_ahead(self.position(), preallocated).min(most)
         } else {
@@ -371,7 +370,7 @@ impl OpenSegment {
     }
 }
 
-/// The more there is, the more will come: a long segment grows in as few steps as a short one.
+/// The step grows with the file, so that a long segment needs about as few steps as a short one.
 fn written_ahead(position: u64, least: usize) -> usize {
     let share = usize::try_from(position / PREALLOCATED_SHARE).unwrap_or(least);
     share.clamp(least, least * PREALLOCATED_MOST)

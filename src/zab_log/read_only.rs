@@ -9,9 +9,9 @@ use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{OpenMode, RealStorage, Storage};
 use dohle_zab::Voters;
 
-/// The newest voters; `None` where there are none yet, or where they cannot be read now.
+/// The newest voters, or `None` if there are none yet or they cannot be read now.
 pub fn newest_voters(dir: &Path) -> Option<Voters> {
-    // To open a log is to mend it, so that is done with a copy.
+    // Opening a log also repairs it, so open a copy.
     let copy = MemStorage::default();
     copy.create_dir_all(dir).ok()?;
     for entry in RealStorage.list(dir).ok()? {

@@ -73,21 +73,21 @@ impl ZabLogError {
     }
 }
 
-/// A directory, opened.
+/// The result of opening a metadata directory.
 #[derive(Debug)]
 pub struct Opened {
     pub log: ZabLog,
     pub recovered: Recovered,
-    /// The body of the newest snapshot that can be read.
+    /// The body of the newest readable snapshot.
     pub snapshot: Option<Bytes>,
 }
 
 impl ZabLog {
-    /// Makes the directory when it does not exist. `salt` is random.
+    /// Creates the directory if it does not exist. `salt` must be random.
     pub fn open(storage: Arc<dyn Storage>, dir: &Path, salt: u32) -> Result<Opened, ZabLogError> {
         let at_dir = |error| ZabLogError::io(dir, error);
         let is_new = !storage.exists(dir);
-        // The metadata have credentials in them, and the key that servers log in with.
+        // The metadata contains credentials, and the key with which nodes authenticate.
         storage.create_private_dir(dir).map_err(at_dir)?;
         if let Some(parent) = dir.parent().filter(|_| is_new) {
             storage.sync_dir(parent).map_err(at_dir)?;
@@ -133,7 +133,7 @@ impl ZabLog {
             open = Some(read);
         }
         reader.check_epochs(dir)?;
-        // A process that was killed may have left what no flush was over for. From here on it is relied upon.
+        // A killed process may have left unflushed data. Flush it, because this node relies on it from now on.
         if let Some(open) = &open {
             open.writer.file().sync_data().map_err(at_dir)?;
         }
@@ -173,15 +173,15 @@ impl ZabLog {
     }
 }
 
-/// The files of a peer.
+/// The files in a metadata directory.
 struct Names {
     segments: Vec<Place>,
     snapshots: Vec<Place>,
-    /// Of the newest snapshot: only files of it count.
+    /// The generation of the newest snapshot. Files of other generations are invalid.
     generation: u32,
 }
 
-/// The newest snapshot that can be read.
+/// The newest readable snapshot.
 #[derive(Default)]
 struct Newest {
     zxid: Zxid,
@@ -199,8 +199,8 @@ impl Names {
         for entry in entries {
             let is_spare = Place::of_name(&entry.name, spares::PREFIX).is_some();
             if is_spare || entry.name.ends_with(".tmp") {
-                // A spare file may still have its old name, too, and that one may count; or an atomic write was cut short
-                // by a crash.
+                // A spare file may still be linked under its old name, which may be valid. A `.tmp` file is left from an atomic write that a
+                // crash interrupted.
                 remove(storage, &dir.join(&entry.name))?;
             } else if let Some(place) = Place::of_name(&entry.name, LOG_PREFIX) {
                 segments.push(place);
@@ -224,7 +224,7 @@ impl Names {
         }
     }
 
-    /// Those that count, in order.
+    /// The zxids of the current generation's files, in order.
     fn of_generation(&self, places: &[Place]) -> impl Iterator<Item = Zxid> {
         let counts = |place: &&Place| place.generation == self.generation;
         places.iter().filter(counts).map(|place| place.zxid)
@@ -245,7 +245,7 @@ impl Names {
                         body: Some(body),
                     });
                 }
-                // Whether the log makes up for it shows when the log is read.
+                // Reading the log will show whether it covers the missing snapshot.
                 Err(why) => {
                     dohle_base::warn!("cannot use metadata snapshot {}: {why}", path.display());
                     unreadable = Some((path, why));
@@ -253,7 +253,7 @@ impl Names {
             }
         }
         match unreadable {
-            // The log of a later generation begins with a snapshot; the one before is another history.
+            // The log of a later generation starts with a snapshot. Earlier generations are different histories.
             Some((path, why)) if self.generation > 0 => Err(ZabLogError::damaged(&path, why)),
             _ => Ok(Newest::default()),
         }
@@ -314,16 +314,16 @@ struct LogReader<'a> {
     storage: &'a dyn Storage,
     generation: u32,
     recovered: Recovered,
-    /// The last proposal read, needed or not.
+    /// The last proposal that was read, even if the snapshot covers it.
     last: Zxid,
-    /// Of segments that hold something newer than the snapshot.
+    /// The size of the segments with proposals after the snapshot.
     bytes: u64,
     /// Of the last run of consecutive proposals that the snapshot covers.
     digests: Vec<Digest>,
 }
 
 impl LogReader<'_> {
-    /// `None` when nothing was ever durable in the segment.
+    /// Returns `None` if the segment never had durable contents.
     fn read(
         &mut self,
         first: Zxid,
@@ -356,7 +356,7 @@ impl LogReader<'_> {
             return Err(ZabLogError::damaged(path, why));
         }
         if scanned.proposals.is_empty() && is_last {
-            // The next batch may begin another epoch, and then this would not be its name.
+            // The next batch may start a new epoch, which would not match this segment's name.
             return Ok(None);
         }
         self.take(first, scanned.proposals, path)?;
@@ -368,7 +368,7 @@ impl LogReader<'_> {
                     format!("the segment is truncated at byte {end} but is not the last segment");
                 return Err(ZabLogError::damaged(path, why));
             }
-            // Nobody was told that it is durable, or it is of another segment. It goes before anything is written over it.
+            // The tail was never acknowledged, or is left from the file's previous use. Remove it before anything overwrites it.
             dohle_base::debug!(
                 "truncating metadata log segment {} at byte {end}",
                 path.display()
@@ -390,7 +390,7 @@ impl LogReader<'_> {
             .map_err(at_path)
     }
 
-    /// Proposals come without a hole, from the snapshot on.
+    /// Proposals must be contiguous from the snapshot on.
     fn take(
         &mut self,
         first: Zxid,
@@ -405,7 +405,7 @@ impl LogReader<'_> {
         }
         for proposal in proposals {
             let zxid = proposal.zxid;
-            // Below the snapshot a file may be gone that was to be removed with its neighbours.
+            // Below the snapshot, an interrupted cleanup may have removed only some of the segments.
             let expected = self.last.max(self.recovered.snapshot);
             let in_order = if zxid <= self.recovered.snapshot {
                 zxid > self.last
@@ -428,8 +428,8 @@ impl LogReader<'_> {
         Ok(())
     }
 
-    /// An epoch is accepted before anything of it is written, and current when its beginning is: a crash may have come
-    /// between the two.
+    /// An epoch is accepted before any of its proposals are written, and becomes current once its initial history is written. A crash can occur
+    /// between the two steps.
     fn check_epochs(&self, dir: &Path) -> Result<(), ZabLogError> {
         let Recovered {
             accepted_epoch,

@@ -11,7 +11,7 @@ use dohle_base::types::Zxid;
 use dohle_zab::Snapshot;
 
 impl ZabLog {
-    /// Nothing behind `zxid` is there afterwards, and none of it comes back.
+    /// Durably removes all proposals after `zxid`.
     pub fn truncate(&mut self, zxid: Zxid) -> Result<(), ZabLogError> {
         if let Some(snapshot) = self.snapshots.back().filter(|taken| **taken > zxid) {
             return Err(ZabLogError::IntoSnapshot {
@@ -22,7 +22,7 @@ impl ZabLog {
         while let Some(segment) = self.segments.pop_back_if(|segment| segment.first > zxid) {
             self.open = None;
             self.remove(&segment.path)?;
-            // One by one: the newest must not outlive its neighbour.
+            // Sync after each removal, so that a crash cannot keep a newer segment without its predecessor.
             self.sync_dir()?;
             self.bytes_since_snapshot = self.bytes_since_snapshot.saturating_sub(segment.bytes);
         }
@@ -53,7 +53,7 @@ impl ZabLog {
         Ok(())
     }
 
-    /// The snapshot instead of everything that is there.
+    /// Replaces the whole history with the snapshot.
     pub(crate) fn install(&mut self, snapshot: &Snapshot) -> Result<(), ZabLogError> {
         let generation = self.generation.checked_add(1).ok_or(ZabLogError::Failed)?;
         let zxid = snapshot.zxid;
@@ -69,7 +69,7 @@ impl ZabLog {
         let before = std::mem::replace(&mut self.generation, generation);
         self.open = None;
         self.bytes_since_snapshot = 0;
-        // What is below counts no more; should it not be gone before a crash, the next start removes it.
+        // The old files are invalid now. If a crash leaves them behind, the next startup removes them.
         for segment in std::mem::take(&mut self.segments) {
             self.remove(&segment.path)?;
         }

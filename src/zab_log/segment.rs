@@ -23,11 +23,11 @@ const VERSION: u32 = 3;
 pub(crate) const BATCH_HEADER_LEN: usize = 16;
 const MARKER: u32 = 0x4841_5442;
 pub(crate) const ALIGNMENT: usize = 8;
-/// A batch above this cannot be written: a payload's length has 30 bits.
+/// The maximum size of a batch body, because a payload's length has 30 bits.
 pub const MAX_BODY_LEN: usize = (1 << KIND_SHIFT) - 1;
 const KIND_SHIFT: u32 = 30;
 
-/// By what a segment knows its own batches.
+/// The values by which a segment recognizes its own batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
     pub(crate) salt: u32,
@@ -36,7 +36,7 @@ pub struct Stamp {
 
 impl Stamp {
     pub fn new(salt: u32) -> Self {
-        // Never zero, as what is behind the last batch may be.
+        // Never zero, because zeros may follow the last batch.
         let marker = (MARKER ^ salt) | 1;
         Self { salt, marker }
     }
@@ -51,32 +51,32 @@ impl Stamp {
 pub struct Header {
     pub stamp: Stamp,
     pub first: Zxid,
-    /// Which history it is a part of: an installed snapshot begins another.
+    /// The history that the segment belongs to. Installing a snapshot starts a new one.
     pub generation: u32,
 }
 
-/// What a segment holds, and where its end is.
+/// The contents of a segment, and where they end.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Scanned {
     pub proposals: Vec<Proposal>,
-    /// Behind the last good batch.
+    /// The end of the last valid batch.
     pub end: usize,
     pub tail: Tail,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Tail {
-    /// Nothing, or preallocated zeroes.
+    /// No bytes, or preallocated zeros.
     Clean,
-    /// A batch that a crash cut short.
+    /// A batch whose write was interrupted by a crash.
     Torn,
-    /// A bad batch with a good one behind it, at this position.
+    /// An invalid batch, followed by a valid one at this position.
     Damaged { good_again: usize },
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum HeaderError {
-    /// The file was being made when the server stopped.
+    /// The file was being created when the node stopped.
     Unfinished,
     Damaged,
     Version(u32),
@@ -154,7 +154,7 @@ pub fn encode_batch(stamp: Stamp, proposals: &[Proposal], into: &mut Vec<u8>) {
     into.resize(into.len().next_multiple_of(ALIGNMENT), 0);
 }
 
-/// Reads all batches behind the header.
+/// Reads all batches after the header.
 pub fn scan(segment: &[u8], stamp: Stamp) -> Scanned {
     let mut proposals = Vec::new();
     let mut end = HEADER_LEN;
@@ -179,7 +179,7 @@ pub fn scan(segment: &[u8], stamp: Stamp) -> Scanned {
     }
 }
 
-/// The position behind the batch at `position` when it is good; its proposals go into `into`.
+/// If the batch at `position` is valid, appends its proposals to `into` and returns its end.
 pub(crate) fn batch_at(
     segment: &[u8],
     position: usize,
@@ -268,7 +268,7 @@ pub(crate) fn torn_proposals(segment: &[u8], position: usize, stamp: Stamp) -> O
     })
 }
 
-/// The segment without what is behind `zxid`. Batches that end before stay as they are.
+/// The segment without the proposals after `zxid`. Batches that end earlier are unchanged.
 pub fn cut(segment: &[u8], stamp: Stamp, zxid: Zxid) -> Vec<u8> {
     let mut end = HEADER_LEN;
     let mut batch = Vec::new();
@@ -349,7 +349,7 @@ mod tests {
         }
     }
 
-    /// A header and three batches; the positions behind each.
+    /// A header and three batches, with the end position of each.
     fn segment() -> (Vec<u8>, Vec<Proposal>, [usize; 4]) {
         let header = Header {
             stamp: stamp(),
@@ -398,7 +398,7 @@ mod tests {
                     assert_eq!(scanned.proposals, proposals[..3]);
                     assert_eq!(scanned.tail, Tail::Torn);
                 } else {
-                    // Only zeroes are missing.
+                    // Only zeros are missing.
                     assert_eq!(scanned.proposals, proposals);
                 }
             }
@@ -434,7 +434,7 @@ mod tests {
             generation: 9,
         };
         let mut bytes = header.encode().to_vec();
-        // So that it lies at an aligned position.
+        // Pad it to an aligned position.
         let payload = [&[0; 4][..], &disguised].concat();
         encode_batch(stamp(), &[proposal(1, &payload)], &mut bytes);
         bytes[HEADER_LEN + BATCH_HEADER_LEN] ^= 1;

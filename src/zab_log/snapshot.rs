@@ -27,12 +27,12 @@ const MAGIC: &[u8; 8] = b"dohlesnp";
 const VERSION: u32 = 2;
 pub(crate) const PREFIX: &str = "snapshot.";
 
-/// Writes snapshots, on whatever thread has the time.
+/// Writes snapshots. It can be used from any thread.
 #[derive(Debug, Clone)]
 pub struct SnapshotWriter {
     storage: Arc<dyn Storage>,
     dir: PathBuf,
-    /// Of the history that was there when the snapshot was begun.
+    /// The generation when the snapshot was started.
     generation: u32,
 }
 
@@ -45,7 +45,7 @@ impl SnapshotWriter {
         }
     }
 
-    /// Durable when it returns.
+    /// The snapshot is durable on return.
     pub fn write(&self, snapshot: &Snapshot) -> io::Result<()> {
         let place = Place {
             generation: self.generation,
@@ -74,7 +74,7 @@ pub(crate) fn encode(generation: u32, snapshot: &Snapshot) -> Vec<u8> {
     bytes
 }
 
-/// Who votes, where it is known, and the body; or what is wrong.
+/// Returns the voters, if the snapshot has them, and the body. The error describes the damage.
 pub(crate) fn decode(place: Place, bytes: &[u8]) -> Result<(Option<Voters>, Bytes), String> {
     let version = match (bytes.starts_with(MAGIC), u32_at(bytes, 8)) {
         (true, Some(version)) => version,

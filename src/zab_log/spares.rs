@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use dohle_base::disk::storage::{OpenMode, Storage};
 
 pub(crate) const PREFIX: &str = "spare.";
-/// As many as one snapshot usually makes superfluous, and a few more.
+/// Slightly more than the number of segments that one snapshot usually frees.
 const MOST: usize = 4;
 
-/// Oldest first: what follows a snapshot is as long as what followed the one before.
+/// Reused oldest first, because the segments after each snapshot have similar lengths to those after the previous one.
 #[derive(Debug, Default)]
 pub(crate) struct Spares(VecDeque<PathBuf>);
 
@@ -23,7 +23,7 @@ impl Spares {
         self.0.len() < MOST
     }
 
-    /// The file goes by this name from now on. Durable when its directory is.
+    /// Renames a segment to a spare. The rename is durable once the directory is synced.
     pub(crate) fn put(
         &mut self,
         storage: &dyn Storage,
@@ -35,7 +35,7 @@ impl Spares {
         Ok(())
     }
 
-    /// One with a new beginning and a new name, which is durable when the directory is; its length.
+    /// Gives a spare a new header and a new name, and returns its length. The name is durable once the directory is synced.
     pub(crate) fn take(
         &mut self,
         storage: &dyn Storage,

@@ -168,14 +168,14 @@ fn snapshots_let_the_log_go_and_leave_a_spare() {
     assert_eq!(opened.recovered.proposals, from_25);
     drop(opened);
 
-    // The newest snapshot is bad: the one before and the log make up for it.
+    // The newest snapshot is corrupt. The previous snapshot and the log replace it.
     flip(&dir.join("snapshot.0000000100000019"), 45);
     let opened = open(&dir);
     assert_eq!(opened.recovered.snapshot, Zxid::new(1, 15));
     assert_eq!(opened.recovered.proposals.len(), 16);
     drop(opened);
 
-    // Both are bad: nothing begins at the beginning.
+    // Both snapshots are corrupt, and the log does not start at the beginning.
     flip(&dir.join("snapshot.000000010000000f"), 45);
     let refusal = refused(&dir);
     assert!(
@@ -211,7 +211,7 @@ fn a_segment_that_no_restart_needs_is_written_again() {
     let long = len(spare);
     assert!(long > 20 * 100_000);
 
-    // What it held is no part of what it holds, however much of it is left.
+    // The file's old contents are ignored, however much of them remains.
     fill(&mut log, 3);
     let again = "log.0000000100000016";
     assert!(!dir.join(spare).exists());
@@ -223,7 +223,7 @@ fn a_segment_that_no_restart_needs_is_written_again() {
     let recovered = counters(&opened.recovered.proposals);
     assert_eq!(recovered, [(1, 22), (1, 23), (1, 24)]);
 
-    // Followed by another, it ends where its last batch does: a start takes anything else for damage.
+    // A closed segment must end with its last batch. Startup treats trailing bytes as damage.
     std::fs::write(dir.join(again), whole).unwrap();
     let mut log = opened.log;
     log.before_snapshot();
@@ -293,7 +293,7 @@ fn damage_is_refused_with_what_to_do() {
     assert!(refused(&dir).contains("does not contain a valid epoch"));
     std::fs::write(dir.join("currentEpoch"), "1\n").unwrap();
 
-    // A later segment without what comes before it.
+    // A later segment without its predecessors.
     std::fs::rename(&path, dir.join("log.0000000100000009")).unwrap();
     assert!(refused(&dir).contains("the file name does not match the file header"));
     std::fs::rename(dir.join("log.0000000100000009"), &path).unwrap();
@@ -391,7 +391,7 @@ fn what_is_cut_off_is_gone_and_other_things_come_in_its_place() {
     append(&mut log, 1, 7..=7);
     append(&mut log, 2, 1..=1);
     let grown = log.bytes_since_snapshot();
-    // In the middle of a batch of the segment before.
+    // Truncate in the middle of a batch in the previous segment.
     log.persist(&[Write::Truncate(Zxid::new(1, 4))]).unwrap();
     assert!(log.bytes_since_snapshot() < grown);
     assert_eq!(
@@ -399,7 +399,7 @@ fn what_is_cut_off_is_gone_and_other_things_come_in_its_place() {
         ["acceptedEpoch", "currentEpoch", "log.0000000100000001"]
     );
     append(&mut log, 3, 1..=1);
-    // To where it is already, and to what it does not have.
+    // Truncate to the current end, and to a zxid that is not in the log.
     log.persist(&[Write::Truncate(Zxid::new(3, 1))]).unwrap();
     log.persist(&[
         Write::Truncate(Zxid::new(2, 9)),
@@ -456,7 +456,7 @@ fn an_installed_snapshot_is_all_there_is() {
     let mut log = open(&dir).log;
     epochs(&mut log, 5);
     append(&mut log, 1, 1..=9);
-    // Older than what is there: a later leader's history is shorter.
+    // The snapshot is older than the log's end, because a later leader's history is shorter.
     let at = Zxid::new(1, 5);
     log.persist(&[
         Write::Install(snapshot(at, "leader's")),
@@ -478,7 +478,7 @@ fn an_installed_snapshot_is_all_there_is() {
     assert_eq!(counters(&opened.recovered.proposals), [(1, 6), (5, 1)]);
     drop(opened);
 
-    // Another history, or a part of one, is no stand-in for it.
+    // Neither another history nor a part of one can replace the installed snapshot.
     let installed = dir.join(expected[3]);
     let whole = std::fs::read(&installed).unwrap();
     flip(&installed, 50);
@@ -533,7 +533,7 @@ fn a_snapshot_that_was_overtaken_by_an_installed_one_goes() {
             "snapshot.0000000100000007.00000001"
         ]
     );
-    // And the next one counts again.
+    // The next snapshot is valid again.
     append(&mut log, 1, 8..=8);
     log.before_snapshot();
     let at = Zxid::new(1, 8);
@@ -543,7 +543,7 @@ fn a_snapshot_that_was_overtaken_by_an_installed_one_goes() {
     assert_eq!(open(&dir).recovered.snapshot, at);
 }
 
-/// Fails its first `sync_data` and would be fine afterwards.
+/// Fails its first `sync_data`, and would succeed afterwards.
 #[derive(Debug)]
 struct FailsOnce(std::sync::atomic::AtomicBool, Arc<dyn File>);
 

@@ -13,7 +13,7 @@ use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 use dohle_zab::{Input, Peer, PeerOptions, Snapshot, Voters};
 
-/// A disk in memory that stops at a given step and forgets what was not flushed.
+/// An in-memory disk that stops at a given step and loses unflushed data.
 #[derive(Debug, Clone)]
 pub(crate) struct CrashingDisk(Arc<Mutex<Disk>>);
 
@@ -22,7 +22,7 @@ struct Disk {
     contents: Vec<Content>,
     names: BTreeMap<PathBuf, usize>,
     durable_names: BTreeMap<PathBuf, usize>,
-    /// Changes of names since the last `sync_dir`: the name and what it stands for.
+    /// The directory changes since the last `sync_dir`: each name, and the file that it refers to.
     unsynced_names: Vec<(PathBuf, Option<usize>)>,
     steps: usize,
     stops_at: usize,
@@ -52,7 +52,7 @@ impl Change {
                 }
             }
             Change::Write(position, bytes) => {
-                // The length may grow while the bytes stay behind, and any sector may be missing.
+                // The length may grow without the data, and any sector may be missing.
                 let mut at = *position;
                 let mut rest = bytes.as_slice();
                 while !rest.is_empty() {
@@ -104,7 +104,7 @@ impl CrashingDisk {
         Self(Arc::new(Mutex::new(disk)))
     }
 
-    /// The same disk for another process: the one before was killed, the machine goes on.
+    /// The disk as a new process sees it after the previous one was killed, without a machine crash.
     pub(crate) fn killed(&self, stops_at: usize) -> Self {
         let mut disk = self.0.lock().clone();
         disk.steps = 0;
@@ -112,7 +112,7 @@ impl CrashingDisk {
         Self(Arc::new(Mutex::new(disk)))
     }
 
-    /// The same disk after the machine's crash.
+    /// The disk after a machine crash.
     pub(crate) fn crash(&self, mut luck: CrashOutcome, stops_at: usize) -> Self {
         let mut disk = self.0.lock().clone();
         for content in &mut disk.contents {
@@ -126,7 +126,7 @@ impl CrashingDisk {
                 unsynced: Vec::new(),
             };
         }
-        // A journal keeps the order of names: some first part of them.
+        // A journaling file system keeps directory changes in order, so a prefix of them survives.
         let mut names = std::mem::take(&mut disk.durable_names);
         for (name, target) in std::mem::take(&mut disk.unsynced_names) {
             if !luck.next() {
@@ -228,7 +228,7 @@ struct CrashingFile(CrashingDisk, usize);
 impl CrashingFile {
     fn change(&self, change: Change) -> io::Result<()> {
         let mut disk = self.0.0.lock();
-        // A crash in the middle of a write leaves some of it.
+        // A crash in the middle of a write leaves a part of it.
         let stopped = CrashingDisk::step(&mut disk);
         let content = &mut disk.contents[self.1];
         change.apply(&mut content.now, || true);
@@ -269,18 +269,18 @@ impl File for CrashingFile {
     }
 }
 
-/// A peer on a disk, whose state is the list of what it applied.
+/// A peer and its disk. Its state is the list of applied payloads.
 struct Server {
     peer: Peer,
     log: ZabLog,
     applied: Vec<String>,
 }
 
-/// What the world saw of all incarnations of a server.
+/// The observed behavior of a node across all its restarts.
 #[derive(Default)]
 struct World {
     proposed: u32,
-    /// Applied at some time, in order: may be relied upon.
+    /// The payloads that were ever applied, in order. They must never be lost.
     acknowledged: Vec<String>,
     newest_epoch: u32,
 }
@@ -315,7 +315,7 @@ impl Server {
                 let payload = String::from_utf8(proposal.payload.to_vec()).unwrap();
                 self.applied.push(payload);
             }
-            // What was acknowledged is there, where it was; what is there was acknowledged by now.
+            // Every acknowledged payload is still at its position, and every payload that is present now counts as acknowledged.
             let known = world.acknowledged.len().min(self.applied.len());
             assert_eq!(self.applied[..known], world.acknowledged[..known]);
             if self.applied.len() > known {
@@ -331,7 +331,7 @@ impl Server {
 
     fn work(&mut self, world: &mut World) -> Result<(), ZabLogError> {
         for round in 0..4 {
-            // Groups of one to three, some over several sectors.
+            // Groups of one to three proposals, some of which span several sectors.
             for _ in 0..=round % 3 {
                 world.proposed += 1;
                 let payload = format!("{}{}", world.proposed, "x".repeat(round * 700));
@@ -362,7 +362,7 @@ fn start_and_work(disk: &CrashingDisk, world: &mut World) -> Result<(), ZabLogEr
     Server::start(disk, world)?.work(world)
 }
 
-/// A restart on a disk that holds must find everything.
+/// A restart on a working disk must recover everything.
 fn check(disk: &CrashingDisk, world: &mut World) {
     let server = Server::start(disk, world).unwrap();
     assert_eq!(server.applied, world.acknowledged);
@@ -383,7 +383,7 @@ fn every_prefix_of_a_life_can_be_recovered() {
             crashes += 1;
             let after = disk.crash(luck, usize::MAX);
             check(&after, &mut world);
-            // And it goes on from there.
+            // The node can continue from there.
             start_and_work(&after, &mut world).unwrap();
             check(&after, &mut world);
         }

@@ -8,15 +8,15 @@ use super::voters;
 use crate::*;
 use dohle_zab::{ProposalKind, Snapshot, follows};
 
-/// A proposal by its place, and a number that no other has: the same zxid may come again after a truncation.
+/// A proposal's zxid and a unique number, because a zxid can be reused after a truncation.
 type Entry = (Zxid, u32);
 
-/// What the disk should hold.
+/// The expected contents of the disk.
 #[derive(Debug, Clone, PartialEq, Default)]
 struct Model {
     accepted: u32,
     current: u32,
-    /// From the beginning of time.
+    /// The complete history.
     history: Vec<Entry>,
     /// The newest snapshot.
     snapshot: Zxid,
@@ -37,7 +37,7 @@ fn proposal((zxid, number): Entry) -> Proposal {
         0 => ProposalKind::Reconfig,
         _ => ProposalKind::Data,
     };
-    // Some over several sectors.
+    // Some payloads span several sectors.
     let mut payload = number.to_le_bytes().to_vec();
     payload.resize(4 + (number as usize % 4) * 500, number as u8);
     Proposal {
@@ -53,7 +53,7 @@ fn entry(of: &Proposal) -> Entry {
     (of.zxid, number)
 }
 
-/// Its body is all of the history, so that nothing can hide behind it.
+/// The body contains the whole history, so that the snapshot cannot hide a difference.
 fn snapshot(zxid: Zxid, history: &[Entry]) -> Snapshot {
     let mut body = Vec::new();
     for (zxid, number) in history {
@@ -79,7 +79,7 @@ fn entries(body: &Bytes) -> Vec<Entry> {
 struct Follower {
     log: ZabLog,
     model: Model,
-    /// What a crash in the write under way may leave.
+    /// The states that a crash during the current write may leave.
     allowed: Vec<Model>,
     numbers: u32,
 }
@@ -126,7 +126,7 @@ impl Follower {
         (zxid, self.numbers)
     }
 
-    /// The epochs of a leader that is followed.
+    /// Writes the epochs for following a new leader.
     fn epoch(&mut self, with_current: bool) -> Result<(), ZabLogError> {
         let epoch = self.model.accepted + 1;
         self.write(Write::AcceptedEpoch(epoch), |model| model.accepted = epoch)?;
@@ -157,7 +157,7 @@ impl Follower {
         self.write(Write::Truncate(zxid), |model| model.cut(zxid))
     }
 
-    /// A leader's history that has so much in common with this one.
+    /// Installs a leader's history that shares `common` entries with this one.
     fn install(&mut self, common: usize, own: usize) -> Result<(), ZabLogError> {
         let mut history = self.model.history[..common].to_vec();
         for counter in 1..=own as u32 {
@@ -176,7 +176,7 @@ impl Follower {
         })
     }
 
-    /// Takes a snapshot; with `replaced`, a leader's is installed while it is written.
+    /// Takes a snapshot. With `replaced`, a leader's snapshot is installed while it is being written.
     fn snapshot(&mut self, at: Zxid, replaced: bool) -> Result<(), ZabLogError> {
         let mut history = self.model.clone();
         history.cut(at);
@@ -199,7 +199,7 @@ impl Follower {
     }
 }
 
-/// Nothing else may go wrong.
+/// The simulated crash is the only acceptable error.
 fn is_crash(error: &ZabLogError) -> bool {
     error.to_string().ends_with(": crashed")
 }
@@ -218,19 +218,19 @@ fn restart(disk: &CrashingDisk, allowed: &[Model], numbers: u32) -> Result<Follo
     })
 }
 
-/// Everything a leader can do to a follower's disk, in one life.
+/// Performs every kind of write that a leader can cause on a follower's disk.
 fn script(follower: &mut Follower) -> Result<(), ZabLogError> {
     follower.epoch(true)?;
     follower.append(3, false)?;
     follower.append(2, false)?;
     follower.epoch(false)?;
-    // In the middle of a batch, and then at the end of one.
+    // Truncate in the middle of a batch, and then at the end of one.
     follower.truncate(Zxid::new(1, 4))?;
     follower.truncate(Zxid::new(1, 3))?;
     follower.append(2, false)?;
     follower.snapshot(Zxid::new(1, 2), false)?;
     follower.append(1, true)?;
-    // Over two segments.
+    // Truncate across two segments.
     follower.truncate(Zxid::new(1, 3))?;
     follower.append(3, true)?;
     follower.install(2, 2)?;
@@ -242,7 +242,7 @@ fn script(follower: &mut Follower) -> Result<(), ZabLogError> {
     follower.snapshot(Zxid::new(3, 4), false)?;
     follower.append(2, false)?;
     follower.snapshot(Zxid::new(3, 5), false)?;
-    // To where it began, and back with less than there was.
+    // Truncate to the snapshot, and then install a shorter history.
     follower.truncate(Zxid::new(3, 5))?;
     follower.epoch(false)?;
     follower.install(1, 0)?;
@@ -275,7 +275,7 @@ fn every_prefix_of_a_followers_life_is_its_history_before_or_after() {
         };
         for luck in lucks(stops_at) {
             crashes += 1;
-            // The machine crashes; or the process is killed first, and what its successor found is still there.
+            // Either the machine crashes, or the process is killed first, and what its successor recovered must survive the crash.
             let killed = disk.killed(usize::MAX);
             let after_kill = restart(&killed, &allowed, 0).unwrap().model;
             let killed = killed.crash(luck, usize::MAX);
@@ -292,7 +292,7 @@ fn every_prefix_of_a_followers_life_is_its_history_before_or_after() {
     assert!(crashes > 2000, "only {crashes}");
 }
 
-/// Random writes, crashes at random steps, some of them while recovering from the one before.
+/// Random writes with crashes at random steps, some of them during recovery from the previous crash.
 fn life(seed: u64) {
     let mut random = CrashOutcome::Some(seed);
     let mut upto = |limit: usize| {
