@@ -143,7 +143,7 @@ mod tests {
         };
         assert_eq!(at(0, &[(10, 10), (5, 5)], &[8, 5]), Progress::Copying(2));
         assert_eq!(at(500, &[(10, 10), (5, 5)], &[10, 5]), Progress::Written);
-        // A last record, within a transaction.
+        // One last record arrives, within a transaction.
         assert_eq!(at(900, &[(10, 10), (7, 5)], &[10, 7]), Progress::Open(2));
         assert_eq!(at(2500, &[(10, 10), (7, 5)], &[10, 7]), Progress::Open(2));
         // Its marker.
@@ -157,11 +157,11 @@ mod tests {
             closed_ms: 1000,
         };
         assert_eq!(at(4000, &[(10, 10), (8, 8)], &[10, 8]), complete);
-        // Its leader there has lost its end.
+        // The source's leader has lost the tail of its log.
         for ms in [5000, 8000] {
             assert_eq!(at(ms, &[(9, 9), (8, 8)], &[10, 8]), Progress::Ahead);
         }
-        // A partition that is new there is not here yet.
+        // A partition that is new on the source does not exist here yet.
         assert_eq!(
             at(9000, &[(10, 10), (8, 8), (0, 0)], &[10, 8]),
             Progress::Copying(0)

@@ -6,15 +6,14 @@
 
 use dohle_base::types::{LeaderEpoch, Offset};
 
-/// The leader's word.
+/// The diverging epoch and its end offset, as the leader reports them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeadersEpoch {
     pub epoch: LeaderEpoch,
     pub end: Offset,
 }
 
-/// Where to cut. `own` is the follower's largest epoch not beyond the leader's and where it ended, `None` where it knows
-/// none that old.
+/// The offset to truncate to. `own` is the follower's largest epoch not above the leader's, with its end offset, or `None` if it has no epoch that old.
 pub fn truncation(
     leaders: LeadersEpoch,
     own: Option<(LeaderEpoch, Offset)>,
@@ -34,10 +33,10 @@ mod tests {
     #[test]
     fn what_both_have_stays() {
         let table = [
-            // The leader's epoch and its end, the follower's, its log's end, where it is cut.
+            // The leader's epoch and end offset, the follower's, the follower's log end, and the expected truncation offset.
             ((2, 10), Some((2, 15)), 15, 10),
             ((2, 10), Some((2, 8)), 20, 8),
-            // The follower never saw epoch 2: what came after epoch 1 goes, and it asks again.
+            // The follower never saw epoch 2, so it truncates to the end of epoch 1 and fetches again.
             ((2, 10), Some((1, 5)), 12, 5),
             ((2, 30), None, 12, 12),
             ((0, 0), None, 12, 0),

@@ -14,25 +14,25 @@ use indexmap::{IndexMap, IndexSet};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
 
-/// A session unused for so long gives way to a new one.
+/// A session that has been unused for this long can be evicted.
 pub const EVICTION_MS: i64 = 120_000;
 
 /// The session epoch of a request that opens a session.
 pub const INITIAL_EPOCH: i32 = 0;
-/// The session epoch of a request that wants none, and closes the one it names.
+/// The session epoch of a sessionless request. It also closes the session that the request names.
 pub const FINAL_EPOCH: i32 = -1;
 
-/// A topic as the request names it: by name up to version 12, by id since.
+/// How a request identifies a topic: by name up to version 12, and by id from version 13.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum FetchTopic {
     Name(Arc<str>),
     Id(TopicId),
 }
 
-/// What a session is keyed by.
+/// The key of a partition within a session.
 pub type FetchKey = (FetchTopic, i32);
 
-/// What the client asks of one partition.
+/// The fetch parameters of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchPartition {
     pub fetch_offset: Offset,
@@ -43,14 +43,14 @@ pub struct FetchPartition {
     pub log_start_offset: Offset,
 }
 
-/// What the reply to one partition says, as far as the session cares.
+/// The parts of a partition's response that the session tracks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FetchedState {
     pub high_watermark: Offset,
     pub log_start_offset: Offset,
     pub has_records: bool,
     pub has_error: bool,
-    /// A diverging epoch or a preferred read replica: what must not be left unsaid.
+    /// The response has a diverging epoch or a preferred read replica, and must be sent.
     pub must_tell: bool,
 }
 
@@ -59,7 +59,7 @@ struct Cached {
     request: FetchPartition,
     high_watermark: Offset,
     log_start_offset: Offset,
-    /// Counts up with each partition that had records in a reply: who had any last is read last.
+    /// Increases whenever a partition returns records. The partition that returned records most recently is read last.
     turn: u64,
 }
 
@@ -73,14 +73,14 @@ impl Cached {
         }
     }
 
-    /// Whether the reply has news of this partition; remembers what it says.
+    /// Records the new state, and returns whether the response must include this partition.
     fn tell(&mut self, state: FetchedState) -> bool {
         let news = state.has_records
             || state.has_error
             || state.must_tell
             || self.high_watermark != state.high_watermark
             || self.log_start_offset != state.log_start_offset;
-        // After an error everything is news again.
+        // After an error, the next response includes the partition again.
         self.high_watermark = if state.has_error {
             Offset(-1)
         } else {
@@ -100,7 +100,7 @@ pub struct FetchSession {
     by_id: bool,
     from_follower: bool,
     partitions: IndexMap<FetchKey, Cached>,
-    /// The last that was given.
+    /// The last turn that was assigned.
     last_turn: u64,
     created: TimestampMs,
     last_used: TimestampMs,
@@ -111,7 +111,7 @@ impl FetchSession {
         self.id
     }
 
-    /// The partitions in the order in which they are to be read now.
+    /// The partitions, in the order in which to read them.
     pub fn partitions(&self) -> impl Iterator<Item = (&FetchKey, &FetchPartition)> {
         let partitions = self.partitions.iter();
         partitions.map(|(key, cached)| (key, &cached.request))
@@ -147,7 +147,7 @@ impl FetchSession {
             .collect()
     }
 
-    /// Whether a reply has to name this partition.
+    /// Whether the response must include this partition.
     pub fn tell(&mut self, key: &FetchKey, state: FetchedState) -> bool {
         match self.partitions.get_mut(key) {
             Some(cached) => {
@@ -161,7 +161,7 @@ impl FetchSession {
         }
     }
 
-    /// Before the next fetch.
+    /// Reorders the partitions before the next fetch.
     fn take_turns(&mut self) {
         if !self
             .partitions
@@ -184,14 +184,14 @@ impl FetchSession {
             }
         }
         if !forgotten.is_empty() {
-            // In one pass: each removal would move all that come behind it.
+            // Remove them in one pass, because each separate removal would shift all later entries.
             let forgotten: IndexSet<&FetchKey> = forgotten.iter().collect();
             self.partitions.retain(|key, _| !forgotten.contains(key));
         }
     }
 }
 
-/// A fetch request's words on sessions.
+/// The session fields of a fetch request.
 #[derive(Debug, Clone)]
 pub struct SessionRequest {
     pub session_id: i32,
@@ -203,14 +203,14 @@ pub struct SessionRequest {
     pub from_follower: bool,
 }
 
-/// How a fetch is to be carried out.
+/// How to process a fetch.
 #[derive(Debug)]
 pub enum Begun {
-    /// Everything asked for is answered, nothing is remembered.
+    /// Respond for all requested partitions, without a session.
     Sessionless(Vec<(FetchKey, FetchPartition)>),
-    /// Everything asked for is answered; `SessionCache::open` may then make a session of it.
+    /// Respond for all requested partitions. `SessionCache::open` may then create a session.
     Full(Vec<(FetchKey, FetchPartition)>),
-    /// What has changed is answered.
+    /// Respond only for the partitions that have changed.
     Incremental(Box<FetchSession>),
     Refused(ErrorCode),
 }
@@ -218,7 +218,7 @@ pub enum Begun {
 #[derive(Debug)]
 enum Slot {
     Here(Box<FetchSession>),
-    /// A fetch is being carried out; what eviction needs to know of it.
+    /// A fetch is using the session. Only the data that eviction needs stays here.
     Out {
         last_used: TimestampMs,
     },
@@ -251,7 +251,7 @@ impl SessionCache {
         self.sessions.is_empty()
     }
 
-    /// Sessions that had to give way since the start.
+    /// The number of evictions since startup.
     pub fn evictions(&self) -> u64 {
         self.evictions
     }
@@ -315,15 +315,14 @@ impl SessionCache {
         Begun::Incremental(session)
     }
 
-    /// The end of an incremental fetch. A session evicted meanwhile stays gone.
+    /// Returns the session after an incremental fetch. A session that was evicted in the meantime is dropped.
     pub fn finish(&mut self, session: Box<FetchSession>) {
         if let Some(slot @ Slot::Out { .. }) = self.sessions.get_mut(&session.id) {
             *slot = Slot::Here(session);
         }
     }
 
-    /// Makes a session of a full fetch that was answered with `states`; its id, or 0 where there
-    /// is no room. `random` is anything.
+    /// Creates a session from a full fetch and its response. Returns the session id, or 0 if the cache is full. `random` may be any value.
     pub fn open(
         &mut self,
         answered: Vec<(FetchKey, FetchPartition, FetchedState)>,
@@ -368,8 +367,8 @@ impl SessionCache {
         id
     }
 
-    /// The least recently used gives way once it has been unused for long, and so does a
-    /// consumer's to a follower's, and a smaller old one to a larger.
+    /// Evicts the least recently used session if it has been idle for long. A follower's session can also evict a consumer's, and a larger
+    /// session can evict an old, smaller one.
     fn make_room(&mut self, partitions: usize, from_follower: bool, now: TimestampMs) -> bool {
         if self.sessions.len() < self.slots {
             return true;
@@ -425,14 +424,14 @@ impl SessionCache {
     }
 }
 
-/// Who opens a session, and how it names topics.
+/// Whether a follower opens the session, and how it identifies topics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionKind {
     pub by_id: bool,
     pub from_follower: bool,
 }
 
-/// Epochs of a living session count from 1 and wrap around past the two special ones.
+/// Session epochs count from 1, and skip the two special values when they wrap around.
 fn next_epoch(epoch: i32) -> i32 {
     if epoch < 0 || epoch == i32::MAX {
         1
@@ -529,7 +528,7 @@ mod tests {
             ..state(6, false)
         };
         assert!(session.tell(&key("b", 0), failed));
-        // What was said before the error is said again after it.
+        // The state from before the error is sent again after it.
         assert!(session.tell(&key("b", 0), state(6, false)));
         cache.finish(session);
         assert_eq!(cache.len(), 1);
@@ -549,7 +548,7 @@ mod tests {
             ErrorCode::InvalidFetchSessionEpoch
         );
         let session = incremental(cache.begin(request(id, 1, vec![]), now));
-        // While the first waits, a second fetch on the same session is refused.
+        // While the first fetch waits, a second one on the same session is rejected.
         assert_eq!(
             refused(cache.begin(request(id, 2, vec![]), now)),
             ErrorCode::InvalidFetchSessionEpoch
@@ -603,7 +602,7 @@ mod tests {
         assert_eq!(order, [key("c", 0), key("a", 0), key("b", 0)]);
     }
 
-    /// The two small batches fit into one reply, the large one only alone.
+    /// The two small batches fit in one response, but the large one fits only alone.
     #[test]
     fn large_batches_get_their_turn() {
         const REPLIES: i32 = 60;
@@ -653,9 +652,9 @@ mod tests {
         let first = open(&mut cache, &["a"], 0);
         let second = open(&mut cache, &["b", "c"], 10);
         assert_ne!(first, second);
-        // Nothing is old: no room.
+        // No session is old enough to evict.
         assert_eq!(open(&mut cache, &["d", "e", "f"], 20), 0);
-        // A follower outranks the smallest consumer.
+        // A follower evicts the smallest consumer session.
         let follower = cache.open(
             vec![(key("z", 0), ask(0), state(0, false))],
             FOLLOWER,
@@ -664,8 +663,7 @@ mod tests {
         );
         assert_ne!(follower, 0);
         assert!(!cache.sessions.contains_key(&first));
-        // A consumer never pushes out a follower, however large; an old one that is still used
-        // gives way to a larger one.
+        // A consumer never evicts an active follower, regardless of size. An old session that is still in use is evicted by a larger one.
         let later = EVICTION_MS + 15;
         let session = incremental(cache.begin(request(second, 1, vec![]), TimestampMs(later)));
         cache.finish(session);
@@ -681,7 +679,7 @@ mod tests {
         assert_ne!(open(&mut cache, &["g", "h", "i"], later), 0);
         assert!(!cache.sessions.contains_key(&second));
         assert!(cache.sessions.contains_key(&follower));
-        // Unused for long: anybody gives way.
+        // Any session can be evicted after a long idle time.
         assert_ne!(open(&mut cache, &["j"], 2 * later + EVICTION_MS), 0);
         assert_eq!(cache.evictions(), 3);
         assert_eq!(cache.by_last_use.len(), cache.len());

@@ -9,38 +9,38 @@ use crate::fetch_session::{FINAL_EPOCH, INITIAL_EPOCH};
 use dohle_base::state_machine::{Tick, Timers};
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
-/// A partition by the id of its topic, as fetches name it since version 13.
+/// A partition, identified by topic id as in Fetch version 13 and later.
 pub type FollowedPartition = (TopicId, PartitionId);
 
-/// Where a follower is.
+/// A follower's fetch position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Position {
-    /// Everything below is there.
+    /// The follower has all records below this offset.
     pub offset: Offset,
     pub log_start: Offset,
-    /// Of the last batch that is there: the leader says where its log went another way.
+    /// The epoch of the follower's last batch, from which the leader detects divergence.
     pub last_fetched_epoch: LeaderEpoch,
-    /// Under which the leader leads, as far as this follower knows.
+    /// The current leader epoch, as far as this follower knows.
     pub leader_epoch: LeaderEpoch,
 }
 
-/// The first rest after a refusal, and the longest.
+/// The initial and maximum backoff after an error.
 const FIRST_REST_MS: i64 = 10;
 const LONGEST_REST_MS: i64 = 1_000;
 
 #[derive(Debug, Default)]
 struct Followed {
     position: Option<Position>,
-    /// As the session knows it.
+    /// The position that the leader's session has.
     told: Option<Position>,
-    /// The leader's, as it last said.
+    /// The leader's last reported high watermark.
     high_watermark: Option<Offset>,
     refusals: u32,
     /// The value of `Fetcher::last_turn` when the position last changed.
     turn: u64,
 }
 
-/// What a fetch request says.
+/// The contents of the next fetch request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NextFetch {
     pub session_id: i32,
@@ -52,9 +52,9 @@ pub struct NextFetch {
 #[derive(Debug, Default)]
 pub struct Fetcher {
     followed: BTreeMap<FollowedPartition, Followed>,
-    /// Those whose position the session does not know.
+    /// The partitions whose current position the session does not have.
     changed: BTreeSet<FollowedPartition>,
-    /// What the session knows and is not followed any more, or rests.
+    /// The partitions to remove from the session, because they are no longer followed or are backing off.
     forgotten: BTreeSet<FollowedPartition>,
     resting: Timers<FollowedPartition>,
     session_id: i32,
@@ -73,7 +73,7 @@ impl Fetcher {
         self.followed.len()
     }
 
-    /// Follows a partition from a position on, or goes on from another one.
+    /// Starts following a partition at a position, or changes its position.
     pub fn follow(&mut self, partition: FollowedPartition, position: Position) {
         let followed = self.followed.entry(partition).or_default();
         followed.refusals = 0;
@@ -89,7 +89,7 @@ impl Fetcher {
         self.changed.insert(partition);
     }
 
-    /// It has come further, or was cut; nothing where it is not followed any more.
+    /// Updates the position after an append or a truncation. Does nothing if the partition is no longer followed.
     pub fn moved(&mut self, partition: FollowedPartition, position: Position) {
         if self.followed.contains_key(&partition) {
             self.follow(partition, position);
@@ -110,7 +110,7 @@ impl Fetcher {
         is_stale
     }
 
-    /// Where the leader takes a partition to be.
+    /// The position that was last sent to the leader.
     pub fn asked(&self, partition: FollowedPartition) -> Option<Position> {
         self.followed.get(&partition)?.told
     }
@@ -124,7 +124,7 @@ impl Fetcher {
         }
     }
 
-    /// The leader refused a partition: it is asked again after a while. At once where it was asked under an epoch that is over.
+    /// Handles a partition error by retrying after a backoff. The retry is immediate if the request used an outdated leader epoch.
     pub fn refused(&mut self, partition: FollowedPartition, now: Tick) {
         let Some(followed) = self.followed.get_mut(&partition) else {
             return;
@@ -139,14 +139,14 @@ impl Fetcher {
         self.hold_back(partition, now.plus_ms(rest.min(LONGEST_REST_MS)));
     }
 
-    /// The leader has told its high watermark.
+    /// Records the leader's high watermark.
     pub fn heard(&mut self, partition: FollowedPartition, high_watermark: Offset) {
         if let Some(followed) = self.followed.get_mut(&partition) {
             followed.high_watermark = Some(high_watermark);
         }
     }
 
-    /// Those that would be asked for and lack what is committed, as far as is known.
+    /// The partitions that would be fetched, and are known to be below the leader's high watermark.
     pub fn behind(&self) -> impl Iterator<Item = FollowedPartition> {
         let awake = self.followed.iter();
         let awake = awake.filter(|(partition, _)| self.resting.deadline(partition).is_none());
@@ -157,7 +157,7 @@ impl Fetcher {
         behind.map(|(partition, _)| *partition)
     }
 
-    /// Leaves a partition out of what is asked until a time.
+    /// Omits a partition from fetches until `until`.
     pub fn hold_back(&mut self, partition: FollowedPartition, until: Tick) {
         let Some(followed) = self.followed.get_mut(&partition) else {
             return;
@@ -169,12 +169,12 @@ impl Fetcher {
         }
     }
 
-    /// When somebody has rested enough.
+    /// When the next backoff ends.
     pub fn next_deadline(&self) -> Option<Tick> {
         self.resting.next()
     }
 
-    /// What to ask for now; `None` when nobody is left to ask for.
+    /// The next request, or `None` if there is no partition to fetch.
     pub fn next_fetch(&mut self, now: Tick) -> Option<NextFetch> {
         let is_sessionless = std::mem::take(&mut self.is_sessionless);
         if is_sessionless {
@@ -213,7 +213,7 @@ impl Fetcher {
         })
     }
 
-    /// A leader has answered, with the id of its session (0: it keeps none).
+    /// Handles a response. `session_id` is 0 if the leader keeps no session.
     pub fn answered(&mut self, session_id: i32) {
         if session_id == 0 {
             // The requested positions are kept until the caller has applied the response.
@@ -227,7 +227,7 @@ impl Fetcher {
         }
     }
 
-    /// The session is gone, with its connection or by the leader's word: the next request names everybody.
+    /// Resets the session after a disconnect or a session error. The next request lists all partitions.
     pub fn begin_again(&mut self) {
         (self.session_id, self.session_epoch) = (0, INITIAL_EPOCH);
         self.forgotten.clear();
@@ -239,7 +239,7 @@ impl Fetcher {
         }
     }
 
-    /// Ends the session on the leader's side, too.
+    /// The request that closes the session on the leader.
     pub fn last_fetch(&self) -> Option<NextFetch> {
         (self.session_id != 0).then(|| NextFetch {
             session_id: self.session_id,
@@ -267,7 +267,7 @@ mod tests {
         }
     }
 
-    /// The session's epoch, who is named and who is forgotten.
+    /// The session epoch, the listed partitions, and the forgotten partitions.
     fn said(next: Option<NextFetch>) -> Option<(i32, Vec<i32>, Vec<i32>)> {
         let next = next?;
         let named = next.partitions.iter().map(|((_, index), _)| index.0);
@@ -292,7 +292,7 @@ mod tests {
             Some((1, vec![2], vec![]))
         );
         fetcher.answered(77);
-        // To stay where it was is no news.
+        // An unchanged position is not sent again.
         fetcher.follow(partition(2), at(9));
         fetcher.unfollow(partition(1));
         assert_eq!(
@@ -353,10 +353,10 @@ mod tests {
         fetcher.answered(5);
         fetcher.refused(partition(1), Tick(10));
         assert_eq!(fetcher.next_deadline(), Some(Tick(30)));
-        // Another position is another matter.
+        // A new position cancels the backoff.
         fetcher.follow(partition(1), at(3));
         assert_eq!(fetcher.next_deadline(), None);
-        // It was forgotten and comes again in one request.
+        // The partition was forgotten and added again before the next request.
         assert_eq!(
             said(fetcher.next_fetch(Tick(11))),
             Some((3, vec![1], vec![]))
@@ -368,7 +368,7 @@ mod tests {
         let mut fetcher = Fetcher::default();
         fetcher.follow(partition(1), at(7));
         fetcher.next_fetch(Tick(0));
-        // The leader goes on under a new epoch, and says so to who waits there.
+        // The leader continues in a new epoch, and rejects the waiting fetch.
         let mut next = at(7);
         next.leader_epoch = LeaderEpoch(1);
         fetcher.follow(partition(1), next);
@@ -380,7 +380,7 @@ mod tests {
             asked.map(|asked| asked.partitions),
             Some(vec![(partition(1), next)])
         );
-        // It does not know of the epoch yet.
+        // The leader does not know the new epoch yet.
         fetcher.refused(partition(1), Tick(0));
         assert_eq!(fetcher.next_deadline(), Some(Tick(10)));
     }
@@ -488,7 +488,7 @@ mod tests {
             said(fetcher.next_fetch(Tick(1))),
             Some((0, vec![1, 3], vec![]))
         );
-        // A leader that keeps no session is told everything each time.
+        // A leader without a session gets all partitions in every request.
         fetcher.answered(0);
         assert_eq!(
             said(fetcher.next_fetch(Tick(10))),

@@ -5,16 +5,16 @@
 
 use dohle_base::types::Offset;
 
-/// What one in-sync replica has said of itself.
+/// The offsets that one in-sync replica has reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaProgress {
     pub log_end: Offset,
-    /// Everything below is on its disk.
+    /// All records below this offset are on the replica's disk.
     pub durable: Offset,
 }
 
-/// The high watermark after the in-sync replicas (the leader among them) have come so far. It never
-/// goes back: not when a replica joins behind it, not when `durable` is switched on.
+/// The high watermark, given the progress of the in-sync replicas, including the leader. It never decreases, even if a lagging replica joins or
+/// `durable` is enabled.
 pub fn advance(
     current: Offset,
     in_sync: impl IntoIterator<Item = ReplicaProgress>,
@@ -53,12 +53,12 @@ mod tests {
             (0, vec![at(10, 7)], true, 7),
             (0, vec![at(10, 10), at(8, 3), at(9, 9)], false, 8),
             (0, vec![at(10, 10), at(8, 3), at(9, 9)], true, 3),
-            // A replica that joined behind, or durability switched on, takes nothing back.
+            // Neither a lagging replica that joins nor enabling durability lowers the high watermark.
             (9, vec![at(10, 10), at(5, 5)], false, 9),
             (9, vec![at(10, 2)], true, 9),
-            // Nobody in sync: nothing moves.
+            // Without in-sync replicas, the high watermark does not move.
             (4, vec![], false, 4),
-            // A flush of what was since truncated counts for no more than the log holds.
+            // After a truncation, the durable offset counts only up to the log end.
             (0, vec![at(5, 9)], true, 5),
         ];
         for (current, replicas, durable, expected) in table {

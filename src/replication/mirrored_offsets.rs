@@ -4,27 +4,27 @@
 //! offset only moves forward. If both are true, an offset is copied only when it is seen to change on the source, so a local reset is
 //! preserved. A copied offset never exceeds the records that both clusters have.
 
-/// Who says where a group is.
+/// The cluster that controls a group's offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Owner {
     Source,
-    /// Somebody has moved it here, and it is not promoted.
+    /// The group has been used on this cluster, and is not promoted.
     Both,
     Here,
 }
 
-/// What is known of a group in one partition.
+/// A group's offsets in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Offsets {
-    /// Committed at the source now, and when this was looked at before, if it was.
+    /// The offset that is committed on the source now. `before` is the previously observed one, if any.
     pub source: i64,
     pub before: Option<i64>,
     pub here: Option<i64>,
-    /// Up to here both clusters have the same records.
+    /// Both clusters have the same records up to this offset.
     pub common: i64,
 }
 
-/// What to commit here, if anything.
+/// The offset to commit on this cluster, if any.
 pub fn take_over(offsets: Offsets, owner: Owner, is_promoted: bool) -> Option<i64> {
     let wanted = offsets.source.min(offsets.common);
     let is_ahead = offsets.here.is_none_or(|here| wanted > here);
@@ -37,7 +37,8 @@ pub fn take_over(offsets: Offsets, owner: Owner, is_promoted: bool) -> Option<i6
     takes.then_some(wanted)
 }
 
-/// Whether a promotion need not wait for a group. `before` is where it was at the source when the wait began: one that still reads there is not chased.
+/// Whether a promotion can stop waiting for a group. `before` is its source offset when the wait began. A group that is still consuming on the
+/// source needs to reach only that offset.
 pub fn has_arrived(offsets: Offsets, owner: Owner) -> bool {
     let now = offsets.source.min(offsets.common);
     let least = offsets.before.map_or(now, |before| before.min(now));
@@ -64,19 +65,20 @@ mod tests {
     #[test]
     fn a_group_goes_on_where_it_was() {
         let (no, at) = (None, Some);
-        // At the source now and before, and here. Then: nobody has moved it here, while the topic is mirrored and when it is promoted; the same where somebody has.
+        // Inputs: the source offset now and before, and the local offset. Results: for a group that is unused here, before and after the
+        // topic's promotion, and then the same for a group that is used here.
         let table = [
-            // This node sees it for the first time, as after a restart.
+            // This node sees the group for the first time, as after a restart.
             ((50, no, no), [at(50), at(50), at(50), no]),
             ((50, no, at(40)), [at(50), at(50), at(50), no]),
             ((50, at(40), at(40)), [at(50); 4]),
             ((50, at(50), at(50)), [no; 4]),
-            // Not all that it has read is here, or ever will be.
+            // The group has consumed records that this cluster lacks, and may never get.
             ((95, at(80), at(80)), [at(90); 4]),
             ((95, at(95), at(90)), [no; 4]),
-            // The records that it had read have come since.
+            // The records that the group had consumed have since been copied.
             ((85, at(85), at(70)), [at(85), at(85), at(85), no]),
-            // It was set back there, also while this node was away; or it has read on here.
+            // The offset was reset on the source, possibly while this node was down, or the group has consumed further here.
             ((10, at(50), at(50)), [at(10), no, no, no]),
             ((10, no, at(50)), [at(10), no, no, no]),
         ];
@@ -96,7 +98,7 @@ mod tests {
     #[test]
     fn a_promotion_waits_for_the_groups() {
         let (no, at) = (None, Some);
-        // Nobody has moved it here, or somebody has.
+        // The results are for a group that is unused here, and for one that is used here.
         let table = [
             ((50, no, no), [false, false]),
             ((50, at(50), at(40)), [false, false]),

@@ -11,24 +11,24 @@ use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, Offset};
 use dohle_controller::links::Trouble;
 
-/// Offsets from one on, and the first one behind them.
+/// A range of offsets, with an exclusive end.
 pub type Offsets = (Offset, Offset);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
-    /// There is no error: what came is appended.
+    /// No error: append the fetched records.
     Take,
-    /// Somebody else leads there, or the topic is another one.
+    /// The source partition has a new leader, or the topic was replaced.
     LookAgain,
-    /// Where the source's log begins and ends decides: see `outside`.
+    /// The next step depends on the source's log start and end: see `outside`.
     FindEnds,
-    /// The source cannot answer now.
+    /// The source is temporarily unavailable.
     Rest,
-    /// The source's log went another way.
+    /// The source's log has diverged.
     Stop(Trouble, Offsets),
 }
 
-/// `own` is this log's largest epoch that is not beyond the source's, and where it ended.
+/// `own` is this log's largest epoch not above the source's, with its end offset.
 pub fn next(
     here: Position,
     error: ErrorCode,
@@ -56,17 +56,17 @@ pub fn next(
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outside {
-    /// This log begins again where the source's does. What was never copied, if anything is missing.
+    /// Restart this log at the source's log start. Includes the range that was never copied, if any.
     BeginAt(Offset, Option<Offsets>),
     Stop(Trouble, Offsets),
-    /// It lies within by now, or the source does not know the epochs of its own log: it is asked without them.
+    /// The offset is in range by now, or the source does not know its own log's epochs. Fetch without an epoch.
     AskWithoutEpoch,
 }
 
-/// The source has refused an offset as out of range: `start` and `end` are where its log begins and ends.
+/// Handles an out-of-range error from the source, whose log spans `start..end`.
 pub fn outside(here: Position, start: Offset, end: Offset) -> Outside {
     if here.offset < start {
-        // Who has begun nothing yet misses nothing.
+        // A log that has not started yet has missed nothing.
         let missing = (here.offset > Offset::ZERO).then_some((here.offset, start));
         Outside::BeginAt(start, missing)
     } else if here.offset > end {
@@ -76,10 +76,10 @@ pub fn outside(here: Position, start: Offset, end: Offset) -> Outside {
     }
 }
 
-/// What is not used of a rate is kept for so long: who waits does not wake up on the dot.
+/// Unused allowance accumulates for this long, because timers fire late.
 const SAVED_SECONDS: f64 = 0.2;
 
-/// `link.throttled.rate`. What has come too much is owed in bytes, so that a new rate holds at once.
+/// Enforces `link.throttled.rate`. Excess is tracked as a debt in bytes, so that a new rate applies immediately.
 #[derive(Debug, Default)]
 pub struct Allowance {
     bytes: f64,
@@ -87,7 +87,7 @@ pub struct Allowance {
 }
 
 impl Allowance {
-    /// How many bytes to ask for now, at `rate` bytes a second; `None` while some are owed.
+    /// The number of bytes to fetch now, at `rate` bytes per second. Returns `None` while there is a debt.
     pub fn grant(&mut self, rate: i64, now: Tick) -> Option<i64> {
         let before = self.filled.replace(now).unwrap_or(now);
         let seconds = now.0.saturating_sub(before.0) as f64 / 1000.0;
@@ -96,7 +96,7 @@ impl Allowance {
         (self.bytes >= 0.0).then_some(rate)
     }
 
-    /// A source gives a whole batch, however little it was asked for.
+    /// The source returns at least one whole batch, however few bytes were requested.
     pub fn spend(&mut self, bytes: usize) {
         self.bytes -= bytes as f64;
     }
@@ -154,7 +154,7 @@ mod tests {
         let diverged = |from, to| Next::Stop(Trouble::Diverged, (Offset(from), Offset(to)));
         let table = [
             (ErrorCode::None, None, Next::Take),
-            // Its leader of epoch 3 wrote up to 80 only, as far as the source knows now; or there never was an epoch 3.
+            // According to the source, epoch 3 ended at offset 80, or never existed.
             (
                 ErrorCode::None,
                 Some((leaders(3, 80), own(3, 100))),
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_rate_is_kept_and_a_new_one_holds_at_once() {
-        // Answers of a megabyte that take no time, and a look every 50 ms.
+        // Instant responses of one megabyte, with a check every 50 ms.
         for rate in [100_000, 5_000_000, 300_000_000] {
             let (mut allowance, mut copied) = (Allowance::default(), 0);
             for ms in (0..100_000).step_by(50) {
@@ -194,7 +194,7 @@ mod tests {
         allowance.spend(1_000_000);
         assert_eq!(allowance.grant(10, Tick(5_000)), None);
         assert_eq!(allowance.grant(i64::MAX, Tick(5_050)), Some(i64::MAX));
-        // Nothing is saved up from the time without a limit.
+        // No allowance accumulates while there is no limit.
         assert_eq!(allowance.grant(10, Tick(9_000)), Some(10));
         allowance.spend(10);
         assert_eq!(allowance.grant(10, Tick(9_000)), None);
@@ -220,7 +220,7 @@ mod tests {
             Outside::BeginAt(Offset(at), missing)
         };
         let table = [
-            // Here, where the source's log begins and ends.
+            // The local offset, and the source's log start and end.
             (0, (40, 90), begin(40, None)),
             (30, (40, 90), begin(40, Some((30, 40)))),
             (

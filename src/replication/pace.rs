@@ -18,91 +18,93 @@ use dohle_base::state_machine::Tick;
 const QUEUE_RECORDS: f64 = 100_000.0;
 const QUEUE_BYTES: f64 = 64.0 * 1024.0 * 1024.0;
 const BACKOFF_MS: u64 = 1_000;
-/// Gaps between two fetches that are taken for one such rest. Whoever rests twice had work all the time.
+/// Gaps between two fetches that count as one backoff. A client that backs off twice was busy the whole time.
 const PAUSE_MS: std::ops::Range<u64> = 900..1_900;
-/// The connections to several brokers fill one queue. A burst below this part of it is no cause of a pause.
+/// The connections to several brokers fill the same queue. A burst below this fraction of the queue did not cause a pause.
 const LEAST_OF_QUEUE: f64 = 0.2;
-/// The part of the queue that one paced reply fills at most.
+/// The maximum size of a paced response, as a fraction of the queue.
 const REPLY_OF_QUEUE: f64 = 0.1;
-/// The part of the application's rate that a pace begins with.
+/// The initial pace, as a fraction of the application's rate.
 const MARGIN: f64 = 0.9;
-/// A pace has doubled after so long. It grows with the cube of the time: by 4 % in ten seconds, ninefold in a minute.
+/// The time in which the pace doubles. It grows with the cube of the time: by 4% in ten seconds, and ninefold in a minute.
 const DOUBLES_AFTER_MS: f64 = 30_000.0;
-/// The same for a client's first pace, which is mostly too low: its application had competed with the unpacking of the burst.
+/// The doubling time of a client's first pace, which is usually too low, because the application competed with the decoding of the burst.
 const FIRST_DOUBLES_AFTER_MS: f64 = 8_000.0;
-/// The same where a pause has shown little: the burst was less than a queue, or the application was too slow to run dry. It may be fast a moment later.
+/// The doubling time after an inconclusive pause: the burst was smaller than the queue, or the application was too slow to drain it. The
+/// application may speed up soon.
 const UNSURE_DOUBLES_AFTER_MS: f64 = 1_500.0;
-/// An application is that slow which consumes fewer queues during one rest.
+/// An application counts as slow if it consumes fewer than this many queues during one backoff.
 const SLOW_QUEUES: f64 = 1.5;
-/// A long burst is marked so often, since its end tells more of the application than its average.
+/// How often a long burst is marked. Its end reflects the application's rate better than its average does.
 const MARK_EVERY_MS: u64 = 1_500;
-/// A pace has to read so much more than the client did by itself.
+/// Pacing must improve the client's unpaced throughput by this factor.
 const GAIN: f64 = 1.1;
-/// After so many pauses in a row at which it had not, the client is left alone for a while.
+/// After this many consecutive pauses without that gain, pacing is suspended for a while.
 const FAILURES: u8 = 3;
 const LEFT_ALONE_MS: u64 = 60_000;
-/// A pace that has read less than the client did by itself for so long is given up at once.
+/// Pacing stops immediately if it has been slower than the unpaced throughput for this long.
 const TRIED_FOR_MS: u64 = 1_000;
-/// Time that was not used is made up for, up to so much: timers are late.
+/// The maximum unused time that is credited to later responses, because timers fire late.
 const CREDIT_MS: f64 = 20.0;
 const LONGEST_DELAY_MS: f64 = 100.0;
 
-/// What a reply had.
+/// The size of a response.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Sent {
     pub bytes: u64,
     pub records: u64,
-    /// More could have been read.
+    /// More records were available.
     pub left_behind: bool,
 }
 
-/// How a fetch is answered.
+/// The delay and size limit of a paced response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Paced {
     pub delay: Duration,
     pub max_bytes: usize,
 }
 
-/// Replies that all left records behind, without a pause between them.
+/// Consecutive responses, without a pause, after each of which more records were available.
 #[derive(Debug, Clone, Copy)]
 struct Burst {
     began: Tick,
     last_reply: Tick,
     bytes: f64,
     records: f64,
-    /// The last two moments that were marked, the older one first, with the bytes until then.
+    /// The last two marks, oldest first, each with the bytes sent until then.
     marks: [(Tick, f64); 2],
 }
 
 impl Burst {
-    /// Bytes a millisecond that the application has consumed at least: since any moment, all that came but one queue.
+    /// A lower bound on the application's rate, in bytes per millisecond. In any interval, it has consumed everything that was sent, minus one
+    /// full queue.
     fn consumed_until(&self, end: Tick) -> f64 {
         let since = |(at, before): (Tick, f64), least: f64| {
             let consumed = (self.bytes - before - self.queue_bytes()).max(least);
             consumed / end.0.saturating_sub(at.0).max(1) as f64
         };
         let [marked, _] = self.marks;
-        // A burst that hardly fills the queue has shared it with those of other brokers.
+        // A burst that barely fills the queue has shared it with bursts from other brokers.
         since((self.began, 0.0), self.bytes / 4.0).max(since(marked, 0.0))
     }
 
-    /// How many bytes of such records fill the client's queue.
+    /// The capacity of the client's queue in bytes, at this burst's record size.
     fn queue_bytes(&self) -> f64 {
         QUEUE_BYTES.min(QUEUE_RECORDS * self.bytes / self.records.max(1.0))
     }
 }
 
-/// Rates are bytes a millisecond.
+/// Rates are in bytes per millisecond.
 #[derive(Debug, Clone, Copy)]
 struct Limit {
     since: Tick,
     rate: f64,
     doubles_after_ms: f64,
     reply_bytes: f64,
-    /// What the client read by itself, its pause included.
+    /// The client's throughput without pacing, including its pause.
     unpaced_rate: f64,
     failures: u8,
-    /// When the next reply may go, in milliseconds.
+    /// When the next response may be sent, in milliseconds.
     due: f64,
 }
 
@@ -112,7 +114,7 @@ impl Limit {
     }
 }
 
-/// Of one connection.
+/// The pacer of one connection.
 #[derive(Debug, Default)]
 pub struct Pace {
     asked: Tick,
@@ -122,7 +124,7 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// A fetch has come. `None`: it is answered as it asks.
+    /// Handles a fetch request. Returns `None` if the response is not paced.
     pub fn on_fetch(&mut self, now: Tick) -> Option<Paced> {
         self.asked = now;
         let burst = self.burst?;
@@ -142,7 +144,7 @@ impl Pace {
         })
     }
 
-    /// It has been answered.
+    /// Records a response.
     pub fn on_reply(&mut self, now: Tick, sent: Sent) {
         if !sent.left_behind {
             self.burst = None;
@@ -183,7 +185,7 @@ impl Pace {
         let cycle_ms = now.0.saturating_sub(burst.began.0);
         let reached = burst.bytes / cycle_ms as f64;
         if burst.bytes <= queue_bytes * LEAST_OF_QUEUE {
-            // It rests after a paced reply as after a whole one.
+            // The client pauses after a paced response just as after a full one.
             if self.limit.is_some_and(|limit| reached < limit.unpaced_rate) {
                 self.leave_alone(now);
             }
@@ -198,7 +200,7 @@ impl Pace {
             self.leave_alone(now);
             return None;
         }
-        // The rest begins when the client has unpacked the last reply.
+        // The backoff starts when the client has decoded the last response.
         let end = burst.last_reply.max(Tick(now.0.saturating_sub(BACKOFF_MS)));
         let rate = (burst.consumed_until(end) * MARGIN).max(unpaced_rate * GAIN * GAIN);
         let is_slow = rate * (BACKOFF_MS as f64) < queue_bytes * SLOW_QUEUES;

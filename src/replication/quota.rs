@@ -10,19 +10,19 @@ use dohle_base::config::BrokerOptions;
 use dohle_base::rate_windows::Windows;
 use dohle_base::state_machine::Tick;
 
-/// Which end of a copy this node is.
+/// This broker's role in a replica fetch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
     Leader,
     Follower,
 }
 
-/// Why the copying of a replica is throttled, if it is.
+/// The reasons for which a replica is throttled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Throttled {
-    /// Its topic lists it (`leader.replication.throttled.replicas`, or the follower's).
+    /// The topic lists the replica in `leader.replication.throttled.replicas`, or in the follower equivalent.
     pub by_topic: bool,
-    /// It moves since the cluster is made even (`auto.rebalance.throttled.rate`).
+    /// Automatic rebalancing is moving the replica (`auto.rebalance.throttled.rate`).
     pub by_plan: bool,
 }
 
@@ -32,11 +32,11 @@ impl Throttled {
     }
 }
 
-/// What the options allow a side.
+/// The configured limits of one side.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     pub windows: Windows,
-    /// In bytes a second.
+    /// In bytes per second.
     pub by_topic: u64,
     pub by_plan: u64,
 }
@@ -60,7 +60,7 @@ impl Limits {
     }
 }
 
-/// Until when who is not in sync waits.
+/// When throttling of out-of-sync replicas ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Exceeded {
     by_topic: Option<Tick>,
@@ -108,10 +108,10 @@ impl Quotas {
     }
 }
 
-/// What was copied of late.
+/// Measures recent replication traffic.
 #[derive(Debug, Default)]
 struct Meter {
-    /// When each window began, and the bytes in it.
+    /// The start and byte count of each window.
     windows: VecDeque<(Tick, u64)>,
 }
 
@@ -121,7 +121,7 @@ impl Meter {
         let size = windows.size_ms.max(1);
         match self.windows.back_mut() {
             Some((began, sum)) if now.0 < began.0 + size => *sum += bytes,
-            // Windows follow each other without a gap, silent ones left out.
+            // Windows are aligned back to back, but empty ones are not stored.
             Some((began, _)) => {
                 let began = Tick(now.0 - (now.0 - began.0) % size);
                 self.windows.push_back((began, bytes));
@@ -139,8 +139,8 @@ impl Meter {
         }
     }
 
-    /// Until when who is not in sync has to wait; `None` while a limit in bytes a second is kept. It may be asked again then: one wait is
-    /// no longer than a window, for limits change.
+    /// When out-of-sync replicas may try again, or `None` if the traffic is within `limit` bytes per second. A wait lasts at most one window,
+    /// because limits can change.
     fn exceeded_until(&mut self, now: Tick, limit: u64, windows: Windows) -> Option<Tick> {
         self.forget(now, windows);
         let (began, _) = *self.windows.front()?;
@@ -166,7 +166,7 @@ mod tests {
         size_ms: 1000,
     };
 
-    /// Copies in pieces, as fast as it may, and says how many bytes came in a second.
+    /// Copies in chunks as fast as the quota allows, and returns the rate in bytes per second.
     fn copy(piece: u64, limit: u64, seconds: u64) -> u64 {
         let mut meter = Meter::default();
         let (mut now, mut bytes) = (Tick(77), 0);

@@ -15,12 +15,12 @@ use dohle_controller::PartitionState;
 use dohle_controller::node_list::NodeList;
 use dohle_protocol::durable_offsets::FetchId;
 
-/// A follower's fetch, as far as replication cares.
+/// The parts of a follower's fetch that replication needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FollowerFetch {
     pub node: NodeId,
     pub broker_epoch: i64,
-    /// Everything below is there.
+    /// The follower has all records below this offset.
     pub offset: Offset,
     pub log_start: Offset,
 }
@@ -38,9 +38,9 @@ pub struct Durable {
 pub struct LeaderLog {
     pub log_end: Offset,
     pub high_watermark: Offset,
-    /// Where it ended when the reign began.
+    /// The log end at the start of the leadership term.
     pub reign_start: Offset,
-    /// With `durable.acks`: all that is committed is on its disk.
+    /// With `durable.acks`: all committed records are on the leader's disk.
     pub is_on_disk: bool,
 }
 
@@ -48,28 +48,28 @@ pub struct LeaderLog {
 pub struct Replicas {
     leader: NodeId,
     followers: Vec<Follower>,
-    /// Who copies it for reading only.
+    /// Nodes that copy the partition only to serve reads.
     observers: Vec<Follower>,
     isr: NodeList,
-    /// Who may lead beside those in sync.
+    /// The eligible leader replicas (ELR).
     eligible: NodeList,
-    /// Who gets a replica since the cluster is made even.
+    /// The brokers that are receiving a replica from automatic rebalancing.
     moving_to: NodeList,
     partition_epoch: i32,
-    /// The controller is to be told when all that are in sync answer from disk.
+    /// The controller must be notified once all in-sync replicas acknowledge only flushed records.
     is_proof_due: bool,
-    /// Asked of the controller, and for all that is known here it may be granted.
+    /// The ISR that was requested from the controller and, as far as this broker knows, may have been granted.
     asked: Option<NodeList>,
-    /// Its answer is on its way.
+    /// The controller's response is pending.
     is_awaited: bool,
-    /// Who has not had everything for so long is not in sync.
+    /// A follower that has not caught up for this long is out of sync.
     lag_ms: i64,
     /// When the reign began.
     since: Tick,
 }
 
 impl Replicas {
-    /// Leadership begins: who is in sync has the time that everybody has to show it.
+    /// Starts a leadership term. Each in-sync follower gets the full lag time to catch up.
     pub fn new(leader: NodeId, state: &PartitionState, lag_ms: i64, now: Tick) -> Self {
         let mut new = Self {
             leader,
@@ -89,13 +89,13 @@ impl Replicas {
         new
     }
 
-    /// The same leader goes on under a new epoch.
+    /// Starts a new leader epoch within the same leadership term.
     pub fn epoch_begins(&mut self) {
         let followers = self.followers.iter_mut();
         followers.for_each(|follower| follower.is_heard = false);
     }
 
-    /// Committed metadata of the same reign: the ISR or the replicas have changed.
+    /// Applies a committed change of the ISR or the replicas within the same leadership term.
     pub fn committed(&mut self, state: &PartitionState, now: Tick) {
         if state.partition_epoch <= self.partition_epoch {
             return;
@@ -139,7 +139,7 @@ impl Replicas {
         self.partition_epoch
     }
 
-    /// Who could be made the leader while this one hears nothing.
+    /// The replicas that could be elected without this leader's knowledge.
     pub fn heirs(&self) -> impl Iterator<Item = NodeId> {
         let asked = self.asked.as_deref().unwrap_or_default();
         let nodes = self.followers.iter().map(|follower| follower.node);
@@ -171,12 +171,12 @@ impl Replicas {
         self.heirs().filter(is_silent).collect()
     }
 
-    /// Whether a follower is one of the partition's.
+    /// Whether a node is one of the partition's followers.
     pub fn knows(&self, node: NodeId) -> bool {
         self.followers.iter().any(|follower| follower.node == node)
     }
 
-    /// Somebody who is no replica asked for records as one.
+    /// Handles a replica fetch from a node that is not a replica.
     pub fn on_observer_fetch(&mut self, fetch: FollowerFetch, leader_end: Offset, now: Tick) {
         if !self.observers.iter().any(|known| known.node == fetch.node) {
             self.observers.push(Follower::new(fetch.node, None));
@@ -187,12 +187,12 @@ impl Replicas {
         }
     }
 
-    /// Whether the copying to a follower waits for `auto.rebalance.throttled.rate`.
+    /// Whether `auto.rebalance.throttled.rate` applies to a follower.
     pub fn moves_to(&self, node: NodeId) -> bool {
         self.moving_to.contains(&node)
     }
 
-    /// Whether a follower is in the ISR, or an observer has had everything of late.
+    /// Whether a follower is in the ISR, or an observer has caught up recently.
     pub fn is_in_sync(&self, node: NodeId, now: Tick) -> bool {
         let mut observers = self.observers.iter().filter(|known| known.node == node);
         let is_recent = |at: Tick| now <= at.plus_ms(self.lag_ms);
@@ -203,7 +203,7 @@ impl Replicas {
         !self.observers.is_empty()
     }
 
-    /// A follower asked for records. `leader_end` is where the leader's log ends now. True when its own begins elsewhere than before.
+    /// Handles a follower's fetch. `leader_end` is the leader's current log end. Returns true if the follower's log start has changed.
     pub fn on_fetch(&mut self, fetch: FollowerFetch, leader_end: Offset, now: Tick) -> bool {
         self.on_pipelined_fetch(fetch, None, leader_end, now)
     }
@@ -231,9 +231,9 @@ impl Replicas {
         }
     }
 
-    /// How far those have come who must have a record before it is committed, the leader apart. One that has everything but
-    /// for what came just now counts, too, where it may join: else it would run after the end for ever. `is_away` says whose
-    /// broker is not there: it left the ISR for that, and nobody waits for it.
+    /// The progress of the followers that must have a record before it is committed. This includes a follower that has caught up recently and
+    /// may join the ISR, because it would otherwise chase the log end forever. `is_away` identifies brokers that are down. They left the ISR
+    /// for that reason, and are not waited for.
     pub fn in_sync(
         &self,
         now: Tick,
@@ -285,22 +285,22 @@ impl Replicas {
         self.isr.len() <= self.followers.len()
     }
 
-    /// Fewer are in sync than `min.insync.replicas` asks for, where there are so many (KIP-966).
+    /// Whether the ISR is smaller than the effective `min.insync.replicas` (KIP-966).
     pub fn is_under_min_isr(&self, min_insync: i32) -> bool {
         self.isr.len() < self.wanted_in_sync(min_insync)
     }
 
-    /// How many `min.insync.replicas` asks for here: never more than there are.
+    /// The effective `min.insync.replicas`, which never exceeds the number of replicas.
     pub fn wanted_in_sync(&self, min_insync: i32) -> usize {
         usize::try_from(min_insync).unwrap_or(1).min(self.count())
     }
 
-    /// With the leader.
+    /// The number of replicas, including the leader.
     pub fn count(&self) -> usize {
         self.followers.len() + 1
     }
 
-    /// How many in-sync replicas have asked for records since then; the leader counts.
+    /// The number of in-sync replicas that have fetched since `since`, including the leader.
     pub fn heard_in_sync(&self, since: Tick) -> usize {
         let heard = |follower: &&Follower| follower.last_fetch.is_some_and(|(at, _)| at >= since);
         let in_sync = self.followers.iter();
@@ -308,7 +308,7 @@ impl Replicas {
         1 + in_sync.filter(heard).count()
     }
 
-    /// Where the log of all replicas that are there begins at the earliest: below it nothing is left anywhere.
+    /// The lowest log start offset of all live replicas. None of them has records below it.
     pub fn low_watermark(&self, leader_start: Offset, is_alive: impl Fn(NodeId) -> bool) -> Offset {
         let alive = self.followers.iter().filter(|f| is_alive(f.node));
         alive
@@ -317,9 +317,9 @@ impl Replicas {
             .map_or(leader_start, |low| low.min(leader_start))
     }
 
-    /// The ISR as it should be, where it is not, with the broker epoch of each follower's incarnation; `may_join` says
-    /// whom the controller would take. Nothing while an earlier change is on its way; one that may have been granted is followed by another
-    /// in any case, for the answer to that says what became of both.
+    /// The ISR to request, with each follower's broker epoch, or `None` if no change is needed or a response is pending. `may_join` returns
+    /// whether the controller would accept a follower. A request with an unknown outcome is always followed by another, whose response settles
+    /// both.
     pub fn wanted_isr(
         &self,
         log: LeaderLog,
@@ -346,7 +346,7 @@ impl Replicas {
         changed.then_some(wanted)
     }
 
-    /// Whether a follower outside the ISR has what it needs to join.
+    /// Whether a follower outside the ISR qualifies to join it.
     pub fn can_join(&self, node: NodeId, log: LeaderLog) -> bool {
         let mut followers = self.followers.iter();
         !self.is_awaited
@@ -362,12 +362,12 @@ impl Replicas {
             && followers.any(|one| one.node == node && one.is_damaged())
     }
 
-    /// Whether the controller waits for the word that the ISR answers from disk, and may have it.
+    /// Whether the controller needs confirmation that the ISR acknowledges only flushed records, and this leader can give it.
     pub fn can_prove(&self, log: LeaderLog) -> bool {
         self.is_proof_due && !self.is_awaited && self.answers_from_disk(&self.isr, log)
     }
 
-    /// Whether these replicas have on disk what is committed, and answer from there: each has done so in this epoch.
+    /// Whether these replicas have all committed records on disk, and each has acknowledged from its disk in this epoch.
     pub fn answers_from_disk(&self, isr: &[NodeId], log: LeaderLog) -> bool {
         let others = isr.iter().filter(|node| **node != self.leader);
         let mut heard = others.map(|node| {
@@ -377,7 +377,7 @@ impl Replicas {
         log.is_on_disk && heard.all(|is_heard| is_heard)
     }
 
-    /// The controller has been asked.
+    /// Records that this ISR was requested from the controller.
     pub fn asked(&mut self, isr: &[(NodeId, i64)]) {
         let before = self.asked.take().unwrap_or(NodeList::EMPTY);
         let wanted = isr.iter().map(|(node, _)| *node);
@@ -386,19 +386,19 @@ impl Replicas {
         self.is_awaited = true;
     }
 
-    /// It has answered, and what it made of the ISR is known here.
+    /// Records that the controller has responded, and that the resulting ISR is known locally.
     pub fn answered(&mut self) {
         self.asked = None;
         self.is_awaited = false;
     }
 
-    /// Nobody knows what has become of it: whoever may have been let in must go on having everything.
+    /// Records that the outcome is unknown. Replicas that may have joined must still get every record before it is committed.
     pub fn unanswered(&mut self) {
         self.is_awaited = false;
     }
 }
 
-/// Of who is eligible and away the leader knows nothing.
+/// The leader cannot vouch for eligible replicas that are down.
 fn is_proof_due(state: &PartitionState) -> bool {
     state.volatile && state.elr().is_empty()
 }

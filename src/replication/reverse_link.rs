@@ -273,12 +273,12 @@ pub(crate) mod tests {
         let ours = [(120, 7), (123, 8), (124, 9)];
         let table: [(&[Digest], _); 5] = [
             (&[(115, 7), (116, 8)], Some(at(124, 117))),
-            // What is left is compared with what is read next.
+            // The remaining records are compared with the next read.
             (
                 &[(115, 7), (116, 8), (117, 9), (118, 1)],
                 Some(at(125, 118)),
             ),
-            // Somebody else has written there.
+            // Another producer has written to the source.
             (&[(115, 1)], None),
             (&[(115, 7), (117, 8)], Some(at(121, 116))),
             (&[], None),
@@ -317,7 +317,7 @@ pub(crate) mod tests {
             (130, None, false, CountTo(written)),
             (130, None, true, CountFrom(at(100, 100))),
             (130, Some(at(120, 116)), false, CountFrom(at(120, 116))),
-            // It was set back.
+            // The offset was rewound.
             (110, Some(at(120, 116)), false, CountTo(written)),
         ];
         for (offset, last, is_compacted, expected) in table {

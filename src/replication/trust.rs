@@ -1,15 +1,16 @@
-//! Whether a replica has all that it has acknowledged, after its process has started again. The controller believes so, but cannot see its files.
+//! Tracks whether a restarted replica still has every record that it acknowledged. The controller assumes so, but cannot see the replica's files.
 //!
-//! A log may be damaged, removed, or put back from an old copy. Should it lead then, the other replicas would cut theirs to match it. So it yields
-//! where it is known to be short, and where another replica that may lead has more. The doubt ends when it has caught up with another leader.
+//! A log may have been damaged, deleted, or restored from an old copy. If that replica led, the others would truncate their logs to match it.
+//! It therefore resigns if its log is known to be short, or if another eligible replica has more records. The doubt ends once it has caught up
+//! with another leader.
 
 use dohle_base::state_machine::Tick;
 use dohle_base::types::Offset;
 use dohle_controller::command::Lack;
 
-/// What a leader has answered for alone (`acks=1`) is lost when it yields. After so long that outweighs a mere suspicion.
+/// Records that only the leader has (`acks=1`) are lost if it resigns. After this long, that loss outweighs a mere suspicion.
 const ALONE_FOR_MS: i64 = 5_000;
-/// A controller of an earlier release lets nobody yield.
+/// The maximum number of attempts to resign on suspicion. A controller of an earlier release rejects all of them.
 const ATTEMPTS: u8 = 20;
 
 #[doc(hidden)]
@@ -20,20 +21,20 @@ pub use self::LogConfidence as Doubt;
 pub enum LogConfidence {
     #[default]
     None,
-    /// It was on disk when the process began, or should have been.
+    /// The log was on disk when the process started, or should have been.
     Unproven,
-    /// It ends before what was committed: before this offset, as far as is known.
+    /// The log lacks committed records. As far as is known, they extend to this offset.
     Short(Offset),
 }
 
-/// How a replica has come to lead.
+/// The basis on which a replica was elected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Elected {
-    /// For what it has promised to have on disk.
+    /// For the records that it acknowledged as durable.
     ByItsDisk,
-    /// For what it may have had in memory alone: a short log is no news then.
+    /// For records that it may have had only in memory, so a short log is expected.
     ByItsMemory,
-    /// With whatever it has: it is the only replica, or the election was unclean.
+    /// Regardless of its contents: it is the only replica, or the election was unclean.
     AsItIs,
 }
 
@@ -42,7 +43,7 @@ pub struct Trust {
     doubt: LogConfidence,
     yields: bool,
     refusals: u8,
-    /// When it first answered a producer alone in this reign.
+    /// When this leader first acknowledged an unreplicated record in this leadership term.
     alone_since: Option<Tick>,
 }
 
@@ -54,7 +55,7 @@ impl Trust {
         }
     }
 
-    /// A reign begins; `None`: that of another replica.
+    /// Starts a leadership term. `elected` is `None` if another replica leads.
     pub fn on_reign(&mut self, elected: Option<Elected>) {
         *self = Self::new(match (elected, self.doubt) {
             (Some(Elected::AsItIs), _) => LogConfidence::None,
@@ -64,7 +65,7 @@ impl Trust {
         self.yields = elected.is_some() && matches!(self.doubt, LogConfidence::Short(_));
     }
 
-    /// Why it serves nobody, and asks the controller for another leader.
+    /// Why this leader serves no requests, and asks the controller to elect another.
     pub fn yields(&self) -> Option<Lack> {
         self.yields.then_some(match self.doubt {
             LogConfidence::Short(_) => Lack::Certain,
@@ -82,7 +83,7 @@ impl Trust {
         }
     }
 
-    /// A replica that may lead has records that this one did not have when its reign began.
+    /// Reports that an eligible replica has records that this leader lacked at the start of its term.
     pub fn on_heir_ahead(&mut self, now: Tick) {
         let since = self.alone_since;
         let is_early = since.is_none_or(|since| now < since.plus_ms(ALONE_FOR_MS));
@@ -99,7 +100,7 @@ impl Trust {
         self.doubt = LogConfidence::Short(end);
     }
 
-    /// The controller has answered, and this replica still leads. On a suspicion it goes on until it is given cause again.
+    /// The controller has responded, but this replica still leads. If it only suspected a loss, it resumes serving until it has a new reason to resign.
     pub fn on_refused(&mut self) {
         if self.yields() == Some(Lack::Suspected) {
             self.yields = false;
@@ -110,7 +111,7 @@ impl Trust {
         }
     }
 
-    /// Its leader has answered, with records or without, and the log ends there now.
+    /// Handles a fetch response from the leader, with or without records. `end` is the resulting log end.
     pub fn on_followed(&mut self, end: Offset, committed: Offset, has_got_records: bool) {
         let lacks =
             matches!(self.doubt, LogConfidence::Short(owed) if end < owed && has_got_records);
@@ -135,7 +136,7 @@ mod tests {
     #[test]
     fn a_leader_yields_where_it_may_lack_what_was_committed() {
         let (certain, suspected) = (Some(Lack::Certain), Some(Lack::Suspected));
-        // At once, and when another one has more.
+        // The expected result immediately, and after another replica turns out to be ahead.
         for (doubt, elected, expected) in [
             (SHORT, Elected::ByItsDisk, (certain, certain)),
             (SHORT, Elected::ByItsMemory, (None, suspected)),
@@ -180,13 +181,13 @@ mod tests {
 
     #[test]
     fn who_has_caught_up_is_trusted_again() {
-        // Where its log ends, what its leader knows to be committed, whether records came.
+        // The log end, the leader's high watermark, and whether the response had records.
         for (doubt, (end, committed, has_got), is_trusted) in [
             (LogConfidence::Unproven, (50, 60, true), false),
             (LogConfidence::Unproven, (60, 60, true), true),
             (SHORT, (60, 0, true), false),
             (SHORT, (100, 0, true), true),
-            // Its leader has no more.
+            // The leader has no more records.
             (SHORT, (60, 60, false), true),
         ] {
             let mut trust = Trust::new(doubt);

@@ -3,22 +3,22 @@ use super::*;
 const MIB: f64 = 1024.0 * 1024.0;
 const RUN_MS: f64 = 120_000.0;
 
-/// A consumer that is far behind, with a queue between its fetches and its application. Rates are records a millisecond.
+/// A lagging consumer, with a queue between its fetcher and its application. Rates are in records per millisecond.
 #[derive(Debug, Clone, Copy)]
 struct Client {
     record_bytes: f64,
-    /// What it asks of each broker at once.
+    /// The size of each fetch from each broker.
     fetch_bytes: f64,
     unpacks: f64,
     consumes: f64,
-    /// The part of that which it consumes at first, and for how long.
+    /// The fraction of `consumes` at which the application starts, and for how long.
     at_first: f64,
     first_ms: f64,
     run_ms: f64,
     backoff_ms: f64,
     queue_records: f64,
     brokers: usize,
-    /// After so many records the application stands still for so long.
+    /// The number of records after which the application stalls, and for how long.
     stalls: Option<(f64, f64)>,
 }
 
@@ -39,7 +39,7 @@ const LIBRDKAFKA: Client = Client {
 #[derive(Debug, Default)]
 struct Connection {
     pace: Pace,
-    /// When it takes its next step.
+    /// The time of the next step.
     at: f64,
     next: Step,
 }
@@ -54,7 +54,7 @@ enum Step {
 
 #[derive(Debug, Default)]
 struct Outcome {
-    /// Records a millisecond.
+    /// Records per millisecond.
     rate: f64,
     paced_fetches: usize,
 }
@@ -195,7 +195,7 @@ fn a_pause_with_another_cause_costs_next_to_nothing() {
     }
 }
 
-/// Bytes that a client with very many partitions reads in two minutes, which asks again so long after a reply of so many bytes.
+/// The bytes that a client with very many partitions reads in two minutes. `gap_ms` gives its delay after a response of a given size.
 fn read_with(gap_ms: fn(u64) -> u64, with_pace: bool) -> u64 {
     let (mut pace, mut now, mut read) = (Pace::default(), 0, 0);
     while now < RUN_MS as u64 {
@@ -243,7 +243,7 @@ fn an_application_that_was_slow_for_a_while_is_not_kept_so() {
     }
 }
 
-/// Twenty replies of 10,000 records within 40 ms, and a fetch a second later.
+/// Twenty responses of 10,000 records within 40 ms, and a fetch one second later.
 fn paused() -> Pace {
     let mut pace = Pace::default();
     for at in (0..40).step_by(2) {
@@ -266,7 +266,7 @@ fn behind(left_behind: bool) -> Sent {
 fn replies_follow_the_rate_that_the_burst_has_shown() {
     let mut pace = paused();
     pace.on_reply(Tick(1_040), behind(true));
-    // Half of the burst was consumed within its 40 ms: nine tenths of that are 1 MB in 4.4 ms.
+    // Half of the burst was consumed within its 40 ms. At 90% of that rate, 1 MB takes 4.4 ms.
     let paced = Paced {
         delay: Duration::from_millis(4),
         max_bytes: 1_000_000,

@@ -62,7 +62,7 @@ fn who_has_left_with_its_broker_holds_nobody_up() {
     replicas.on_fetch(fetch(2, 10), Offset(10), Tick(1));
     replicas.on_fetch(fetch(9, 10), Offset(10), Tick(1));
     replicas.on_fetch(fetch(2, 20), Offset(20), Tick(2));
-    // In sync until the controller has said otherwise; then not even for having had everything a moment ago.
+    // A follower counts until the controller removes it. After that, having caught up recently is not enough.
     assert_eq!(reached(&replicas, 3), [20, 10]);
     replicas.committed(&of(&[1, 2], 1), Tick(3));
     assert_eq!(reached(&replicas, 3), [20]);
@@ -74,7 +74,7 @@ fn who_is_behind_for_too_long_falls_out_and_who_has_caught_up_joins() {
     replicas.on_fetch(fetch(2, 10), Offset(10), Tick(500));
     replicas.on_fetch(fetch(3, 4), Offset(10), Tick(500));
     assert_eq!(wanted(&replicas, log(10, 4), 900), None);
-    // 3 had everything last when the epoch began. 2 has everything, however long ago it asked.
+    // Node 3 last caught up when the epoch began. Node 2 has every record, however long ago it fetched.
     assert_eq!(wanted(&replicas, log(10, 4), 1_001), Some(vec![1, 2]));
     assert_eq!(wanted(&replicas, log(11, 10), 1_501), Some(vec![1]));
     replicas.committed(&state(&[1, 2, 3], &[1, 2], 1), Tick(1_002));
@@ -124,7 +124,7 @@ fn a_new_epoch_of_the_same_reign_takes_nobodys_progress() {
     replicas.epoch_begins();
     replicas.committed(&state(&[1, 2, 3], &[1, 2], 1), Tick(2));
     assert_eq!(reached(&replicas, 3), [10, 10]);
-    // But it joins by what it says in this one.
+    // But it joins the ISR only after a fetch in the new epoch.
     assert_eq!(wanted(&replicas, log(10, 10), 3), None);
     replicas.on_fetch(fetch(3, 10), Offset(10), Tick(3));
     assert_eq!(wanted(&replicas, log(10, 10), 3), Some(vec![1, 2, 3]));
@@ -175,7 +175,7 @@ fn a_change_on_its_way_counts_for_both_sets() {
     replicas.asked(&[(NodeId(1), -1), (NodeId(3), 7)]);
     assert_eq!(reached(&replicas, 1), [10, 8]);
     assert_eq!(wanted(&replicas, log(20, 8), 9_000), None);
-    // Without an answer both go on counting, and the controller is asked again, though it were for the same.
+    // Without a response, both followers still count, and a new request is sent even if the ISR is unchanged.
     replicas.unanswered();
     assert_eq!(reached(&replicas, 1), [10, 8]);
     assert_eq!(wanted(&replicas, log(10, 10), 1), Some(vec![1, 2]));
@@ -194,7 +194,7 @@ fn one_about_to_join_is_waited_for() {
     assert!(reached(&replicas, 1).is_empty());
     replicas.on_fetch(fetch(2, 10), Offset(10), Tick(5));
     assert_eq!(reached(&replicas, 6), [10]);
-    // It has gone: nobody waits.
+    // The follower is gone, so the leader does not wait for it.
     assert!(reached(&replicas, 1_006).is_empty());
 }
 
