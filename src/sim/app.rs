@@ -1,7 +1,6 @@
-//! What the ensemble of a simulated run agrees on: which requests were done, and a digest of everything in its order.
+//! The replicated state of a simulated ensemble: the applied requests, and a digest of all proposals in order.
 //!
-//! A payload is a request's id and some padding. A request that is there already is not proposed again: the leader's
-//! driver looks, in what is applied and in what it has proposed, before it proposes.
+//! A payload is a request id and some padding. The leader's driver never proposes a request that it has already applied or proposed.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +50,7 @@ impl App {
         self.requests.get(&request).copied()
     }
 
-    /// What stands for the mark of its founding: the request that was done first.
+    /// The first applied request, which serves as the cluster mark.
     pub(crate) fn founding(&self) -> Option<u64> {
         let first = self.requests.iter().min_by_key(|(_, zxid)| **zxid);
         first.map(|(request, _)| *request)

@@ -1,5 +1,5 @@
-//! The one source of randomness of a simulated run: the same seed gives the same numbers, on every machine and
-//! whatever version of whatever crate is in use, so a pinned seed stays what it is.
+//! The only source of randomness in a simulation. A seed gives the same numbers on every machine and with all crate versions, so pinned seeds
+//! stay reproducible.
 
 /// splitmix64.
 #[derive(Debug, Clone)]
@@ -15,27 +15,27 @@ impl Chance {
         mix(self.0)
     }
 
-    /// From 0 up to, not including, `end`; 0 when that is 0.
+    /// A number in `0..end`, or 0 if `end` is 0.
     pub(crate) fn below(&mut self, end: u64) -> u64 {
         self.next().checked_rem(end).unwrap_or(0)
     }
 
-    /// Both ends included.
+    /// A number in `first..=last`.
     pub(crate) fn between(&mut self, first: u64, last: u64) -> u64 {
         first + self.below(last - first + 1)
     }
 
-    /// True `times` out of a thousand.
+    /// True with a probability of `times` / 1000.
     pub(crate) fn permille(&mut self, times: u64) -> bool {
         self.below(1000) < times
     }
 
-    /// One of them, if there is any.
+    /// A random element, or `None` if the slice is empty.
     pub(crate) fn pick<T: Copy>(&mut self, from: &[T]) -> Option<T> {
         from.get(self.below(from.len() as u64) as usize).copied()
     }
 
-    /// Mostly near `typical`, now and then many times that: what latencies look like.
+    /// A latency that is usually near `typical`, and occasionally many times larger.
     pub(crate) fn latency(&mut self, typical: u64) -> u64 {
         let spread = self.between(typical / 2, typical + typical / 2);
         match self.below(100) {
@@ -46,7 +46,7 @@ impl Chance {
     }
 }
 
-/// Spreads the bits of a number over a word.
+/// A 64-bit hash of a number.
 pub(crate) fn mix(number: u64) -> u64 {
     let mut z = number;
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -54,7 +54,7 @@ pub(crate) fn mix(number: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// Of bytes: equal digests are taken for equal bytes.
+/// Hashes bytes. The simulation assumes that there are no collisions.
 pub(crate) fn digest(seed: u64, bytes: &[u8]) -> u64 {
     let words = bytes.chunks(8).map(|chunk| {
         let mut word = [0; 8];

@@ -1,7 +1,7 @@
-//! Clients: each wants one thing at a time, asks any server for it, and asks again elsewhere when it hears nothing.
+//! Simulated clients. Each has one request at a time, sends it to any node, and retries at another node after a timeout.
 //!
-//! A write keeps its id however often it is sent. A read behind SYNC is asked anew each time: what it has to see is what
-//! anybody had seen when it was asked for.
+//! A write keeps its id across retries. Each retry of a read after SYNC is a new read, which must see everything that any node had delivered
+//! when it was sent.
 
 use super::app::{self};
 use crate::app::request_of;
@@ -14,11 +14,11 @@ use dohle_zab::Request;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Client {
     wish: Option<Wish>,
-    /// Counts its attempts at anything.
+    /// Counts attempts across all of the client's requests.
     attempt: u64,
-    /// When it gives the attempt up.
+    /// When the current attempt times out.
     deadline: u64,
-    /// It wants one thing only.
+    /// The client stops after one request.
     is_content: bool,
 }
 
@@ -35,7 +35,7 @@ impl Client {
 }
 
 impl World {
-    /// A client looks up.
+    /// Wakes a client.
     pub(crate) fn client(&mut self, client: usize) -> Result<(), Violation> {
         let now = self.now;
         match self.clients[client].wish {
@@ -65,7 +65,7 @@ impl World {
         Wish::Write(request)
     }
 
-    /// One last write at every server, when all is well again.
+    /// Sends one last write to every node after the faults have ended.
     pub(crate) fn ask_everywhere(&mut self) -> Result<(), Violation> {
         for node in self.nodes() {
             self.ask_for(node)?;
@@ -73,7 +73,7 @@ impl World {
         Ok(())
     }
 
-    /// A client that wants one thing, and asks this server first.
+    /// Adds a client with a single request, which it first sends to `node`.
     pub(crate) fn ask_for(&mut self, node: NodeId) -> Result<RequestId, Violation> {
         let client = self.clients.len();
         let request = self.next_request;
@@ -109,7 +109,7 @@ impl World {
         self.asked(node, asked)
     }
 
-    /// A server that is busy hears of it later, one that is down never.
+    /// Delivers a request to a node. A busy node receives it later, and a node that is down never does.
     pub(crate) fn asked(&mut self, node: NodeId, asked: Asked) -> Result<(), Violation> {
         let server = &self.servers[&node];
         if server.running.is_some() && server.is_busy(self.now) {
@@ -124,7 +124,7 @@ impl World {
         } = asked;
         self.note(|| format!("client {client} asks {node} for {wish:?}"));
         let padding = self.chance.between(0, self.plan.padding) as usize;
-        // Names the attempt, of all there are.
+        // A globally unique id for the attempt.
         let seq = (client as u64) << 32 | attempt;
         let Some(running) = self.running(node) else {
             return Ok(());
@@ -135,13 +135,13 @@ impl World {
             Wish::Read(_) => running.peer.sync(seq),
         };
         if sent.is_err() {
-            // It is told so, and asks somebody else in a while.
+            // The client gets an error, and later retries at another node.
             running.asked.remove(&seq);
         }
         self.settle(node)
     }
 
-    /// The leader's part: a request that is there is not proposed again.
+    /// Proposes a request at the leader, unless it is a duplicate.
     pub(crate) fn lead(&mut self, node: NodeId, request: Request) -> Result<(), Violation> {
         let Request { from, seq, payload } = request;
         let (Some(id), Some(running)) = (request_of(&payload), self.running(node)) else {
@@ -155,7 +155,7 @@ impl World {
                     running.proposed.insert(id, zxid);
                     zxid
                 }
-                // It asks again.
+                // The client will retry.
                 Err(_) => return Ok(()),
             },
         };
@@ -165,7 +165,7 @@ impl World {
         Ok(())
     }
 
-    /// An answer is true even if its client has given the attempt up.
+    /// A response must be correct even if its attempt has timed out.
     pub(crate) fn answered(&mut self, node: NodeId, asked: Asked) -> Result<(), Violation> {
         match asked.wish {
             Wish::Write(request) => self.observe(Observation::Acknowledged { request })?,

@@ -21,7 +21,7 @@ use dohle_zab::mutation::Mutation;
 use dohle_zab_log::inspection::inspect;
 use dohle_zab_log::repair::{Source, repair};
 
-/// As in `mutations`.
+/// Mutations and the seeds that detect them, as in `mutations`.
 pub(crate) const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::ExtentUnchecked, 3, 40),
     (Mutation::TornTailTrusted, 3, 151),

@@ -1,10 +1,9 @@
-//! One server's disk: files in memory of which a power cut keeps what was synced and, of the rest, what luck has it.
+//! One node's simulated disk. Its files are in memory, and a power failure keeps the synced data and a random part of the rest.
 //!
-//! `log::crash` answers what a crash at any moment of a whole history would leave and keeps that history for it; a
-//! simulated server lives through many crashes, so this one keeps only what is not synced yet. Bytes survive sector by
-//! sector, changes of names in their order or not at all; a new directory is there if all is that came before it. What lies below
-//! each directory of the root is a disk of its own. The disk can be
-//! told to stop in the middle of what it is doing: from then on every change fails, until the crash.
+//! `log::crash` keeps a whole history, to compute the result of a crash at any point. A simulated node crashes many times, so this disk tracks
+//! only unsynced changes. Data survives sector by sector. Changes of names survive in order or not at all, and a new directory survives if all
+//! earlier changes do. Each top-level directory is a separate disk. The disk can also be stopped in the middle of an operation, after which
+//! every change fails until the crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -23,11 +22,11 @@ const SECTOR_BYTES: usize = 512;
 /// Which unflushed writes survive a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CrashOutcome {
-    /// The process ended, the machine goes on.
+    /// A process crash: the machine keeps running.
     Everything,
-    /// The power went, and nothing was on its way.
+    /// A power failure that loses all unsynced changes.
     Nothing,
-    /// The power went.
+    /// A power failure that loses a random part of the unsynced changes.
     Some,
 }
 
@@ -67,7 +66,7 @@ struct Disk {
     names: Names,
     durable_names: Names,
     unsynced_names: Vec<Naming>,
-    /// How many more changes it makes.
+    /// The number of changes until the disk stops.
     left: Option<usize>,
 }
 
@@ -80,7 +79,7 @@ impl Change {
                 }
             }
             Change::Write(position, bytes) => {
-                // The length may have come without the bytes.
+                // The new length may survive without the data.
                 if survives() && to.len() < position + bytes.len() {
                     to.resize(position + bytes.len(), 0);
                 }
@@ -145,7 +144,7 @@ impl Names {
         self.files.contains_key(path) || self.dirs.contains(path)
     }
 
-    /// In the same order in every run: the names of deleted logs are drawn by lot.
+    /// Returns the files in a deterministic order, although deleted logs have random names.
     fn into_files(self) -> Vec<(PathBuf, usize)> {
         let is_drawn = |path: &Path| path.to_string_lossy().contains("-delete/");
         let files = self.files.into_iter();
@@ -156,7 +155,7 @@ impl Names {
     }
 }
 
-/// The disk that a path lies on.
+/// The disk that contains a path.
 fn root(path: &Path) -> Option<&OsStr> {
     path.iter().nth(1)
 }
@@ -197,7 +196,7 @@ impl Disk {
 pub(crate) struct SimDisk(Arc<Mutex<Disk>>);
 
 impl SimDisk {
-    /// After so many more changes and syncs the power goes.
+    /// Cuts the power after `changes` more changes and syncs.
     pub(crate) fn stop_after(&self, changes: usize) {
         self.0.lock().left = Some(changes);
     }
@@ -219,7 +218,7 @@ impl SimDisk {
         disk.contents[content].is_unreadable = true;
     }
 
-    /// What lies below a directory of the root is gone: its disk is another one.
+    /// Replaces the disk of a top-level directory with an empty one.
     pub(crate) fn replace(&self, path: &Path) {
         let mut guard = self.0.lock();
         let disk = &mut *guard;
@@ -231,7 +230,7 @@ impl SimDisk {
         }
     }
 
-    /// What is left when it starts again; files that were open before see nothing of it.
+    /// The disk's contents after a restart. Files opened before the crash have no access to it.
     pub(crate) fn after_crash(&self, luck: CrashOutcome, chance: &mut Chance) -> Self {
         let mut disk = self.0.lock();
         let mut survives = || match luck {
@@ -364,7 +363,7 @@ impl Storage for SimDisk {
         self.0.lock().names.has(path)
     }
 
-    /// Of all names on its disk, as a journaling file system does it.
+    /// Syncs all directories on the same disk, as a journaling file system does.
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut guard = self.0.lock();
         let disk = &mut *guard;
@@ -469,7 +468,7 @@ mod tests {
         assert_eq!(text(&killed, "/d/f"), None);
         assert_eq!(text(&killed, "/d/g"), Some(b"one".to_vec()));
 
-        // And then it is on the disk for good.
+        // Data that has survived one crash is durable.
         let again = killed.after_crash(CrashOutcome::Nothing, &mut chance);
         assert_eq!(text(&again, "/d/g"), Some(b"one".to_vec()));
     }

@@ -1,4 +1,4 @@
-//! Everything that goes wrong, and the end of it.
+//! Injects faults, ends them, and checks that the ensemble recovers.
 
 use crate::disk::CrashOutcome;
 use crate::history::{Property, Violation, violated};
@@ -9,7 +9,7 @@ use crate::world::{Event, World};
 use dohle_base::types::NodeId;
 use dohle_zab::{Change, Peer, Voter};
 
-/// More than are ever asked for, and none at all.
+/// The allowed number of voters.
 const VOTERS: std::ops::RangeInclusive<usize> = 1..=7;
 
 impl World {
@@ -31,7 +31,7 @@ impl World {
         self.apply(fault, node)
     }
 
-    /// A fault at a node that is just about to promise something.
+    /// Injects a fault at a node that is about to make a promise.
     pub(crate) fn ambush(&mut self, node: NodeId) -> Result<(), Violation> {
         let Some(fault) = self.plan.pick_fault(&mut self.chance) else {
             return Ok(());
@@ -43,7 +43,7 @@ impl World {
         self.apply(fault, node)
     }
 
-    /// How long a fault lasts, in microseconds: sometimes less than anybody's patience, sometimes more.
+    /// A random fault duration in microseconds, which may be shorter or longer than the timeouts.
     pub(crate) fn a_while(&mut self) -> u64 {
         let timeout = self.plan.settings.timeout_ms * 1000;
         let spread = self.chance.between(1, 40);
@@ -157,7 +157,7 @@ impl World {
         self.schedule(at, Event::Start(node));
     }
 
-    /// One of them: an old one may not know yet that it is none any more.
+    /// A node that considers itself the leader. There may be several, if an old leader has not noticed its successor.
     fn leader(&mut self) -> Option<NodeId> {
         let leads = |node: &NodeId| {
             let running = self.servers[node].running.as_ref();
@@ -188,7 +188,7 @@ impl World {
         let until = self.now + self.a_while();
         self.schedule(until, Event::Heal(from, to));
         if self.chance.permille(300) {
-            // Somebody's patience with the silence ends before.
+            // One side times out before the cut ends.
             let notices = [self.notice(), self.notice()];
             self.network
                 .reset(from, to, notices, self.now, &mut self.chance);
@@ -196,8 +196,8 @@ impl World {
         }
     }
 
-    /// One server and as many others as make a majority hear each other, the rest hear nobody: the same server each time,
-    /// so that whom it has left has to do without it.
+    /// Connects one fixed node with enough random others to form a majority, and isolates the rest. Because it is the same node each time, its
+    /// previous partners must manage without it.
     fn swing(&mut self) {
         let mut nodes = self.nodes();
         let swinging = nodes.remove(self.plan.swinging % nodes.len());
@@ -218,7 +218,7 @@ impl World {
         }
     }
 
-    /// In two, that do not hear each other; in one direction only, now and then. Both hear the bridge, if there is one.
+    /// Splits the network in two, sometimes in only one direction. Both sides can reach `bridge`, if given.
     fn partition(&mut self, bridge: Option<NodeId>) {
         let nodes = self.nodes();
         let side: Vec<bool> = nodes.iter().map(|_| self.chance.permille(500)).collect();
@@ -233,8 +233,8 @@ impl World {
         }
     }
 
-    /// Only where everybody knows which disk it voted with, by what is committed and durable: before, nobody could
-    /// tell that it is another, and what is not committed may be forgotten.
+    /// Wipes a node's disk, but only if every node has a committed, durable record of the disk that it votes with. Otherwise the new disk could
+    /// go unnoticed, because uncommitted changes may be lost.
     fn wipe(&mut self, node: NodeId) {
         let directory = self.servers[&node].directory;
         let knows = |peer: &Peer| {
@@ -243,7 +243,7 @@ impl World {
             let is_recorded = [committed, status.voters.get(node)]
                 .iter()
                 .all(|voter| voter.is_none_or(|v| v.directory == Some(directory)));
-            // Without it there has to be a quorum that removes it.
+            // The remaining voters must form a quorum that can remove the node.
             let enough = status.voters.len() > 2 || !status.voters.contains(node);
             is_recorded && enough && status.durable == status.last_zxid
         };
@@ -264,7 +264,7 @@ impl World {
         self.chance = chance;
     }
 
-    /// By the newest configuration of somebody another disk has its vote.
+    /// Whether any node's latest configuration assigns this node's vote to a different disk.
     fn is_refused(&self, node: NodeId) -> bool {
         let directory = self.servers[&node].directory;
         self.servers.values().any(|server| {
@@ -274,7 +274,7 @@ impl World {
         })
     }
 
-    /// An administrator's doing, at whatever node leads.
+    /// Simulates an operator who changes the voters at the current leader.
     pub(crate) fn reconfigure(&mut self) -> Result<(), Violation> {
         let nodes = self.nodes();
         let leader = self.leader();
@@ -305,7 +305,7 @@ impl World {
         self.settle(leader)
     }
 
-    /// From here on everything works.
+    /// Ends all faults for the rest of the run.
     pub(crate) fn faults_end(&mut self) -> Result<(), Violation> {
         self.empty_former_disks();
         self.make_all_well();
@@ -335,7 +335,7 @@ impl World {
         }
     }
 
-    /// Whether all is well: everybody has everything and nobody waits. Then there is no reason for another election.
+    /// Checks whether all nodes have caught up and no request is pending. After that, no further election may occur.
     pub(crate) fn look(&mut self) -> Result<(), Violation> {
         let elections = self.stats.elections;
         let timeout = self.plan.settings.timeout_ms * 1000;
@@ -360,7 +360,7 @@ impl World {
                     self.schedule(self.now, Event::Reconfigure);
                 }
                 if self.is_quorum_lost() {
-                    // Nobody may go on, and nobody does.
+                    // Without a quorum, making no progress is correct.
                     self.settled = true;
                 }
             }
@@ -373,7 +373,7 @@ impl World {
         format!("{what}; {}", self.standings())
     }
 
-    /// Where each server is, and who votes as far as it knows.
+    /// Describes each node's state and its view of the voters.
     fn standings(&self) -> String {
         let of = |(node, server): (&NodeId, &Server)| {
             let Some(running) = server.running.as_ref() else {

@@ -1,9 +1,8 @@
-//! Clusters that are founded, grown and joined in every order, while any disk may be emptied or put back.
+//! Simulates bootstrapping, growing and joining a cluster in any order, while any disk may be wiped or restored.
 //!
-//! The servers are told who the voters are and nothing else, and start when chance has it; or the first was alone and has a history. One
-//! disk at least keeps what was agreed upon. When too many votes are lost with their disks nobody leads any more: then it
-//! is enough that there never was a second cluster, and that nothing was taken back. Otherwise all must be well in the end without
-//! anybody's help.
+//! Either the nodes know only the list of voters and start at random times, or the first node has run alone and has a history. At least one
+//! disk always keeps the committed history. If too many voters lose their disks, no leader can be elected. The run then checks only that no
+//! second cluster was created and no commit was undone. Otherwise the cluster must recover without an operator.
 
 use crate::disk::CrashOutcome;
 use crate::history::{History, Violation};
@@ -14,18 +13,18 @@ use dohle_base::types::{NodeId, Zxid};
 use dohle_zab::mutation::Mutation;
 use dohle_zab::{Hello, Peer, Voters};
 
-/// As in `mutations`.
+/// Mutations and the seeds that detect them, as in `mutations`.
 pub(crate) const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::FoundsUnasked, 3, 6),
     (Mutation::AnyDiskVotes, 3, 19),
     (Mutation::FoundingUnmarked, 3, 103),
     (Mutation::LinksJudgedOnce, 1, 9),
 ];
-/// It takes a failure at one moment, which chance does not find soon: `zab/tests/founding.rs` has it.
+/// This mutation needs a precisely timed failure that random runs rarely produce. `zab/tests/founding.rs` tests it.
 pub(crate) const BY_SCENARIO: Mutation = Mutation::DiskExchangedAtOnce;
 
 impl World {
-    /// Some servers come much later than others.
+    /// Starts some nodes much later than others.
     pub(crate) fn begin_late(&mut self) {
         if self.plan.beginning == Beginning::Given {
             return;
@@ -45,13 +44,13 @@ impl World {
         }
     }
 
-    /// The first server is told of the others, and starts again.
+    /// Restarts the first node with the other voters in its configuration.
     pub(crate) fn grow(&mut self) {
         self.note(|| "1 is one of several from now on".into());
         self.crash(NodeId(1), CrashOutcome::Everything);
     }
 
-    /// The first server was stopped before its first proposal reached any disk: there has been no cluster, and its epoch is free.
+    /// If the first node stopped before its first proposal reached any disk, no cluster ever existed, and its epoch may be reused.
     pub(crate) fn forget_false_start(&mut self, node: NodeId) {
         let is_grown = matches!(self.plan.beginning, Beginning::Grown { .. });
         let mut running = self.servers.values().filter_map(|one| one.running.as_ref());
@@ -61,7 +60,7 @@ impl World {
         }
     }
 
-    /// `ensemble.voters` of a server that starts now.
+    /// `ensemble.voters` of a node that starts now.
     pub(crate) fn configured_at(&self, node: NodeId) -> Voters {
         match self.plan.beginning {
             Beginning::Grown { at } if node == NodeId(1) && self.now < at => Voters::of([node]),
@@ -69,15 +68,14 @@ impl World {
         }
     }
 
-    /// Where the voters are given they keep out whoever comes with another disk than it voted with, as the release before did, and an
-    /// administrator sees to it that it gets a vote again.
+    /// With `Beginning::Given`, nodes reject a voter whose disk has changed, as the previous release did. An operator then restores its vote.
     pub(crate) fn keeps_out(&self, peer: &Peer, hello: &Hello) -> Option<String> {
         let recorded = peer.voters().get(hello.node)?.directory?;
         let is_kept_out = self.plan.beginning == Beginning::Given && recorded != hello.directory;
         is_kept_out.then(|| "its disk is another one".to_owned())
     }
 
-    /// A link is up: each hears who the other is.
+    /// Passes the other node's hello to `node` when their connection opens.
     pub(crate) fn meet(&mut self, node: NodeId, other: NodeId) {
         let hello = self.hello(other);
         let asks = self.plan.beginning != Beginning::Given;
@@ -87,7 +85,7 @@ impl World {
         }
     }
 
-    /// Those who run hear that they cannot reach each other.
+    /// Notifies whichever of the two nodes is running that the other is unreachable.
     pub(crate) fn miss(&mut self, a: NodeId, b: NodeId) -> Result<(), Violation> {
         if self.plan.beginning == Beginning::Given {
             return Ok(());
@@ -102,8 +100,9 @@ impl World {
         Ok(())
     }
 
-    /// An empty disk takes the place of a server's, or one that it had before. Another voter has a history, and knows by it with which
-    /// disk each voter votes: before, a vote is nobody's yet. A server that knows of no others founds a cluster at once.
+    /// Replaces a node's disk with an empty one, or with one that it had before. This requires another voter whose history records every
+    /// voter's disk, because until then no vote is bound to a disk. A node that knows of no others is exempt, because it would immediately
+    /// bootstrap a cluster.
     pub(crate) fn exchange_disk(&mut self, node: NodeId) {
         let others = self.servers.iter().filter(|(other, _)| **other != node);
         let mut peers = others.filter_map(|(_, server)| server.running.as_ref());
@@ -131,7 +130,7 @@ impl World {
         self.chance = chance;
     }
 
-    /// Somebody has a history, and whoever has the best of those that vote knows too few votes whose disks are there.
+    /// Whether a history exists, but the most up-to-date voter knows of too few voters that still have their disks.
     pub(crate) fn is_quorum_lost(&self) -> bool {
         let peers = self.servers.values().filter_map(|s| s.running.as_ref());
         let peers: Vec<&Peer> = peers.map(|running| &running.peer).collect();

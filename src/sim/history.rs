@@ -1,10 +1,10 @@
-//! What was seen of a run, and whether the properties still hold.
+//! Records the observations of a run and checks the safety properties.
 //!
-//! A history takes observations one at a time, in the order they happened, and refuses the first that breaks a property. It
-//! knows nothing of how the ensemble works: only who broadcast what, who delivered what, who led, and what clients
-//! were told. The names are those of Junqueira, Reed and Serafini (DSN 2011, section II); recovery and what clients are told have names of our own.
+//! A history receives observations in order, and rejects the first that violates a property. It knows nothing of the protocol, only the
+//! broadcasts, deliveries, leaders and client responses. The property names follow Junqueira, Reed and Serafini (DSN 2011, section II), except
+//! those about recovery and clients.
 //!
-//! A process here is one life of a server: from its start, with what its disk's snapshot holds, to its end.
+//! Here, a process is one run of a node, from its start with the snapshot on its disk until it exits.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,33 +14,33 @@ use dohle_base::types::{NodeId, Zxid};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Property {
-    /// What is delivered was broadcast, and no zxid stands for two things.
+    /// Every delivered proposal was broadcast, and no zxid identifies two proposals.
     Integrity,
-    /// Delivered before, by one: then before, by all, and by none without it.
+    /// If one process delivers A before B, every process that delivers B delivers A first.
     TotalOrder,
-    /// Of what two have delivered, one has a beginning of the other's.
+    /// Of any two processes, one has delivered a prefix of the other's sequence.
     Agreement,
-    /// What one primary broadcast is delivered in its order, without holes.
+    /// One primary's broadcasts are delivered in order and without gaps.
     LocalPrimaryOrder,
-    /// What primaries of different epochs broadcast is delivered in the order of the epochs.
+    /// Broadcasts of different epochs are delivered in epoch order.
     GlobalPrimaryOrder,
-    /// A primary delivers all that is ever delivered of earlier epochs before it broadcasts.
+    /// Before it broadcasts, a primary delivers every proposal of earlier epochs that is ever delivered.
     PrimaryIntegrity,
-    /// Of one epoch at most one leader is established, and only that one broadcasts.
+    /// At most one leader is established per epoch, and only that leader broadcasts.
     OneLeaderPerEpoch,
-    /// Nobody begins from nothing where somebody has something: no client ever sees a second cluster.
+    /// No node bootstraps a cluster while another has a history, so clients never see a second cluster.
     OneCluster,
-    /// What was delivered, or acknowledged to a client, is there.
+    /// No proposal that was delivered or acknowledged to a client is lost.
     NothingCommittedLost,
-    /// What the initial history of an epoch left out is never delivered.
+    /// A proposal that an epoch's initial history omits is never delivered.
     NothingDroppedReappears,
-    /// A read behind SYNC sees all that anybody had seen when it was asked for.
+    /// A read after SYNC sees everything that any process had delivered when the read was sent.
     CurrentReads,
     /// A request is applied once, however often it is sent.
     AppliedOnce,
-    /// Once faults end, there is a leader, all have the same, and requests are answered.
+    /// Once the faults end, a leader is elected, all nodes converge, and requests get responses.
     Progress,
-    /// No server stops with a violated invariant, or refuses its own disk.
+    /// No node stops because of a violated invariant, or rejects its own disk.
     Sanity,
 }
 
@@ -61,13 +61,13 @@ pub(crate) fn violated<T>(property: Property, why: impl Into<String>) -> Result<
     Err(Violation { property, why })
 }
 
-/// A client's wish; it may be sent more than once.
+/// Identifies a client request across retries.
 pub(crate) type RequestId = u64;
 
-/// Of everything delivered up to somewhere.
+/// A digest of all deliveries up to some point.
 pub(crate) type StateDigest = u64;
 
-/// What a proposal is to those who compare.
+/// The parts of a proposal that the checks compare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Content {
     pub(crate) digest: u64,
@@ -81,21 +81,21 @@ impl Content {
     }
 }
 
-/// The state after one delivery more.
+/// The state after one more delivery.
 pub(crate) fn state_after(state: StateDigest, zxid: Zxid, content: Content) -> StateDigest {
     mix(state.rotate_left(17) ^ mix(zxid.0) ^ content.digest)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Observation {
-    /// A process starts with the state of its snapshot, and a log that goes on to `last`.
+    /// A process starts with the state of its snapshot, and a log that ends at `last`.
     Started {
         node: NodeId,
         zxid: Zxid,
         state: StateDigest,
         last: Zxid,
     },
-    /// It takes over a state as a whole.
+    /// A process installs a snapshot.
     Restored {
         node: NodeId,
         zxid: Zxid,
@@ -111,15 +111,15 @@ pub(crate) enum Observation {
         zxid: Zxid,
         content: Content,
     },
-    /// It leads, and has delivered the initial history of its epoch.
+    /// A process is the leader, and has delivered the initial history of its epoch.
     Established { node: NodeId, epoch: u32 },
-    /// A client heard that its request is done.
+    /// A client's request was acknowledged.
     Acknowledged { request: RequestId },
-    /// A read behind SYNC saw what its node had delivered then.
+    /// A read after SYNC returned the state that its node had delivered at that time.
     Read { node: NodeId, floor: Floor },
 }
 
-/// How far anybody had come at some moment.
+/// The length of the longest delivered sequence at some point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Floor(usize);
 
@@ -139,14 +139,14 @@ struct Broadcast {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct History {
     broadcasts: BTreeMap<Zxid, Broadcast>,
-    /// The longest sequence that anybody delivered.
+    /// The longest sequence that any process has delivered.
     order: Vec<Delivery>,
-    /// How much of it each process has.
+    /// The length of the prefix of `order` that each process has delivered.
     delivered: BTreeMap<NodeId, usize>,
     /// In any life.
     delivered_ever: BTreeMap<NodeId, usize>,
     established: BTreeMap<u32, NodeId>,
-    /// Where each request stands in the order.
+    /// The zxid of each delivered request.
     requests: BTreeMap<RequestId, Zxid>,
     acknowledged: u64,
 }
@@ -202,12 +202,12 @@ impl History {
         }
     }
 
-    /// How far anybody has come.
+    /// The current length of the longest delivered sequence.
     pub(crate) fn floor(&self) -> Floor {
         Floor(self.order.len())
     }
 
-    /// What was delivered from some place of the order on.
+    /// The deliveries from index `first` onward.
     #[cfg(test)]
     pub(crate) fn requests_from(&self, first: usize) -> Vec<(Zxid, Option<RequestId>)> {
         let delivered = self.order[first..].iter();
@@ -238,7 +238,7 @@ impl History {
         self.order.binary_search_by_key(&zxid, |at| at.zxid)
     }
 
-    /// In an earlier life: what was seen here once is here again.
+    /// Checks that a restarted node still has everything that it delivered before.
     fn has_what_it_delivered(&self, node: NodeId, last: Zxid) -> Result<(), Violation> {
         let before = self.delivered_ever.get(&node).copied().unwrap_or(0);
         match before.checked_sub(1).and_then(|at| self.order.get(at)) {
@@ -253,12 +253,12 @@ impl History {
         }
     }
 
-    /// Its disk is another one.
+    /// Forgets a node's deliveries after its disk was replaced.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.delivered_ever.remove(&node);
     }
 
-    /// Nobody has delivered anything, and only this server has led.
+    /// Whether nothing has been delivered, and only this node has led.
     pub(crate) fn is_false_start_of(&self, node: NodeId) -> bool {
         let mut leaders = self.established.values();
         self.order.is_empty() && !self.established.is_empty() && leaders.all(|one| *one == node)
@@ -365,7 +365,7 @@ impl History {
         Ok(())
     }
 
-    /// Somebody else delivered `next` where this process delivers `zxid`.
+    /// Reports that this process delivers `zxid` where another process delivered `next`.
     fn out_of_order(
         &self,
         node: NodeId,
@@ -398,7 +398,7 @@ impl History {
         }
     }
 
-    /// This process is the first to deliver it.
+    /// Records a proposal that this process is the first to deliver.
     fn extend(&mut self, node: NodeId, zxid: Zxid, content: Content) -> Result<(), Violation> {
         let last = self.last();
         if let Ok(found) = self.position(zxid) {

@@ -1,11 +1,12 @@
-//! A whole ensemble in one thread, out of one seed: the real peers and the real log over a virtual clock, network and disk.
+//! A deterministic, single-threaded simulation of an ensemble. It runs the real peers and the real log on a virtual clock, network and disk.
 //!
-//! `world` takes one event after another, `faults` sees to it that much goes wrong, `history` judges what was seen by the
-//! properties of the paper, and `run` does it all for a seed; in those of `founding` the cluster has to come to be first, and in those of `refounding` twice.
-//! The same seed is the same run, to the byte: a seed that fails is
-//! printed with the end of its trace and can be run again (`DOHLE_SIM_SEED=… cargo test sim::runs::replay -- --nocapture`).
+//! `world` processes events in order, `faults` injects faults, `history` checks the properties of the ZAB paper, and `run` runs one seed. In
+//! `founding`, the cluster must first bootstrap, and in `refounding` it does so twice.
 //!
-//! Not here: the driver of `runtime`, its sockets and its threads. The one here is as small as will do.
+//! A seed always produces exactly the same run. A failing seed is printed with the end of its trace, and can be replayed
+//! (`DOHLE_SIM_SEED=… cargo test sim::runs::replay -- --nocapture`).
+//!
+//! The driver in `runtime`, with its sockets and threads, is not simulated. A minimal driver replaces it.
 
 #![cfg(test)]
 

@@ -1,9 +1,8 @@
-//! Every run of three peers there is, up to a number of steps: the same peers and the same history, a disk that is only what the
-//! log promises, no clock, and a few faults of each kind to spend. `stateright` keeps the states it has seen apart.
+//! Explores every run of three peers up to a number of steps, using `stateright` to skip visited states. It uses the real peers and the same
+//! history checks, with an abstract disk that provides only the log's guarantees, no clock, and a small budget for each kind of fault.
 //!
-//! A crash starts the peer again at once with what was durable and any first part of what was on its way. A reset loses what a
-//! link carries, in both directions; what was heard before the reset is the first part that was not lost. Time
-//! passes for one peer at a time, from one of its deadlines to the next.
+//! A crash restarts the peer immediately, with its durable state and any prefix of its pending writes. A reset drops a connection's undelivered
+//! messages in both directions, so the receiver has seen a prefix of them. Time advances for one peer at a time, from one deadline to the next.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::{self, Write as _};
@@ -26,7 +25,7 @@ use dohle_zab::{
 const PAPER: &str = "the properties of the paper hold";
 const DELIVERED: &str = "a request is delivered by all";
 
-/// How often each may still happen.
+/// The remaining budget for each kind of event.
 #[derive(Debug, Clone, Copy)]
 struct Left {
     requests: u8,
@@ -35,7 +34,7 @@ struct Left {
     timers: u8,
 }
 
-/// What the log promises.
+/// The state that the log guarantees to be durable.
 #[derive(Debug, Clone, Default)]
 struct Disk {
     accepted_epoch: u32,
@@ -59,7 +58,7 @@ struct State {
     nodes: BTreeMap<NodeId, Node>,
     /// From, to.
     ways: BTreeMap<(NodeId, NodeId), VecDeque<Heard<Message>>>,
-    /// From, to: the sender has not heard yet that this link is another one.
+    /// By (sender, receiver): whether the sender has yet to learn that the connection was replaced.
     stale: BTreeMap<(NodeId, NodeId), bool>,
     history: History,
     violation: Option<Violation>,
@@ -76,21 +75,21 @@ enum Action {
     Durable(NodeId),
     Timer(NodeId),
     Request(NodeId),
-    /// So many of the writes on their way were done.
+    /// A crash in which this many pending writes survive.
     Crash(NodeId, usize),
     Reset(NodeId, NodeId),
 }
 
 struct Ensemble {
     left: Left,
-    /// What is broken in the peers on purpose.
+    /// The deliberate bug in the peers.
     mutation: Mutation,
-    /// It begins with a leader that both others follow. Then elections, on which nothing rests but progress, take only one
-    /// course each, and once there is no crash left a write is durable at once.
+    /// Start with a leader and two followers. Elections affect only progress, so each then takes a single course. Once the crash budget is
+    /// spent, writes are durable immediately.
     is_established: bool,
 }
 
-/// A state is what it looks like.
+/// States are hashed by their formatted text.
 impl Hash for State {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         struct Into<'a, H>(&'a mut H);
@@ -189,7 +188,7 @@ impl State {
         nodes.all(|node| node.peer.phase() == Phase::Broadcast)
     }
 
-    /// Whatever comes first of what needs no fault.
+    /// Performs the first available step that is not a fault.
     fn go_on(&mut self) -> bool {
         let way = self.ways.iter().find(|(_, way)| !way.is_empty());
         if let Some((from, to)) = way.map(|(way, _)| *way) {
@@ -204,7 +203,7 @@ impl State {
         true
     }
 
-    /// The next of what may as well happen now.
+    /// Performs the next step whose timing does not matter.
     fn cut_short(&mut self) -> bool {
         let is_election =
             |heard: &Heard<Message>| matches!(heard, Heard::Message(Message::Notification(_)));
@@ -499,7 +498,7 @@ const NONE: Left = Left {
     timers: 0,
 };
 
-/// All there is from a leader that both others follow, with these faults.
+/// Explores all runs that start with an established leader, within these fault budgets.
 #[test]
 fn everything_behind_an_established_leader() {
     let table = [
@@ -542,7 +541,7 @@ fn what_is_broken_is_found() {
     }
 }
 
-/// In whatever order the first words are heard.
+/// Explores the possible orders of the first messages.
 #[test]
 fn much_from_the_beginning() {
     let left = Left {

@@ -1,14 +1,14 @@
-//! Each way to break the machine on purpose is found: by which seed, by which property, after how many seeds.
+//! Checks that every mutation is detected, and reports the seed, the violated property and the number of seeds tried.
 //!
-//! The seed that found it last is tried first; a change of the machine or of the world gives seeds another meaning, and then
-//! the next ones are tried. What finds a mutation finds nothing in the machine as it is.
+//! The seed that last detected a mutation is tried first. Changes to the state machine or the simulation alter what a seed does, in which case
+//! the following seeds are tried. The detecting seed must pass without the mutation.
 
 use super::founding;
 use crate::run::Run;
 use crate::soak::from_environment;
 use dohle_zab::mutation::Mutation;
 
-/// Those that only a run with `founds` shows are in `founding`.
+/// Mutations that require a run with `founds` are listed in `founding`.
 const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::TruncatedOnDiskOnly, 3, 4),
     (Mutation::NewLeaderAckedEarly, 3, 500),
@@ -33,10 +33,10 @@ const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::DeliverBeforeDurable, 3, 9),
 ];
 
-/// Tried before a mutation counts as missed.
+/// The number of seeds to try before a mutation counts as undetected.
 const SEEDS: u64 = 10_000;
 
-/// `DOHLE_SIM_MUTATION` names one of them, `DOHLE_SIM_SEED` and `DOHLE_SIM_SEEDS` say where to look for it.
+/// `DOHLE_SIM_MUTATION` selects one mutation. `DOHLE_SIM_SEED` and `DOHLE_SIM_SEEDS` select the seeds to try.
 pub(crate) fn find_all(listed: &[(Mutation, i32, u64)], run_of: fn(u64, i32) -> Run) {
     let only: String = from_environment("DOHLE_SIM_MUTATION").unwrap_or_default();
     let asked = listed.iter();

@@ -1,16 +1,15 @@
-//! Links between servers: each keeps the order of what it carries, and none of them can be relied upon.
+//! Simulated peer connections, which are ordered but unreliable.
 //!
-//! A link between two servers has two ends that hear of it, of its messages and of its end each in its own time. It may be slow,
-//! it may be cut in one direction or both (then what is on its way waits), and it may be reset (then an end of what was on
-//! its way is lost, and both ends hear of it, or one of them only when the next link comes). Each end lets an older link
-//! go when it hears of a newer one, and hears nothing of the older one any more.
+//! Each end learns independently of a connection's opening, messages and closing. A connection may be slow. It may be cut in one or both
+//! directions, which holds its messages. It may be reset, which drops a suffix of the messages in flight, and one end may notice this only when
+//! the next connection opens. When an end learns of a newer connection, it ignores the older one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::chance::Chance;
 use dohle_base::types::NodeId;
 
-/// What one end of a link hears.
+/// An event at one end of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Heard<M> {
     Connected,
@@ -18,7 +17,7 @@ pub(crate) enum Heard<M> {
     Disconnected,
 }
 
-/// One direction of a link: which link, and to whom.
+/// One direction of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Way {
     link: u64,
@@ -26,38 +25,38 @@ pub(crate) struct Way {
     pub(crate) to: NodeId,
 }
 
-/// How an end hears that its link is gone.
+/// When an end learns that its connection has closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Notice {
-    /// As soon as what was sent before has come.
+    /// As soon as the earlier messages have arrived.
     Soon,
-    /// After so many microseconds: no packet says so.
+    /// After a timeout of this many microseconds, because no packet reports it.
     After(u64),
-    /// Only by the next link.
+    /// Only when the next connection opens.
     Never,
 }
 
 #[derive(Debug)]
 struct Stream<M> {
-    /// When each may be heard; never earlier than the one before.
+    /// The events with their delivery times, which never decrease.
     queue: VecDeque<(u64, Heard<M>)>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Network<M> {
     next_link: u64,
-    /// The open one between two servers, the smaller id first.
+    /// The open connection of each pair of nodes, keyed with the smaller id first.
     open: BTreeMap<(NodeId, NodeId), u64>,
-    /// What each end takes for its link to the other.
+    /// The connection that each end believes to be current.
     ends: BTreeMap<(NodeId, NodeId), u64>,
     streams: BTreeMap<Way, Stream<M>>,
     /// From, to.
     cuts: BTreeSet<(NodeId, NodeId)>,
-    /// From, to: how many times slower than usual.
+    /// The slowdown factor, by (sender, receiver).
     slow: BTreeMap<(NodeId, NodeId), u64>,
     /// In microseconds.
     latency: u64,
-    /// Ways that have become due, and when: for the scheduler.
+    /// The delivery times that the scheduler has yet to collect.
     wakeups: Vec<(u64, Way)>,
 }
 
@@ -79,7 +78,7 @@ impl<M> Network<M> {
         }
     }
 
-    /// Ways with something to hear that were not given out before.
+    /// Returns the deliveries that have been scheduled since the last call.
     pub(crate) fn take_wakeups(&mut self) -> Vec<(u64, Way)> {
         std::mem::take(&mut self.wakeups)
     }
@@ -92,7 +91,7 @@ impl<M> Network<M> {
         self.cuts.contains(&(from, to))
     }
 
-    /// A new link. One that was open is closed by it.
+    /// Opens a new connection, and closes the existing one, if any.
     pub(crate) fn connect(&mut self, a: NodeId, b: NodeId, now: u64, chance: &mut Chance) {
         if self.is_open(a, b) {
             let notice = [Notice::Soon, Notice::Never];
@@ -108,8 +107,7 @@ impl<M> Network<M> {
         }
     }
 
-    /// Both are there and are not to have a link: who still takes an older one for it hears that it is gone, as from
-    /// the host that knows nothing of it.
+    /// Refuses a connection between two running nodes. An end that still believes in an older connection sees it close, as after a TCP reset.
     pub(crate) fn refuse(&mut self, a: NodeId, b: NodeId, now: u64, chance: &mut Chance) {
         for (from, to) in [(a, b), (b, a)] {
             if let Some(link) = self.ends.get(&(to, from)).copied() {
@@ -119,7 +117,7 @@ impl<M> Network<M> {
         }
     }
 
-    /// Closes the link; `notices` say how `a` and `b` hear of it.
+    /// Closes the connection. `notices` determines when `a` and `b` notice.
     pub(crate) fn reset(
         &mut self,
         a: NodeId,
@@ -152,7 +150,7 @@ impl<M> Network<M> {
         }
     }
 
-    /// The server is gone: its links close, the others hear of it by `notice`.
+    /// Closes a crashed node's connections. `notice` determines when the other nodes notice.
     pub(crate) fn crash(&mut self, node: NodeId, notice: Notice, now: u64, chance: &mut Chance) {
         let others: Vec<NodeId> = self
             .open
@@ -167,7 +165,7 @@ impl<M> Network<M> {
         self.streams.retain(|way, _| way.to != node);
     }
 
-    /// Goes nowhere when the sender's link is gone, whether it knows or not.
+    /// Drops the message if the sender's connection is closed, whether or not the sender knows.
     pub(crate) fn send(
         &mut self,
         from: NodeId,
@@ -197,7 +195,7 @@ impl<M> Network<M> {
         }
     }
 
-    /// What is heard next, if its time has come and nothing is in the way; the way is woken up for what comes then.
+    /// Returns the next event if it is due and the connection is not cut. Schedules a wakeup for the following event.
     pub(crate) fn hear(&mut self, way: Way, now: u64) -> Option<Heard<M>> {
         if self.is_cut(way.from, way.to) {
             return None;
@@ -245,12 +243,12 @@ impl<M> Network<M> {
         self.slow.insert((from, to), times);
     }
 
-    /// A server that was paused hears again.
+    /// Resumes delivery to a node after a pause.
     pub(crate) fn wake_up(&mut self, node: NodeId) {
         self.wake(|way| way.to == node);
     }
 
-    /// Too many wakeups do no harm.
+    /// Spurious wakeups are harmless.
     fn wake(&mut self, which: impl Fn(&Way) -> bool) {
         for (way, stream) in self.streams.iter().filter(|(way, _)| which(way)) {
             if let Some((at, _)) = stream.queue.front() {
@@ -267,7 +265,7 @@ mod tests {
     const A: NodeId = NodeId(1);
     const B: NodeId = NodeId(2);
 
-    /// Everything that can be heard, in the order of the wakeups.
+    /// Delivers all events, in wakeup order.
     fn drain(network: &mut Network<u32>) -> Vec<(NodeId, Heard<u32>)> {
         let mut heard = Vec::new();
         loop {
@@ -325,7 +323,7 @@ mod tests {
             network.send(A, B, 1, 0, &mut chance);
             network.send(A, B, 2, 0, &mut chance);
             network.reset(A, B, [Notice::Soon; 2], 0, &mut chance);
-            // Whether the ends know or not.
+            // Messages are dropped even if the ends have not noticed the reset.
             network.send(A, B, 3, 0, &mut chance);
             let heard = at_b(&drain(&mut network));
             let (last, before) = heard.split_last().unwrap();

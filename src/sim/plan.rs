@@ -1,48 +1,48 @@
-//! What a run is made of, all of it out of its seed: how many servers, how slow, which faults and how often.
+//! The parameters of a run, all derived from its seed: the number of nodes, the latencies, and the kinds and frequency of faults.
 //!
-//! Not every run has every fault: a run in which everything fails all the time seldom gets anywhere, and some bugs need
-//! long quiet stretches or one kind of trouble only.
+//! Each run uses only some faults. A run in which everything fails constantly makes little progress, and some bugs need long quiet periods or a
+//! single kind of fault.
 
 use crate::chance::Chance;
 use dohle_zab::Settings;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
-    /// How the ensemble begins, and whether disks are lost that it cannot do without.
+    /// How the ensemble bootstraps, and whether it can lose essential disks.
     pub(crate) beginning: Beginning,
     pub(crate) voters: i32,
     pub(crate) observers: i32,
     pub(crate) clients: usize,
     pub(crate) settings: Settings,
-    /// In microseconds, as a rule.
+    /// The typical network latency, in microseconds.
     pub(crate) latency: u64,
-    /// Of a write and its flush, the same.
+    /// The typical latency of a write and its flush, in microseconds.
     pub(crate) disk_latency: u64,
-    /// Between two requests of a client, in microseconds.
+    /// The time between a client's requests, in microseconds.
     pub(crate) think_time: u64,
-    /// Of payloads, at most.
+    /// The maximum padding of a payload.
     pub(crate) padding: u64,
-    /// Between two faults, in microseconds.
+    /// The time between faults, in microseconds.
     pub(crate) fault_interval: u64,
     /// When the faults end.
     pub(crate) faults_until: u64,
-    /// Which of the servers `Fault::Swing` is about.
+    /// The node that `Fault::Swing` affects.
     pub(crate) swinging: usize,
-    /// Of a thousand promises and their like, how many meet a fault before they are on the disk.
+    /// The probability, in permille, that a fault hits a promise or similar write before it is durable.
     pub(crate) ambushes: u64,
-    /// How often each kind of fault is chosen; in the order of `Fault::ALL`.
+    /// The relative frequency of each kind of fault, in the order of `Fault::ALL`.
     pub(crate) weights: [u64; Fault::ALL.len()],
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Beginning {
-    /// All voters know that they begin together.
+    /// All voters know in advance that they bootstrap together.
     Given,
-    /// They find out, as they come. Any disk may be emptied or put back at any time.
+    /// The voters discover each other as they start. Any disk may be wiped or restored at any time.
     Founded,
-    /// The same, but the first server was alone until then.
+    /// Like `Founded`, but the first node runs alone until `at`.
     Grown { at: u64 },
-    /// They find out as they come, and once more when all their disks are emptied. No other disk is.
+    /// The voters bootstrap as in `Founded`, and again after all their disks are wiped at `at`. No other disk is wiped.
     Refounded { at: u64 },
 }
 
@@ -94,7 +94,7 @@ impl Fault {
         Fault::Wipe,
     ];
 
-    /// What some runs have much of: kinds that bring out the worst in each other.
+    /// Combinations of faults that interact badly. Some runs favor one of them.
     const FAVOURITES: [&'static [Fault]; 6] = [
         &[],
         &[
@@ -117,7 +117,7 @@ impl Fault {
 }
 
 impl Plan {
-    /// `voters`: how many there are at the beginning.
+    /// `voters` is the initial number of voters.
     pub(crate) fn new(voters: i32, chance: &mut Chance) -> Self {
         let timeout_ms = chance.pick(&[60, 150, 400, 2000]).unwrap_or(400);
         let settings = Settings {
@@ -164,13 +164,13 @@ impl Plan {
         }
     }
 
-    /// For clusters that are founded, grown and joined.
+    /// A plan for the bootstrap simulations.
     pub(crate) fn of_a_founding(voters: i32, chance: &mut Chance) -> Self {
         let mut plan = Self::new(voters, chance);
         for (fault, weight) in Fault::ALL.iter().zip(&mut plan.weights) {
             match fault {
                 Fault::Wipe => *weight = 40,
-                // Whoever removes a voter by hand has nothing to do with it.
+                // Manual removal of voters is out of scope here.
                 Fault::Reconfigure => *weight = 0,
                 _ => {}
             }
@@ -202,7 +202,7 @@ impl Plan {
         }
     }
 
-    /// For an ensemble that orders what others need: quick, for as long as they go on, and no disk is lost for good.
+    /// A plan for an ensemble that serves another simulation. It is fast, runs as long as that simulation, and never loses a disk permanently.
     #[cfg(test)]
     pub(crate) fn of_a_cluster(voters: i32, chance: &mut Chance) -> Self {
         const QUICK_MS: u64 = 150;

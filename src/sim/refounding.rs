@@ -1,7 +1,8 @@
-//! All voters lose their disks at once, and found another cluster under the same `cluster.id`. The observers still have the first one.
+//! All voters lose their disks at once, and bootstrap a new cluster with the same `cluster.id`. The observers still have the old cluster's data.
 //!
-//! Several voters found nothing once they have heard of it, so the observers are away until each knows the mark of the new founding. A single voter asks
-//! nobody, and they may meet it at any moment. They must neither lose what they have nor take anything of the new cluster. When the faults are over somebody gives them empty disks, as their refusal says.
+//! Multiple voters do not bootstrap once they learn of the old cluster, so the observers stay down until every voter knows the new cluster
+//! mark. A single voter bootstraps without asking, so the observers may reach it at any time. They must neither lose their data nor accept any
+//! from the new cluster. After the faults end, an operator wipes their disks, as their error message instructs.
 
 use std::collections::BTreeSet;
 
@@ -20,11 +21,11 @@ use dohle_zab::{Hello, PROTOCOL_VERSION};
 /// `cluster.id`
 const CLUSTER_ID: &str = "the-same";
 
-/// The cluster that was there first.
+/// The original cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Former {
     history: History,
-    /// Whose disks still have it.
+    /// The nodes whose disks still belong to it.
     servers: BTreeSet<NodeId>,
 }
 
@@ -40,7 +41,7 @@ impl World {
             }
         }
         self.former.history = std::mem::take(&mut self.history);
-        // What clients have seen of the first cluster says nothing of the next.
+        // Requests to the original cluster do not apply to the new one.
         self.cancel(|event| matches!(event, Event::Ask(..)));
     }
 
@@ -50,7 +51,7 @@ impl World {
         self.chance = chance;
     }
 
-    /// Whether a server of the former cluster stays away for another while.
+    /// Whether a node of the original cluster must stay down for longer.
     pub(crate) fn waits_for_founding(&mut self, node: NodeId) -> bool {
         let mut voters = self.configured.nodes();
         let waits = self.former.servers.contains(&node)
@@ -64,7 +65,7 @@ impl World {
         waits
     }
 
-    /// Somebody has read why the servers of the former cluster are refused.
+    /// Simulates an operator who wipes the rejected nodes of the original cluster.
     pub(crate) fn empty_former_disks(&mut self) {
         for node in std::mem::take(&mut self.former.servers) {
             self.crash(node, CrashOutcome::Everything);
@@ -72,7 +73,7 @@ impl World {
         }
     }
 
-    /// Each server is held to the history of its own cluster.
+    /// Checks each node against the history of its own cluster.
     pub(crate) fn judge(&mut self, observation: Observation) -> Result<(), Violation> {
         match observation {
             _ if self.damages.is_forked => Ok(()),
@@ -94,13 +95,13 @@ impl World {
         }
     }
 
-    /// What a server says first on a connection.
+    /// The first message that a node sends on a connection.
     pub(crate) fn hello(&self, node: NodeId) -> Hello {
         let server = &self.servers[&node];
         let running = server.running.as_ref();
         let is_new = running.and_then(|r| r.peer.hello(Uuid::nil()).is_new);
         let is_named = matches!(self.plan.beginning, Beginning::Refounded { .. });
-        // A client may ask both clusters the same first, and a real mark is random.
+        // Both clusters may have the same first request. Keep their marks distinct, as real random marks would be.
         let is_former = u64::from(self.former.servers.contains(&node));
         let founding = server.founding.map(|first| 2 * first + is_former);
         let founding = founding.filter(|_| is_named);
@@ -116,7 +117,7 @@ impl World {
         }
     }
 
-    /// As a driver does before it sends anything.
+    /// Closes connections that are no longer acceptable, as the real driver does before it sends anything.
     pub(crate) fn judge_links_again(&mut self, node: NodeId) {
         let is_named = matches!(self.plan.beginning, Beginning::Refounded { .. });
         if !is_named || self.mutation == Mutation::LinksJudgedOnce {
@@ -141,7 +142,7 @@ impl World {
         }
     }
 
-    /// Why a server does not let another one in, if it does not.
+    /// The reason why `node` rejects `other`, if any.
     pub(crate) fn refusal(&self, node: NodeId, other: NodeId) -> Option<String> {
         let (peer, hello) = (
             &self.servers[&node].running.as_ref()?.peer,

@@ -1,4 +1,4 @@
-//! One seed, from its beginning to its end or to the first property that does not hold.
+//! Runs one seed until it ends or violates a property.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -8,13 +8,13 @@ use crate::stats::Stats;
 use crate::world::World;
 use dohle_zab::mutation::Mutation;
 
-/// Which run: the seed, how many vote in it at the beginning, and what is broken in the peers on purpose.
+/// A run's seed, initial number of voters and mutation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Run {
     pub(crate) seed: u64,
     pub(crate) voters: i32,
     pub(crate) mutation: Mutation,
-    /// Whether its voters have to find out that they are to begin (`sim::founding`).
+    /// Whether the voters must bootstrap the cluster themselves (`sim::founding`).
     pub(crate) founds: bool,
     /// Whether files are damaged or outdated (`sim::damage`).
     pub(crate) damages: bool,
@@ -27,7 +27,7 @@ pub(crate) struct Outcome {
     pub(crate) trace: Vec<String>,
 }
 
-/// Lines of a trace that are shown of a run that failed, unless `DOHLE_SIM_LINES` says how many.
+/// The number of trace lines shown for a failed run. `DOHLE_SIM_LINES` overrides it.
 const SHOWN: usize = 120;
 
 impl Run {
@@ -76,7 +76,7 @@ impl Run {
         }
     }
 
-    /// The violation and what led to it; the same run once more.
+    /// Repeats the run with tracing, and returns the violation with the events that led to it.
     pub(crate) fn explain(self) -> String {
         let outcome = self.traced();
         let lines = std::env::var("DOHLE_SIM_LINES")

@@ -1,4 +1,4 @@
-//! The runs: some seeds of each size in every test run, one by its number, and as many as there is time for.
+//! Test entry points: a few seeds of each ensemble size for every test run, replay of one seed, and a timed soak test.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +9,7 @@ use crate::soak::from_environment;
 use crate::stats::Stats;
 use dohle_zab::mutation::Mutation;
 
-/// Of many runs.
+/// Totals over many runs.
 #[derive(Debug, Default)]
 struct Summary {
     runs: u64,
@@ -37,7 +37,7 @@ impl fmt::Display for Summary {
     }
 }
 
-/// Seeds from `first` on until there are so many steps.
+/// Runs consecutive seeds from `first` until they total `steps` steps.
 fn run_steps(voters: i32, first: u64, steps: u64) {
     let mut summary = Summary::default();
     for seed in first.. {
@@ -67,13 +67,13 @@ fn seven_voters() {
     run_steps(7, 3_000_000, 250_000);
 }
 
-/// Each found a bug once. What a seed means changes with the world; the bug has a test of its own beside its code.
+/// Seeds that once found a bug. Changes to the simulation alter what a seed does, so each bug also has a unit test.
 const PINNED: &[(i32, u64)] = &[
-    // A leader elected by a smaller configuration lost the votes of those who still counted.
+    // A leader elected by a smaller configuration lost the votes of nodes that were still voters.
     (5, 5294),
-    // A vote for a server whose disk was wiped went round for ever among those who could not reach it.
+    // A vote for a node with a wiped disk circulated forever among nodes that could not reach it.
     (3, 900_016_395),
-    // Only by way of an observer is the one who must lead heard of, and not by everybody.
+    // The node that must lead is known only through an observer, and not to all voters.
     (3, 4947),
 ];
 

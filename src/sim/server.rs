@@ -1,7 +1,8 @@
-//! One server of a simulated ensemble: the real peer, the real log on a disk of its own, and as small a driver as will do.
+//! One node of a simulated ensemble: the real peer, the real log on a simulated disk, and a minimal driver.
 //!
-//! The driver does what `zab::ready` asks of one: writes in their order, each answered when it is durable; sends at
-//! once; applies; parks answers and reads until their zxid is applied here and forgets them when an election begins.
+//! The driver follows the contract in `zab::ready`. It performs writes in order and confirms each when it is durable, sends messages
+//! immediately, and applies committed proposals. It holds responses and reads until their zxid is applied locally, and drops them when an
+//! election begins.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
@@ -22,33 +23,33 @@ use dohle_zab::{Peer, PeerOptions, Persist, Settings, Snapshot, Voters};
 use dohle_zab_log::{Opened, SnapshotWriter, ZabLog, ZabLogError};
 
 pub(crate) const DIR: &str = "/data/zab";
-/// Enough for a few batches: the sixteen-fold of it in production takes time to write and shows nothing more.
+/// Enough for a few batches. The production size is much larger, which is slower to write and tests nothing more.
 const PREALLOCATED_BYTES: usize = 2048;
 
 #[derive(Debug)]
 pub(crate) struct Server {
     pub(crate) node: NodeId,
-    /// Of its disk; a wiped one has another.
+    /// The disk's directory id, which changes when the disk is wiped.
     pub(crate) directory: Uuid,
     pub(crate) disk: SimDisk,
-    /// The mark of the cluster that its disk is of, once it has applied that.
+    /// The cluster mark on this disk, once the node has applied it.
     pub(crate) founding: Option<u64>,
-    /// Those that were taken out, as they were then.
+    /// The disks that were removed from this node, as they were at the time.
     pub(crate) shelf: Vec<(Uuid, SimDisk)>,
-    /// It is not started before.
+    /// The node does not start before this time.
     pub(crate) away_until: u64,
     /// Whether it checks its files and its history, as a node does. Otherwise it stands for an earlier release.
     pub(crate) has_checks: bool,
-    /// Counts its starts.
+    /// The number of starts.
     pub(crate) life: u64,
     pub(crate) running: Option<Running>,
-    /// Until when it is stopped in the middle of whatever it does.
+    /// The node is paused until this time.
     pub(crate) paused_until: u64,
-    /// Does nothing else while its disk writes.
+    /// Whether the node blocks while its disk writes.
     pub(crate) blocks_on_disk: bool,
-    /// In microseconds, as a rule.
+    /// The typical disk latency, in microseconds.
     pub(crate) disk_latency: u64,
-    /// Its clock began so many milliseconds before the world's.
+    /// How far the node's clock is ahead of the simulation's, in milliseconds.
     clock_ahead: u64,
 }
 
@@ -58,24 +59,24 @@ pub(crate) struct Running {
     pub(crate) peer: Peer,
     pub(crate) log: ZabLog,
     pub(crate) app: App,
-    /// What the others said when their links came up.
+    /// The hello that each peer sent when its connection opened.
     pub(crate) hellos: BTreeMap<NodeId, dohle_zab::Hello>,
-    /// Not durable yet; the first is being written.
+    /// The writes that are not durable yet. The first is in progress.
     pub(crate) writes: VecDeque<Persist>,
-    /// By a leader, and not applied yet.
+    /// The requests that this leader has proposed but not applied.
     pub(crate) proposed: BTreeMap<RequestId, Zxid>,
-    /// What clients wait for here.
+    /// The pending client requests.
     pub(crate) asked: BTreeMap<u64, Asked>,
-    /// Goes out when the zxid is applied.
+    /// Responses that are sent once their zxid is applied.
     pub(crate) parked: Vec<(Zxid, Asked)>,
     pub(crate) taking: Option<Taking>,
-    /// When it is to be woken next.
+    /// The next wakeup time.
     pub(crate) timer: Option<u64>,
-    /// Someone was promised a snapshot.
+    /// Whether a peer is waiting for a snapshot.
     pub(crate) snapshot_wanted: bool,
 }
 
-/// Who asked, and which of its attempts it was.
+/// One attempt of a client's request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Asked {
     pub(crate) client: usize,
@@ -83,7 +84,7 @@ pub(crate) struct Asked {
     pub(crate) wish: Wish,
 }
 
-/// A snapshot on its way to the disk.
+/// A snapshot that is being written.
 #[derive(Debug)]
 pub(crate) struct Taking {
     pub(crate) writer: SnapshotWriter,
@@ -113,18 +114,18 @@ impl Server {
         Tick(self.clock_ahead + now / 1000)
     }
 
-    /// When its clock shows the tick.
+    /// The simulation time at which the node's clock reaches `tick`.
     pub(crate) fn time_of(&self, tick: Tick) -> u64 {
         tick.0.saturating_sub(self.clock_ahead) * 1000
     }
 
-    /// What it hears, or has to do, waits.
+    /// Whether the node is paused or blocked, so that its events must wait.
     pub(crate) fn is_busy(&self, now: u64) -> bool {
         let blocked = |running: &Running| self.blocks_on_disk && !running.writes.is_empty();
         now < self.paused_until || self.running.as_ref().is_none_or(blocked)
     }
 
-    /// Reads its disk; the peer has not been started yet.
+    /// Loads the node's state from disk, without starting the peer.
     pub(crate) fn start(
         &mut self,
         voters: &Voters,
@@ -176,7 +177,7 @@ impl Server {
         }))
     }
 
-    /// The process ends; what it was writing is written up to somewhere.
+    /// Kills the process. Its pending writes may be partly completed.
     pub(crate) fn crash(&mut self, luck: CrashOutcome, chance: &mut Chance) {
         if let Some(mut running) = self.running.take() {
             if chance.permille(500) {
@@ -196,13 +197,13 @@ impl Server {
         self.founding = None;
     }
 
-    /// After it has applied something.
+    /// Updates the cluster mark. Call it after applying proposals.
     pub(crate) fn learn_founding(&mut self) {
         let applied = || self.running.as_ref()?.app.founding();
         self.founding = self.founding.or_else(applied);
     }
 
-    /// The disk that was taken out last comes back, and the one there is goes.
+    /// Replaces the current disk with the most recently removed one.
     pub(crate) fn put_back(&mut self, chance: &mut Chance) {
         self.crash(CrashOutcome::Nothing, chance);
         if let Some((directory, disk)) = self.shelf.pop() {
@@ -214,7 +215,7 @@ impl Server {
 }
 
 impl Running {
-    /// As far as the disk goes on.
+    /// Performs the pending writes until the disk stops.
     fn write_on(&mut self) {
         if let Some(taking) = self.taking.take()
             && taking.writer.write(&taking.snapshot).is_err()
@@ -228,7 +229,7 @@ impl Running {
         }
     }
 
-    /// What comes now goes to another segment.
+    /// Starts a snapshot. Later proposals go to a new segment.
     pub(crate) fn begin_snapshot(&mut self) {
         self.log.before_snapshot();
         self.taking = Some(Taking {
@@ -250,14 +251,14 @@ impl Running {
         self.log.after_snapshot(taking.snapshot.zxid)
     }
 
-    /// What was asked of a leader that is gone.
+    /// Drops the requests that were sent to the previous leader.
     pub(crate) fn forget_asked(&mut self) {
         self.proposed.clear();
         self.asked.clear();
         self.parked.clear();
     }
 
-    /// Those whose time has come.
+    /// Takes the held responses whose zxid has been applied.
     pub(crate) fn take_parked(&mut self) -> Vec<Asked> {
         let applied = self.app.zxid;
         let due = self.parked.extract_if(.., |(zxid, _)| *zxid <= applied);

@@ -1,4 +1,4 @@
-//! Seed after seed: for as long as there is time, or until a mistake is found.
+//! Runs consecutive seeds until the time is up or a mutation is detected.
 
 use std::fmt::Debug;
 use std::str::FromStr;
@@ -9,8 +9,8 @@ pub(crate) fn from_environment<T: FromStr>(name: &str) -> Option<T> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// For `DOHLE_SIM_SECONDS`, in `DOHLE_SIM_THREADS` threads, each of which adds up what it sees. It begins with `DOHLE_SIM_SEED`, or
-/// with one that no earlier soak has come to.
+/// Runs seeds for `DOHLE_SIM_SECONDS` in `DOHLE_SIM_THREADS` threads, and returns each thread's totals. Starts at `DOHLE_SIM_SEED`, or at a
+/// seed that no earlier soak test has reached.
 pub(crate) fn soak<S: Default + Send>(run: impl Fn(u64, &mut S) + Sync) -> Vec<S> {
     let seconds = from_environment("DOHLE_SIM_SECONDS").unwrap_or(60);
     let first: u64 = from_environment("DOHLE_SIM_SEED")
@@ -38,7 +38,7 @@ pub(crate) fn soak<S: Default + Send>(run: impl Fn(u64, &mut S) + Sync) -> Vec<S
     })
 }
 
-/// The same where nothing but the seeds is counted.
+/// Like `soak`, but counts only the seeds.
 pub(crate) fn count(run: impl Fn(u64) -> Result<(), String> + Sync) {
     let threads = soak(|seed, seeds: &mut u64| {
         assert_eq!(run(seed), Ok(()), "seed {seed}");
@@ -47,8 +47,8 @@ pub(crate) fn count(run: impl Fn(u64) -> Result<(), String> + Sync) {
     println!("{} seeds, 0 failed", threads.iter().sum::<u64>());
 }
 
-/// A mistake is found by the check that says `by`, and that seed finds nothing without it. The one that found it last is tried first: a change
-/// of the world gives seeds another meaning, and then the next ones are tried.
+/// Finds a seed for which the mutation fails a check whose message contains `by`, and which passes without the mutation. Starts with the seed
+/// that last detected it, and tries the following ones if the simulation has changed.
 pub(crate) fn find<M: Copy + Debug + Default>(
     mutation: M,
     first: u64,

@@ -1,4 +1,4 @@
-//! What a run went through, in numbers.
+//! Statistics of a run.
 
 use std::fmt;
 
@@ -19,7 +19,7 @@ pub(crate) struct Stats {
     pub(crate) refusals: u64,
     pub(crate) damaged_files: u64,
     pub(crate) divergences: u64,
-    /// Of virtual time.
+    /// The elapsed virtual time.
     pub(crate) microseconds: u64,
 }
 

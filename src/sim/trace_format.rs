@@ -1,4 +1,4 @@
-//! What traces say of messages and writes: all but their payloads.
+//! Formats messages and writes for traces, without their payloads.
 
 use crate::network::Heard;
 use dohle_base::types::Zxid;
@@ -12,7 +12,6 @@ pub(crate) fn brief(heard: &Heard<Message>) -> String {
     }
 }
 
-/// Without payloads.
 pub(crate) fn brief_message(message: &Message) -> String {
     match message {
         Message::Propose(proposal) => format!("PROPOSE {:#x}", proposal.zxid),

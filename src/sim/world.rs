@@ -1,7 +1,7 @@
-//! A whole ensemble on one thread: what happens next is the earliest event, and of several at one time whichever chance has.
+//! The event loop of a simulated ensemble. It processes events in time order, and simultaneous events in random order.
 //!
-//! A step is one event: a message heard, a write done, a timer, a client's doing, a fault. Whatever a step makes a peer
-//! want is done before the next, each observation of it is told the history, and the first that breaks a property ends the run.
+//! Each step handles one event: a message, a completed write, a timer, a client action or a fault. All actions that a peer requests are
+//! performed before the next step. Observations go to the history, and the first violation ends the run.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -29,29 +29,29 @@ use dohle_zab::{Event as PeerEvent, Input, Message, Ready, Voter, Voters, Write}
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Event {
     Hear(Way),
-    /// The first of the writes of a life is done.
+    /// The oldest pending write of a process completes.
     Written(NodeId, u64),
     Timer(NodeId, u64),
-    /// Its pause is over.
+    /// A node's pause ends.
     Resume(NodeId),
     Start(NodeId),
     Connect(NodeId, NodeId),
     Client(usize),
-    /// A client's wish comes to a server.
+    /// A client's request reaches a node.
     Ask(NodeId, Asked),
-    /// For a learner that was promised one.
+    /// A snapshot for a waiting learner is ready.
     SnapshotTaken(NodeId, u64),
-    /// A snapshot of its own, begun before.
+    /// A node finishes writing its own snapshot.
     SnapshotWritten(NodeId, u64),
     Fault,
     Ambush(NodeId),
     Heal(NodeId, NodeId),
     LinkSpeed(NodeId, NodeId, u64),
     DiskSpeed(NodeId, u64),
-    /// A voter whose disk was lost is exchanged, a server becomes one, or is one no more.
+    /// Replaces a voter that has lost its disk, or adds or removes a voter.
     Reconfigure,
     FaultsEnd,
-    /// A server that was alone becomes one of several.
+    /// A single node becomes part of a larger ensemble.
     Grow,
     /// All voters lose their disks.
     Refound,
@@ -63,19 +63,19 @@ pub(crate) enum Event {
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) plan: Plan,
-    /// What is broken in every peer.
+    /// The deliberate bug in every peer.
     pub(crate) mutation: Mutation,
     pub(crate) chance: Chance,
     pub(crate) now: u64,
     events: BinaryHeap<Reverse<(u64, u64, u64)>>,
-    /// By the last number of the above.
+    /// Keyed by the last field of the entries in `events`.
     pending: BTreeMap<u64, Event>,
     next_event: u64,
     pub(crate) network: Network<Message>,
     /// Pairs that will try to connect.
     connecting: BTreeSet<(NodeId, NodeId)>,
     pub(crate) servers: BTreeMap<NodeId, Server>,
-    /// `ensemble.voters` of every server.
+    /// `ensemble.voters` of every node.
     pub(crate) configured: Voters,
     pub(crate) history: History,
     pub(crate) former: Former,
@@ -83,15 +83,15 @@ pub(crate) struct World {
     pub(crate) clients: Vec<Client>,
     pub(crate) next_request: u64,
     pub(crate) faults_over: bool,
-    /// Since when everybody has everything and everything asked is answered, and how many elections there had been.
+    /// When all nodes had caught up and all requests had responses, and the number of elections at that time.
     pub(crate) well_since: Option<(u64, u64)>,
-    /// And it stayed so.
+    /// Whether the ensemble then stayed stable.
     pub(crate) settled: bool,
     pub(crate) stats: Stats,
     trace: Option<Vec<String>>,
 }
 
-/// After the faults, in microseconds of virtual time: for everything to be well again.
+/// The time allowed for recovery after the faults end, in microseconds of virtual time.
 const PATIENCE: u64 = 120_000_000;
 
 impl World {
@@ -185,12 +185,12 @@ impl World {
         self.judge(observation)
     }
 
-    /// When something happens next.
+    /// The time of the next event.
     pub(crate) fn next_at(&self) -> Option<u64> {
         self.events.peek().map(|Reverse((at, ..))| *at)
     }
 
-    /// False when there is nothing more to do.
+    /// Returns false when the run is over.
     pub(crate) fn step(&mut self) -> Result<bool, Violation> {
         let Some(Reverse((at, _, number))) = self.events.pop() else {
             return violated(Property::Progress, "nothing happens any more");
@@ -265,7 +265,7 @@ impl World {
         self.servers[&node].tick(self.now)
     }
 
-    /// The process with this number of starts, unless it is over.
+    /// The node's process, if it is running and has this start count.
     fn life(&mut self, node: NodeId, life: u64) -> Option<&mut Running> {
         let server = self.server(node);
         server.running.as_mut().filter(|_| server.life == life)
@@ -328,7 +328,7 @@ impl World {
                 .then_some(self.now >= server.paused_until)
         };
         let (Some(a_hears), Some(b_hears)) = (up(&a), up(&b)) else {
-            // Whoever starts connects.
+            // A node that is down connects when it starts.
             return self.miss(a, b);
         };
         if self.network.is_open(a, b) {
@@ -352,12 +352,12 @@ impl World {
         Ok(())
     }
 
-    /// As soon as the drivers find out.
+    /// Schedules a connection after the drivers' usual short delay.
     pub(crate) fn connect_soon(&mut self, a: NodeId, b: NodeId) {
         self.connect_in(1_000, a, b);
     }
 
-    /// In so many microseconds at least.
+    /// Schedules a connection after at least `least` microseconds.
     fn connect_in(&mut self, least: u64, a: NodeId, b: NodeId) {
         let at = self.now + self.chance.between(least, least * 20);
         if self.connecting.insert((a.min(b), a.max(b))) {
@@ -368,7 +368,7 @@ impl World {
     fn hear(&mut self, way: Way) -> Result<(), Violation> {
         let Way { from, to, .. } = way;
         if self.servers[&to].is_busy(self.now) {
-            // It is woken up for it.
+            // The message is delivered when the node wakes up.
             return Ok(());
         }
         let Some(heard) = self.network.hear(way, self.now) else {
@@ -412,7 +412,7 @@ impl World {
         self.input(node, Input::Durable(persist.receipt))
     }
 
-    /// The first of what waits goes to the disk.
+    /// Starts the oldest pending write.
     fn write(&mut self, node: NodeId) {
         let (life, latency) = (self.servers[&node].life, self.servers[&node].disk_latency);
         let at = self.now + self.chance.latency(latency);
@@ -426,13 +426,13 @@ impl World {
             return Ok(());
         };
         match running.timer {
-            // Set again, for another time.
+            // The timer was rescheduled.
             Some(at) if at > now => return Ok(()),
             None => return Ok(()),
             Some(_) => running.timer = None,
         }
         if is_busy {
-            // It will have its turn when it goes on.
+            // The timer is handled when the node resumes.
             return Ok(());
         }
         self.input(node, Input::Tick)
@@ -444,7 +444,7 @@ impl World {
         let Some(deadline) = server.running.as_ref().map(|r| r.peer.next_deadline()) else {
             return;
         };
-        // A timer is seldom early.
+        // Timers fire with a small minimum delay.
         let at = server.time_of(deadline).max(now + 200);
         let life = server.life;
         let Some(running) = server.running.as_mut() else {
@@ -464,7 +464,7 @@ impl World {
         self.settle(node)
     }
 
-    /// Does all that the peer wants, until it wants nothing more.
+    /// Performs the peer's requested actions until there are none.
     pub(crate) fn settle(&mut self, node: NodeId) -> Result<(), Violation> {
         loop {
             self.judge_links_again(node);
@@ -580,7 +580,7 @@ impl World {
         Ok(())
     }
 
-    /// Now and then a fault comes at the worst moment.
+    /// Occasionally injects a fault at the most dangerous moment.
     fn maybe_ambush(&mut self, node: NodeId, writes: &[Write]) {
         let promises = writes
             .iter()
@@ -591,7 +591,7 @@ impl World {
         }
     }
 
-    /// What a leader appends in its own epoch, it broadcasts.
+    /// Records a leader's appends in its own epoch as broadcasts.
     fn observe_broadcasts(&mut self, node: NodeId, writes: &[Write]) -> Result<(), Violation> {
         self.stats.truncations += writes
             .iter()
@@ -643,7 +643,7 @@ impl World {
         self.input(node, Input::SnapshotTaken { zxid, body })
     }
 
-    /// To trim its log.
+    /// Starts a snapshot, so that the node can trim its log.
     pub(crate) fn take_snapshot(&mut self, node: NodeId) {
         let life = self.servers[&node].life;
         let at = self.now + self.chance.latency(10_000);
@@ -671,7 +671,7 @@ impl World {
     }
 }
 
-/// As bytes, and back.
+/// Encodes and decodes a message.
 fn over_the_wire(message: Message) -> Result<Message, Violation> {
     let mut bytes = BytesMut::new();
     codec::encode(&message, &mut bytes);
@@ -684,5 +684,5 @@ fn over_the_wire(message: Message) -> Result<Message, Violation> {
     }
 }
 
-/// An answer says nothing but when.
+/// Responses are empty, because only their timing matters.
 pub(crate) const NO_WORDS: Bytes = Bytes::new();

@@ -1,4 +1,4 @@
-//! The coordinator of each node, where it leads the partition: loaded some time after it was elected, gone with its reign.
+//! Each node's group coordinator. It loads some time after the node becomes the partition's leader, and is dropped when that leadership term ends.
 
 use super::mutation::Mutation;
 use super::patterns::{OTHER_TOPICS, in_another_dialect};
@@ -20,12 +20,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot::Receiver;
 
-/// In so many of a thousand moments a load is over.
+/// The probability per step, in permille, that loading completes.
 const LOADED_PERMILLE: u64 = 200;
-/// That all groups read.
+/// The topic that all groups consume.
 pub(super) const TOPIC: &str = "t";
 
-/// The topic as somebody knows it.
+/// One view of the topic's metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Topic {
     pub(super) id: TopicId,
@@ -126,7 +126,7 @@ impl Coordinators {
         }
     }
 
-    /// Groups that have become consumer groups stay what they are.
+    /// Prevents consumer groups from being downgraded to classic groups.
     pub(super) fn keep_consumer_groups(&mut self) {
         let name = "group.consumer.migration.policy";
         let set = self.config.set_static(name, "upgrade", Origin::File);
@@ -160,7 +160,7 @@ impl Coordinators {
         self.tell_of_topics();
     }
 
-    /// As if the node of each coordinator heard of both at once.
+    /// Deletes and recreates the topic. Each coordinator sees both changes at once.
     pub(super) fn make_topic_again(&mut self) {
         let Topic { id, partitions } = self.topic();
         let image = Arc::make_mut(&mut self.image);
@@ -185,7 +185,7 @@ impl Coordinators {
         reigns.filter_map(|reign| reign.shard.as_ref())
     }
 
-    /// Of how many groups a coordinator remembers what it has seen for them.
+    /// The number of groups for which a coordinator caches metadata.
     pub(super) fn remembered(&self) -> usize {
         let counts = self
             .shards()
@@ -193,7 +193,7 @@ impl Coordinators {
         counts.sum()
     }
 
-    /// What the coordinator of a node does by itself.
+    /// Runs the background work of a node's coordinator.
     pub(super) fn step(&mut self, cluster: &mut Cluster, at: usize) {
         let partition = cluster.nodes[at].partition.clone();
         let since = partition.as_ref().and_then(|one| one.reign().ok());
@@ -227,12 +227,12 @@ impl Coordinators {
         self.loads += 1;
     }
 
-    /// A process has ended, and nobody hears of it from itself.
+    /// Drops the coordinator of a crashed process, without any response to its clients.
     pub(super) fn died(&mut self, at: usize) {
         self.reigns[at] = None;
     }
 
-    /// Where the answer will be. Offsets of a topic that is gone are refused before they come here.
+    /// Submits a request and returns the receiver for its response. Offsets of a deleted topic are rejected before this point.
     pub(super) fn ask(
         &self,
         at: usize,

@@ -1,4 +1,4 @@
-//! What members were told: who owns what in which epoch, and which offsets are committed.
+//! Records and checks the responses to members: partition owners by epoch, and committed offsets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,21 +7,21 @@ use dohle_base::types::TopicId;
 
 type Group = Arc<str>;
 
-/// A partition of the topic that has this id.
+/// A topic id and partition index.
 pub(super) type Partition = (TopicId, i32);
 
 #[derive(Debug, Default)]
 pub(super) struct History {
     owners: BTreeMap<(Group, i32, i32), Arc<str>>,
-    /// The furthest that anybody in a group has wanted to commit.
+    /// The highest offset that any member has tried to commit.
     tried: BTreeMap<(Group, Partition), i64>,
-    /// At least so far every partition of a group is committed, as somebody was told.
+    /// The highest offset that was reported as committed.
     committed: BTreeMap<(Group, Partition), i64>,
     pub(super) commits: u64,
 }
 
 impl History {
-    /// A member was told to have a partition, as of an epoch.
+    /// Records that a member was assigned a partition in an epoch.
     pub(super) fn owns(
         &mut self,
         group: &Group,
@@ -43,7 +43,7 @@ impl History {
         self.committed.get(&key).copied().unwrap_or(-1)
     }
 
-    /// Somebody is about to.
+    /// Records a commit attempt.
     pub(super) fn commits(&mut self, group: &Group, partition: Partition, offset: i64) {
         let tried = self.tried.entry((Arc::clone(group), partition));
         let tried = tried.or_insert(-1);
@@ -57,7 +57,7 @@ impl History {
         self.commits += 1;
     }
 
-    /// A coordinator says what is committed; `before` was, when it was asked.
+    /// Checks a fetched offset. `before` is the offset that was committed when the request was sent.
     pub(super) fn fetched(
         &mut self,
         group: &Group,

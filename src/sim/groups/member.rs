@@ -1,7 +1,7 @@
-//! A member of a group, by either protocol: what it asks next, and what it makes of the answer.
+//! A simulated group member for either protocol, which creates requests and handles their responses.
 //!
-//! It behaves as clients do: it reads what it owns from where that was committed, commits how far it is, and has nothing any more as
-//! soon as it hears that it may not. One request is on its way at a time.
+//! Like a real client, it reads its partitions from their committed offsets, commits its position, and drops them as soon as they are revoked.
+//! It has one request in flight at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,34 +19,34 @@ use dohle_group::command::*;
 use dohle_group::consumer::{TopicPartitions, Visibility};
 use dohle_protocol::consumer_protocol::{decode_assignment, encode_assignment, subscription};
 
-/// What a static member says when it will be back (KIP-848).
+/// The member epoch with which a static member leaves temporarily (KIP-848).
 const BACK_SOON: i32 = -2;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Phase {
     Out,
-    /// In a classic group, and without an assignment yet. The leader knows everybody.
+    /// Joined a classic group, but has no assignment yet. The leader has the list of members.
     Joined(Vec<Arc<str>>),
     In,
-    /// It says goodbye, and another process takes its place.
+    /// Sending its leave request, after which another process replaces it.
     Leaving,
     Gone,
 }
 
-/// What a request was about, for who hears the answer.
+/// The context needed to handle a request's response.
 #[derive(Debug, Clone)]
 pub(super) enum About {
     Membership,
     Commit(TopicId, Vec<(i32, i64)>),
-    /// With what was committed of each partition before.
+    /// An offset fetch, with each partition's previously committed offset.
     Positions(TopicId, Vec<(i32, i64)>),
 }
 
-/// A subscription by a regular expression, as far as it is about the other topics than the one that all read.
+/// A subscription by regular expression. It tracks only the topics other than the shared one.
 #[derive(Debug)]
 pub(super) struct ByPattern {
     text: &'static str,
-    /// That it stands for, and that it does not.
+    /// The topics that the expression matches. The next field has those that it does not.
     pub(super) matched: BTreeSet<TopicId>,
     unmatched: BTreeSet<TopicId>,
     pub(super) owned: BTreeSet<TopicId>,
@@ -67,19 +67,19 @@ impl ByPattern {
 pub(super) struct Member {
     pub(super) group: Arc<str>,
     is_classic: bool,
-    /// Of a static member.
+    /// The instance id of a static member.
     instance: Option<Arc<str>>,
     topic: Topic,
     pub(super) by_pattern: Option<ByPattern>,
-    /// As the leader of a classic group: how many partitions it deals out; 0 where it goes by what the leader before it has dealt out.
+    /// For the leader of a classic group, the number of partitions to assign. 0 keeps the previous leader's assignment.
     deals: Option<i32>,
     id: Arc<str>,
-    /// Or its generation.
+    /// The member epoch, or the generation in a classic group.
     epoch: i32,
     phase: Phase,
-    /// It says all about itself, for it does not know what was heard of the last time.
+    /// Send all fields in the next heartbeat, because the previous one may have been lost.
     says_all: bool,
-    /// How far it has read each partition, once it knows where to begin.
+    /// The position in each owned partition, once it is known.
     owned: BTreeMap<i32, Option<i64>>,
 }
 
@@ -103,13 +103,13 @@ impl Member {
         }
     }
 
-    /// Whoever has the same name later takes its place.
+    /// Makes the member static. A later member with the same instance id replaces it.
     pub(super) fn named(mut self, instance: &str) -> Self {
         self.instance = Some(instance.into());
         self
     }
 
-    /// Of the consumer protocol, where the coordinator looks it up.
+    /// Subscribes by a regular expression, which the coordinator resolves. Requires the consumer protocol.
     pub(super) fn subscribed_by(mut self, pattern: Pattern, coordinators: &Coordinators) -> Self {
         let matched = coordinators.ids_of(pattern.topics);
         self.by_pattern = Some(ByPattern {
@@ -125,7 +125,7 @@ impl Member {
         self.topic
     }
 
-    /// It will be back, by either protocol; or it is gone without a word.
+    /// A static member of a consumer group announces that it will return. Any other member disappears silently.
     pub(super) fn leaves(&mut self) {
         let says_so = self.instance.is_some() && !self.is_classic && self.phase == Phase::In;
         self.phase = if says_so { Phase::Leaving } else { Phase::Gone };
@@ -135,7 +135,7 @@ impl Member {
         self.phase == Phase::Gone
     }
 
-    /// It looks at the metadata. Nothing that it had of another topic counts.
+    /// Updates the member's metadata, and discards its state if the topic was recreated.
     pub(super) fn sees(&mut self, topic: Topic) {
         let before = std::mem::replace(&mut self.topic, topic);
         if before.id != topic.id {
@@ -149,7 +149,7 @@ impl Member {
         }
     }
 
-    /// What it has; nothing as long as it does not know where to begin.
+    /// The owned partitions whose starting position is known.
     pub(super) fn reads(&self) -> impl Iterator<Item = i32> {
         let owned = self.owned.iter();
         owned.filter_map(|(partition, position)| position.map(|_| *partition))
@@ -161,7 +161,7 @@ impl Member {
             .deals
             .is_none_or(|count| count == self.topic.partitions);
         if !has_dealt && self.phase == Phase::In {
-            // Whoever leads looks out for new partitions.
+            // The group leader rejoins when partitions are added.
             self.phase = Phase::Out;
         }
         let unknown = self.owned.iter().filter(|(_, position)| position.is_none());
@@ -216,7 +216,7 @@ impl Member {
         })
     }
 
-    /// The leader deals out the partitions in turn.
+    /// Builds a SyncGroup request. The leader assigns the partitions round-robin.
     fn sync(&self, members: &[Arc<str>]) -> Request {
         let assignments = members.iter().enumerate().map(|(at, member)| {
             let dealt = (0..self.deals.unwrap_or(0)).skip(at);
@@ -310,7 +310,7 @@ impl Member {
         })
     }
 
-    /// No answer will come.
+    /// Handles a lost response.
     pub(super) fn hears_nothing(&mut self) {
         self.says_all = true;
         if self.phase == Phase::Leaving {
@@ -318,7 +318,8 @@ impl Member {
         }
     }
 
-    /// `is_replica`: whoever answers has a replica of the partition. False when another one is to be looked for.
+    /// Handles a response. `is_replica` is whether the responding node has a replica of the partition. Returns false if the member must find
+    /// another coordinator.
     pub(super) fn hear(
         &mut self,
         about: About,
@@ -385,7 +386,7 @@ impl Member {
                 if let About::Positions(topic, before) = about
                     && fetch.error == ErrorCode::None
                 {
-                    // It is about the topic that has the name now.
+                    // Ignore the response if the topic has since been recreated.
                     if topic == self.topic.id {
                         self.begins(fetch, &before, is_replica, history)?;
                     }
@@ -424,7 +425,7 @@ impl Member {
         history: &mut History,
     ) -> Result<(), String> {
         let before = std::mem::take(&mut self.owned);
-        // A static member that comes back goes on where it was.
+        // A returning static member keeps its identity.
         let who = self.instance.as_ref().unwrap_or(&self.id);
         for partition in partitions {
             history.owns(&self.group, self.epoch, partition, who)?;
@@ -474,7 +475,7 @@ impl Member {
                 }
                 true
             }
-            // Its next heartbeat tells it of its epoch.
+            // The next heartbeat updates the member's epoch.
             ErrorCode::StaleMemberEpoch => true,
             _ => false,
         }

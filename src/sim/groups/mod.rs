@@ -1,13 +1,15 @@
-//! Groups of both protocols whose coordinator dies and moves, in one thread, out of one seed: the real coordinator with its driver, its
-//! records in a partition of the simulation of replication (`replication`).
+//! A deterministic, single-threaded simulation of classic and consumer groups whose coordinator crashes and moves. It runs the real coordinator
+//! and its driver, on a partition of the `replication` simulation.
 //!
-//! Members join, read, commit, die and are taken to be dead while their requests are still on their way. Static members come back by either
-//! protocol. Some subscribe by regular expressions (`patterns`). The topic gets partitions, and is deleted and made again.
-//! `history` sees that no partition has two owners in one epoch, and that no committed offset is lost or goes back. In the end every partition has an owner.
-//! `mutation` puts in mistakes, and each is found, by chance in `runs` or step by step in `scenarios`. `streams` does the like for a streams group.
+//! Members join, read, commit and crash, and their sessions may expire while their requests are in flight. Static members return with either
+//! protocol. Some members subscribe by regular expression (`patterns`). The topic gains partitions, and is deleted and recreated.
 //!
-//! A coordinator answers by its lease alone: whoever is paused for longer is silent before another takes over. Only what one answers whose replica was
-//! moved away, and who has not heard of it, counts for nothing: it can commit nothing, but may show an offset of before.
+//! `history` checks that no partition has two owners in one epoch, and that no committed offset is lost or moves backward. At the end, every
+//! partition must have an owner. Each bug in `mutation` must be detected, by a random run in `runs` or a scripted one in `scenarios`. `streams`
+//! simulates a streams group in the same way.
+//!
+//! A coordinator relies only on its lease, so one that is paused for longer stops responding before another takes over. The checks exempt only
+//! a coordinator that has not learned that its replica was moved away. It cannot commit anything, but may return a stale offset.
 
 mod coordinator;
 mod history;

@@ -1,33 +1,33 @@
-//! Mistakes that brokers have been shipped with, to see that the simulation finds them.
+//! Bugs that brokers have shipped with, which the simulation must detect.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Mutation {
     #[default]
     None,
-    /// Answers leave before their records are committed.
+    /// Responses are sent before their records are committed.
     AnswerBeforeCommit,
-    /// A new coordinator answers before it has loaded what there is.
+    /// A new coordinator responds before it has finished loading.
     AnswerBeforeLoad,
-    /// It takes all that it has loaded to be committed.
+    /// A new coordinator treats everything that it has loaded as committed.
     BelieveTheEnd,
-    /// A coordinator answers as long as it has not heard of another one.
+    /// A coordinator keeps responding until it learns of its successor.
     AnswerWithoutLease,
-    /// Offsets are kept by the name of their topic, whichever one that was.
+    /// Offsets are stored by topic name, without the topic id.
     CommitByName,
-    /// New partitions are looked for when a consumer is heard of, and never where all members speak the classic protocol.
+    /// Only consumer protocol heartbeats trigger the check for new partitions, so it never runs if all members use the classic protocol.
     LookForConsumersAlone,
-    /// What is remembered of a group is not looked through when that is gone.
+    /// A group's cached metadata is not removed when the group is deleted.
     RememberForEver,
-    /// Regular expressions are read as the `regex` crate reads them.
+    /// Regular expressions use the `regex` crate's dialect.
     ReadAnotherDialect,
-    /// A thread that was told to give a task back is taken to have done so when it is heard of next.
+    /// A revoked task counts as released at the thread's next heartbeat, even if the thread still has it.
     GiveAwayWhatIsHeld,
     /// The marker for an unknown changelog end offset is treated as an offset.
     UnknownEndIsLag,
 }
 
 impl Mutation {
-    /// Those that chance finds.
+    /// The mutations that random runs detect.
     pub(super) const FOUND_BY_CHANCE: [Mutation; 2] =
         [Mutation::AnswerBeforeCommit, Mutation::AnswerBeforeLoad];
 }

@@ -1,4 +1,4 @@
-//! The regular expressions that members subscribe by, and the topics that each stands for in RE2/J.
+//! The regular expressions that members subscribe with, and the topics that each matches in RE2/J.
 
 use std::sync::Arc;
 
@@ -6,13 +6,13 @@ use regex::RegexBuilder;
 
 use super::coordinator::TOPIC;
 
-/// Beside the one that all groups read, each with one partition.
+/// The topics other than the shared one. Each has one partition.
 pub(super) const OTHER_TOPICS: [&str; 5] = ["a", "aaa", "b", "A1", "orders"];
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pattern {
     pub(super) text: &'static str,
-    /// Of the other topics. Each stands for the one that all read, too.
+    /// The matching topics in `OTHER_TOPICS`. Every pattern also matches the shared topic.
     pub(super) topics: &'static [&'static str],
 }
 
@@ -20,21 +20,21 @@ const fn pattern(text: &'static str, topics: &'static [&'static str]) -> Pattern
     Pattern { text, topics }
 }
 
-/// Other dialects refuse each of them, or take it for something else.
+/// Patterns that other dialects reject or interpret differently.
 pub(super) const PATTERNS: [Pattern; 6] = [
     pattern(r"t|\w{3,30}", &["aaa", "orders"]),
-    // A brace that begins no repetition is itself.
+    // A brace that does not start a repetition is a literal.
     pattern(r"t|x{|b", &["b"]),
     pattern(r"t|a{,3}", &[]),
     // In octal.
     pattern(r"\164|\141", &["a"]),
-    // Classes have no intersections.
+    // RE2/J has no character class intersection.
     pattern(r"[t&&b]", &["b"]),
-    // Words have no beginnings.
+    // RE2/J has no start-of-word assertion.
     pattern(r"(?i)T|a\d|\<b", &["A1"]),
 ];
 
-/// An expression that stands for what the `regex` crate takes this one for, and is none where that refuses it.
+/// Returns an expression that matches what `text` matches in the `regex` crate, or an invalid one if that crate rejects `text`.
 pub(super) fn in_another_dialect(text: &str) -> Arc<str> {
     let mut builder = RegexBuilder::new(&format!(r"\A(?:{text})\z"));
     let Ok(regex) = builder.size_limit(1 << 20).build() else {

@@ -1,4 +1,4 @@
-//! Some seeds in every test run, one by its number, as many as there is time for; and each mistake that must be found.
+//! Test entry points: a few seeds for every test run, replay of one seed, a timed soak test, and the mutation checks.
 
 use super::mutation::Mutation;
 use super::world::World;

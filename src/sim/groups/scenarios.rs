@@ -1,4 +1,4 @@
-//! What chance hardly ever comes upon, step by step.
+//! Scripted scenarios that random runs rarely produce.
 
 use super::coordinator::{Coordinators, TOPIC};
 use super::history::History;
@@ -17,7 +17,7 @@ use dohle_group::command::*;
 
 const PARTITIONS: i32 = 4;
 
-/// A calm cluster whose first node coordinates the group `g`.
+/// A cluster without faults, whose first node coordinates the group `g`.
 struct Scene {
     cluster: Cluster,
     coordinators: Coordinators,
@@ -44,7 +44,7 @@ impl Scene {
         self.coordinators.topic().id
     }
 
-    /// The answer of a node's coordinator, if it gives one at once.
+    /// Sends a request to a node's coordinator, and returns the response if it is immediate.
     fn ask(&mut self, node: usize, request: Request) -> Option<Reply> {
         for _ in 0..100 {
             self.coordinators.step(&mut self.cluster, node - 1);
@@ -56,7 +56,7 @@ impl Scene {
         panic!("node {node} does not load");
     }
 
-    /// Of a consumer that is in no group's generation. It is not committed yet.
+    /// Sends an offset commit from a consumer that is not a group member. Its record is not replicated yet.
     fn commits(&mut self, node: usize, offset: i64) {
         let topic_id = self.topic();
         self.history.commits(&"g".into(), (topic_id, 0), offset);
@@ -81,7 +81,7 @@ impl Scene {
         assert_eq!(self.ask(node, request), None);
     }
 
-    /// What a node says to be committed, if it says anything, is so.
+    /// Fetches the committed offset from a node, and checks it if the node responds.
     fn fetches(&mut self, node: usize) -> Result<Option<i64>, String> {
         let request = Request::OffsetFetch(OffsetFetch {
             group_id: "g".into(),
@@ -105,7 +105,7 @@ impl Scene {
         }
     }
 
-    /// A moment in which all that is written becomes committed.
+    /// Advances time, and commits all written records.
     fn passes(&mut self, ms: u64) {
         self.cluster.pass(ms);
         self.cluster.renew_lease(0);
@@ -114,12 +114,12 @@ impl Scene {
         self.coordinators.step(&mut self.cluster, 0);
     }
 
-    /// A member and its coordinator go on until it is so.
+    /// Runs a member and its coordinator until `is_so` holds.
     fn goes_on(&mut self, member: &mut Member, is_so: impl Fn(&Member) -> bool) -> bool {
         self.comes_to(member, is_so).unwrap()
     }
 
-    /// The same, where what it is told may be wrong.
+    /// Like `goes_on`, but returns a violation instead of panicking.
     fn comes_to(
         &mut self,
         member: &mut Member,
@@ -151,7 +151,7 @@ fn reads(partitions: i32) -> impl Fn(&Member) -> bool {
     move |member| member.reads().count() == partitions as usize
 }
 
-/// A coordinator dies before its last commit is on all replicas, and so does the next one, which has it.
+/// A coordinator crashes before its last commit is fully replicated. Its successor has the commit, and also crashes.
 fn two_coordinators_die(scene: &mut Scene) -> Result<(), String> {
     scene.commits(1, 5);
     scene.cluster.copies(2);
@@ -166,7 +166,7 @@ fn two_coordinators_die(scene: &mut Scene) -> Result<(), String> {
     Ok(())
 }
 
-/// A coordinator stands still for longer than its session, and wakes up when somebody has committed at the next one.
+/// A coordinator is paused for longer than its session, and resumes after a member has committed at its successor.
 fn a_coordinator_was_paused(scene: &mut Scene) -> Result<(), String> {
     scene.cluster.renew_lease(0);
     scene.commits(1, 10);
@@ -183,7 +183,7 @@ fn a_coordinator_was_paused(scene: &mut Scene) -> Result<(), String> {
     scene.fetches(1).map(|_| ())
 }
 
-/// The topic is another one by the time that somebody coordinates the group again.
+/// The topic is recreated while the group has no coordinator.
 fn a_topic_is_made_again(scene: &mut Scene) -> Result<(), String> {
     scene.commits(1, 10);
     (2..=3).for_each(|follower| scene.cluster.copies(follower));
@@ -198,7 +198,7 @@ fn a_topic_is_made_again(scene: &mut Scene) -> Result<(), String> {
     Ok(())
 }
 
-/// The only member of a group comes back by the classic protocol, and the topic gets another partition.
+/// A group's only member returns with the classic protocol, and the topic gains a partition.
 fn a_static_member_comes_back(scene: &mut Scene) -> Result<(), String> {
     scene.coordinators.keep_consumer_groups();
     let topic = scene.coordinators.topic();
@@ -215,12 +215,12 @@ fn a_static_member_comes_back(scene: &mut Scene) -> Result<(), String> {
     }
 }
 
-/// Nothing is left of a group that is deleted.
+/// A deleted group leaves no state behind.
 fn a_group_is_deleted(scene: &mut Scene) -> Result<(), String> {
     let mut member = Member::new(1, "g", false, scene.coordinators.topic());
     assert!(scene.goes_on(&mut member, reads(PARTITIONS)));
     assert_eq!(scene.coordinators.remembered(), 1);
-    // Nobody hears of it any more.
+    // Let the member's session expire.
     (0..=SESSION_MS / 50).for_each(|_| scene.passes(50));
     scene.ask(1, Request::DeleteGroups(vec!["g".into()]));
     (0..40).for_each(|_| scene.passes(50));
@@ -230,7 +230,7 @@ fn a_group_is_deleted(scene: &mut Scene) -> Result<(), String> {
     }
 }
 
-/// The only member of a group gets the topics that its expression stands for, and no others.
+/// A group's only member is assigned exactly the topics that its expression matches.
 fn a_member_subscribes_by(scene: &mut Scene, pattern: Pattern) -> Result<(), String> {
     let member = Member::new(1, "g", false, scene.coordinators.topic());
     let mut member = member.subscribed_by(pattern, &scene.coordinators);

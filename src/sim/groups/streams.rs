@@ -1,7 +1,8 @@
-//! A streams group whose coordinator dies and moves: threads join, commit for their tasks, take their time to close them, lose answers and fall silent.
+//! Simulates a streams group whose coordinator crashes and moves. Threads join, commit offsets for their tasks, close tasks slowly, lose
+//! responses and fall silent.
 //!
-//! No task is given to two threads in one epoch, nor to the next thread while the one before runs it and cannot have been expelled. Once a task has gone
-//! to the next thread, no commit of the one before is taken. In the end every task has one owner.
+//! No task may be assigned to two threads in one epoch, or to a new thread while the previous owner still runs it and cannot have been
+//! expelled. Once a task has moved, the previous owner's commits must be rejected. At the end, every task has one owner.
 //!
 //! The stateful variant has several subtopologies, with ids on both sides of 10, whose internal topics the classic protocol has created. Its
 //! threads do not know the end offsets of their warm-up tasks. In the end, the tasks must also be balanced.
@@ -50,12 +51,12 @@ struct Thread {
     id: u64,
     epoch: i32,
     owned: BTreeSet<i32>,
-    /// What it is to have. It has the rest until it has closed that.
+    /// The assigned tasks. The thread keeps any other task until it has closed it.
     assigned: BTreeSet<i32>,
     warming: BTreeSet<i32>,
-    /// Neither its session nor its time to give tasks back can have ended before.
+    /// Neither the thread's session timeout nor its rebalance timeout can expire before this time.
     sure_until: u64,
-    /// How much of the metadata.
+    /// The metadata version that this thread knows.
     knows: usize,
     silent_until: u64,
     call: Option<Call>,
@@ -64,9 +65,9 @@ struct Thread {
 #[derive(Debug)]
 struct Call {
     since: u64,
-    /// It commits for a task that was known to be another's by then.
+    /// Whether the call commits for a task that was already known to belong to another thread.
     is_late: bool,
-    /// What the thread had when it asked. The coordinator does not know what it has closed since.
+    /// The thread's tasks when it sent the request. The coordinator does not know which it has closed since.
     owned: BTreeSet<i32>,
     warming: BTreeSet<i32>,
     reply: Receiver<Reply>,
@@ -77,7 +78,7 @@ struct World {
     coordinators: Coordinators,
     threads: Vec<Thread>,
     born: u64,
-    /// Who was told to have a task in an epoch.
+    /// The thread that was assigned each task in each epoch.
     owners: BTreeMap<(i32, i32), u64>,
     late_commits: u64,
     is_stateful: bool,
@@ -399,7 +400,7 @@ fn stateful_tasks_are_balanced_although_their_lag_is_unknown() {
     soak::find(Mutation::UnknownEndIsLag, 1, "not balanced", play_stateful);
 }
 
-/// A thread closes a task while its heartbeat is under way, falls silent, and is expelled for that task.
+/// A thread closes a task while its heartbeat is in flight, falls silent, and is expelled for not releasing that task.
 #[test]
 fn a_task_counts_as_given_back_when_the_coordinator_hears_of_it() {
     assert_eq!(play(7_000_050, Mutation::None), Ok(()));

@@ -1,4 +1,4 @@
-//! The cluster with its coordinators and the members of its groups.
+//! The simulated cluster, with its coordinators and group members.
 
 use std::collections::BTreeMap;
 
@@ -17,24 +17,24 @@ use dohle_base::types::NodeId;
 use dohle_controller::testing::{cluster_of, make, topic};
 use dohle_group::command::{Reply, Request};
 
-/// At first, and at most.
+/// The initial and the maximum partition count.
 const PARTITIONS: (i32, i32) = (5, 8);
 pub(super) const SESSION_MS: i32 = 1_500;
-/// Of how many steps the topic gets another partition in one, and is made again in another.
+/// On average, the topic gains a partition once in this many steps, and is recreated equally often.
 const TOPIC_STAYS: u64 = 6_000;
 
-/// What a member speaks.
+/// A member's protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Speaks {
     Classic,
     Consumer,
-    /// The same, and it subscribes by any of the regular expressions.
+    /// The consumer protocol, with a subscription by one of the regular expressions.
     Pattern,
-    /// One or the other. It is a static member, and may change its mind when it comes back.
+    /// A static member that may switch protocols when it returns.
     Either,
 }
 
-/// By their groups: one is a group of consumers as long as one of those is in it.
+/// Each member's group and protocol. A group is a consumer group while any member uses the consumer protocol.
 const MEMBERS: [(&str, Speaks); 14] = [
     ("classic", Speaks::Classic),
     ("classic", Speaks::Classic),
@@ -52,13 +52,13 @@ const MEMBERS: [(&str, Speaks); 14] = [
     ("pattern", Speaks::Pattern),
 ];
 const GROUPS: usize = 5;
-/// Whoever waits longer asks again; who joins waits for the others.
+/// The request timeout. It is long because a join waits for the other members.
 const PATIENCE_MS: u64 = SESSION_MS as u64 * 3;
 
 enum State {
-    /// Until then nothing of it arrives.
+    /// The request is in flight until the given time.
     OnItsWay(u64, Request),
-    /// Whether by a node that has a replica of the partition.
+    /// The flag is whether the receiving node has a replica of the partition.
     Asked(bool, Receiver<Reply>),
 }
 
@@ -72,7 +72,7 @@ struct Call {
 
 struct Client {
     member: Member,
-    /// How much of the metadata.
+    /// The metadata version that this client knows.
     knows: usize,
     call: Option<Call>,
 }
@@ -83,7 +83,7 @@ pub(super) struct World {
     pub(super) history: History,
     clients: Vec<Client>,
     born: u64,
-    /// How often the topic was made again, or got another partition.
+    /// How often the topic was recreated or gained a partition.
     pub(super) topics: u64,
 }
 
@@ -175,7 +175,7 @@ impl World {
             && self.are_patterns_served()
     }
 
-    /// Whether every other topic that somebody's expression stands for is read by one member.
+    /// Whether one member reads each of the other topics that a subscription matches.
     fn are_patterns_served(&self) -> bool {
         let members = self.clients.iter().map(|client| &client.member);
         let all = members.filter_map(|member| member.by_pattern.as_ref());
@@ -202,7 +202,7 @@ impl World {
             self.clients[at].member.leaves();
         }
         if self.clients[at].member.is_gone() {
-            // Another one of the same kind comes.
+            // Replace the member with a new one of the same kind.
             self.clients[at] = self.client(at);
         }
         let client = &mut self.clients[at];

@@ -1,4 +1,4 @@
-//! Broken histories: each is refused under the name of what it breaks, and by nothing before its last observation.
+//! Invalid histories. Each must be rejected at its last observation, with the property that it violates.
 
 use super::*;
 
@@ -48,7 +48,7 @@ fn state(of: &[(Zxid, u8)]) -> StateDigest {
     of.iter().fold(0, after)
 }
 
-/// Everything but the last is fine.
+/// Checks that only the last observation is rejected, and returns the violated property.
 fn refused(observations: &[Observation]) -> Property {
     let mut history = History::default();
     let (last, before) = observations.split_last().unwrap();
@@ -58,7 +58,7 @@ fn refused(observations: &[Observation]) -> Property {
     history.observe(*last).unwrap_err().property
 }
 
-/// Node 1 leads epoch 1 and delivers two proposals, node 2 the first of them.
+/// Node 1 leads epoch 1 and delivers two proposals. Node 2 delivers the first of them.
 fn beginning() -> Vec<Observation> {
     vec![
         started(1),
@@ -89,12 +89,12 @@ fn a_whole_history() {
             node: NodeId(3),
             floor,
         },
-        // Node 2 takes over: the third proposal was lost on the way to it.
+        // Node 2 takes over without having received the third proposal.
         delivered(2, z(1, 2), 2),
         established(2, 2),
         broadcast(2, z(2, 1), 4),
         delivered(2, z(2, 1), 4),
-        // Node 3 comes late and takes a snapshot; node 1 starts again and is told everything.
+        // Node 3 joins late and installs a snapshot. Node 1 restarts and catches up.
         Observation::Restored {
             node: NodeId(3),
             zxid: z(1, 2),

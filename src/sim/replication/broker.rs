@@ -1,5 +1,5 @@
-//! A node's process in one of its lives, as far as it has to do with logs: the real log directories with their journals, checkpoints and
-//! recovery, and the real table of partitions that acts on committed metadata. What has threads there is done by hand here.
+//! The storage side of one node process: the real log directories with their journals, checkpoints and recovery, and the real partition table
+//! that applies committed metadata. The simulation calls the background work directly instead of using threads.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use dohle_runtime::storage::directory_assignments::NotAssigned;
 use dohle_runtime::storage::flusher::manual::FlusherByHand;
 use dohle_runtime::storage::replica_mover::MoveContext;
 
-/// Of each of the two files: a few dozen flushes.
+/// The size of each of the two journal files, enough for a few dozen flushes.
 const JOURNAL_BYTES: u64 = 8 << 10;
 
 pub(super) struct SimBroker {
@@ -31,7 +31,7 @@ pub(super) struct SimBroker {
 }
 
 impl SimBroker {
-    /// Recovers what the disk has, and takes up all that is committed. `look` sees each log as it was found.
+    /// Recovers the logs and applies the committed metadata. `look` is called with each log as it was recovered.
     pub(super) fn start(
         (disk, dirs): (&SimDisk, &[PathBuf]),
         me: NodeId,
@@ -81,7 +81,7 @@ impl SimBroker {
         self.flushers.iter_mut().for_each(FlusherByHand::round);
     }
 
-    /// One of the things that nobody waits for.
+    /// Runs one of the background tasks.
     pub(super) fn upkeep(&self, which: u64, now: TimestampMs) {
         let checkpoint = CheckpointKind::ALL.get(which as usize);
         match checkpoint {
@@ -93,7 +93,7 @@ impl SimBroker {
         }
     }
 
-    /// One step of a move between two directories, if there is one. `is_assigned` says whether the controller knows where it goes.
+    /// Advances a move between log directories, if any. `is_assigned` returns whether the controller knows the target directory.
     pub(super) fn step_move(&self, now: TimestampMs, is_assigned: impl Fn(DirectoryId) -> bool) {
         let assign = |assignment: DirectoryAssignment| {
             if is_assigned(assignment.directory) {
@@ -117,13 +117,13 @@ impl SimBroker {
         &self.partitions
     }
 
-    /// The whole of a clean stop but its beginning, where the others take over.
+    /// Performs a clean shutdown, without the initial leadership handover.
     pub(super) fn stop(&self, epoch: Option<Zxid>) {
         close_logs(&self.partitions, epoch);
     }
 }
 
-/// Checkpoints go by names alone, as they did.
+/// For a mutation: rewrites the checkpoints so that they identify logs only by name.
 pub(super) fn forget_numbers(disk: &SimDisk, dir: &Path) {
     let files = disk.list(dir).unwrap().into_iter();
     for file in files.filter(|file| file.name.ends_with("-offset-checkpoint")) {
@@ -148,14 +148,14 @@ pub(super) fn remove_logs(disk: &SimDisk, dir: &Path) {
     }
 }
 
-/// What somebody keeps beside the logs, under a name like one of theirs.
+/// An unrelated file in a directory that is named like a log.
 const ALBUM: &str = "photos-2024/1.jpg";
 
 pub(super) fn has_album(disk: &SimDisk, dir: &Path) -> bool {
     disk.exists(&dir.join(ALBUM))
 }
 
-/// Whatever is called like a log and is none goes, as it did.
+/// For a mutation: deletes directories that are named like logs but are not logs.
 pub(super) fn delete_strangers(disk: &SimDisk, dir: &Path) {
     let folders = disk.list(dir).unwrap().into_iter();
     for name in folders.filter(|entry| entry.is_dir).map(|entry| entry.name) {
@@ -168,7 +168,7 @@ pub(super) fn delete_strangers(disk: &SimDisk, dir: &Path) {
     }
 }
 
-/// A directory without logs that has its identity already. Somebody keeps an album in it.
+/// Formats an empty log directory with the given identity, and adds the unrelated `ALBUM` file.
 pub(super) fn format(disk: &SimDisk, dir: &Path, me: NodeId, cluster: &str, id: DirectoryId) {
     disk.create_dir_all(dir).unwrap();
     let id = TopicId(id.0);

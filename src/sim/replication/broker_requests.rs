@@ -1,7 +1,7 @@
-//! What one broker asks of the one that leads the partition, as a transaction's marker is: one request at a time.
+//! Requests from a broker to the partition's leader, such as transaction markers, one at a time.
 //!
-//! Who stands still answers when it goes on, and a machine without power never does. Nobody waits for a server that it knows to be replaced,
-//! and nobody gives up on one that is there.
+//! A paused node responds when it resumes, and a node without power never does. A sender must not wait for a leader that it knows was replaced,
+//! or abandon a request to a live one.
 
 use super::cluster::Cluster;
 use super::mutation::Mutation;
@@ -11,10 +11,10 @@ use dohle_controller::request_target::{Addressee, LOOK_EVERY_MS};
 
 /// `request.timeout.ms`
 const TIMEOUT_MS: u64 = 30_000;
-/// A client waits no longer than this for a broker that knows of the next leader.
+/// The longest that a broker may keep a client waiting after it learns of the next leader.
 const TOLERATED_MS: u64 = 250;
 
-/// A node, and how often it had died.
+/// A node's index and crash count.
 type Process = (usize, u64);
 
 #[derive(Debug)]
@@ -22,19 +22,19 @@ struct Errand {
     from: Process,
     to: Process,
     addressee: Addressee,
-    /// How much of the metadata was known when it was sent, and when that was.
+    /// The sender's metadata version and the time at which it sent the request.
     sent: (usize, u64),
     next_look: u64,
-    /// Since when its sender has known that nobody will answer.
+    /// When the sender learned that no response will come.
     in_vain_since: Option<u64>,
 }
 
 #[derive(Debug)]
 pub(super) struct Errands {
-    /// Of their own: they change nothing in the cluster.
+    /// A separate generator, so that these requests do not affect the cluster's run.
     chance: Chance,
     under_way: Option<Errand>,
-    /// How many were given up for the next leader.
+    /// The number of requests that were abandoned in favor of the next leader.
     pub(super) redirected: u64,
 }
 
@@ -90,7 +90,7 @@ impl Errands {
 }
 
 impl Errand {
-    /// Whether its sender goes on waiting.
+    /// Whether the sender keeps waiting.
     fn waits_on(&mut self, cluster: &Cluster) -> Result<bool, String> {
         let (now, (from, _), (to, _)) = (cluster.now, self.from, self.to);
         let (sender, asked) = (cluster.nodes[from].id, cluster.nodes[to].id);

@@ -1,5 +1,4 @@
-//! The way of idempotent producers to their leader: connections that keep the order, break, and may still deliver what was
-//! sent over them long before.
+//! The connections from idempotent producers to their leader. They preserve order and can break, and a broken one may deliver its batches much later.
 
 use std::collections::VecDeque;
 
@@ -15,18 +14,18 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, TopicId};
 use dohle_runtime::replicas::partition::CommitOutcome;
 
-/// Broken connections whose last batches may still arrive.
+/// The maximum number of broken connections whose last batches may still arrive.
 const MOST_STRAYS: usize = 8;
 
 #[derive(Debug)]
 struct Answer {
-    /// In which the batch was taken.
+    /// The leadership term in which the batch was appended.
     reign: LeaderEpoch,
     offset: i64,
     commit: Option<Receiver<CommitOutcome>>,
 }
 
-/// To one node in one of its lives.
+/// A connection to one process of a node.
 #[derive(Debug)]
 struct Connection {
     topic: TopicId,
@@ -39,9 +38,9 @@ struct Connection {
 #[derive(Debug)]
 pub(super) struct Client {
     producer: Producer,
-    /// That it writes to.
+    /// The topic that the producer writes to.
     topic: TopicId,
-    /// How much of the metadata.
+    /// The metadata version that this client knows.
     knows: usize,
     connection: Option<Connection>,
     strays: Vec<Connection>,
@@ -94,7 +93,7 @@ impl Client {
                 return;
             }
             if std::mem::replace(&mut self.topic, *topic) != *topic {
-                // Nobody has what was written to the one before.
+                // Everything written to the previous topic is gone.
                 self.producer.gives_up();
             }
             let to = state.leader.0 as usize - 1;
@@ -163,8 +162,8 @@ impl Client {
                 self.break_off();
                 Ok(())
             }
-            // Of the batches before its last one a producer's log may know nothing after a start, as Kafka's: what is written down of a
-            // producer is its last one alone. So one that is there and was not acknowledged is refused.
+            // As in Kafka, a snapshot stores only each producer's last batch. So after a restart, the log may reject the retry of an earlier
+            // batch that it has stored but not acknowledged.
             Err(ErrorCode::OutOfOrderSequenceNumber)
                 if history.is_lossy(self.topic)
                     || cluster.nodes[connection.to].has(self.producer.waits_for()) =>
@@ -185,7 +184,7 @@ impl Client {
     }
 }
 
-/// The next batch reaches its node, if that is still alive.
+/// Delivers the next batch, if its node is still running.
 fn deliver(connection: Option<&mut Connection>, cluster: &mut Cluster) {
     let Some(connection) = connection else { return };
     let node = &cluster.nodes[connection.to];

@@ -1,7 +1,6 @@
-//! A cluster around one replicated partition: its nodes, the controller's image and how far each node knows it, and what
-//! goes wrong.
+//! A cluster with one replicated partition: its nodes, the controller's metadata image, each node's metadata version, and the faults.
 //!
-//! One step is one small thing on one node. Who uses the partition is not known here: see `world`.
+//! Each step performs one small action on one node. The partition's clients are in `world`.
 
 use super::controller::{DURABLE_ACKS, options, topic_option};
 use super::ensemble::{Ensemble, Process};
@@ -22,7 +21,7 @@ use dohle_runtime::clock::testing::SIMULATED;
 
 pub(super) const NODES: i32 = 5;
 const LAG_MS: i64 = 200;
-/// A silent node is fenced after so long.
+/// A silent node is fenced after this time.
 pub(crate) const SESSION_MS: u64 = 100;
 
 pub(crate) struct Cluster {
@@ -30,7 +29,7 @@ pub(crate) struct Cluster {
     pub(crate) now: u64,
     pub(crate) nodes: Vec<SimNode>,
     pub(super) image: MetadataImage,
-    /// Who orders the changes of metadata. Without one each is committed at once.
+    /// The ensemble that orders metadata changes. Without one, changes commit immediately.
     pub(super) ensemble: Option<Box<Ensemble>>,
     pub(crate) versions: Vec<Version>,
     pub(crate) mutation: Mutation,
@@ -40,43 +39,43 @@ pub(crate) struct Cluster {
     pub(super) flush_reports: u64,
     /// Nodes may restart as a release without pipelined replication.
     pub(super) mixes_releases: bool,
-    /// Disks are replaced by empty ones. Where a record may be on one alone they are not.
+    /// Whether disks are replaced by empty ones. A disk that may have the only copy of a record is never replaced.
     pub(super) loses_disks: bool,
     /// A node has damaged files, so no other disk may be lost.
     pub(super) has_damage: bool,
-    /// How many were.
+    /// The number of replaced disks.
     pub(super) disks: u64,
     pub(crate) reassignments: u64,
     /// How often `min.insync.replicas` was changed.
     pub(super) minimums: u64,
-    /// Leaders answer by their leases alone, until when each goes.
+    /// If set, leaders rely only on their leases. It has the expiry time of each node's lease.
     pub(crate) leases: Option<Vec<u64>>,
-    /// The topic is deleted now and then, and made again.
+    /// Whether the topic is occasionally deleted and recreated.
     pub(super) remakes_topics: bool,
-    /// How often it was made again.
+    /// How often the topic was recreated.
     pub(super) topics: u64,
-    /// Rather a leader that lacks records than none.
+    /// Whether unclean leader elections are enabled.
     pub(crate) is_unclean: bool,
-    /// The reigns of such leaders, until the history has heard of them.
+    /// The terms of uncleanly elected leaders that the history has not recorded yet.
     pub(super) unclean: Vec<(TopicId, LeaderEpoch)>,
-    /// Who has last asked to yield, and in which state of the partition.
+    /// The last leader that asked to yield, and the partition epoch at that time.
     pub(super) yielding: Option<(NodeId, i32)>,
-    /// Machines get each other's disks now and then.
+    /// Whether machines occasionally get each other's disks.
     pub(super) mixes_up_disks: bool,
-    /// Which two have them just now.
+    /// The two nodes whose disks are currently swapped.
     mixed_up: Option<(usize, usize)>,
     /// The topic has tiered storage, so the simulated controller would reject any change of its options.
     pub(crate) is_tiered: bool,
     /// A follower that restarts its log does not get the leader's producer state.
     pub(crate) drops_producer_state: bool,
-    /// Nothing goes wrong any more.
+    /// Whether the faults have ended.
     pub(crate) is_calm: bool,
-    /// What went wrong and what metadata said, for who looks at one seed.
+    /// A trace of faults and metadata changes, for debugging a seed.
     pub(crate) events: Vec<String>,
 }
 
 impl Cluster {
-    /// With `durable` what is acknowledged is on disk, and machines lose their power; without, only processes die.
+    /// With `durable`, acknowledged records are on disk and machines can lose power. Without it, only processes crash.
     pub(crate) fn new(mut chance: Chance, durable: bool, mutation: Mutation) -> Self {
         let loses_disks = chance.permille(500);
         SIMULATED.set(Some(Tick(1)));
@@ -138,14 +137,14 @@ impl Cluster {
         cluster
     }
 
-    /// Of the same nodes; before anything else happens.
+    /// Adds an ensemble on the same nodes. Call it before the first step.
     pub(crate) fn with_ensemble(mut self) -> Self {
         let ensemble = Ensemble::new(self.nodes.len(), &mut self.chance);
         self.ensemble = Some(Box::new(ensemble));
         self
     }
 
-    /// The last version of metadata that has come to a node.
+    /// The latest metadata version that has reached a node.
     fn last_known(&self, at: usize) -> usize {
         let all = self.versions.len() - 1;
         let ensemble = self.ensemble.as_ref();
@@ -170,12 +169,12 @@ impl Cluster {
         state_in(&self.image)
     }
 
-    /// That there is now.
+    /// The current topic id.
     pub(super) fn topic(&self) -> TopicId {
         self.image.topic_id(TOPIC).unwrap_or_default()
     }
 
-    /// Those that have the partition now.
+    /// The nodes that currently have a replica of the partition.
     pub(crate) fn replicas(&self) -> Vec<&SimNode> {
         let replicas = self.state().replicas;
         let nodes = self.nodes.iter();
@@ -184,7 +183,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Whether every replica has everything, and everything is committed.
+    /// Whether every replica has all records, and all are committed.
     pub(crate) fn is_whole(&self) -> bool {
         let state = self.state();
         let partitions = self.replicas().into_iter().map(|node| &node.partition);
@@ -202,7 +201,7 @@ impl Cluster {
             && !state.is_reassigned()
     }
 
-    /// Where everybody is, when it does not become whole.
+    /// Describes each node's state, for a run that fails to converge.
     pub(crate) fn describe(&self) -> String {
         let nodes = self.nodes.iter().map(|node| {
             let at = node.partition.as_ref().map(|partition| {
@@ -217,7 +216,7 @@ impl Cluster {
         format!("{:?}, {nodes:#?}, {ensemble:?}", self.state())
     }
 
-    /// Something happens somewhere; on which node, where it is one that goes on.
+    /// Performs one random action. Returns the chosen node if it is running.
     pub(crate) fn step(&mut self) -> Option<usize> {
         let ms = self.chance.below(3);
         self.pass(ms);
@@ -259,7 +258,7 @@ impl Cluster {
         Some(at)
     }
 
-    /// The ensemble hears of a node that knows all there is.
+    /// Renews a node's lease if its metadata is up to date.
     pub(crate) fn renew_lease(&mut self, at: usize) {
         let is_current = self.nodes[at].applied + 1 == self.versions.len();
         if let Some(leases) = &mut self.leases
@@ -270,15 +269,15 @@ impl Cluster {
         }
     }
 
-    /// Somebody tells a client of the metadata, of which it knows so much. Clients believe nothing older than that: they would go back to
-    /// a leader that does not know that it is none any more.
+    /// Refreshes a client's metadata version from a node. Clients ignore versions older than `knows`, which could send them back to a leader
+    /// that does not know it was replaced.
     pub(crate) fn tell(&mut self, knows: usize) -> usize {
         let running = self.running();
         let told = self.chance.pick(&running);
         told.map_or(knows, |node| self.nodes[node].applied.max(knows))
     }
 
-    /// In which of its lives a node is, and the reign that it knows of.
+    /// A node's crash count, and the leadership term that it knows of.
     pub(super) fn reign_known_to(&self, at: usize) -> (u64, LeaderEpoch) {
         let node = &self.nodes[at];
         (node.deaths, self.versions[node.applied].state.reign())
@@ -311,10 +310,10 @@ impl Cluster {
                 let minimum = self.chance.between(least, 3);
                 self.change_minimum(minimum);
             }
-            // The rest befalls the ensemble.
+            // An ensemble injects the remaining faults itself.
             _ if self.ensemble.is_some() => {}
             0..=2 => self.nodes[at].paused_until = self.now + self.chance.latency(SESSION_MS * 2),
-            // The power of all fails at once, and one of them stays away.
+            // All nodes lose power at once, and one stays down.
             3 => {
                 (0..self.nodes.len()).for_each(|at| self.crash(at));
                 self.replace_disk(at);
@@ -342,7 +341,7 @@ impl Cluster {
         self.nodes[at].away_until = self.now + ms;
     }
 
-    /// For who wants more leaders than chance gives: this one stands still, or dies. Where there is an ensemble, it is for that to say.
+    /// Pauses or crashes the leader, for simulations that need more leader changes. If there is an ensemble, it controls these faults instead.
     pub(crate) fn disturb_leader(&mut self) {
         let Ok(at) = usize::try_from(self.state().leader.0 - 1) else {
             return;
@@ -356,7 +355,7 @@ impl Cluster {
         }
     }
 
-    /// Whether what is acknowledged is on disk, and what was so before it had to be is there, too.
+    /// Whether all acknowledged records are on disk, including those from before `durable.acks` was enabled.
     fn is_durable(&self) -> bool {
         let options = self.image.configs(ConfigResourceType::Topic, TOPIC);
         let option = options.get(DURABLE_ACKS).map(ToString::to_string);
@@ -364,7 +363,7 @@ impl Cluster {
         self.durable && !has_topic || option.as_deref() == Some("true") && !self.state().volatile
     }
 
-    /// Or stops, without anybody's being told before.
+    /// Crashes a node, or sometimes stops it cleanly without a handover.
     fn crash(&mut self, at: usize) {
         let luck = match self.is_durable() {
             true => self.chance.pick(&[
@@ -384,7 +383,7 @@ impl Cluster {
         self.lose_power(at, luck);
     }
 
-    /// Its process ends as it should, whatever becomes of the machine.
+    /// Stops a node's process cleanly. `luck` determines whether the machine then loses power.
     pub(super) fn stop(&mut self, at: usize, luck: CrashOutcome) {
         self.note(at, "stops");
         let known = &self.versions[self.nodes[at].applied].image;
@@ -401,7 +400,7 @@ impl Cluster {
         self.nodes[at].crash(luck, &mut self.chance);
     }
 
-    /// Who has everything that is committed has it on its disk.
+    /// Records that a replica in the ISR or ELR must have all committed records on disk.
     fn owe(&mut self, at: usize) {
         let (me, state) = (NodeId(self.nodes[at].id), self.state());
         if !self.nodes[at].is_running || !state.isr.contains(&me) && !state.elr().contains(&me) {
@@ -414,8 +413,8 @@ impl Cluster {
         self.nodes[at].owes = (topic, committed.max().unwrap_or(0));
     }
 
-    /// One that is down comes back with an empty disk, unless it may be the last with everything, or the controller does not know yet that
-    /// another was replaced: no broker could get over that.
+    /// Gives a stopped node an empty disk. Does nothing if the node may have the last complete replica, or if the controller has not yet
+    /// learned of another replaced disk. No broker could survive those cases.
     fn replace_disk(&mut self, at: usize) {
         let state = self.state();
         let me = NodeId(self.nodes[at].id);
@@ -426,7 +425,7 @@ impl Cluster {
             .nodes
             .iter()
             .all(|node| node.id == me.0 || self.is_told_of_disk(node));
-        // One that is about to yield counts for the controller no more.
+        // The controller no longer counts a leader that is about to yield.
         let stays = |id: &&NodeId| self.yielding != Some((**id, state.partition_epoch));
         let mut have_everything = state.isr.iter().chain(state.elr().iter()).filter(stays);
         if self.is_durable() && self.loses_disks && are_known && have_everything.any(|id| *id != me)
@@ -444,7 +443,7 @@ impl Cluster {
         }
     }
 
-    /// Whoever starts with another's disks says so and ends, and somebody puts them right.
+    /// A node that starts with another node's disks reports an error and exits. An operator then swaps the disks back.
     fn refuses_disks(&mut self, at: usize) -> bool {
         let mixed_up = self
             .mixed_up
@@ -457,13 +456,13 @@ impl Cluster {
         mixed_up.is_some()
     }
 
-    /// Whether the controller knows of its last one.
+    /// Whether the controller knows of the node's latest disk.
     fn is_told_of_disk(&self, node: &SimNode) -> bool {
         let broker = self.image.broker(NodeId(node.id));
         broker.is_some_and(|broker| broker.directories == self.directories(node))
     }
 
-    /// Those that a node has, as the controller is told of them: those of its first life are known already.
+    /// The log directories that a node reports to the controller. With `ReplaceDiskUnseen`, these are the ones already registered.
     pub(super) fn directories(&self, node: &SimNode) -> Vec<DirectoryId> {
         match self.mutation {
             Mutation::ReplaceDiskUnseen => {
@@ -479,7 +478,7 @@ impl Cluster {
         self.events.push(event);
     }
 
-    /// The next changes of metadata get there.
+    /// Delivers the next few metadata changes to a node.
     pub(crate) fn learn(&mut self, at: usize) {
         let last = self.nodes[at].applied + self.chance.between(1, 3) as usize;
         self.learn_up_to(at, last.min(self.last_known(at)));
@@ -498,7 +497,7 @@ impl Cluster {
         node.hear_of_isr();
     }
 
-    /// What it has committed is decided; a node's process dies and comes back with its peer.
+    /// Applies the commands that the ensemble has committed, and crashes or restarts each node along with its peer.
     fn follow_ensemble(&mut self) {
         let Some(mut ensemble) = self.ensemble.take() else {
             return;
@@ -538,7 +537,7 @@ impl Cluster {
                 }
             }
             Process::New(life) => match node.registration {
-                // It serves when it knows that it is registered: before, it would go on as what its last process was.
+                // The node serves only after it sees its registration. Until then, it would act in its previous process's role.
                 Some((of, Some(version))) if of == life => {
                     if version <= ensemble.known_by(at) {
                         ensemble.knows_process(at);
@@ -554,7 +553,7 @@ impl Cluster {
         }
     }
 
-    /// A process starts: it is registered anew before it serves.
+    /// Starts a node's process, which registers again before it serves.
     pub(crate) fn start(&mut self, at: usize) {
         if self.mutation != Mutation::ServeUnregistered {
             self.register(at);
@@ -566,7 +565,7 @@ impl Cluster {
         if let Some(leases) = &mut self.leases
             && std::mem::take(&mut leases[at]) > 0
         {
-            // That was the lease of its last process.
+            // The lease belonged to the previous process.
             self.nodes[at].lease.set(Tick(0));
         }
         let known = self.last_known(at);

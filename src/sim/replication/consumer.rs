@@ -1,6 +1,6 @@
-//! A consumer that reads while everything goes on: from the leader as far as it knows one, or from any replica.
+//! A consumer that reads throughout the run, either from the leader in its metadata or from any replica.
 //!
-//! What it was given once stays where it was, and it is never told that it has read too far.
+//! The records that it has read must never change, and its position must never be past the end of the log.
 
 use super::cluster::Cluster;
 use super::history::History;
@@ -13,11 +13,11 @@ use dohle_runtime::replicas::partition::{Isolation, ReadRequest};
 pub(super) struct Consumer {
     topic: TopicId,
     pub(super) position: i64,
-    /// Of the last record that it has read.
+    /// The leader epoch of the last record read.
     last_epoch: LeaderEpoch,
-    /// How much of the metadata it knows.
+    /// The metadata version that this consumer knows.
     pub(super) knows: usize,
-    /// It reads from any replica (KIP-392).
+    /// Whether it fetches from any replica (KIP-392).
     anywhere: bool,
 }
 
@@ -55,7 +55,7 @@ impl Consumer {
         self.read(node, at_replica, cluster, history)
     }
 
-    /// Where the leader's log begins (`auto.offset.reset=earliest`). It asks again later if that does not say.
+    /// Resets to the leader's log start offset (`auto.offset.reset=earliest`). Retries later if the leader does not return it.
     fn begins_again(&mut self, cluster: &mut Cluster) {
         let state = &cluster.versions[self.knows].state;
         let at = state.leader.0.wrapping_sub(1) as usize;
@@ -103,14 +103,14 @@ impl Consumer {
         );
         let read = match read {
             Ok(read) => read,
-            // What it wants was deleted, or what it has read is gone.
+            // The next records were deleted, or an unclean election lost those already read.
             Err(ErrorCode::OffsetOutOfRange)
                 if self.position < history.start(topic) || history.is_lossy(topic) =>
             {
                 self.begins_again(cluster);
                 return Ok(());
             }
-            // A replica may not have come so far.
+            // This error is allowed only from a replica, which may lag.
             Err(ErrorCode::OffsetOutOfRange) if !at_replica => {
                 return Err(format!("a consumer at {} is out of range", self.position));
             }

@@ -1,5 +1,5 @@
-//! What is asked of a cluster's controller: who is in sync, where the partition is to be, its options, and who is alive. It decides at
-//! once, or where the ensemble puts the command in its order.
+//! Controller commands for the ISR, reassignments, topic configs and broker liveness. They take effect immediately, or in the order in which
+//! the ensemble commits them.
 
 use uuid::Uuid;
 
@@ -24,7 +24,7 @@ pub(super) const DURABLE_ACKS: &str = "durable.acks";
 const UNCLEAN: &str = "unclean.leader.election.enable";
 
 impl Cluster {
-    /// What has changed is a version of its own.
+    /// Publishes a metadata change as a new version.
     pub(super) fn publish(&mut self, delta: MetadataDelta) {
         if delta.is_empty() {
             return;
@@ -46,14 +46,14 @@ impl Cluster {
         let is_new = last.is_none_or(|last| reign(last) != reign(&version));
         if self.is_unclean && version.state.recovering && is_new {
             self.unclean.push(reign(&version));
-            // Nobody knows what it has to have.
+            // After an unclean election, it is unknown which records a replica must have.
             let nodes = self.nodes.iter_mut();
             nodes.for_each(|node| node.owes = (TopicId::ZERO, 0));
         }
         self.versions.push(version);
     }
 
-    /// The controller decides: now, or where the ensemble puts it.
+    /// Executes a controller command immediately, or submits it to the ensemble.
     pub(super) fn ask_controller(&mut self, at: usize, command: Command) -> Option<Reply> {
         if let Some(ensemble) = &mut self.ensemble {
             ensemble.ask(at, command);
@@ -87,7 +87,7 @@ impl Cluster {
         }
     }
 
-    /// A leader has the ISR changed, if that should be; it has no answer yet.
+    /// Sends a leader's ISR change, if it needs one. The response is delivered separately.
     pub(crate) fn ask_for_isr(&mut self, at: usize) -> bool {
         let ensemble = self.ensemble.as_ref();
         if ensemble.is_some_and(|ensemble| ensemble.is_asked_by(at)) {
@@ -128,7 +128,7 @@ impl Cluster {
         true
     }
 
-    /// The answer comes when the node has applied what was decided by now, or not at all.
+    /// Delivers the response once the node has applied the current metadata, or drops it if `is_lost`.
     pub(crate) fn answer_isr(&mut self, at: usize, is_lost: bool) {
         let node = &mut self.nodes[at];
         match &node.partition {
@@ -140,7 +140,7 @@ impl Cluster {
         }
     }
 
-    /// Somebody moves the partition, makes its replicas more or fewer, or thinks better of it.
+    /// Reassigns the partition, changes its replication factor, or cancels a reassignment.
     pub(crate) fn reassign(&mut self) {
         let mut replicas = Vec::new();
         for _ in 0..self.chance.between(2, 5) {
@@ -174,19 +174,17 @@ impl Cluster {
         self.ask_controller(somebody, command);
     }
 
-    /// Somebody wants more replicas to have a record before it is acknowledged, or fewer.
+    /// Sets `min.insync.replicas`.
     pub(super) fn change_minimum(&mut self, minimum: u64) {
         self.minimums += 1;
         self.change_option(MIN_ISR, &minimum.to_string());
     }
 
-    /// Somebody wants what is acknowledged to be on disk.
     pub(super) fn switch_durable_acks_on(&mut self) {
         self.durable = true;
         self.change_option(DURABLE_ACKS, "true");
     }
 
-    /// Somebody wants a leader that lacks records rather than none.
     pub(crate) fn allow_unclean_elections(&mut self) {
         self.is_unclean = true;
         self.change_option(UNCLEAN, "true");
@@ -224,7 +222,7 @@ impl Cluster {
         }
     }
 
-    /// Whoever uses it finds another one by its name later.
+    /// Deletes the topic. Clients later find a new topic with the same name.
     pub(crate) fn delete_topic(&mut self) {
         if let Some(id) = self.image.topic_id(TOPIC) {
             self.events.push(format!("{}: {id} is deleted", self.now));
@@ -233,7 +231,7 @@ impl Cluster {
         }
     }
 
-    /// On any of the nodes.
+    /// Creates the topic on random nodes.
     pub(super) fn make_topic(&mut self) {
         let mut brokers: Vec<NodeId> = (1..=NODES).map(NodeId).collect();
         let mut replicas = Vec::new();
@@ -264,7 +262,7 @@ impl Cluster {
         self.ask_controller(somebody, command);
     }
 
-    /// The controller is told where a node's logs lie; a log that moves to another directory does the next step.
+    /// Reports a node's directory assignments to the controller, and advances any move between directories.
     pub(super) fn see_to_directories(&mut self, at: usize) {
         let (id, now) = (NodeId(self.nodes[at].id), self.time());
         let known = &self.versions[self.nodes[at].applied];
@@ -286,7 +284,7 @@ impl Cluster {
         self.ask_controller(at, command);
     }
 
-    /// Somebody wants a node's log in another of its directories.
+    /// Starts moving a node's log to another of its directories.
     pub(super) fn move_log(&mut self, at: usize) {
         let to = self.chance.below(2) as usize;
         let now = self.time();
@@ -298,7 +296,7 @@ impl Cluster {
         }
     }
 
-    /// The controller hears nothing of a node, or hears of it again.
+    /// Fences or unfences a node.
     pub(crate) fn fence(&mut self, at: usize, fenced: bool) {
         let id = NodeId(self.nodes[at].id);
         let broker = self.image.broker(id).unwrap();
@@ -320,7 +318,7 @@ impl Cluster {
         }
     }
 
-    /// Before it stops a node has the others go on without it, where there is somebody to do so.
+    /// Performs a controlled shutdown, in which other replicas take over from the node where possible.
     pub(super) fn takes_leave(&mut self, node: usize) {
         let id = NodeId(node as i32);
         let is_silent = self.mutation == Mutation::StopWithoutLeave && self.leader() != id.0;
@@ -359,7 +357,7 @@ impl Cluster {
     }
 }
 
-/// Of a new topic: with small segments, and files that do not stay long when they are deleted.
+/// The configs of a new topic, with small segments and a short delay before files are deleted.
 pub(super) fn options(durable: bool) -> [(&'static str, &'static str); 4] {
     [
         (DURABLE_ACKS, if durable { "true" } else { "false" }),

@@ -1,8 +1,8 @@
-//! The ensemble that orders a cluster's metadata: the real peers with their own network and disks (`sim::world`), on the clock of
-//! the partition. Whatever befalls a peer befalls its node.
+//! The ensemble that orders a cluster's metadata. It runs the real peers with their own network and disks (`sim::world`), on the partition's
+//! clock. A peer's faults also affect its node.
 //!
-//! A command is a request there, and is decided where it stands in the order. A leader, who decides on everything that it has proposed,
-//! decides the same: nothing comes in between.
+//! Each command is a ZAB request, and is evaluated at its position in the committed order. A real leader gets the same result, because it
+//! evaluates a command against all its earlier proposals.
 
 use std::collections::BTreeMap;
 
@@ -17,29 +17,29 @@ use dohle_zab::mutation::Mutation;
 #[derive(Debug)]
 pub(super) struct Ensemble {
     world: World,
-    /// What is on its way: whose it is, by its place among the nodes.
+    /// The pending commands, each with the index of the node that sent it.
     commands: BTreeMap<RequestId, (usize, Command)>,
-    /// How much of the order is decided.
+    /// The number of committed proposals that have been evaluated.
     decided: usize,
-    /// Up to where each version of the partition's metadata goes.
+    /// The zxid of each version of the partition's metadata.
     versions: Vec<Zxid>,
-    /// Of each node, the start of its process that the cluster knows of.
+    /// The start count of each node's process, as last seen by the cluster.
     lives: Vec<u64>,
     pub(super) is_calm: bool,
 }
 
-/// Where a node's process is.
+/// The state of a node's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Process {
     Same,
-    /// The one that was known is gone, and there may be another.
+    /// The known process has exited. A new one may be starting.
     Gone,
-    /// Another one has caught up with the ensemble: its node's so manieth.
+    /// A new process has caught up with the ensemble. The value is its node's start count.
     New(u64),
 }
 
 impl Ensemble {
-    /// The first version of metadata is there without it.
+    /// The first metadata version exists without going through the ensemble.
     pub(super) fn new(nodes: usize, chance: &mut Chance) -> Self {
         let mut chance = Chance::new(chance.next());
         let plan = Plan::of_a_cluster(nodes as i32, &mut chance);
@@ -53,7 +53,7 @@ impl Ensemble {
         }
     }
 
-    /// One command a node at a time.
+    /// Whether a node has a pending command. Each node has at most one.
     pub(super) fn is_asked_by(&self, at: usize) -> bool {
         self.commands.values().any(|(asker, _)| *asker == at)
     }
@@ -64,7 +64,7 @@ impl Ensemble {
         self.commands.insert(request, (at, command));
     }
 
-    /// Until so many milliseconds of the clock: what is committed that was not before.
+    /// Runs until `now`, in milliseconds, and returns the newly committed commands.
     pub(super) fn run_until(&mut self, now: u64) -> Vec<(Zxid, usize, Command)> {
         while self.world.next_at().is_some_and(|at| at <= now * 1000) {
             let step = self.world.step();
@@ -79,7 +79,7 @@ impl Ensemble {
         commands.collect()
     }
 
-    /// Of so many versions those that are new are of this moment.
+    /// Assigns `zxid` to the new metadata versions, up to a total of `versions`.
     pub(super) fn has_decided(&mut self, versions: usize, zxid: Zxid) {
         self.versions.resize(versions, zxid);
     }
@@ -102,12 +102,12 @@ impl Ensemble {
         }
     }
 
-    /// The cluster knows the process that runs.
+    /// Marks the node's running process as known to the cluster.
     pub(super) fn knows_process(&mut self, at: usize) {
         self.lives[at] = self.world.servers[&node(at)].life;
     }
 
-    /// Until when it does nothing, in milliseconds.
+    /// The end of a node's pause, in milliseconds.
     pub(super) fn paused_until(&self, at: usize) -> u64 {
         self.world.servers[&node(at)].paused_until / 1000
     }

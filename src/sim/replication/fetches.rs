@@ -276,7 +276,7 @@ impl SimNode {
             None => {}
         };
         match answer.cut {
-            // It may have changed its leader meanwhile.
+            // The follower's leader may have changed since the request.
             Some(Cut::Diverging(leaders)) => {
                 if !mutation.yields() {
                     partition.forget_eligibility();
@@ -309,7 +309,7 @@ impl SimNode {
                 let begun = partition.start_again_at(answer.leader_epoch, offset);
                 settle_cut();
                 let taken = begun.and_then(|_| partition.append_from_leader(sent, now));
-                // As after a start, it learns again from its leader what is committed of this batch.
+                // As after a restart, the follower learns from its leader how much of this batch is committed.
                 self.shown = self.shown.min(offset.0);
                 taken
             }

@@ -1,4 +1,4 @@
-//! What clients and readers have seen of the partition, and what must hold of it.
+//! Records what producers and consumers have observed of the partition, and checks the invariants.
 
 use std::collections::BTreeMap;
 
@@ -6,30 +6,30 @@ use super::node::{Found, SimNode, SimRecord};
 use super::producer::producer_of;
 use dohle_base::types::{LeaderEpoch, TopicId};
 
-/// By the number in its value.
+/// A record, identified by the number in its value.
 type Value = u64;
 
-/// An offset of a topic: one that is made again begins anew.
+/// A topic id and an offset. A recreated topic starts over with a new id.
 type Place = (TopicId, i64);
 
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// Told to a producer with `acks=all`.
+    /// Records acknowledged to a producer with `acks=all`.
     acknowledged: BTreeMap<Place, Value>,
-    /// Below somebody's high watermark, or read by a consumer.
+    /// Records below any node's high watermark, or read by a consumer.
     shown: BTreeMap<Place, Value>,
-    /// What lies before is nobody's concern any more.
+    /// The offset below which each topic's records were deleted, and are no longer checked.
     deleted: BTreeMap<TopicId, i64>,
-    /// Where a leader was elected that may lack records.
+    /// The topics that have had an unclean election.
     lossy: BTreeMap<TopicId, Loss>,
 }
 
-/// An unclean election: the new leader's log may end, and go on, before what was deleted of the old one.
+/// An unclean election. The new leader's log may end, and continue, below the offset up to which the old log was deleted.
 #[derive(Debug)]
 struct Loss {
-    /// What is written from this epoch on stays. Nobody knows what has become of the rest.
+    /// Records written in this epoch or later must survive. Earlier ones may be lost.
     since: LeaderEpoch,
-    /// Of the rest, a replica may lack what lies before.
+    /// A replica may lack records of earlier epochs below this offset.
     deleted: i64,
 }
 
@@ -38,23 +38,23 @@ impl History {
         self.acknowledged.len()
     }
 
-    /// By a leader whose reign began with that epoch.
+    /// Records a deletion by the leader whose term began in the epoch `reign`.
     pub(super) fn delete(&mut self, (topic, reign): (TopicId, LeaderEpoch), before: i64) {
         let loss = self.lossy.get_mut(&topic);
         let deleted = match loss.filter(|loss| reign < loss.since) {
-            // It does not know yet that another one leads.
+            // This leader does not know yet that it was replaced.
             Some(loss) => &mut loss.deleted,
             None => self.deleted.entry(topic).or_default(),
         };
         *deleted = before.max(*deleted);
     }
 
-    /// Where a topic may begin.
+    /// The highest allowed log start offset of a topic.
     pub(super) fn start(&self, topic: TopicId) -> i64 {
         self.deleted.get(&topic).copied().unwrap_or(0)
     }
 
-    /// An unclean election: what was there may be gone, and what comes stays.
+    /// Records an unclean election. Existing records may be lost, but later ones must survive.
     pub(super) fn lose(&mut self, topic: TopicId, since: LeaderEpoch) {
         let before = self.lossy.get(&topic).map(|loss| loss.deleted);
         let deleted = self.deleted.remove(&topic).max(before).unwrap_or(0);
@@ -72,7 +72,7 @@ impl History {
         loss.is_none_or(|loss| epoch >= loss.since)
     }
 
-    /// Whether all replicas have a record if one of them does.
+    /// Whether all replicas must have this record if any of them does.
     fn is_everywhere(&self, topic: TopicId, record: &SimRecord) -> bool {
         let loss = self.lossy.get(&topic);
         record.offset >= self.start(topic)
@@ -80,7 +80,7 @@ impl History {
                 || loss.is_none_or(|loss| record.offset >= loss.deleted))
     }
 
-    /// By a leader whose reign began with that epoch.
+    /// Records an acknowledgement by the leader whose term began in the epoch `reign`.
     pub(super) fn acknowledge(
         &mut self,
         (topic, reign): (TopicId, LeaderEpoch),
@@ -98,7 +98,7 @@ impl History {
         }
     }
 
-    /// What somebody has seen is the same everywhere, and stays.
+    /// Records a visible record, which must be the same on every replica and never change.
     pub(super) fn shown(&mut self, topic: TopicId, record: SimRecord) -> Result<(), String> {
         let SimRecord {
             offset,
@@ -116,7 +116,7 @@ impl History {
         }
     }
 
-    /// Readers may see what lies below a node's high watermark, which never goes back while nothing is lost.
+    /// Records everything below a node's high watermark as visible. The high watermark may decrease only after a loss.
     pub(super) fn show(&mut self, node: &mut SimNode) -> Result<(), String> {
         let Some(partition) = &node.partition else {
             return Ok(());
@@ -141,7 +141,7 @@ impl History {
         Ok(())
     }
 
-    /// Who was in sync when it died has all that was committed in its files.
+    /// Checks that a replica which was in sync when it crashed has all committed records on disk.
     pub(super) fn judge_files(&self, node: i32, found: &Found) -> Result<(), String> {
         let records = found.records.iter();
         let has: BTreeMap<i64, Value> = records.map(|one| (one.offset, one.value)).collect();
@@ -158,7 +158,7 @@ impl History {
         Ok(())
     }
 
-    /// After everybody has come back: every replica has all of it, and they are the same.
+    /// The final check after all nodes have recovered: the replicas are complete and identical.
     pub(super) fn judge(&self, topic: TopicId, replicas: &[&SimNode]) -> Result<(), String> {
         let start = self.start(topic);
         let logs: Vec<BTreeMap<i64, Value>> = replicas
@@ -188,14 +188,14 @@ impl History {
             }
         }
         match logs.first() {
-            // Who was not told that it is gone has sent it again, or not.
+            // After an unclean election, a producer may or may not have resent its lost records.
             Some(log) if !self.is_lossy(topic) => in_order(log),
             _ => Ok(()),
         }
     }
 }
 
-/// What an idempotent producer has written is there once, in its order.
+/// Checks that each idempotent producer's records appear once and in order.
 fn in_order(log: &BTreeMap<i64, Value>) -> Result<(), String> {
     let mut last: BTreeMap<u64, Value> = BTreeMap::new();
     for (offset, value) in log {
@@ -219,7 +219,7 @@ mod tests {
         let mut history = History::default();
         history.delete((TOPIC, LeaderEpoch(1)), 100);
         history.lose(TOPIC, LeaderEpoch(2));
-        // By the old leader, which has not heard of it.
+        // A deletion by the old leader, which has not learned of the election.
         history.delete((TOPIC, LeaderEpoch(1)), 200);
         let record = SimRecord {
             offset: 5,

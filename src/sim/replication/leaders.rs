@@ -1,7 +1,8 @@
-//! Who leads many partitions while servers go, come back and join: the real controller and what it does of its own accord, without any logs.
+//! Simulates the leadership of many partitions while brokers stop, restart and join. It runs the real controller and its automatic actions,
+//! without any logs.
 //!
-//! With `auto.leader.rebalance.enable` every preferred replica leads an interval after it is in sync, however many there are. Without it a
-//! leader stays for as long as it is there and has a replica.
+//! With `auto.leader.rebalance.enable`, every preferred replica must lead within one interval of being in sync, however many there are. Without
+//! it, a leader must keep leading while it is alive and has a replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,10 +22,10 @@ use dohle_controller::command::{
 use dohle_controller::image::MetadataImage;
 use dohle_controller::testing::{cluster_of, make, registration, run, topic};
 
-/// In seconds, with a look in each.
+/// In seconds. The balancer runs once per second.
 const INTERVAL: u64 = 5;
 const SECONDS: u64 = 120;
-/// Preferred leaders in one command: a thousand in a cluster that has many times that.
+/// The number of preferred leader elections per command. It models a limit of 1,000 in a cluster with many more partitions.
 const AT_ONCE: u32 = 2;
 const MOST_BROKERS: i32 = 6;
 
@@ -35,9 +36,9 @@ struct World {
     image: MetadataImage,
     elections: Elections,
     second: u64,
-    /// Since which second a preferred replica could have led instead of the leader of an epoch, under this controller.
+    /// The second since which a preferred replica could have replaced an epoch's leader, under the current controller.
     waiting: BTreeMap<(PartitionId, NodeId, LeaderEpoch), u64>,
-    /// How many leaders the controller has moved of its own accord.
+    /// The number of leaders that the controller has moved automatically.
     returned: u64,
 }
 
@@ -97,7 +98,7 @@ impl World {
         all.map(|(id, state)| (id, state.clone())).collect()
     }
 
-    /// No command takes the lead from somebody who can go on with it, unless that was asked for.
+    /// Executes a command, and checks that it replaces no usable leader unless that was requested.
     fn decide(&mut self, command: Command) -> Result<(), String> {
         let before = self.states();
         run(&mut self.image, command);
@@ -138,7 +139,7 @@ impl World {
                 self.decide(Command::RegisterBroker(registration(brokers + 1, None)))
             }
             32 => {
-                // Another one leads the ensemble, and counts anew.
+                // A new active controller restarts the interval.
                 self.elections = Elections::begin(self.now(), &self.config, AT_ONCE);
                 self.waiting.clear();
                 Ok(())
@@ -147,7 +148,7 @@ impl World {
         }
     }
 
-    /// Most leaders find all their followers in sync that are there.
+    /// Adds the live followers to the ISR of most partitions.
     fn catch_up(&mut self) -> Result<(), String> {
         for (partition, state) in self.states() {
             let there = state
@@ -183,7 +184,7 @@ impl World {
         Ok(())
     }
 
-    /// What the balancer does each second.
+    /// Runs the balancer's once-per-second check.
     fn look(&mut self) -> Result<(), String> {
         let (now, mut has_asked) = (self.now(), false);
         while let Some(command) = self.elections.next(&self.image, &self.config, now) {

@@ -1,27 +1,34 @@
-//! A replicated partition on several nodes in one thread, out of one seed: the real log directories, partitions and controller's
-//! decisions over a virtual clock and disks that lose power.
+//! A deterministic, single-threaded simulation of a partition that is replicated on several nodes. It runs the real log directories, partitions
+//! and controller logic, with a virtual clock and disks that lose power.
 //!
-//! `cluster` has the nodes and what goes wrong: metadata reaches each node late, messages are late or lost, nodes stop for a while, die and
-//! come back with what their disk has left or with an empty one, whoever is silent is fenced, the partition is moved from some nodes to others and
-//! between the directories of one, and its topic is deleted and made again. In some runs a leader that lacks records is allowed, or machines get
-//! each other's disks. What a node has around its logs is in `broker`: journal, checkpoints,
-//! recovery, the table that acts on metadata, and a folder that is somebody else's. `world` adds
-//! those who use it: producers that number their batches and send them again, and consumers. `history` sees that nothing acknowledged is lost, that
-//! nothing shown is taken back or another on another replica, that a node in sync has all of it in its files after a crash, that a numbered batch is
-//! there once and in its order, and that all replicas are the same in the end.
+//! `cluster` has the nodes and the faults:
 //!
-//! `mutation` puts in the mistakes that others have made. Each is found: by chance in `runs`, or step by step in `scenarios`.
+//! * Metadata reaches each node late, and messages are delayed or lost.
+//! * Nodes pause, or crash and restart with the surviving data or an empty disk. Silent nodes are fenced.
+//! * The partition moves between nodes and between a node's directories, and its topic is deleted and recreated.
+//! * Some runs allow unclean elections, or swap the disks of two machines.
 //!
-//! Metadata is ordered by a simulated ensemble (`ensemble`) in every second run, whose faults are then those of the nodes; in the others it is
-//! committed at once, which is quicker and leaves more room for the rest.
+//! `broker` has a node's journal, checkpoints, recovery and partition table, and a directory of unrelated files. `world` adds the clients:
+//! idempotent producers that retry, and consumers. `history` checks that:
 //!
-//! `errands` are the requests of other brokers to the partition's leader. Two small worlds stand beside this one: `leaders` has many partitions and no
-//! logs, `mounts` one server whose disks are not all there when it starts.
+//! * No acknowledged record is lost.
+//! * No visible record is retracted or differs between replicas.
+//! * A replica that crashes while in sync has all committed records on disk.
+//! * An idempotent producer's batches are stored once and in order.
+//! * All replicas are identical at the end.
+//!
+//! `mutation` has bugs known from other systems. Each must be detected, by a random run in `runs` or a scripted one in `scenarios`.
+//!
+//! In every second run, a simulated ensemble (`ensemble`) orders the metadata, and its faults are the nodes' faults. In the other runs,
+//! metadata commits immediately, which is faster and leaves more steps for replication.
+//!
+//! `broker_requests` simulates requests from other brokers to the partition's leader. There are also two smaller simulations: `leaders` has
+//! many partitions and no logs, and `mounts` has one node that starts with some disks missing.
 //!
 //! `health` adds slow, hanging and full disks, isolated leaders and planned handovers.
 //! `damage` adds flipped bits, zeroed blocks, read errors, and truncated, missing and outdated files.
 //!
-//! Not here: sockets, threads.
+//! Sockets and threads are not simulated.
 
 mod broker;
 mod broker_requests;

@@ -1,8 +1,8 @@
-//! One server with several log directories, started again and again by somebody who forgets to mount a disk, mixes up their order, or names a
-//! folder of other files.
+//! Repeatedly starts one node with several log directories. The operator forgets to mount a disk, reorders the directories, or lists a
+//! directory of unrelated files.
 //!
-//! A start that is refused writes to no directory and blames no good one. A server never comes up in another cluster, nor takes somebody's folder. In the
-//! end all its records are there.
+//! A failed start must not write to any directory or blame a healthy one. The node must never start in a different cluster or take over an
+//! unrelated directory. At the end, it must have all its records.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,21 +19,21 @@ use dohle_log::{Admitted, LogManager, OpenError, RecoveryProgress, ZAB_DIR, test
 
 const ME: NodeId = NodeId(1);
 const STARTS: usize = 12;
-/// That was founded first.
+/// The id of the original cluster.
 const CLUSTER: &str = "cluster-1";
-/// Somebody's, and no log directory.
+/// A directory of unrelated files.
 const ALBUM: &str = "/home/photos";
 
 struct World {
     chance: Chance,
     mutation: Mutation,
     disk: SimDisk,
-    /// Whether other servers have the metadata, too.
+    /// Whether other nodes also have the metadata.
     has_others: bool,
-    /// `log.dirs` as it should be.
+    /// The correct value of `log.dirs`.
     disks: Vec<PathBuf>,
     clusters: u64,
-    /// Each in a log of its own.
+    /// The number of records written. Each is in a separate log.
     records: i32,
     refusals: u64,
 }
@@ -70,7 +70,7 @@ impl World {
         }
     }
 
-    /// What `log.dirs` comes to at a start. Where a disk is not mounted, there is an empty folder of another file system.
+    /// The effective `log.dirs` for one start. An unmounted disk appears as an empty directory on another file system.
     fn named(&mut self) -> Vec<PathBuf> {
         let mut dirs = self.disks.clone();
         let at = self.chance.below(dirs.len() as u64) as usize;
@@ -85,7 +85,7 @@ impl World {
         dirs
     }
 
-    /// How many records the server finds, if it starts.
+    /// Tries to start the node. Returns the number of records that it finds if it starts.
     fn attempt(&mut self, dirs: &[PathBuf]) -> Result<Option<i64>, String> {
         let before = self.formatted(dirs);
         let refusal = match self.start(dirs) {
@@ -129,7 +129,7 @@ impl World {
         }))
     }
 
-    /// In the order of a server's start, up to where it knows its cluster.
+    /// Follows a real node's startup sequence until the cluster id is known.
     fn start(&mut self, dirs: &[PathBuf]) -> Result<(LogManager, String), OpenError> {
         let logs = self.open(dirs)?;
         if self.has_others {
@@ -144,7 +144,7 @@ impl World {
         Ok((logs, cluster))
     }
 
-    /// A server without metadata gets it from the others, or founds a cluster. Its id is all there is of it here, as the name of a file.
+    /// A node without metadata fetches it from the other nodes, or bootstraps a cluster. Here the metadata is only a file named after the cluster id.
     fn join(&mut self, zab: &Path) -> String {
         self.disk.create_dir_all(zab).unwrap();
         if let Some(file) = self.disk.list(zab).unwrap().pop() {
@@ -160,7 +160,7 @@ impl World {
         cluster
     }
 
-    /// Counts the records that there are, and writes one more to a good disk.
+    /// Counts the existing records, and writes another to a healthy disk.
     fn serve(&mut self, logs: &LogManager) -> i64 {
         let found = logs.load(&|_| test_log::config(), 1, &RecoveryProgress::default());
         let found = found.unwrap();

@@ -1,4 +1,4 @@
-//! Mistakes that brokers have been shipped with, to see that the simulation finds them.
+//! Bugs that brokers have shipped with, which the simulation must detect.
 
 use dohle_base::types::{LeaderEpoch, Offset};
 use dohle_replication::fetcher::Position;
@@ -8,15 +8,15 @@ use dohle_runtime::replicas::partition::Partition;
 pub(crate) enum Mutation {
     #[default]
     None,
-    /// A follower of a new leader cuts its log to its high watermark, and asks for no more (KAFKA-1211, KIP-101).
+    /// After a leader change, a follower truncates to its high watermark without asking the leader (KAFKA-1211, KIP-101).
     TruncateToHighWatermark,
-    /// It cuts nothing.
+    /// A follower never truncates.
     TruncateNothing,
-    /// It is told where its last epoch ended on the leader, not which one the leader had before its own (KAFKA-6361, KIP-279).
+    /// The leader returns the end offset of the follower's last epoch, but not the preceding epoch that it actually has (KAFKA-6361, KIP-279).
     TruncateToEndOfEpoch,
-    /// Once a follower's log is compared, its fetches name no epoch: a late one counts for the next leader (KIP-320).
+    /// After the initial log comparison, a follower's fetches omit the leader epoch. A delayed fetch then counts for the next leader (KIP-320).
     FetchWithoutEpoch,
-    /// It says that it has what its disk does not have yet.
+    /// A follower reports records that are not durable yet.
     AnswerBeforeFlush,
     /// A follower lists the right durable offset in its fetch, but reports the flush before it has ended.
     ReportBeforeFlush,
@@ -24,58 +24,58 @@ pub(crate) enum Mutation {
     PipelineWithoutConfirmation,
     /// A follower relies on the confirmation of an earlier connection, although the leader may have been rolled back since.
     KeepConfirmationAfterReconnect,
-    /// Nobody waits for a disk, and machines lose their power.
+    /// No replica waits for a flush, although machines lose power.
     CommitInMemory,
-    /// Whoever is last in sync leads again, whatever its disk has lost (KIP-966).
+    /// The last in-sync replica becomes the leader again, even if it has lost data (KIP-966).
     LastInSyncStays,
-    /// The controller is not told that a disk is another one, and empty.
+    /// The controller is not notified that a disk was replaced by an empty one.
     ReplaceDiskUnseen,
-    /// Who was eligible to lead stays so, though `min.insync.replicas` is lower now and the leader commits alone.
+    /// Replicas stay in the ELR after `min.insync.replicas` is lowered and the leader commits alone.
     EligibleForEver,
-    /// Where no answer says what became of an ISR, the one before counts.
+    /// If an ISR change gets no response, the leader assumes that the previous ISR still applies.
     ForgetUnanswered,
-    /// Batches are taken without their numbers.
+    /// Batches are appended without sequence numbers.
     ForgetSequences,
-    /// Consumers are shown what is not committed.
+    /// Consumers can read uncommitted records.
     ShowEverything,
-    /// Consumers name no epoch: they listen to whoever takes itself for the leader (KIP-320).
+    /// Consumers omit the leader epoch, and so trust any node that considers itself the leader (KIP-320).
     ReadWithoutEpoch,
-    /// A node that starts again serves by the metadata of its last life, until it is registered.
+    /// A restarted node serves with its previous process's metadata until it is registered.
     ServeUnregistered,
-    /// Who waits for a leader is sent away when that gets a new epoch: its producers write again what is there.
+    /// Pending produce requests fail when their leader gets a new epoch, so producers write duplicates.
     EndWaitsWithEpoch,
-    /// Where acknowledged records are to be on disk from now on, they are taken to have been there before.
+    /// When `durable.acks` is enabled, records acknowledged earlier are assumed to be durable too.
     JudgeByTodaysOption,
-    /// Whoever starts again is in sync no more, whatever its disk has.
+    /// A restarted replica always stops being in sync, whatever its disk has.
     ForgetWhoStartsAgain,
-    /// Who answers from memory is taken to have lost its end, though it has brought that to its disk and stopped.
+    /// A replica that acknowledges from memory is assumed to have lost its tail, even after a clean shutdown has flushed it.
     ForgetCleanStops,
-    /// Where an unclean election is allowed from now on, it waits until somebody moves leaders.
+    /// After unclean elections are enabled, none happens until something else moves leaders.
     ElectLater,
-    /// What a follower has cut stays in its journal.
+    /// Records that a follower has truncated stay in its journal.
     ForgetCuts,
-    /// What is written down of a log is believed by the name of its topic, whichever one that was.
+    /// Stored state is matched to a log by topic name, even if it belongs to an earlier topic.
     BelieveNames,
-    /// A folder is taken for a log by its name, and deleted where no topic has it.
+    /// Any directory named like a log is treated as one, and is deleted if no topic has it.
     DeleteStrangers,
-    /// Who leads nothing stops without a word to those that it follows.
+    /// A node that leads no partitions stops without notifying the leaders that it follows.
     StopWithoutLeave,
-    /// Who starts again is taken to have what it acknowledged, though a replica in sync shows that it has more.
+    /// A restarted node is assumed to have all that it acknowledged, even if an in-sync replica has more.
     BelieveTheDisk,
-    /// A request to another broker waits for its timeout, though that one was replaced long before.
+    /// A request to another broker waits for its timeout, even if that broker was replaced long ago.
     WaitForTheReplaced,
-    /// One command brings preferred leaders back in each interval, however many are away.
+    /// Only one command per interval restores preferred leaders, however many are pending.
     ReturnSomeLeaders,
-    /// When a server that joins has its share, preferred leaders come back, whatever is said of them.
+    /// Once a new broker has its share of replicas, preferred leaders are restored regardless of the configuration.
     MoveLeadersOnJoining,
-    /// The first log directory is formatted before the others are looked at.
+    /// The first log directory is formatted before the others are inspected.
     FormatBeforeLooking,
-    /// Whatever is named becomes a log directory.
+    /// Any directory in `log.dirs` becomes a log directory, whatever it contains.
     TakeAnyFolder,
 }
 
 impl Mutation {
-    /// Those that chance finds in this world, with the seed that found it last. What takes a rarer chain of events is among the scenarios.
+    /// The mutations that random runs detect, each with the seed that last did. The scenarios cover those that need rarer sequences of events.
     pub(super) const FOUND_BY_CHANCE: [(Mutation, u64); 11] = [
         (Mutation::TruncateToHighWatermark, 28),
         (Mutation::TruncateNothing, 3),
@@ -90,12 +90,12 @@ impl Mutation {
         (Mutation::BelieveNames, 119),
     ];
 
-    /// Whether a leader gives way to a replica that has more. None did beside these mistakes, and it would hide some of them.
+    /// Whether a leader yields to a replica with more records. The brokers that had these bugs did not, and yielding would mask some of them.
     pub(super) fn yields(self) -> bool {
         self == Mutation::None
     }
 
-    /// Whether a leader looks where a follower's log went another way.
+    /// Whether a leader checks where a follower's log diverges.
     pub(super) fn compares_epochs(self) -> bool {
         !matches!(
             self,
@@ -105,7 +105,7 @@ impl Mutation {
         )
     }
 
-    /// Where a follower was told to cut before KIP-279, if anywhere.
+    /// The truncation offset that a leader returned before KIP-279, if any.
     pub(super) fn cut_of_old(self, leader: &Partition, follower: Position) -> Option<Offset> {
         if self != Mutation::TruncateToEndOfEpoch {
             return None;
@@ -118,7 +118,7 @@ impl Mutation {
     }
 }
 
-/// Where the next epoch began that the leader knows of.
+/// The start offset of the leader's first epoch after `wanted`.
 fn end_of_epoch(epochs: &[(LeaderEpoch, Offset)], wanted: LeaderEpoch) -> Option<Offset> {
     let mut later = epochs.iter().filter(|(epoch, _)| *epoch > wanted);
     later.next().map(|(_, start)| *start)

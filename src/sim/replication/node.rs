@@ -29,19 +29,19 @@ use dohle_runtime::replicas::partition::{Appended, Partition, ProduceError, Read
 use dohle_runtime::replicas::partitions::Partitions;
 
 const MAX_BATCH: usize = 1 << 20;
-/// What may still reach the disk when a machine loses its power in the middle of something.
+/// The limit on the changes that still reach the disk when the power fails during an operation.
 const LAST_CHANGES: u64 = 12;
 
-/// What a consumer's fetch found.
+/// The result of a consumer's fetch.
 #[derive(Debug)]
 pub(super) struct Read {
     pub(super) records: Vec<SimRecord>,
     pub(super) high_watermark: i64,
-    /// Whether it is told that its log went another way.
+    /// Whether the response reports a diverging epoch.
     pub(super) diverges: bool,
 }
 
-/// A record by the number that is its value.
+/// A record, identified by the number in its value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SimRecord {
     pub(super) offset: i64,
@@ -49,11 +49,11 @@ pub(super) struct SimRecord {
     pub(super) epoch: LeaderEpoch,
 }
 
-/// What a node's files had of the topic after a crash.
+/// The topic's records on a node's disk after a crash.
 #[derive(Debug)]
 pub(super) struct Found {
     pub(super) topic: TopicId,
-    /// So much of it had to be there: the node was in sync when it died.
+    /// Records below this offset must be present, because the node was in sync when it crashed.
     pub(super) owed: i64,
     pub(super) records: Vec<SimRecord>,
 }
@@ -61,19 +61,19 @@ pub(super) struct Found {
 pub(crate) struct SimNode {
     pub(crate) id: i32,
     pub(super) disk: SimDisk,
-    /// Its log directories, each a disk.
+    /// The node's log directories, each on its own disk.
     dirs: Vec<(PathBuf, DirectoryId)>,
     pub(crate) is_running: bool,
-    /// How often it has died.
+    /// The number of crashes.
     pub(crate) deaths: u64,
-    /// How often a disk of it was replaced by an empty one.
+    /// The number of disk replacements.
     pub(super) disks: u64,
     /// `None` while the node is down.
     pub(super) broker: Option<SimBroker>,
-    /// `None` while the node is down, or is none of the partition's.
+    /// `None` while the node is down or has no replica of the partition.
     pub(crate) partition: Option<Arc<Partition>>,
     pub(super) fetch: Fetch,
-    /// Under which its log was last compared with the leader's.
+    /// The epoch in which the log was last compared with the leader's.
     pub(super) compared: LeaderEpoch,
     pub(super) pipeline: FlushPipeline,
     /// The log end that the pipeline was last given.
@@ -82,24 +82,24 @@ pub(crate) struct SimNode {
     pub(super) connection: Option<(NodeId, u64)>,
     /// It runs a release that does not know durable offsets.
     pub(super) is_old_release: bool,
-    /// How much of the metadata it has applied.
+    /// The last metadata version that the node has applied.
     pub(crate) applied: usize,
-    /// How much that must be before the controller's answer to a change of the ISR is heard.
+    /// The metadata version that the node must apply before it receives the response to its ISR change.
     pub(super) hears_of_isr_at: Option<usize>,
-    /// Which of its processes has asked to be registered, and the version of metadata in which it is.
+    /// The process that has requested registration, and the metadata version that contains the registration.
     pub(super) registration: Option<(u64, Option<usize>)>,
-    /// Up to where the history has seen what it shows.
+    /// The offset up to which the history has recorded this node's visible records.
     pub(super) shown: i64,
     /// One of its files was damaged, and it has not healed yet.
     pub(super) is_damaged: bool,
-    /// What its disk has promised of which topic.
+    /// The topic and offset up to which the node's disk must have all records.
     pub(super) owes: (TopicId, i64),
     pub(super) found: Option<Found>,
-    /// Nothing happens here before.
+    /// The node is paused until this time.
     pub(super) paused_until: u64,
-    /// It does not come back before.
+    /// The node does not restart before this time.
     pub(super) away_until: u64,
-    /// On what it leads; for ever where nobody looks after it.
+    /// The node's leadership lease. It never expires unless the simulation manages leases.
     pub(super) lease: Arc<HeldLease>,
     lag_ms: i64,
     /// No flush ends: the disk is slow or hangs.
@@ -140,7 +140,7 @@ impl SimNode {
         node
     }
 
-    /// One more directory, or another disk for one.
+    /// Formats a new log directory, or the replacement disk of an existing one.
     fn format(&mut self, at: usize) {
         let id = 1000 + self.id as u128 + 10_000 * u128::from(self.disks) + 100 * at as u128;
         let id = DirectoryId(Uuid::from_u128(id));
@@ -157,13 +157,13 @@ impl SimNode {
         self.dirs.iter().map(|(_, id)| *id).collect()
     }
 
-    /// Its disks as a start finds them.
+    /// Opens the log directories, as at startup.
     fn logs(&self) -> LogManager {
         let dirs = self.dirs.iter().map(|(path, _)| path.clone());
         LogManager::open(Arc::new(self.disk.clone()), dirs.collect()).unwrap()
     }
 
-    /// The broker epoch of the process before, where that has closed its logs.
+    /// The previous process's broker epoch, if it closed its logs cleanly.
     pub(super) fn ended_cleanly(&self) -> Option<Zxid> {
         self.logs().ended_cleanly()
     }
@@ -176,7 +176,7 @@ impl SimNode {
         std::mem::swap(&mut self.disk, &mut other.disk);
     }
 
-    /// By the metadata that it knows of.
+    /// Starts the node with the given metadata version.
     pub(super) fn start(&mut self, version: &Version, mutation: Mutation) {
         if mutation == Mutation::BelieveNames {
             let dirs = self.dirs.iter();
@@ -190,7 +190,7 @@ impl SimNode {
         let (mut records, mut end) = (Vec::new(), -1);
         let paths: Vec<PathBuf> = self.dirs.iter().map(|(path, _)| path.clone()).collect();
         let look = |log: &PartitionLog| {
-            // A move that was not over has left two.
+            // An unfinished move leaves two copies of the log.
             if log.topic_id() == topic && log.log_end_offset().0 > end {
                 end = log.log_end_offset().0;
                 records = records_of(log, 0, owed);
@@ -214,12 +214,12 @@ impl SimNode {
         self.cut_as_of_old(None, version, mutation);
     }
 
-    /// Whether all is there that is somebody else's.
+    /// Whether the unrelated files in the log directories still exist.
     pub(super) fn keeps_albums(&self) -> bool {
         self.dirs.iter().all(|(dir, _)| has_album(&self.disk, dir))
     }
 
-    /// Its replica of the topic that there is now.
+    /// Looks up the node's replica of the current topic.
     fn find_partition(&mut self, topic: TopicId) {
         let broker = self.broker.as_ref();
         let partition = broker.and_then(|broker| broker.partition(topic));
@@ -234,7 +234,7 @@ impl SimNode {
         }
     }
 
-    /// It will end in the middle of something.
+    /// Starts an operation that the coming crash will interrupt.
     pub(super) fn begins_something(&mut self, chance: &mut Chance) {
         if let Some(broker) = &mut self.broker {
             self.disk.stop_after(chance.below(LAST_CHANGES) as usize);
@@ -246,13 +246,13 @@ impl SimNode {
         }
     }
 
-    /// The process is gone, and its machine may be without power.
+    /// Kills the process. `luck` determines whether the machine also loses power.
     pub(super) fn crash(&mut self, luck: CrashOutcome, chance: &mut Chance) {
         self.end();
         self.disk = self.disk.after_crash(luck, chance);
     }
 
-    /// Everything is flushed, and said to be; whatever becomes of the machine.
+    /// Flushes everything and records a clean shutdown. `luck` determines whether the machine then loses power.
     pub(super) fn stop(&mut self, epoch: Option<Zxid>, luck: CrashOutcome, chance: &mut Chance) {
         if let Some(broker) = &self.broker {
             broker.stop(epoch);
@@ -272,7 +272,7 @@ impl SimNode {
         self.deaths += 1;
     }
 
-    /// One of them, or all where there is no such one.
+    /// Replaces the disk at index `which`, or all disks if the index is out of range.
     pub(super) fn replace_disks(&mut self, which: usize) {
         self.disks += 1;
         self.owes = (TopicId::ZERO, 0);
@@ -282,7 +282,7 @@ impl SimNode {
         }
     }
 
-    /// Somebody removes its logs while it is down, and leaves the rest of its disks.
+    /// Deletes a stopped node's logs, and keeps its other files.
     pub(super) fn lose_logs(&mut self) {
         self.owes = (TopicId::ZERO, 0);
         for (dir, _) in &self.dirs {
@@ -290,7 +290,7 @@ impl SimNode {
         }
     }
 
-    /// The controller's answer comes when what it rests on has come.
+    /// Delivers the controller's response once the node has applied the metadata on which it is based.
     pub(super) fn hear_of_isr(&mut self) {
         let answer = self.hears_of_isr_at.take_if(|at| *at <= self.applied);
         if let (Some(_), Some(partition)) = (answer, &self.partition) {
@@ -298,7 +298,7 @@ impl SimNode {
         }
     }
 
-    /// How far it may be read is seen.
+    /// Advances `shown` to the high watermark.
     pub(crate) fn see(&mut self) {
         if let Some(partition) = &self.partition {
             self.shown = partition.offsets().high_watermark.0;
@@ -327,13 +327,13 @@ impl SimNode {
         }
     }
 
-    /// Where its logs lie, as far as the controller is to be told.
+    /// Takes the directory assignments that must be reported to the controller.
     pub(super) fn take_assignments(&self) -> Vec<DirectoryAssignment> {
         let partitions = self.broker.as_ref().map(SimBroker::partitions);
         partitions.map_or(Vec::new(), |one| one.assignments().take_batch())
     }
 
-    /// `None` where there is no such directory.
+    /// Returns `None` if there is no such directory.
     pub(super) fn move_log(&self, to: usize, now: TimestampMs) -> Option<Result<(), ErrorCode>> {
         let partitions = self.broker.as_ref()?.partitions();
         let (to, _) = self.dirs.get(to).filter(|_| self.dirs.len() > 1)?;
@@ -356,7 +356,7 @@ impl SimNode {
         self.cut_as_of_old(known, version, mutation);
     }
 
-    /// Who follows a new leader has cut its log to its high watermark.
+    /// For a mutation: truncates the log to its high watermark when the node follows a new leader.
     fn cut_as_of_old(&self, known: Option<LeaderEpoch>, version: &Version, mutation: Mutation) {
         let state = &version.state;
         let follows = state.leader != NodeId(self.id) && known != Some(state.leader_epoch);
@@ -377,7 +377,7 @@ impl SimNode {
         partition.ok_or(ErrorCode::UnknownTopicId)
     }
 
-    /// As a leader: a client's batch.
+    /// Appends a client's batch as the leader.
     pub(crate) fn produce(
         &self,
         topic: TopicId,
@@ -389,7 +389,8 @@ impl SimNode {
         appended.map_err(|error: ProduceError| error.code())
     }
 
-    /// As a leader: up to somewhere below what is committed. Up to where, if it did, whether or not it may say so: its lease may be over.
+    /// As the leader, deletes records up to a random committed offset. Returns that offset if they were deleted, even if an expired lease
+    /// prevents a successful response.
     pub(super) fn delete_records(&self, chance: &mut Chance) -> Option<(TopicId, i64)> {
         let partition = self.partition.as_ref()?;
         let mut deleted = None;
@@ -401,7 +402,7 @@ impl SimNode {
         Some((partition.topic_id, deleted?))
     }
 
-    /// Whether a value is in its log, or may have been there before records were deleted.
+    /// Whether a value is in the log, or may have been before records were deleted.
     pub(super) fn has(&self, value: Option<u64>) -> bool {
         let start = self.partition.as_ref().map(|one| one.offsets().log_start);
         let mut records = self.records(0, i64::MAX).into_iter();
@@ -411,7 +412,7 @@ impl SimNode {
             || records.any(|record| Some(record.value) == value)
     }
 
-    /// What a consumer is given.
+    /// Serves a consumer's fetch.
     pub(super) fn read(&self, topic: TopicId, asked: ReadRequest) -> Result<Read, ErrorCode> {
         let read = self.partition_of(topic)?.read(asked)?;
         let records = read
@@ -427,7 +428,7 @@ impl SimNode {
         })
     }
 
-    /// As a leader: where a consumer is told that the log begins. `None` where it refuses.
+    /// The log start offset that the leader returns to a consumer, or `None` after an error.
     pub(super) fn first_offset(&self, topic: TopicId, epoch: LeaderEpoch) -> Option<i64> {
         let partition = self.partition_of(topic).ok()?;
         let first = partition.with_leader_log(epoch, |view| view.log.log_start_offset().0);
@@ -475,7 +476,7 @@ pub(super) fn bytes_of(slice: &FetchedSlice) -> Vec<u8> {
 fn records_in(bytes: &[u8]) -> Vec<SimRecord> {
     let mut found = Vec::new();
     for batch in Batches::new(bytes) {
-        // What was asked for may end within one.
+        // The requested range may end inside a batch.
         let Ok((header, batch)) = batch else { break };
         for record in &Records::new(batch, MAX_BATCH).unwrap() {
             let record = record.unwrap();
@@ -483,7 +484,7 @@ fn records_in(bytes: &[u8]) -> Vec<SimRecord> {
             let number = value.try_into().map(u64::from_be_bytes);
             found.push(SimRecord {
                 offset: record.offset.0,
-                // Coordinators write other things.
+                // Coordinator records do not have numeric values.
                 value: number.unwrap_or_else(|_| digest(0, value)),
                 epoch: header.leader_epoch,
             });

@@ -1,8 +1,7 @@
-//! An idempotent producer: a few batches on their way, the same ones again when no answer comes, and a new epoch when it has
-//! given up on some.
+//! An idempotent producer. It keeps a few batches in flight, resends them if there is no response, and bumps its epoch after it abandons any.
 //!
-//! Nothing here knows of nodes: `clients` has the connections. As long as no log is known to know the producer, one batch is
-//! on its way, for a log takes any number from a producer that it does not know.
+//! The connections to nodes are in `clients`. Only one batch is in flight until a log is known to have the producer's state, because a log
+//! accepts any sequence number from an unknown producer.
 
 use std::collections::VecDeque;
 
@@ -11,10 +10,10 @@ use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
 
-/// As many batches as a log remembers.
+/// The number of batches that a log remembers per producer.
 const WINDOW: usize = 5;
 
-/// Values begin with the producer's number.
+/// The high bits of a value are the producer's number.
 const NUMBER_SHIFT: u32 = 32;
 
 #[derive(Debug, Clone)]
@@ -44,11 +43,11 @@ pub(super) struct Producer {
     epoch: ProducerEpoch,
     next_sequence: i32,
     next_value: u64,
-    /// Not acknowledged.
+    /// The unacknowledged batches.
     waiting: VecDeque<Batch>,
-    /// So many of them are on their way.
+    /// The number of batches in flight.
     sent: usize,
-    /// How many may be on their way.
+    /// The maximum number of batches in flight.
     window: usize,
 }
 
@@ -65,7 +64,7 @@ impl Producer {
         }
     }
 
-    /// What leaves next, if anything may. New batches are made only with `goes_on`.
+    /// The next batch to send, if any. New batches are created only if `goes_on` is set.
     pub(super) fn next(&mut self, goes_on: bool, chance: &mut Chance) -> Option<Batch> {
         if self.sent >= self.window {
             return None;
@@ -93,20 +92,20 @@ impl Producer {
         self.waiting.front()?.values.first().copied()
     }
 
-    /// The first of them is there.
+    /// Completes the oldest pending batch.
     pub(super) fn acknowledged(&mut self) -> Batch {
         self.window = WINDOW;
         self.sent -= 1;
         self.waiting.pop_front().unwrap()
     }
 
-    /// It does not know what has become of those that were on their way: they go again, the first of them alone.
+    /// Resends the batches in flight, whose outcome is unknown. The first is sent alone.
     pub(super) fn begins_again(&mut self) {
         self.sent = 0;
         self.window = 1;
     }
 
-    /// It has waited for too long: perhaps they are there.
+    /// Abandons the pending batches after a timeout. They may or may not have been written.
     pub(super) fn gives_up(&mut self) {
         self.begins_again();
         self.waiting.clear();
@@ -119,7 +118,7 @@ impl Producer {
     }
 }
 
-/// The number of the producer of a value; 0 for those that number nothing.
+/// The number of the producer that wrote a value, or 0 for a producer that is not idempotent.
 pub(super) fn producer_of(value: u64) -> u64 {
     value >> NUMBER_SHIFT
 }

@@ -1,4 +1,4 @@
-//! What a disk remembers of a replica, and must not take for that of another, or of another time: step by step, as `scenarios`.
+//! Scripted scenarios, as in `scenarios`, in which a node must not apply stored state to a different replica or to a later state of the same one.
 
 use super::cluster::Cluster;
 use super::mutation::Mutation;
@@ -7,7 +7,7 @@ use crate::chance::Chance;
 use crate::disk::CrashOutcome;
 
 impl World {
-    /// The leader's followers get all that it has, and it hears of it.
+    /// Replicates all of the leader's records, until the leader knows that the followers have them.
     fn is_copied(&mut self) {
         let leader = self.cluster.leader();
         let replicas = self.cluster.state().replicas;
@@ -20,7 +20,7 @@ impl World {
         self.cluster.all_but(0);
     }
 
-    /// All that is written down from time to time.
+    /// Writes all periodic checkpoints.
     fn checkpoints_are_written(&mut self) {
         let now = self.cluster.time();
         for node in &self.cluster.nodes {
@@ -29,7 +29,7 @@ impl World {
     }
 }
 
-/// A leader writes records that nobody else gets, and cuts them as a follower of the next one.
+/// A leader writes records that no follower fetches, and truncates them when it follows the next leader.
 fn cut_records(world: &mut World, luck: CrashOutcome) -> Result<(), String> {
     world.writes(1);
     world.is_copied();
@@ -46,14 +46,14 @@ fn cut_records(world: &mut World, luck: CrashOutcome) -> Result<(), String> {
     world.everybody_learns();
     world.cluster.copies(1);
     world.cluster.fails(1, luck);
-    // Else it would be told to cut them again.
+    // Otherwise the node would be told to truncate them again.
     (0..4).for_each(|_| world.writes(2));
     world.cluster.copies(3);
     world.cluster.starts(1);
     Ok(())
 }
 
-/// What was written down of the old topic says more than there is of the new one.
+/// The deleted topic's stored offsets are past the end of the recreated topic.
 fn topic_made_again(world: &mut World, luck: CrashOutcome) -> Result<(), String> {
     (0..5).for_each(|_| world.writes(1));
     world.is_copied();
@@ -86,7 +86,7 @@ struct Scenario {
     play: fn(&mut World, CrashOutcome) -> Result<(), String>,
 }
 
-/// A server starts again beside what was never its own.
+/// A node restarts with unrelated files in its log directory.
 fn album_beside_the_logs(world: &mut World, luck: CrashOutcome) -> Result<(), String> {
     world.cluster.fails(2, luck);
     world.cluster.starts(2);
@@ -111,7 +111,7 @@ const SCENARIOS: [Scenario; 3] = [
     },
 ];
 
-/// With every luck, and a few seeds.
+/// Runs a scenario with every crash outcome and a few seeds.
 fn play(scenario: &Scenario, mutation: Mutation) -> Result<(), String> {
     for luck in [
         CrashOutcome::Everything,

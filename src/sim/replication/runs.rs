@@ -1,4 +1,4 @@
-//! Some seeds in every test run, one by its number, as many as there is time for; and each mistake that must be found.
+//! Test entry points: a few seeds for every test run, replay of one seed, a timed soak test, and the mutation checks.
 
 use super::mutation::Mutation;
 use super::world::World;
@@ -6,7 +6,7 @@ use crate::soak::{self, from_environment};
 
 const STEPS: u64 = 6_000;
 
-/// Which run it was that ended by a panic: of a server that does not start, for one.
+/// Prints the seed if a run panics, for example because a node fails to start.
 struct Running(u64);
 
 impl Drop for Running {
@@ -58,7 +58,7 @@ fn a_seed_is_the_same_run_every_time() {
     }
 }
 
-/// `DOHLE_SIM_MUTATION` names one, `DOHLE_SIM_SEED` and `DOHLE_SIM_SEEDS` say where to look for it.
+/// `DOHLE_SIM_MUTATION` selects one mutation. `DOHLE_SIM_SEED` and `DOHLE_SIM_SEEDS` select the seeds to try.
 #[test]
 fn known_mistakes_are_found() {
     let only: String = from_environment("DOHLE_SIM_MUTATION").unwrap_or_default();
@@ -82,13 +82,13 @@ fn a_broker_that_waits_for_one_that_was_replaced_is_found() {
     soak::find(Mutation::WaitForTheReplaced, 3, "still waits", play);
 }
 
-/// An empty follower begins within a batch, under a leader that has lost a deletion and its high watermark.
+/// An empty follower starts inside a batch, under a leader that has lost a deletion and its high watermark.
 #[test]
 fn a_log_may_begin_again_before_its_start() {
     assert_eq!(run(1_885_578_812_457_226, Mutation::None).1, Ok(()));
 }
 
-/// A leader yields to the only other replica with everything, whose disk must not be lost in that moment.
+/// A leader yields to the only other complete replica, whose disk must not be replaced at that moment.
 #[test]
 fn a_yield_may_be_on_its_way_when_the_power_goes() {
     assert_eq!(run(7_000_190, Mutation::None).1, Ok(()));

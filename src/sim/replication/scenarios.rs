@@ -1,6 +1,6 @@
-//! How records were lost elsewhere, step by step: each is harmless by today's rules, and found out under the rule of old.
+//! Scripted scenarios in which other systems lost records. Each must pass without a mutation, and fail with the mutation that restores the bug.
 //!
-//! A scenario says which node does what; afterwards everybody comes back, and the histories are judged as after any run.
+//! A scenario specifies the actions of each node. Afterward, all nodes restart, and the history is checked as after a random run.
 
 use super::cluster::Cluster;
 use super::fetches::Fetch;
@@ -13,7 +13,7 @@ use dohle_base::types::NodeId;
 struct Scenario {
     name: &'static str,
     old_rule: Mutation,
-    /// Whether what is acknowledged is on disk.
+    /// Whether `durable.acks` is enabled.
     durable: bool,
     play: fn(&mut World) -> Result<(), String>,
 }
@@ -136,7 +136,7 @@ const SCENARIOS: [Scenario; 19] = [
 ];
 
 impl World {
-    /// One record more on whoever takes itself for the leader.
+    /// Writes one record to a node that considers itself the leader.
     pub(super) fn writes(&mut self, node: usize) {
         self.produce(node - 1);
     }
@@ -214,7 +214,7 @@ fn leaders_in_quick_succession(world: &mut World) -> Result<(), String> {
     world.writes(1);
     world.cluster.copies(2);
     world.cluster.copies(3);
-    // Of the second record 2 has nothing, and writes another one there, of which 3 has nothing.
+    // Node 2 lacks the second record, and writes a different one at that offset, which node 3 lacks.
     world.writes(1);
     world.cluster.copies(3);
     world.cluster.fails(1, CrashOutcome::Everything);
@@ -232,7 +232,7 @@ fn late_fetch(world: &mut World) -> Result<(), String> {
     world.cluster.copies(3);
     (0..3).for_each(|_| world.writes(1));
     world.cluster.copies(3);
-    // It asks for more, and that is long on its way.
+    // Node 3 sends a fetch that is delayed for a long time.
     while !matches!(world.cluster.nodes[2].fetch, Fetch::Asked(..)) {
         world.cluster.fetch(2);
     }
@@ -241,7 +241,7 @@ fn late_fetch(world: &mut World) -> Result<(), String> {
     assert_eq!(world.cluster.leader(), 2);
     world.writes(2);
     world.cluster.copies(3);
-    // 1 is back, has what 2 has, and leads again.
+    // Node 1 returns, catches up with node 2, and becomes the leader again.
     world.cluster.fence(0, false);
     world.cluster.all_but(0);
     world.cluster.copies(1);
@@ -319,7 +319,7 @@ fn isr_unanswered(world: &mut World) -> Result<(), String> {
     world.cluster.ask_for_isr(0);
     assert_eq!(world.cluster.state().isr.len(), 3);
     world.cluster.answer_isr(0, true);
-    // Only 3 gets the next one, and 2 has long had nothing.
+    // Only node 3 fetches the next record. Node 2 has not fetched for a long time.
     world.cluster.pass(1_000);
     world.writes(1);
     world.cluster.copies(3);
@@ -356,7 +356,7 @@ fn log_is_gone(world: &mut World) -> Result<(), String> {
     (1..=3).for_each(|node| world.cluster.starts(node));
     world.cluster.all_but(0);
     assert_eq!(world.cluster.leader(), 1);
-    // Both ask, and do what they are told.
+    // Both followers fetch and apply the responses.
     for at in [1, 2].repeat(4) {
         world.cluster.fetch(at);
     }
@@ -457,7 +457,7 @@ fn leads_on(world: &mut World) -> Result<(), String> {
     Ok(())
 }
 
-/// Consumers read everything, and most of it is deleted; the next leader has nothing.
+/// Consumers read everything, and most records are deleted. The next leader's log is empty.
 fn unclean_election_after_deletion(world: &mut World) -> Result<(), String> {
     world.cluster.change_minimum(1);
     world.cluster.is_gone(2);

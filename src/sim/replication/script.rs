@@ -1,11 +1,11 @@
-//! What scenarios have nodes do, by their ids and one after the other.
+//! The steps that scenarios use. They identify nodes by id and run sequentially.
 
 use super::cluster::Cluster;
 use super::fetches::Fetch;
 use crate::disk::CrashOutcome;
 
 impl Cluster {
-    /// A follower gets all that its leader has, and its leader hears that it has it; what it answers does not come any more.
+    /// Replicates all of the leader's records to a follower, until the leader knows this. The last fetch response is not delivered.
     pub(crate) fn copies(&mut self, node: usize) {
         let leader = self.state().leader.0 as usize - 1;
         let end = |cluster: &Cluster, at: usize| {
@@ -26,7 +26,7 @@ impl Cluster {
         panic!("node {node} does not get what its leader has");
     }
 
-    /// The same, but for its leader's disk, which has nothing of it yet.
+    /// Like `copies`, but without flushing the leader's log.
     pub(super) fn copies_from_memory(&mut self, node: usize) {
         let leader = self.state().leader.0 as usize - 1;
         let end = |cluster: &Cluster, at: usize| {
@@ -44,13 +44,13 @@ impl Cluster {
         self.is_gone(node);
     }
 
-    /// The controller takes a node to be gone, and all others hear of it.
+    /// Fences a node, and delivers that change to all other nodes.
     pub(crate) fn is_gone(&mut self, node: usize) {
         self.fence(node - 1, true);
         self.all_but(node);
     }
 
-    /// They hear of all that was decided.
+    /// Delivers all metadata changes to every node except `node`.
     pub(crate) fn all_but(&mut self, node: usize) {
         for at in (0..self.nodes.len()).filter(|at| at + 1 != node) {
             self.learn_all(at);

@@ -1,21 +1,21 @@
-//! The cluster's metadata as each change has left it. What a node or a client knows is how far it has come in them.
+//! The versions of the cluster's metadata, one per change. An index into them represents what a node or client knows.
 
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TimestampMs, TopicId};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::node_list::NodeList;
 use dohle_controller::{MetadataDelta, PartitionState};
 
-/// Of the topic that all is about.
+/// The name of the simulated topic.
 pub(crate) const TOPIC: &str = "t";
 
 pub(crate) struct Version {
     pub(crate) image: MetadataImage,
-    /// From the one before.
+    /// The change from the previous version.
     pub(super) delta: MetadataDelta,
     pub(super) at: TimestampMs,
-    /// `ZERO` where there is none by the name.
+    /// `ZERO` if the topic does not exist.
     pub(crate) topic: TopicId,
-    /// Its one partition's; nobody's where there is no topic.
+    /// The state of the topic's only partition. It has no replicas if the topic does not exist.
     pub(crate) state: PartitionState,
 }
 

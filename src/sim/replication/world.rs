@@ -1,4 +1,4 @@
-//! The cluster with those who use it: producers that number their batches and one that does not, consumers, and other brokers.
+//! The cluster and its clients: idempotent producers, one plain producer, consumers, and other brokers.
 
 use tokio::sync::oneshot::Receiver;
 use tokio::sync::oneshot::error::TryRecvError;
@@ -17,13 +17,13 @@ use dohle_runtime::replicas::partition::CommitOutcome;
 
 const PRODUCERS: u64 = 2;
 
-/// A record whose producer numbers nothing and sends nothing again.
+/// A record from the plain producer, which uses neither sequence numbers nor retries.
 struct Sent {
     topic: TopicId,
     value: u64,
     offset: i64,
     commit: Option<Receiver<CommitOutcome>>,
-    /// By which of a node's lives and reigns it was taken.
+    /// The node, crash count and leadership term in which the record was appended.
     by: (usize, u64, LeaderEpoch),
 }
 
@@ -73,7 +73,7 @@ impl World {
         self.come_to_rest()
     }
 
-    /// Nothing goes wrong any more: it becomes whole, and everything is there.
+    /// Ends the faults, and checks that the cluster converges with all records.
     pub(super) fn come_to_rest(&mut self) -> Result<(), String> {
         self.cluster.is_calm = true;
         for _ in 0..40_000 {
@@ -137,7 +137,7 @@ impl World {
         Ok(())
     }
 
-    /// Where it leads.
+    /// Deletes records, if the node is the leader.
     pub(super) fn delete_records(&mut self, at: usize) {
         let Cluster { nodes, chance, .. } = &mut self.cluster;
         if let Some((topic, before)) = nodes[at].delete_records(chance) {
@@ -170,7 +170,7 @@ impl World {
         }
     }
 
-    /// Producers hear what has become of their records.
+    /// Delivers the produce responses.
     pub(super) fn hear(&mut self) -> Result<(), String> {
         let mut acknowledged = Vec::new();
         let mut sent_away = None;

@@ -1,4 +1,4 @@
-//! The share coordinator on whichever node leads its partition, and the way to it.
+//! The share coordinator on its partition's leader, and the network path to it.
 //!
 //! A request in flight can still arrive after its sender has timed out or crashed. Like `runtime/coordinators/share_state.rs`, the sender
 //! retries for a limited time at the coordinator's last known address.
@@ -35,21 +35,21 @@ struct LeadershipTerm {
 }
 
 enum Stage {
-    /// Until then nothing of it arrives.
+    /// The request is in flight until the given time.
     OnItsWay(u64, Asked),
     Asked(Receiver<Reply>),
 }
 
-/// A request and its answer.
+/// A request and its response.
 struct Exchange {
-    /// A node, and how often it had died.
+    /// A node's index and crash count.
     to: (usize, u64),
     stage: Stage,
     back: Sender<Reply>,
 }
 
 pub(super) struct Coordinators {
-    /// Of a partition of `__share_group_state`.
+    /// The cluster that hosts a partition of `__share_group_state`.
     pub(super) cluster: Cluster,
     config: BrokerConfig,
     image: Arc<MetadataImage>,
@@ -57,13 +57,13 @@ pub(super) struct Coordinators {
     reigns: Vec<Option<LeadershipTerm>>,
     exchanges: Vec<Exchange>,
     mutation: Mutation,
-    /// A coordinator has been asked, or was loaded, since somebody looked.
+    /// Whether a coordinator has loaded or handled a request since the last check.
     has_changed: bool,
     pub(super) loads: u64,
 }
 
 impl Coordinators {
-    /// For a group that reads the partition of another cluster.
+    /// `read` is the cluster with the partition that the group consumes.
     pub(super) fn new(mut cluster: Cluster, read: &Cluster, mutation: Mutation) -> Self {
         let updates = cluster.chance.pick(&[0, 3, 500]).unwrap();
         let options = [
@@ -104,7 +104,7 @@ impl Coordinators {
         }
     }
 
-    /// At what the coordinator has that is the latest, if there is one.
+    /// Calls `look` with the current coordinator's state, if there is one and it may have changed.
     pub(super) fn look_at_changes(
         &mut self,
         look: impl FnOnce(&ShareState) -> Result<(), String>,
@@ -119,7 +119,7 @@ impl Coordinators {
         seen.unwrap_or(Ok(()))
     }
 
-    /// What the coordinator of a node does by itself.
+    /// Runs the background work of a node's coordinator.
     fn turn(&mut self, at: usize) {
         let partition = self.cluster.nodes[at].partition.clone();
         let since = partition.as_ref().and_then(|one| one.reign().ok());
@@ -147,7 +147,7 @@ impl Coordinators {
         }
     }
 
-    /// One move of a request or its answer; what is left of it.
+    /// Advances a request or its response by one step. Returns the exchange unless it has finished.
     fn carry(&mut self, mut exchange: Exchange) -> Option<Exchange> {
         let (to, deaths) = exchange.to;
         let node = &self.cluster.nodes[to];
@@ -173,7 +173,7 @@ impl Coordinators {
             },
         };
         if self.cluster.is_calm || !self.cluster.chance.permille(20) {
-            // Its sender may have given up.
+            // The sender may have timed out.
             let _ = exchange.back.send(reply);
         }
         None
@@ -192,7 +192,7 @@ impl Coordinators {
         reply.ok_or(ErrorCode::NotCoordinator)
     }
 
-    /// `None` where the sender knows of no coordinator.
+    /// Returns `None` if the sender knows of no coordinator.
     fn send(&mut self, knows: usize, asked: Asked, is_sure: bool) -> Option<Attempt> {
         let cluster = &mut self.cluster;
         let known = &cluster.versions[knows];
@@ -218,7 +218,7 @@ impl Coordinators {
     }
 }
 
-/// Has the start of a write be stored, though a later one is.
+/// For a mutation: makes a write store its start offset even if a later one is already stored.
 fn go_back(shard: &Shard<ShareCoordinator>, key: &ShareKey, asked: &mut Asked) {
     if let Asked::Write(write) = asked
         && let Some(known) = shard.look(|hard, _| hard.get(key).cloned())
@@ -241,7 +241,7 @@ struct Attempt {
     reply: Receiver<Reply>,
 }
 
-/// Something that is asked of the coordinator, for as long as that is tried.
+/// A request to the coordinator, including its retries.
 pub(super) struct Call {
     asked: Asked,
     until: u64,
@@ -259,7 +259,7 @@ impl Call {
         }
     }
 
-    /// `knows`: how much of the metadata its sender does. `None` while it goes on.
+    /// `knows` is the sender's metadata version. Returns `None` while the call is pending.
     pub(super) fn poll(&mut self, to: &mut Coordinators, knows: &mut usize) -> Option<Reply> {
         let now = to.cluster.now;
         *knows = to.cluster.tell(*knows);
@@ -267,7 +267,7 @@ impl Call {
             if now < self.next_attempt {
                 return None;
             }
-            // It comes before the group has any member, and never after.
+            // Initialization arrives before the group has any member, and never later.
             let is_sure = matches!(self.asked, Asked::Initialize { .. });
             self.attempt = to.send(*knows, self.asked.clone(), is_sure);
             return match self.attempt {

@@ -1,4 +1,4 @@
-//! Who was given which record and what became of it, and what must hold of that. It knows nothing of how a share partition works.
+//! Records each delivery and its outcome, and checks the invariants. It is independent of the share partition's implementation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,10 +6,10 @@ use std::sync::Arc;
 use dohle_group::share::coordinator::ShareState;
 use dohle_group::share::partition::{AcknowledgeType, DeliveryState, Limits};
 
-/// Counts the times that a share partition was loaded.
+/// Increases each time the share partition is loaded.
 pub(super) type LeaderNumber = u64;
 
-/// A worker at a leader, at some time.
+/// The leader, worker and time of a request.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Visit<'a> {
     pub(super) leader: LeaderNumber,
@@ -21,13 +21,13 @@ pub(super) struct Visit<'a> {
 struct Lock {
     worker: Arc<str>,
     until: u64,
-    /// The delivery count that the worker was told.
+    /// The delivery count that the worker received.
     count: i16,
-    /// Which of all deliveries it is.
+    /// The sequence number among all deliveries.
     delivery: u64,
 }
 
-/// What a worker said of a record while its lock held.
+/// An acknowledgement that a worker sent while it held the record's lock.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Word {
     offset: i64,
@@ -38,18 +38,18 @@ pub(super) struct Word {
 
 #[derive(Debug, Default)]
 struct Fate {
-    /// The last one that each leader gave.
+    /// The last lock that each leader granted.
     locks: BTreeMap<LeaderNumber, Lock>,
     deliveries: i16,
-    /// The last of all deliveries that was one of it.
+    /// The sequence number of this record's latest delivery.
     latest: u64,
-    /// By somebody who had it, whether or not that was stored.
+    /// Whether a worker that had the record accepted it, even if that was not stored.
     is_accepted: bool,
     is_rejected: bool,
     is_buried: bool,
-    /// Somebody was told that it is done with.
+    /// Whether a worker got confirmation that the record is finished.
     is_confirmed: bool,
-    /// The delivery count with which somebody was told that it is released.
+    /// The delivery count at which a release was confirmed.
     released_at: i16,
 }
 
@@ -79,7 +79,7 @@ impl History {
         }
     }
 
-    /// `is_moved_away`: by a leader that has not heard that it has no replica any more.
+    /// Records a delivery. `is_moved_away` is set if the leader has not learned that its replica was moved away.
     pub(super) fn give(
         &mut self,
         visit: Visit<'_>,
@@ -122,7 +122,7 @@ impl History {
         Ok(())
     }
 
-    /// A leader takes what a worker says. `None` where nothing is promised to that worker.
+    /// Records an acknowledgement that reaches a leader. Returns `None` if the worker does not hold the lock.
     pub(super) fn say(
         &mut self,
         visit: Visit<'_>,
@@ -148,7 +148,7 @@ impl History {
         })
     }
 
-    /// The worker is told that it went well.
+    /// Records a successful response to an acknowledgement.
     pub(super) fn confirm(&mut self, word: Word) -> Result<(), String> {
         let fate = self.fates.entry(word.offset).or_default();
         match word.kind {
@@ -165,7 +165,7 @@ impl History {
         Ok(())
     }
 
-    /// A worker's connection has ended.
+    /// Records that a worker's connection has closed.
     pub(super) fn leave(&mut self, visit: Visit<'_>) {
         let fates = self.fates.values_mut();
         let locks = fates.filter_map(|fate| fate.locks.get_mut(&visit.leader));
@@ -184,7 +184,7 @@ impl History {
         }
     }
 
-    /// The leader may change at any moment, and the next one goes by what is stored.
+    /// Checks the stored state, on which a new leader may rely at any moment.
     pub(super) fn judge_stored(&self, stored: &ShareState) -> Result<(), String> {
         let mut done = stored.batches();
         done.retain(|batch| batch.state != DeliveryState::Available);
@@ -201,7 +201,7 @@ impl History {
         }
     }
 
-    /// The group is done with everything below `end`.
+    /// The final check, once the group has finished all records below `end`.
     pub(super) fn judge(&self, end: i64) -> Result<(), String> {
         for offset in 0..end {
             match self.fates.get(&offset) {

@@ -1,5 +1,5 @@
-//! The share partition on a node that leads, from its load to the end of that reign. It does by hand what `runtime/share_partitions` does with tasks:
-//! one write at a time, and workers are answered when what they said is stored.
+//! The share partition on its leader, from loading until the leadership term ends. This driver replaces the tasks of
+//! `runtime/share_partitions`. It has one write in flight at a time, and responds to workers once their acknowledgements are stored.
 
 use std::sync::Arc;
 
@@ -19,13 +19,13 @@ use dohle_group::share::partition::{
 use dohle_protocol::record_batch::Batches;
 use dohle_runtime::replicas::partition::{Isolation, Partition, ReadRequest};
 
-/// Dead letters take so long at most.
+/// The maximum time to write dead letters.
 const BURIAL_MS: u64 = 400;
 
-/// The records that a worker has got; none for an acknowledgement.
+/// The records that a worker has acquired. Empty for an acknowledgement.
 pub(super) type Told = Result<Vec<AcquiredRecords>, ErrorCode>;
 
-/// What a leader has around it.
+/// The environment that all leaders share.
 pub(super) struct Around {
     pub(super) coordinators: Coordinators,
     pub(super) history: History,
@@ -39,7 +39,7 @@ impl Around {
     }
 }
 
-/// What a worker said, and where it waits for the answer.
+/// A worker's acknowledgements, and the channel for the response.
 struct Said(Vec<Word>, Sender<Told>);
 
 impl Said {
@@ -50,7 +50,7 @@ impl Said {
                 .into_iter()
                 .try_for_each(|word| history.confirm(word))?;
         }
-        // A worker that is gone needs no answer.
+        // The worker may have disconnected.
         let _ = back.send(outcome.map(|()| Vec::new()));
         Ok(())
     }
@@ -62,18 +62,18 @@ pub(super) struct Leader {
     reign: LeaderEpoch,
     /// `None` while it loads.
     pub(super) machine: Option<SharePartition>,
-    /// It could not be loaded, or is fenced: whoever comes next has it loaded anew.
+    /// Set if loading failed or the leader is fenced. The next request reloads the share partition.
     is_over: bool,
     state_epoch: i32,
-    /// How much of the coordinators' metadata.
+    /// The version of the coordinators' metadata that this leader knows.
     knows: usize,
-    /// The load, or a write.
+    /// The pending load or write.
     call: Option<Call>,
-    /// The number of the write that is on its way, and who waits for it.
+    /// The number of the write in flight, and the acknowledgements that wait for it.
     writing: (u64, Vec<Said>),
-    /// Who waits for the next one.
+    /// The acknowledgements that wait for the next write.
     said: Vec<Said>,
-    /// When dead letters will have been written, and of which offsets.
+    /// The completion time and offset ranges of the pending dead-letter write.
     burial: Option<(u64, Vec<(i64, i64)>)>,
 }
 
@@ -106,13 +106,13 @@ impl Leader {
         !self.is_over && self.partition.reign() == Ok(self.reign)
     }
 
-    /// Whether the group is done with everything below, and nothing is under way.
+    /// Whether the group has finished all records below `end`, and nothing is in flight.
     pub(super) fn has_finished(&self, end: i64) -> bool {
         let machine = self.machine.as_ref();
         machine.is_some_and(|machine| machine.start() == end) && self.burial.is_none()
     }
 
-    /// What it does by itself.
+    /// Runs the leader's background work.
     pub(super) fn step(&mut self, around: &mut Around) -> Result<(), String> {
         let call = self.call.as_mut();
         let reply = call.and_then(|call| call.poll(&mut around.coordinators, &mut self.knows));
@@ -192,7 +192,7 @@ impl Leader {
         Ok(())
     }
 
-    /// `is_moved_away`: its replica is, and it has not heard of that.
+    /// `is_moved_away` is set if the leader has not learned that its replica was moved away.
     pub(super) fn fetch(
         &mut self,
         wanted: &Wanted,
@@ -251,7 +251,7 @@ impl Leader {
         Ok(())
     }
 
-    /// A worker's connection has ended.
+    /// Releases a worker's records after its connection has closed.
     pub(super) fn release(&mut self, worker: &Arc<str>, around: &mut Around) {
         if let Some(machine) = &mut self.machine {
             machine.release(worker, &around.limits);
@@ -270,7 +270,7 @@ impl Leader {
     }
 }
 
-/// A few that are committed, from an offset on.
+/// Reads a few committed batches, starting at `from`.
 fn batches(partition: &Partition, from: i64) -> Vec<ReadBatch> {
     let read = partition.read(ReadRequest {
         offset: Offset(from),

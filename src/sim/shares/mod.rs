@@ -1,14 +1,17 @@
-//! A share group's records in one thread, out of one seed: the real share partition on the leader of one replicated partition, and the real share
-//! coordinator with its driver on another. Each partition has a cluster of the simulation of replication (`replication`), with all its faults.
+//! A deterministic, single-threaded simulation of a share group. The real share partition runs on the leader of one replicated partition, and
+//! the real share coordinator and its driver on another. Each partition has its own cluster from the `replication` simulation, with all its
+//! faults.
 //!
-//! Workers fetch, accept, release, reject and renew; they die, and stand still for longer than their locks hold. Messages are lost, and some come long
-//! after their sender has given up. `history` sees that no record is with two workers while a lock holds, that what was confirmed never comes
-//! again, and that each is accepted in the end, or given up for a reason and in the dead letter queue. `mutation` puts in mistakes, and each is found.
+//! Workers fetch, accept, release, reject and renew records. They crash, or pause for longer than their locks last. Messages are lost, or
+//! arrive long after their sender has timed out.
 //!
-//! Locks are not stored, so they hold under one leader. What a leader gives out whose replica was moved away, and who has not heard of it, may have been
-//! accepted at the next one: its lease is still good.
+//! `history` checks that no two workers hold a record's lock at once, and that no confirmed record is redelivered. At the end, each record must
+//! be accepted, or be in the dead-letter queue for a valid reason. Each bug in `mutation` must be detected.
 //!
-//! Not here: the group's coordinator, sessions, transactions, and the tasks of `runtime/share_partitions`. The driver in `leader` is as small as will do.
+//! Locks are not stored, so they are valid under only one leader. A leader that has not learned that its replica was moved away still has a
+//! valid lease, and may deliver records that were already accepted at its successor.
+//!
+//! The group coordinator, sessions, transactions and the tasks of `runtime/share_partitions` are not simulated. `leader` has a minimal driver.
 
 mod coordinator;
 mod history;

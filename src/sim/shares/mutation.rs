@@ -1,29 +1,29 @@
-//! Mistakes that a queue can be shipped with, to see that the simulation finds them.
+//! Plausible bugs in a queue, which the simulation must detect.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Mutation {
     #[default]
     None,
-    /// A worker is answered before what it said is stored.
+    /// A worker gets its response before its acknowledgement is stored.
     ConfirmBeforeStoring,
-    /// A new leader reads the state without its epoch, so that the one before can go on writing.
+    /// A new leader reads the state without its epoch, so the previous leader can keep writing.
     LoadWithoutEpoch,
-    /// A leader gives out records as long as it has not heard of another one.
+    /// A leader keeps delivering records until it learns of its successor.
     GiveWithoutLease,
-    /// A lock is said to be renewed, and is not.
+    /// A lock renewal is confirmed but has no effect.
     ForgetRenewals,
-    /// Locks end with their connections alone.
+    /// Locks never expire, and end only with their connections.
     LockForEver,
-    /// What was given out is stored as done with.
+    /// Delivered records are stored as finished.
     StoreWhatWasGiven,
     /// A record is archived before its dead letter is written.
     ArchiveBeforeBurial,
-    /// A write that comes after later ones sets the stored start back to its own.
+    /// A delayed write moves the stored start offset backward.
     LetLateWritesGoBack,
 }
 
 impl Mutation {
-    /// Each with the seed that found it last, and words of the check that did.
+    /// Each mutation, with the seed that last detected it and part of the failing check's message.
     pub(super) const FOUND: [(Mutation, u64, &str); 8] = [
         (Mutation::ConfirmBeforeStoring, 1, "confirmed"),
         (Mutation::LoadWithoutEpoch, 3, "confirmed"),

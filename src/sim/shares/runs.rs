@@ -1,4 +1,4 @@
-//! Some seeds in every test run, one by its number, as many as there is time for; and each mistake that must be found.
+//! Test entry points: a few seeds for every test run, replay of one seed, a timed soak test, and the mutation checks.
 
 use super::mutation::Mutation;
 use super::world::World;
@@ -12,7 +12,7 @@ fn run(seed: u64, mutation: Mutation) -> (World, Result<(), String>) {
     (world, result)
 }
 
-/// Deliveries, confirmed records, dead letters, and loads of leaders and of coordinators.
+/// The counts of deliveries, confirmed records, dead letters, leader loads and coordinator loads.
 type Seen = [u64; 5];
 
 fn run_and_count(seed: u64, seen: &mut Seen) {
@@ -50,7 +50,7 @@ fn a_record_is_acknowledged_once_or_delivered_again() {
     );
 }
 
-/// `DOHLE_SIM_MUTATION` names one of them.
+/// `DOHLE_SIM_MUTATION` selects one mutation.
 #[test]
 fn known_mistakes_are_found() {
     let only: String = from_environment("DOHLE_SIM_MUTATION").unwrap_or_default();

@@ -1,6 +1,6 @@
-//! A member of the share group: what it asks next, and what it makes of the answer.
+//! A simulated share group member, which creates requests and handles their responses.
 //!
-//! Some records are hopeless and always released, some are rejected, and some take longer than a lock holds. One request is on its way at a time.
+//! It always releases some records, rejects others, and takes longer than the lock duration for some. It has one request in flight at a time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,9 +19,9 @@ pub(super) enum Wish {
 #[derive(Debug)]
 pub(super) struct Worker {
     pub(super) id: Arc<str>,
-    /// Since when it has had each record.
+    /// When each held record was acquired.
     held: BTreeMap<i64, u64>,
-    /// Those that its last request was the last word on.
+    /// The records that the last request accepted, released or rejected.
     settling: Vec<i64>,
 }
 
@@ -73,7 +73,7 @@ impl Worker {
         Wish::Acknowledge(said)
     }
 
-    /// After an error it mostly lets go of all it has, and now and then says the same again.
+    /// Handles a response. After an error, the worker usually drops all its records, and sometimes repeats its acknowledgements.
     pub(super) fn hear(&mut self, told: Told, now: u64, chance: &mut Chance) {
         match told {
             Ok(given) => {

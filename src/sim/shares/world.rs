@@ -1,4 +1,4 @@
-//! The two clusters on one clock, with a producer, the workers, and the way between those and the leaders.
+//! The two clusters on one clock, with a producer, the workers, and the network between workers and leaders.
 
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver};
@@ -20,11 +20,11 @@ use dohle_protocol::record_batch::BatchBuilder;
 
 pub(super) const LOCK_MS: u64 = 600;
 const WORKERS: u64 = 4;
-/// A worker that waits longer gives its connection up.
+/// A worker closes its connection after waiting this long.
 const PATIENCE_MS: u64 = 1_000;
 
 enum Stage {
-    /// Until then nothing of it arrives.
+    /// The request is in flight until the given time.
     OnItsWay(u64, Wish),
     Asked(Receiver<Told>),
 }
@@ -37,9 +37,9 @@ struct Request {
 struct Client {
     worker: Worker,
     is_even: bool,
-    /// How much of the metadata.
+    /// The metadata version that this client knows.
     knows: usize,
-    /// The node that it is connected to, and how often that had died.
+    /// The index and crash count of the connected node.
     connection: Option<(usize, u64)>,
     request: Option<Request>,
     paused_until: u64,
@@ -59,16 +59,16 @@ impl Client {
 }
 
 pub(super) struct World {
-    /// Of the partition with the records.
+    /// The cluster that hosts the consumed partition.
     pub(super) cluster: Cluster,
     pub(super) around: Around,
-    /// By their nodes.
+    /// Indexed by node.
     leaders: Vec<Option<Leader>>,
     clients: Vec<Client>,
     born: u64,
-    /// Half of the workers give up soon, and reach the next leader while the others still wait for one that is paused.
+    /// If set, half of the workers time out early, and reach the next leader while the others still wait for a paused one.
     has_hasty_workers: bool,
-    /// How often a share partition began to be loaded.
+    /// How often a share partition started loading.
     pub(super) loads: u64,
 }
 
@@ -86,7 +86,7 @@ impl World {
                 false => (30, 200),
             },
         };
-        // One of them, or none, has its metadata ordered by an ensemble.
+        // At most one of the two clusters has an ensemble.
         let [mut cluster, states] = [0, 2].map(|which| {
             let (own, durable) = (Chance::new(chance.next()), chance.permille(700));
             let cluster = Cluster::new(own, durable, ClusterMutation::None);
@@ -136,7 +136,7 @@ impl World {
         ))
     }
 
-    /// As the group's coordinator does before any member gets the partition.
+    /// Initializes the share state, as the group coordinator does before it assigns the partition.
     fn initialize(&mut self) -> Result<(), String> {
         let asked = Asked::Initialize {
             state_epoch: 1,
@@ -154,7 +154,7 @@ impl World {
         Err("the group cannot begin".to_owned())
     }
 
-    /// Where the log ends, when the group has come there.
+    /// The log end offset, if the group has finished all records.
     fn finished_at(&self) -> Option<i64> {
         let at = usize::try_from(self.cluster.state().leader.0 - 1).ok()?;
         let end = self.cluster.nodes[at].partition.as_ref()?.offsets().log_end;
@@ -206,7 +206,7 @@ impl World {
         leader.map_or(Ok(()), |leader| leader.step(&mut self.around))
     }
 
-    /// Whoever does not lead refuses it, and what is not committed may be gone again.
+    /// Tries to append at a node. A node that is not the leader rejects the write, and uncommitted records may be lost.
     fn produce(&mut self, at: usize) {
         let (topic, time) = (self.cluster.versions[0].topic, self.cluster.time());
         let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
@@ -281,7 +281,7 @@ impl World {
         });
     }
 
-    /// The leader notices that, or not.
+    /// Closes a worker's connection. The leader may or may not notice.
     fn disconnect(&mut self, client: &mut Client) {
         if let Some((at, _)) = client.connection.take()
             && !self.cluster.is_paused(at)
@@ -292,7 +292,7 @@ impl World {
         }
     }
 
-    /// Where the answer will be. The first one to ask a leader has the share partition loaded.
+    /// Submits a request and returns the receiver for its response. The first request to a leader loads the share partition.
     fn serve(&mut self, at: usize, worker: &Worker, wish: Wish) -> Result<Receiver<Told>, String> {
         let (back, told) = oneshot::channel();
         let node = &self.cluster.nodes[at];

@@ -1,4 +1,4 @@
-//! A transactional producer: it begins, writes, commits or gives up, asks again what was not answered, and goes on.
+//! A transactional producer that repeatedly begins a transaction, writes, and commits or aborts. It retries requests that get no response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,42 +8,42 @@ use crate::chance::Chance;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{ProducerEpoch, ProducerId};
 
-/// What it waits for.
+/// The producer's pending request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Doing {
     Init,
-    /// A partition is added before it is written to; `joins` does without.
+    /// Adding a partition before writing to it. Producers with `joins` skip this step.
     Add(usize),
     Send(usize),
     End {
         committed: bool,
     },
-    /// It is over, or another one has its place.
+    /// The producer has finished or was replaced.
     Nothing,
 }
 
-/// The producer that an answer gives, if any.
+/// A response, with the producer id and epoch if it has them.
 pub(super) type Said = Result<Option<(ProducerId, ProducerEpoch)>, ErrorCode>;
 
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) id: Arc<str>,
-    /// Partitions join by being written to, and every transaction has its epoch (KIP-890).
+    /// Whether writes add partitions implicitly, and each transaction has its own epoch (KIP-890).
     pub(super) joins: bool,
     pub(super) producer: (ProducerId, ProducerEpoch),
     pub(super) doing: Doing,
-    /// Numbers what it asks: an answer to anything else is not heard.
+    /// The number of the current request. Responses to other requests are ignored.
     pub(super) call: u64,
     pub(super) transaction: usize,
-    /// Acknowledged in this transaction.
+    /// The number of records acknowledged in this transaction.
     pub(super) records: i64,
     sequences: BTreeMap<usize, i32>,
     added: BTreeSet<usize>,
     left: u64,
     gives_up: bool,
-    /// Nobody knows which of its batches are there: it begins with a new epoch.
+    /// Set if it is unknown which batches were written. The producer then starts over with a new epoch.
     is_confused: bool,
-    /// Another one with its id has begun.
+    /// Set once a newer producer with the same transactional id has started.
     pub(super) is_elder: bool,
 }
 
@@ -83,7 +83,7 @@ impl Client {
         self.sequences.get(&partition).copied().unwrap_or(0)
     }
 
-    /// `doing` is what it asks next, the same once more where it was not answered. `is_late`: it begins nothing any more.
+    /// Handles a response, and sets `doing` to the next request, which is a retry if there was no response. With `is_late`, starts no new transaction.
     pub(super) fn hear(
         &mut self,
         said: Said,

@@ -1,4 +1,4 @@
-//! The coordinator with its log: what it appends is committed later, or lost when it moves.
+//! The transaction coordinator and its log. Appends are committed later, or lost when the coordinator moves.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use dohle_txn::{
     TxnDecision,
 };
 
-/// What waits until the log is committed up to `end`.
+/// The effects that wait until the log is committed up to `end`.
 struct Append {
     end: usize,
     replies: Vec<(ReplyToken, Reply)>,
@@ -37,13 +37,12 @@ pub(super) struct SimCoordinator {
     appends: VecDeque<Append>,
     tokens: u64,
     mutation: Mutation,
-    /// Answers that may leave.
+    /// Responses that are ready to send.
     replies: Vec<(ReplyToken, Reply)>,
     markers: Vec<Marker>,
 }
 
-/// A transaction may be open for so long after its time is over, or after another coordinator took over: a refused abort is tried
-/// again by then.
+/// How long a transaction may stay open after its timeout, or after a coordinator change. This allows for the retry of a failed abort.
 const LATE_MS: i64 = 700;
 
 fn shard(epoch: i32) -> TxnCoordinatorShard {
@@ -82,7 +81,7 @@ impl SimCoordinator {
         self.ask(Request::TakeMarkers, Outcome::Committed, now);
     }
 
-    /// Another one takes over, with what is committed and perhaps some of the rest. Who was waiting is left to find out.
+    /// Moves the coordinator. Its successor has the committed log and possibly part of the rest. Pending requests get no response.
     pub(super) fn moved(&mut self, chance: &mut Chance, now: Now) {
         let kept = chance.between(self.committed as u64, self.log.len() as u64) as usize;
         self.log.truncate(kept);
@@ -98,7 +97,7 @@ impl SimCoordinator {
         self.load(now);
     }
 
-    /// `append`: what becomes of what this has it store.
+    /// Handles a request. `append` is the outcome of any append that it causes.
     pub(super) fn ask(&mut self, request: Request, append: Outcome, now: Now) -> ReplyToken {
         self.tokens += 1;
         let token = ReplyToken(self.tokens);
@@ -111,7 +110,7 @@ impl SimCoordinator {
         self.carry_out(decision, append, now);
     }
 
-    /// `append`: what becomes of what it stores because of the time.
+    /// Handles expired timers. `append` is the outcome of any append that they cause.
     pub(super) fn pass(&mut self, append: Outcome, now: Now) {
         while TxnCoordinator::next_deadline(&self.soft).is_some_and(|due| due <= now.tick) {
             let mut decision =
@@ -123,7 +122,7 @@ impl SimCoordinator {
         }
     }
 
-    /// Whose transaction is open long after its time was over, although the coordinator had time to abort it.
+    /// The id of a transaction that is open long after its timeout, although the coordinator had time to abort it.
     pub(super) fn overdue(&self, now: Now) -> Option<&str> {
         let mut all = self.hard.iter();
         let overdue = all.find(|(_, known)| {
@@ -181,7 +180,7 @@ impl SimCoordinator {
         }
     }
 
-    /// The log is committed a little further.
+    /// Commits a random part of the uncommitted log.
     pub(super) fn commit(&mut self, chance: &mut Chance, now: Now) {
         self.committed = chance.between(self.committed as u64, self.log.len() as u64) as usize;
         self.release(now);
@@ -198,7 +197,7 @@ impl SimCoordinator {
         }
     }
 
-    /// Markers were handed out: it is asked for the next.
+    /// Takes the pending markers, and asks the coordinator for more.
     pub(super) fn take_markers(&mut self, now: Now) -> Vec<Marker> {
         let markers = std::mem::take(&mut self.markers);
         if !markers.is_empty() {
@@ -212,10 +211,10 @@ impl SimCoordinator {
     }
 }
 
-/// An append that a full disk, or too few replicas, refuse.
+/// The outcome of an append that fails because of a full disk or too few replicas.
 pub(super) const REFUSED: Outcome = Outcome::NotAppended(ErrorCode::NotEnoughReplicas);
 
-/// The abort is lost with the coordinator that has stored it, and the next one cannot write when it takes over.
+/// The abort is lost with the coordinator that appended it, and the successor cannot write when it takes over.
 #[test]
 fn each_coordinator_has_time_to_abort() {
     let mut coordinator = SimCoordinator::new(Mutation::None, now_at(1));

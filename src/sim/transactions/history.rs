@@ -1,13 +1,13 @@
-//! What producers were promised, and what readers of committed records see.
+//! Checks the responses to producers against the records that `read_committed` consumers see.
 
 use std::collections::BTreeMap;
 
-/// What a producer knows of its transaction.
+/// A transaction's outcome, as known to its producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Promise {
-    /// It never asked to commit it.
+    /// The producer never requested a commit.
     Nothing,
-    /// It did, and had no answer that says what became of it.
+    /// The producer requested a commit, but never learned the outcome.
     Perhaps,
     Committed,
 }
@@ -19,13 +19,13 @@ struct Transaction {
     records: Vec<usize>,
 }
 
-/// A record names its transaction and its place in it.
+/// A record's value encodes its transaction and its index in that transaction, which is below this limit.
 pub(super) const MOST_RECORDS: i64 = 100;
 
 #[derive(Debug, Default)]
 pub(super) struct History {
     transactions: Vec<Transaction>,
-    /// What was seen of each partition.
+    /// The values read from each partition.
     seen: BTreeMap<usize, Vec<i64>>,
 }
 
@@ -51,7 +51,7 @@ impl History {
         all.filter(|one| one.promise == Promise::Committed).count()
     }
 
-    /// Somebody reads a partition up to its last stable offset: what was seen before is still there, in the same order.
+    /// Records a read up to the last stable offset, and checks that earlier reads are a prefix of it.
     pub(super) fn read(&mut self, partition: usize, values: Vec<i64>) -> Result<(), String> {
         let before = self.seen.entry(partition).or_default();
         if !values.starts_with(before) {
@@ -63,7 +63,7 @@ impl History {
         Ok(())
     }
 
-    /// Everything was read, and nothing is open any more.
+    /// The final check, once all transactions have ended and all partitions were read.
     pub(super) fn judge(&self) -> Result<(), String> {
         let mut places: BTreeMap<i64, Vec<usize>> = BTreeMap::new();
         for (partition, values) in &self.seen {

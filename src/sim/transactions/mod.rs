@@ -1,11 +1,13 @@
-//! Transactions of several producers over several partitions in one thread, out of one seed: the real coordinator and the
-//! real logs, over a virtual clock and a network that loses answers and says things again, late.
+//! A deterministic, single-threaded simulation of transactions with several producers and partitions. It runs the real coordinator and the real
+//! logs, with a virtual clock and a network that loses responses and delivers late duplicates.
 //!
-//! The coordinator moves, with or without the end of its log; partitions move, and forget what only their leader knew; producers
-//! die, and those that are believed dead go on beside their followers. `history` sees that of each transaction everything is
-//! read or nothing, that nothing aborted ever is, and that none hangs in the end. `mutation` puts in mistakes, and each is found.
+//! The coordinator moves, and may lose the tail of its log. Partitions move, and lose their leader's in-memory state. Producers crash, and
+//! zombie producers keep running beside their successors.
 //!
-//! Not here: replication, whose own simulation is beside this one (`replication`), and offsets of groups.
+//! `history` checks that transactions are read atomically, that aborted records are never read, and that no transaction hangs at the end. Each
+//! bug in `mutation` must be detected.
+//!
+//! Replication has its own simulation (`replication`). Group offsets are not simulated.
 
 mod client;
 mod coordinator;

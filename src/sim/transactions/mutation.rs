@@ -1,4 +1,4 @@
-//! Mistakes that brokers have been shipped with, to see that the simulation finds them.
+//! Bugs that brokers have shipped with, which the simulation must detect.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Mutation {
@@ -6,13 +6,13 @@ pub(super) enum Mutation {
     None,
     /// Markers are written for a decision that is not committed yet.
     MarkBeforeCommit,
-    /// A new coordinator does not carry out what the one before has decided (KIP-664).
+    /// A new coordinator does not carry out its predecessor's decisions (KIP-664).
     ForgetDecisions,
-    /// A partition takes the first batch of a transaction without asking its coordinator (KAFKA-14402).
+    /// A partition accepts the first batch of a transaction without verifying it with the coordinator (KAFKA-14402).
     AskNobody,
-    /// The abort of a transaction that takes too long is not tried again when it could not be stored.
+    /// The abort of a timed-out transaction is not retried if it could not be stored.
     AbortOnce,
-    /// Late requests of the last transaction are heard although producers keep their epochs (KAFKA-17754).
+    /// Delayed requests of the previous transaction arrive, although producers keep their epochs (KAFKA-17754).
     LateWithoutEpochs,
 }
 

@@ -1,4 +1,4 @@
-//! A partition that transactions write to: the real log, which its next leader opens anew.
+//! A partition that transactions write to. It uses the real log, which each new leader reopens.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use dohle_txn::command::Marker;
 pub(super) struct SimPartition {
     storage: Arc<dyn Storage>,
     log: PartitionLog,
-    /// How often it has moved: an answer to the leader before is no answer.
+    /// The number of leader changes. Responses to an earlier leader are ignored.
     pub(super) moves: u64,
     asks: bool,
 }
@@ -40,7 +40,7 @@ impl SimPartition {
         }
     }
 
-    /// Another leader, who has the log and nothing else.
+    /// Simulates a leader change, which keeps only the log.
     pub(super) fn moved(&mut self) {
         let opened = open_log(config(), false, 0);
         let log = open(Arc::clone(&self.storage), Path::new(DIR), opened, &|_| {});
@@ -49,7 +49,7 @@ impl SimPartition {
         self.lead();
     }
 
-    /// Whom a batch waits for, if its coordinator has to be asked.
+    /// Returns the verification that a batch must wait for, if the coordinator has to be asked.
     pub(super) fn begin(
         &mut self,
         new: NewTransaction,
@@ -98,7 +98,7 @@ impl SimPartition {
         self.log.producers().first_undecided_offset().is_some()
     }
 
-    /// What a consumer of committed records makes of what it is sent: the time of a batch is its value.
+    /// The values that a `read_committed` consumer would return. A batch's timestamp serves as its value.
     pub(super) fn read_committed(&self) -> Vec<i64> {
         let end = self.log.log_end_offset();
         let stable = self.log.producers().first_undecided_offset().unwrap_or(end);

@@ -1,4 +1,4 @@
-//! The world of the simulation: who is there, what is on its way, and what goes wrong.
+//! The simulation's participants, messages in flight and faults.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ use dohle_txn::command::{
 pub(super) const PARTITIONS: usize = 3;
 const PRODUCERS: usize = 3;
 const TIMEOUT_MS: i32 = 1_500;
-/// For so long the coordinator cannot write now and then, and not again soon: what is tried again later is stored.
+/// The duration of the coordinator's write outages. They are far enough apart that a later retry succeeds.
 const OUTAGE_MS: u64 = 300;
 const OUTAGES_APART_MS: u64 = 1_000;
-/// How late a request may come once more.
+/// The maximum delay of a duplicated request.
 const LATE_MS: u64 = 2_000;
 
-/// A batch of one record on its way.
+/// A single-record batch in flight.
 #[derive(Debug, Clone)]
 struct Produce {
     client: usize,
@@ -39,11 +39,11 @@ struct Produce {
     value: i64,
 }
 
-/// Who asks the coordinator.
+/// The sender of a request to the coordinator.
 #[derive(Debug, Clone)]
 enum Caller {
     Client(usize, u64),
-    /// A partition, before it appends; how often it had moved by then.
+    /// A partition that verifies a batch before appending it, with its number of leader changes at that time.
     Partition(Produce, VerificationGuard, u64),
     Markers,
 }
@@ -55,7 +55,7 @@ enum Event {
     Hear(Caller, Reply),
     Said(usize, u64, Said),
     Mark(Marker, TopicPartition),
-    /// A producer, and whether its partitions join by being written to.
+    /// Starts a producer. The flag is whether its writes add partitions implicitly.
     Begin(Arc<str>, bool),
 }
 
@@ -73,11 +73,11 @@ pub(super) struct World {
     is_calm: bool,
     /// When the coordinator can write again.
     outage_ends: u64,
-    /// In so many steps of a thousand the coordinator's log is committed further.
+    /// The probability per step, in permille, that more of the coordinator's log is committed.
     commits: u64,
     /// How often the coordinator, a partition or a producer was replaced.
     pub(super) moves: u64,
-    /// What happened, for who looks at one seed.
+    /// A trace of events, for debugging a seed.
     pub(super) trace: Option<Vec<String>>,
 }
 
@@ -158,7 +158,7 @@ impl World {
                     self.post(Event::Hear(caller, Err(ErrorCode::NotCoordinator)));
                 }
                 if self.chance.permille(500) {
-                    // It was on the same machine.
+                    // A producer ran on the same machine.
                     self.replace();
                 }
             }
@@ -174,7 +174,7 @@ impl World {
         self.moves += 1;
     }
 
-    /// A producer is taken to be dead, and another one has its id. It may live on.
+    /// Starts a new producer with an existing transactional id. The old one may keep running as a zombie.
     fn replace(&mut self) {
         let living: Vec<usize> = (0..self.clients.len())
             .filter(|client| !self.clients[*client].is_elder)
@@ -190,7 +190,7 @@ impl World {
         self.begin(id, joins);
     }
 
-    /// A producer dies, and nobody takes its place before its transaction should be over.
+    /// Kills a producer, and does not replace it until its transaction should have timed out.
     fn leave_open(&mut self) {
         let living = self.clients.iter().position(|client| !client.is_elder);
         let Some(dead) = living.map(|first| &mut self.clients[first]) else {
@@ -246,7 +246,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether the coordinator cannot write just now.
+    /// Whether the coordinator is in a write outage.
     fn is_out(&mut self) -> bool {
         if self.now > self.outage_ends + OUTAGES_APART_MS && self.chance.permille(2) {
             self.outage_ends = self.now + OUTAGE_MS;
@@ -264,7 +264,8 @@ impl World {
         self.events.insert((at, self.numbers), event);
     }
 
-    /// A client's request, which may come once more, late. Whoever keeps its epoch would take that for the next transaction's.
+    /// Sends a client's request, and sometimes a delayed duplicate. Without an epoch per transaction, the duplicate would be mistaken for part
+    /// of the next transaction.
     fn request(&mut self, event: Event, has_epochs: bool) {
         let may_be_late = has_epochs || self.mutation == Mutation::LateWithoutEpochs;
         if !self.is_calm && may_be_late && self.chance.permille(80) {
@@ -323,7 +324,7 @@ impl World {
                 fresh_id,
             }),
         };
-        // An init that comes late would be one more producer.
+        // A delayed InitProducerId would act as an additional producer.
         let has_epochs = joins && client.doing != Doing::Init;
         self.request(Event::Ask(caller, request), has_epochs);
     }
@@ -354,7 +355,7 @@ impl World {
                 let now = self.now().wall;
                 let at = partition.partition.0 as usize;
                 let error = match self.goes_wrong() {
-                    // It is there, but nobody hears of it.
+                    // The marker is written, but the response is lost.
                     true => {
                         self.partitions[at].mark(&marker, now);
                         ErrorCode::NetworkException
