@@ -7,25 +7,25 @@ use dohle_protocol::messages::{
     CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest, StrBytes,
 };
 
-/// In filters: anything.
+/// In a filter, matches any value.
 pub const ANY: i8 = 1;
-/// Every pattern that is about a name.
+/// In a filter, matches every pattern that applies to a name.
 pub const MATCH: i8 = 2;
 pub const LITERAL: i8 = 3;
 pub const PREFIXED: i8 = 4;
 pub const DENY: i8 = 2;
 pub const ALLOW: i8 = 3;
 
-/// Which resources an ACL is about.
+/// The resource pattern of an ACL.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pattern {
     pub kind: i8,
     pub name: String,
-    /// [`LITERAL`] or [`PREFIXED`]; in filters [`MATCH`] and [`ANY`], too.
+    /// [`LITERAL`] or [`PREFIXED`]. Filters may also use [`MATCH`] and [`ANY`].
     pub pattern: i8,
 }
 
-/// Who may do what to them, or may not.
+/// An access control entry, which allows or denies an operation to a principal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {
     pub principal: String,
@@ -36,7 +36,7 @@ pub struct Entry {
 
 pub type Binding = (Pattern, Entry);
 
-/// `None`: anything.
+/// An ACL filter. A field that is `None` matches any value.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Filter {
     pub resource: Option<Pattern>,
@@ -103,7 +103,7 @@ pub async fn described(client: &Client, filter: &Filter) -> Result<Vec<Binding>,
     Ok(found)
 }
 
-/// Says of each why it was refused, if it was.
+/// Creates ACLs, and returns the error of each, if any.
 pub async fn create(
     client: &Client,
     bindings: &[Binding],
@@ -126,7 +126,7 @@ pub async fn create(
     Ok(results.collect())
 }
 
-/// Says for each filter how many ACLs are gone.
+/// Deletes ACLs, and returns the number deleted for each filter.
 pub async fn delete(
     client: &Client,
     filters: &[Filter],

@@ -78,7 +78,7 @@ impl FromStr for Principal {
     }
 }
 
-/// Several by commas are one word of the command line.
+/// A comma-separated list of operations in one argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Operations(Vec<Operation>);
 
@@ -102,7 +102,7 @@ fn parse_operation(text: &str) -> Result<Operation, String> {
         })
 }
 
-/// Which resources a rule is about.
+/// The resources that a rule applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Pattern {
     kind: ResourceType,
@@ -123,7 +123,7 @@ impl FromStr for Pattern {
         let kind = kind.ok_or(
             "expected topic/NAME, group/NAME, transactional-id/NAME, user/NAME, delegation-token/NAME or cluster",
         )?;
-        // A star alone is a name of its own: all of them.
+        // `*` alone is the literal wildcard name, not an empty prefix.
         let prefix = name.strip_suffix('*').filter(|prefix| !prefix.is_empty());
         Ok(Self {
             kind,
@@ -203,7 +203,7 @@ async fn list(
     Ok(())
 }
 
-/// As it is written on the command line.
+/// Formats a resource pattern in command-line syntax.
 fn shown(kind: i8, name: &str, pattern: i8) -> String {
     let kind = ResourceType::from_code(kind);
     let star = if pattern == PREFIXED { "*" } else { "" };
@@ -242,7 +242,7 @@ fn summary(count: usize, rule: &Rule) -> String {
 }
 
 async fn remove(client: &Client, rule: &Rule) -> Result<(), Failure> {
-    // Those that allow and those that deny.
+    // Match both allow and deny ACLs.
     let filters = rule.bindings(ALLOW);
     let filters = filters.iter().map(|binding| Filter {
         permission: None,

@@ -23,19 +23,19 @@ pub(crate) struct Answer {
     pub(crate) body: String,
 }
 
-/// Of a node that serves them in the clear. Errors name the option that says where the pages are.
+/// Fetches a page over plain HTTP. Errors name the option that sets the address.
 pub(crate) fn get(address: &str, path: &str) -> Result<Answer, String> {
     ask(address, &format!("GET {path}"), None, Ok)
 }
 
-/// Of the node that these options are for.
+/// Fetches a page from the node that `config` describes.
 pub(crate) fn page(config: &BrokerConfig, path: &str) -> Result<Answer, String> {
     let request = format!("GET {path}");
     let asks_for = config.for_listener(PAGES, None).ssl_client_auth;
     if !config.http_tls || asks_for == ClientAuth::None {
         return ask_node(config, &request, None, https::dial_to_read);
     }
-    // Its owner's commands need none. The key store may have one that the node does not take.
+    // The data owner needs no client certificate, so retry without one. The node may reject the one in the key store.
     let shown = owners_token(config)?.map(|token| format!("Bearer {token}"));
     let asked = ask_node(config, &request, shown.as_deref(), https::dial_to_read);
     asked.or_else(|error| {
@@ -107,16 +107,15 @@ fn ask_node(
     }
 }
 
-/// What the node has left where only the owner of its data reads, if it is on this machine. It is of no use to anybody once the node has
-/// gone, and while it is there nobody else has its port.
+/// Reads the token that a local node stores in a file readable only by the owner of its data. Sending it is safe: it is invalid once the node
+/// exits, and until then no other process can bind the node's port.
 fn owners_token(config: &BrokerConfig) -> Result<Option<String>, String> {
     let is_here = is_here(&config.http_listen)?;
     let dir = config.log_dirs.first().filter(|_| is_here);
     Ok(dir.and_then(|dir| std::fs::read_to_string(path_of_owners_token(dir)).ok()))
 }
 
-/// A request that changes something, from `user`, who types a password, or with the token that these options name, or with the one that
-/// the node has left where only the owner of its data reads.
+/// Sends a request that changes state. Authenticates as `user` with a password, or with the configured token, or with the owner's token.
 pub(crate) fn change(
     config: &BrokerConfig,
     request: &str,
@@ -169,7 +168,7 @@ impl<'a> Session<'a> {
     }
 }
 
-/// The same, where anything but a change made is an error.
+/// Like `change`, but fails unless the change was made.
 pub(crate) fn changed(
     config: &BrokerConfig,
     request: &str,
@@ -194,7 +193,7 @@ fn successful(config: &BrokerConfig, answer: Answer) -> Result<String, String> {
     }
 }
 
-/// Whether the pages are on this machine: what is sent there is read by nobody on the way.
+/// Whether the HTTP address is on this machine, so that requests cannot be intercepted on the network.
 fn is_here(address: &str) -> Result<bool, String> {
     let stream = connect(address)?;
     let ends = stream
@@ -204,12 +203,12 @@ fn is_here(address: &str) -> Result<bool, String> {
     Ok(is_own(theirs.ip(), ours.ip()))
 }
 
-/// Whoever dials an address of its own machine does so from the same one.
+/// A connection to a local address uses that address as its source.
 fn is_own(theirs: IpAddr, ours: IpAddr) -> bool {
     theirs.is_loopback() || theirs == ours
 }
 
-/// Of `user`, to be sent to the node.
+/// Reads the password of `user`, to send to the node.
 fn password(config: &BrokerConfig, user: &str) -> Result<String, String> {
     if !config.http_tls && !is_here(&config.http_listen)? {
         return Err(format!(
@@ -237,7 +236,7 @@ fn failed(address: &str, error: &std::io::Error) -> String {
 }
 
 fn connect(address: &str) -> Result<TcpStream, String> {
-    // Where every address is listened on, this machine's is.
+    // A listener without a host accepts connections on all addresses, including localhost.
     let connected = match address.strip_prefix(':') {
         Some(port) => TcpStream::connect(format!("localhost:{port}")),
         None => TcpStream::connect(address),

@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
-/// Returns only when that fails.
+/// Returns only on failure.
 pub fn run(dir: &Path, args: &[OsString]) -> Result<(), String> {
     let failed = |error: std::io::Error| format!("{}: {error}", dir.display());
     let owner = std::fs::metadata(dir).map_err(failed)?;

@@ -9,10 +9,10 @@ use dohle_runtime::ensemble::zab_peer::balance_status::{BrokerShare, Named, Spre
 use super::{admin_http, print_text, println_line};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// A partition that has lost its leader may have another one in a moment.
+/// Poll several times, because a partition without a leader may soon get a new one.
 const LOOKS: usize = 3;
 
-/// The plan, its progress, and its switch.
+/// Shows the rebalance plan and its progress, or pauses or resumes rebalancing.
 pub(crate) fn balance(
     config: &BrokerConfig,
     pause: Option<bool>,
@@ -108,7 +108,7 @@ fn replica_count(count: impl ToString) -> String {
     format!("{count} {noun}")
 }
 
-/// Why a broker cannot become empty, when that is so.
+/// The reason why a broker cannot be drained, if any.
 fn staying(broker: &BrokerShare) -> Option<String> {
     let (nowhere, leaderless) = (&broker.nowhere_to_go, &broker.leaderless);
     let is_all = leaderless.count >= usize::try_from(broker.replicas).ok()?;

@@ -28,7 +28,7 @@ use node_options::{check_options, options};
 
 const NODES: u16 = 3;
 const PORT: u16 = 9092;
-/// From a node's Kafka port to the one for the other nodes, and to the one for HTTP.
+/// The offsets from a node's Kafka port to its ensemble port and its HTTP port.
 const ENSEMBLE_OFFSET: u16 = 100;
 const HTTP_OFFSET: u16 = 200;
 const MOST_NODES: u16 = 64;
@@ -80,16 +80,16 @@ enum Action {
     Status,
 }
 
-/// `cluster.toml`. It counts as soon as a node has data.
+/// The contents of `cluster.toml`, which are binding once any node has data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Layout {
-    /// Those that serve clients, numbered from 1.
+    /// The number of brokers. Their ids start at 1.
     nodes: u16,
-    /// Those that only vote, numbered behind them. None: every node votes.
+    /// The number of dedicated controllers, whose ids follow the brokers'. If 0, every node is a voter.
     #[serde(default)]
     controllers: u16,
     port: u16,
-    /// Options of all nodes, as KEY=VALUE.
+    /// Options for all nodes, as KEY=VALUE.
     set: Vec<String>,
 }
 
@@ -165,7 +165,7 @@ fn read_layout(dir: &Path) -> Result<Option<Layout>, String> {
     }
 }
 
-/// Other accounts of this machine reach the nodes' ports, too, and must not join them.
+/// The ensemble secret, which keeps other users of this machine from joining the cluster.
 fn secret_file(dir: &Path) -> PathBuf {
     dir.join("secret")
 }
@@ -180,7 +180,7 @@ fn make_secret(dir: &Path) -> Result<(), String> {
     private::write(&path, secret.as_bytes()).map_err(|error| at(&path, &error))
 }
 
-/// What is there counts; options that say otherwise are refused rather than passed over.
+/// An existing layout takes precedence. Options that conflict with it are rejected rather than ignored.
 fn settle_layout(dir: &Path, args: &ClusterArgs, set: &[String]) -> Result<Layout, String> {
     let has_data = |layout: &Layout| nodes(dir, layout).iter().any(|node| node.data().exists());
     let existing = read_layout(dir)?.filter(has_data);
@@ -229,12 +229,12 @@ fn settle_layout(dir: &Path, args: &ClusterArgs, set: &[String]) -> Result<Layou
     Ok(layout)
 }
 
-/// One node of the directory.
+/// One node of the local cluster.
 #[derive(Debug)]
 struct Node {
     id: u16,
     dir: PathBuf,
-    /// The first of its ports, where its clients come to if it has any.
+    /// The node's first port, which is a broker's client port.
     port: u16,
     serves: bool,
     http: String,
@@ -266,7 +266,7 @@ fn all(dir: &Path) -> Result<Vec<Node>, String> {
     Ok(nodes(dir, &layout))
 }
 
-/// Those with these numbers, each once.
+/// The nodes with these ids, without duplicates.
 fn find(dir: &Path, ids: &[u16]) -> Result<Vec<Node>, String> {
     let mut nodes = all(dir)?;
     let count = nodes.len();
@@ -295,7 +295,7 @@ fn kill(nodes: &[Node]) -> Result<(), String> {
     Ok(())
 }
 
-/// None is waited for before all have been started: they may need each other.
+/// Starts all nodes before waiting for any, because they may need a quorum.
 fn restart(nodes: &[Node]) -> Result<(), String> {
     for node in nodes {
         node.stop()?;
@@ -309,7 +309,7 @@ fn restart(nodes: &[Node]) -> Result<(), String> {
     Ok(())
 }
 
-/// Any node that ends meanwhile is named, for the others may be waiting for it.
+/// Reports any node that exits in the meantime, because the others may be waiting for it.
 fn wait_until_ready(
     nodes: &[Node],
     children: &mut [Child],
@@ -336,12 +336,12 @@ fn wait_until_ready(
     Ok(())
 }
 
-/// `ensemble.secret` or `ensemble.secret.file`: one is enough.
+/// Matches both `ensemble.secret` and `ensemble.secret.file`.
 fn is_secret(option: &str) -> bool {
     option.trim_start().starts_with("ensemble.secret")
 }
 
-/// A process of a node: this one is meant, even where its number has become another's.
+/// A handle to a node's process that stays correct even if the pid is reused.
 #[derive(Debug)]
 struct Process {
     pid: Pid,
@@ -373,12 +373,12 @@ impl Node {
         self.dir.join("data")
     }
 
-    /// Where its clients come to.
+    /// The address for clients.
     fn kafka(&self) -> String {
         format!("localhost:{}", self.port)
     }
 
-    /// Fails where another program has a port of this node. It might answer for the node, too.
+    /// Fails if another program uses one of this node's ports. Its responses could be mistaken for the node's.
     fn check_ports(&self) -> Result<(), String> {
         let offsets = [0, ENSEMBLE_OFFSET, HTTP_OFFSET];
         for offset in offsets.iter().skip(usize::from(!self.serves)) {
@@ -395,11 +395,11 @@ impl Node {
         Ok(())
     }
 
-    /// The process, if it runs and is this node's. One that was started a moment ago may not be seen yet.
+    /// The node's running process. A process that has just started may not be found yet.
     fn process(&self) -> Option<Process> {
         let text = fs::read_to_string(self.pid_file()).ok()?;
         let pid = Pid::from_raw(text.trim().parse().ok()?)?;
-        // Before its command line is read: from here on the number is nobody else's.
+        // Open the pidfd before reading the command line, so that pid reuse cannot cause a signal to the wrong process.
         let handle = pidfd_open(pid, PidfdFlags::empty()).ok()?;
         let running = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let config = self.config();
@@ -421,13 +421,13 @@ impl Node {
         let child = Command::new(&program)
             .arg("--config")
             .arg(self.config())
-            // Its options are in its file: variables of one server would be the same for all.
+            // The node's options are in its file. Options from the environment would be the same for every node.
             .env_clear()
             .envs(std::env::vars_os().filter(|(name, _)| !is_kafkas(name)))
             .stdin(Stdio::null())
             .stdout(log)
             .stderr(both)
-            // Ctrl-C is for the cluster's command, which stops the nodes in good order.
+            // Only the cluster command receives Ctrl-C, and it stops the nodes cleanly.
             .process_group(0)
             .spawn()
             .map_err(|error| at(&program, &error))?;
@@ -436,7 +436,7 @@ impl Node {
         Ok(child)
     }
 
-    /// In good order; one that does not run is stopped already.
+    /// Stops the node cleanly. Succeeds if it is not running.
     fn stop(&self) -> Result<(), String> {
         let Some(process) = self.process() else {
             return Ok(());
@@ -452,7 +452,7 @@ impl Node {
         }
     }
 
-    /// Until its ports and its lock of the data are free, which is after its memory is gone.
+    /// Waits until the process has released its ports and its data lock, which happens after its memory is freed.
     fn wait_until_gone(&self, process: &Process) -> Result<(), String> {
         let until = Instant::now() + STOP_WITHIN;
         loop {
@@ -498,7 +498,7 @@ fn start(dir: &Path, args: &ClusterArgs, set: &[String]) -> Result<(), String> {
             running.id
         ));
     }
-    // Before anything is written.
+    // Check the ports before writing any files.
     let ports = nodes.iter().try_for_each(Node::check_ports);
     ports.map_err(|why| format!("{why}; for a new cluster, choose other ports with --port"))?;
     nodes
@@ -507,7 +507,7 @@ fn start(dir: &Path, args: &ClusterArgs, set: &[String]) -> Result<(), String> {
     fs::create_dir_all(dir).map_err(|error| at(dir, &error))?;
     make_secret(dir)?;
     for node in &nodes {
-        // Options may be secrets.
+        // Options may contain secrets.
         private::create_dir(&node.dir).map_err(|error| at(&node.dir, &error))?;
         private::write(&node.config(), options(node, &layout)?.as_bytes())
             .map_err(|error| at(&node.config(), &error))?;
@@ -520,20 +520,20 @@ fn start(dir: &Path, args: &ClusterArgs, set: &[String]) -> Result<(), String> {
     println_line("stopping; press Ctrl-C again to kill the nodes");
     let mut running = Vec::new();
     for (node, child) in nodes.iter().zip(&mut children) {
-        // What nobody has waited for keeps its number.
+        // The pid of a child that has not been reaped cannot have been reused.
         if child.try_wait().is_ok_and(|status| status.is_none()) {
             running.extend(Process::of(child).map(|process| (node, process)));
         }
     }
     for node in &nodes {
-        // Started again from elsewhere.
+        // Another command may have restarted the node.
         let other = node.process().filter(|other| {
             let mut known = running.iter();
             known.all(|(_, known)| known.pid != other.pid)
         });
         running.extend(other.map(|process| (node, process)));
     }
-    // All of them first: they stop side by side.
+    // Signal all nodes first, so that they stop in parallel.
     for (node, process) in &running {
         if let Err(error) = node.signal(process, Signal::TERM) {
             super::complain(&error);
@@ -545,7 +545,7 @@ fn start(dir: &Path, args: &ClusterArgs, set: &[String]) -> Result<(), String> {
     let handles: Vec<OwnedFd> = handles.filter_map(Result::ok).collect();
     super::on_next_ctrl_c(move || {
         for handle in &handles {
-            // One that has gone meanwhile is what was wanted.
+            // The process may already have exited.
             let _ = pidfd_send_signal(handle, Signal::KILL);
         }
     });
@@ -558,7 +558,7 @@ fn start(dir: &Path, args: &ClusterArgs, set: &[String]) -> Result<(), String> {
     served
 }
 
-/// Signals are obeyed from before the first node starts: none is left behind.
+/// Installs the signal handlers before starting any node, so that no node is left running.
 fn serve(dir: &Path, nodes: &[Node], children: &mut Vec<Child>) -> Result<(), String> {
     use tokio::signal::unix::{SignalKind, signal};
     let failed = |error: std::io::Error| error.to_string();
@@ -620,7 +620,7 @@ fn banner(dir: &Path, nodes: &[Node], took: Duration) -> String {
     )
 }
 
-/// Not of those that were started again from elsewhere.
+/// Reports nodes that have exited, unless another command has restarted them.
 fn tell_who_has_ended(nodes: &[Node], children: &mut [Child], told: &mut BTreeSet<u16>) {
     for (node, child) in nodes.iter().zip(children) {
         let pid = fs::read_to_string(node.pid_file());
@@ -814,7 +814,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let other = TcpListener::bind("127.0.0.1:0").unwrap();
         let taken = other.local_addr().unwrap().port();
-        // The port of its second node for the others.
+        // Make the taken port the second node's ensemble port.
         let first = taken - ENSEMBLE_OFFSET - 1;
         let told = start(dir.path(), &args(Some(2), Some(first)), &[]).unwrap_err();
         assert!(told.contains("is in use by another program"), "{told}");
@@ -850,7 +850,7 @@ mod tests {
     fn a_killed_node_is_gone_when_the_kill_is_over() {
         let dir = tempfile::tempdir().unwrap();
         let node = only_node(dir.path());
-        // It says when it runs, and it holds the other end of its output for as long as it has files.
+        // The child prints a line once it runs, and its stdout stays open until its files are closed.
         let mut child = Command::new("sh")
             .args(["-c", "echo up; read _"])
             .arg(node.config())

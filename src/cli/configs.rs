@@ -21,10 +21,10 @@ use crate::terminal::secrets;
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 
-/// What has options: `topic/orders`, `broker/1`, `broker` for all brokers, `group/readers`, `logger/1`, `client-metrics/x`.
+/// A config resource: `topic/orders`, `broker/1`, `broker` for all brokers, `group/readers`, `logger/1` or `client-metrics/x`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resource {
-    /// Kafka's number of its kind.
+    /// Kafka's resource type code.
     pub kind: i8,
     pub name: String,
 }
@@ -81,7 +81,7 @@ impl Resource {
         }
     }
 
-    /// A broker answers for its own options alone.
+    /// Requests for a broker's configs or loggers must go to that broker.
     fn to(&self, otherwise: To) -> To {
         let is_own = [BROKER, LOGGER].contains(&self.kind);
         let id = self.name.parse().ok().filter(|_| is_own);
@@ -212,7 +212,7 @@ pub async fn describe(
     client.configs(resource.to(To::Any), named).await
 }
 
-/// Where a value comes from, by Kafka's numbers, and whether somebody has changed it while brokers ran.
+/// Describes a Kafka config source code, and returns whether the source is dynamic.
 fn source(code: i8) -> (&'static str, bool) {
     match code {
         1 => ("the topic", true),
@@ -227,7 +227,7 @@ fn source(code: i8) -> (&'static str, bool) {
     }
 }
 
-/// Whether it was set for what it was asked of, while brokers ran.
+/// Whether the value comes from a dynamic config.
 pub fn is_dynamic(config: &DescribeConfigsResourceResult) -> bool {
     source(config.config_source).1
 }

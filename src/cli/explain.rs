@@ -16,7 +16,7 @@ use crate::output::{OutputArgs, Rows};
 use crate::selection::Cluster;
 use crate::terminal::{plain, stderr_is_terminal};
 
-/// Topics with trouble that are looked into.
+/// The maximum number of unhealthy topics to inspect.
 const TOPICS: usize = 100;
 
 #[derive(Debug, Args)]
@@ -198,7 +198,7 @@ fn partitions(asked_for: &str, asked: &Asked<'_>) -> Result<(), String> {
     })
 }
 
-/// Without a quorum the metadata stands still, and makes everything look well.
+/// Reports a lost quorum first, because the frozen metadata makes the cluster look healthy.
 async fn behind_quorum(client: &Client, findings: Vec<Finding>, well: String) -> Answer {
     let health = facts::health(client).await;
     let lost = health.as_ref().and_then(broker::without_quorum);
@@ -264,7 +264,7 @@ fn one_client(name: &str, asked: &Asked<'_>) -> Result<(), String> {
     })
 }
 
-/// A line for each topic of a client.
+/// One row per client and topic.
 fn rows(clients: &[ClientActivity]) -> Rows {
     let mut rows = Rows::new(&[
         "client",

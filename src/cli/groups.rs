@@ -158,17 +158,17 @@ async fn describe(client: &Client, groups: &[String], output: OutputArgs) -> Res
     all_well(&failed)
 }
 
-/// A partition that a group has read, or that a member is to read.
+/// A partition that has a committed offset or is assigned to a member.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Progress<'a> {
     pub partition: TopicPartition,
     pub committed: Option<i64>,
-    /// `None`: no leader answers.
+    /// `None` if no leader responds.
     pub end: Option<i64>,
     pub member: Option<&'a GroupMember>,
 }
 
-/// Where the partitions of a group end.
+/// Fetches the end offsets of a group's partitions.
 pub async fn ends(
     client: &Client,
     group: &Group,

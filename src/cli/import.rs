@@ -26,7 +26,7 @@ pub struct ImportArgs {
     pub options: NodeArgs,
 }
 
-/// Each import makes a cluster of its own. So of the servers that are given the same command, one obeys.
+/// Each import creates a new cluster. So if all nodes run the same command, only the voter with the lowest id may import.
 fn check_first(node: i32, voters: impl Iterator<Item = i32>) -> Result<(), String> {
     match voters.min().filter(|first| *first != node) {
         None => Ok(()),
@@ -57,7 +57,7 @@ pub(crate) fn run(config: BrokerConfig, args: &ImportArgs) -> Result<(), String>
         .iter()
         .map(|dir| dir.display().to_string())
         .collect();
-    // What the server has to say that makes the metadata interests nobody but in trouble.
+    // Log only warnings and errors from the node that writes the metadata.
     let log_levels = dohle_base::logging::init("warn", config.log_format);
     let log_levels = log_levels.map_err(|error| format!("log.level: {error}"))?;
     let threads = usize::try_from(config.worker_threads).unwrap_or(0);

@@ -17,7 +17,7 @@ use crate::output::{OutputArgs, Rows};
 
 const LOOK_EVERY: Duration = Duration::from_millis(150);
 const SAY_NEWS_AFTER: Duration = Duration::from_secs(1);
-/// What has not changed for so long is said again.
+/// An unchanged status is printed again after this time.
 const SAY_AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// The number of blockers, and of errors, that a waiting command prints. `dohle link status` lists the rest.
 const MAX_BLOCKERS: usize = 3;
@@ -222,14 +222,14 @@ fn access(
     Ok(())
 }
 
-/// The servers read it, who run elsewhere.
+/// Makes a path absolute, because the nodes that read it have a different working directory.
 fn absolute(file: &Path) -> Result<String, String> {
     let found = std::path::absolute(file);
     let found = found.map_err(|error| format!("{}: {error}", file.display()))?;
     Ok(found.display().to_string())
 }
 
-/// As a part of a URL.
+/// Percent-encodes text for a URL.
 pub(crate) fn quoted(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
@@ -252,13 +252,13 @@ fn fetch(config: &BrokerConfig) -> Result<Vec<LinkStatus>, String> {
     serde_json::from_str(&answer.body).map_err(|error| format!("{http}: {error}"))
 }
 
-/// For a word beside what a command does. Of a link that is not shown nothing is known.
+/// A link's status, for informational messages. Returns an empty status if the link cannot be fetched.
 fn status_of(config: &BrokerConfig, name: &str) -> LinkStatus {
     let mut shown = fetch(config).into_iter().flatten();
     shown.find(|link| link.name == name).unwrap_or_default()
 }
 
-/// A link stays though it cannot copy: its source, or its topics, may come later.
+/// The message for a new link. A link that cannot copy yet is kept, because its source or topics may appear later.
 fn made(link: &LinkStatus, name: &str) -> String {
     let is_idle = link.topics.is_empty() && link.coming.as_ref().is_some_and(Vec::is_empty);
     let why = match link.errors.first() {
@@ -311,7 +311,7 @@ fn rows(shown: &[LinkStatus], output: OutputArgs) -> Rows {
     rows
 }
 
-/// What people have to know beside the table.
+/// The notes that accompany the table.
 fn remarks(shown: &[LinkStatus]) -> String {
     let mut text = String::new();
     for link in shown {
@@ -348,7 +348,7 @@ fn remarks(shown: &[LinkStatus]) -> String {
     text
 }
 
-/// A topic and so many others, with the verb that fits and what follows it.
+/// Formats a topic name and a count of other topics, followed by "is" or "are" and `rest`.
 fn named(first: &str, others: usize, rest: &str) -> String {
     match others {
         0 => format!("{first} is{rest}"),
@@ -364,7 +364,7 @@ fn records_remain(count: i64) -> String {
     }
 }
 
-/// Looks at a link until `waits` finds nothing to wait for, and says meanwhile what it finds.
+/// Polls a link until `waits` reports nothing pending, and prints the pending items in the meantime.
 fn wait(
     config: &BrokerConfig,
     name: &str,
@@ -400,7 +400,7 @@ fn promote(
     let before = if what.cancel || what.as_it_is {
         status_of(config, name)
     } else {
-        // A link that was just made has not brought its topics yet.
+        // A new link may not have created its mirror topics yet.
         wait(config, name, |link| {
             let mut coming = link.coming.iter().flatten();
             let topic = coming.find(|topic| what.means(topic) || !what.group.is_empty());
@@ -466,7 +466,7 @@ fn blockers(link: &LinkStatus) -> Option<String> {
 /// Describes the remaining work of a promotion in one line. Fails if the promotion cannot complete.
 fn waiting(link: &LinkStatus, what: &Promotion) -> Result<Option<String>, String> {
     let meant = link.topics.iter().filter(|topic| what.means(&topic.name));
-    // A topic that is new since the promotion was asked for is no part of it.
+    // Topics added after the promotion was requested are not part of it.
     let left: Vec<&TopicStatus> = meant.filter(|topic| topic.state == "promoting").collect();
     if let Some(why) = left.iter().find_map(|topic| topic.stopped.clone()) {
         return Err(why);
@@ -494,7 +494,7 @@ fn waiting(link: &LinkStatus, what: &Promotion) -> Result<Option<String>, String
     Ok(Some(said.unwrap_or(ours)))
 }
 
-/// Nothing is being promoted any more: whether all that was meant is this cluster's own.
+/// Once no promotion is in progress, checks that everything requested was promoted.
 fn is_complete(link: &LinkStatus, what: &Promotion) -> Result<(), String> {
     if link.topics.is_empty() && what.group.is_empty() {
         return Err(format!(
@@ -517,7 +517,7 @@ fn is_complete(link: &LinkStatus, what: &Promotion) -> Result<(), String> {
 fn promoted((before, link): (&LinkStatus, &LinkStatus), what: &Promotion) -> String {
     let mut text = String::new();
     for topic in link.topics.iter().filter(|topic| what.means(&topic.name)) {
-        // They are sorted by name.
+        // The topics are sorted by name.
         let at = before
             .topics
             .binary_search_by(|was| was.name.cmp(&topic.name));

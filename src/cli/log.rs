@@ -124,7 +124,7 @@ pub fn run(log: Log, cluster: &Cluster) -> Result<(), String> {
     }
 }
 
-/// A directory of a broker, and what lies there by topic.
+/// A broker's log directory, with its contents by topic.
 struct Dir {
     broker: i32,
     path: String,

@@ -113,7 +113,7 @@ fn cell(value: &Value) -> String {
     }
 }
 
-/// Columns as wide as they must be.
+/// Formats rows as a table, with each column as wide as its widest cell.
 pub fn table<R: AsRef<[String]>>(rows: &[R]) -> String {
     let mut widths: Vec<usize> = Vec::new();
     for row in rows {

@@ -60,7 +60,7 @@ enum Action {
     },
 }
 
-/// Ours, and Kafka's.
+/// dohle's and Kafka's name for each quota.
 const NAMES: [(&str, &str); 5] = [
     ("produce", "producer_byte_rate"),
     ("consume", "consumer_byte_rate"),
@@ -197,7 +197,7 @@ async fn alter(client: &Client, entity: &Entity, ops: Vec<OpData>) -> Result<(),
     Ok(())
 }
 
-/// Of an entity by the kinds of its parts with their names; without a name it is everybody who has no quota of his own.
+/// Changes the quotas of an entity, given as (type, name) pairs. A missing name selects the default quota.
 pub async fn alter_quotas(
     client: &Client,
     entity: &[(&str, Option<&str>)],

@@ -118,7 +118,7 @@ pub fn run(reassign: Reassign, cluster: &Cluster) -> Result<(), String> {
     }
 }
 
-/// The partitions that somebody names, or all.
+/// The partitions in `named`, or all partitions if it is empty.
 async fn partitions(client: &Client, topic: &str, named: &[i32]) -> Result<Vec<i32>, Failure> {
     let found = client.topic(topic, false).await?.partitions;
     let mut all: Vec<i32> = found.iter().map(|state| state.partition_index).collect();
@@ -130,7 +130,7 @@ async fn partitions(client: &Client, topic: &str, named: &[i32]) -> Result<Vec<i
     }
 }
 
-/// Each partition begins with the next broker, so that leaders are spread, too.
+/// Each partition's replica list starts at the next broker, which also spreads the leaders.
 pub fn spread(partitions: &[i32], brokers: &[i32], count: usize) -> BTreeMap<i32, Vec<i32>> {
     let of = |at: usize| {
         let ring = brokers.iter().copied().cycle();
@@ -150,7 +150,7 @@ pub struct Moving {
     pub removing: Vec<BrokerId>,
 }
 
-/// What moves in the cluster, in order.
+/// The ongoing reassignments, sorted.
 pub async fn moving(client: &Client) -> Result<Vec<Moving>, ClientError> {
     let request = ListPartitionReassignmentsRequest::default()
         .with_timeout_ms(WITHIN_MS)
@@ -175,10 +175,10 @@ pub async fn moving(client: &Client) -> Result<Vec<Moving>, ClientError> {
     Ok(moving)
 }
 
-/// Where partitions are to be; `None`: where they were before they moved.
+/// The target replicas of each partition. `None` cancels its reassignment.
 pub type Places = BTreeMap<TopicPartition, Option<Vec<i32>>>;
 
-/// Begins moves, or takes them back; says which were refused, and why.
+/// Starts or cancels reassignments, and returns the rejected ones with their errors.
 pub async fn alter(
     client: &Client,
     places: &Places,

@@ -6,7 +6,7 @@
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
-/// The signals that ask a server to stop.
+/// The signals that ask a node to stop.
 pub struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
@@ -44,13 +44,13 @@ pub fn hangup() -> impl Future<Output = ()> {
     }
 }
 
-/// Runs `start`, and ends the process if a signal arrives first. That is safe, because a start may be interrupted anywhere.
-/// No later signal is lost: it waits in the returned `StopSignals`.
+/// Runs `start`, and exits the process if a signal arrives first. This is safe, because startup may be interrupted at any point. Later signals
+/// stay pending in the returned `StopSignals`.
 pub async fn ending<T>(start: impl Future<Output = T>) -> Result<(T, StopSignals), String> {
     let failed = |error: &dyn std::error::Error| format!("cannot listen for signals: {error}");
     let mut signals = StopSignals::listen().map_err(|error| failed(&error))?;
     let (started, has_started) = oneshot::channel::<()>();
-    // A task of its own, because a start blocks its thread on the disk.
+    // Use a separate task, because startup blocks its thread on disk I/O.
     let watch = tokio::spawn(async move {
         tokio::select! {
             biased;

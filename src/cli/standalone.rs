@@ -9,7 +9,7 @@ use dohle_runtime::ensemble::standalone::RecoveredNode;
 use super::standalone_bucket::{BucketPlan, TakeOverArgs};
 use super::{as_owner, print_text, println_line};
 
-/// Nothing is written before it is confirmed.
+/// Writes nothing without confirmation.
 pub(crate) fn run(
     config: &BrokerConfig,
     confirmed: bool,

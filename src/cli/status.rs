@@ -17,7 +17,7 @@ pub(crate) fn show(config: &BrokerConfig) -> Result<(), String> {
     }
 }
 
-/// What a node says of the ensemble.
+/// Fetches a node's view of the ensemble.
 pub(crate) fn fetch(http: &str) -> Result<Value, String> {
     read(http, admin_http::get(http, "/ensemble")?)
 }

@@ -27,9 +27,9 @@ use crate::connect::{Failure, all_well};
 use crate::output::{OutputArgs, Rows};
 use crate::selection::Cluster;
 
-/// How long the brokers may take to make or delete topics.
+/// The timeout for creating or deleting topics.
 const WITHIN_MS: i32 = 30_000;
-/// Where a value comes from: it was set for the topic itself.
+/// The config source code of a topic override.
 const OF_TOPIC: i8 = 1;
 /// Only the rows of tiered topics have these columns.
 const TIER_COLUMNS: [&str; 3] = ["local_bytes", "remote_bytes", "upload_lag_bytes"];
@@ -279,7 +279,7 @@ async fn describe(client: &Client, topics: &[String], output: OutputArgs) -> Res
     for (at, topic) in found.iter().enumerate() {
         if !output.json {
             let gap = if at > 0 { "\n" } else { "" };
-            // Who may not see the options sees the rest.
+            // A user who may not describe the configs still sees the rest.
             let configs = configs::describe(client, &Resource::topic(name_of(topic))).await;
             let configs = configs.unwrap_or_default();
             print_text(&format!("{gap}{}\n", head(topic, &configs)));
@@ -294,7 +294,7 @@ struct Offsets {
     ends: FoundOffsets,
 }
 
-/// With the options that were set for the topic itself.
+/// The heading of a topic's description, including its config overrides.
 fn head(topic: &MetadataResponseTopic, configs: &[DescribeConfigsResourceResult]) -> String {
     let set = configs.iter();
     let set = set.filter(|config| config.config_source == OF_TOPIC);
@@ -389,7 +389,7 @@ async fn create(
     all_well(&failed)
 }
 
-/// Who may not see a topic's options is not told.
+/// Brokers return -1 to a user who may not describe the topic's configs.
 fn known(count: i64) -> Value {
     match count {
         -1 => Value::Null,
@@ -443,7 +443,7 @@ async fn alter(
         }
     };
     if !changes.is_empty() {
-        // Where one half is refused, the other one is not done.
+        // Validate the partition change first, so that neither change is applied if one is rejected.
         grow(true).await?;
         configs::alter(client, &Resource::topic(topic), changes).await?;
     }

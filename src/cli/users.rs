@@ -134,7 +134,7 @@ fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-/// What is sent lets nobody log in who does not know the password.
+/// Builds a SCRAM credential. Only the salted password is sent, never the password itself.
 pub fn credential(
     user: &str,
     mechanism: ScramMechanism,
@@ -152,14 +152,14 @@ pub fn credential(
         .with_salted_password(salted.into())
 }
 
-/// Of all users, or of one; one who has none is no error.
+/// The credentials of one user or of all users. A user without credentials is not an error.
 pub async fn credentials(
     client: &Client,
     user: Option<&str>,
 ) -> Result<Vec<(String, ScramMechanism, i32)>, ClientError> {
     use dohle_base::error::ErrorCode::ResourceNotFound;
     use dohle_protocol::messages::describe_user_scram_credentials_request::UserName;
-    // No names are all, too. Without a list Kafka fails to refuse it, and never answers.
+    // An empty list also means all users. With a null list, Kafka fails to build its error response and never responds.
     let named = user.map(|user| vec![UserName::default().with_name(text(user))]);
     let request =
         DescribeUserScramCredentialsRequest::default().with_users(Some(named.unwrap_or_default()));
@@ -184,7 +184,7 @@ pub async fn credentials(
     Ok(found)
 }
 
-/// A request may have one change of a user.
+/// A request may contain only one change per user.
 pub async fn alter(
     client: &Client,
     request: &AlterUserScramCredentialsRequest,

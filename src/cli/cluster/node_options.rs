@@ -4,7 +4,7 @@ use dohle_base::config;
 
 use super::{ENSEMBLE_OFFSET, Layout, Node, is_secret, secret_file};
 
-/// The options of a node, as its file has them.
+/// The contents of a node's config file.
 pub(super) fn options(node: &Node, layout: &Layout) -> Result<String, String> {
     let voters = layout.voters();
     let voters =

@@ -39,7 +39,7 @@ pub const FLAGS: &[(&str, Takes)] = &[
     ("force", Takes::Nothing),
 ];
 
-/// Resources that are named by an option.
+/// The resource types that have their own option.
 const NAMED: [(&str, ResourceType); 5] = [
     ("topic", ResourceType::Topic),
     ("group", ResourceType::Group),
@@ -55,7 +55,7 @@ const PATTERNS: [(&str, i8); 4] = [
     ("PREFIXED", PREFIXED),
 ];
 
-/// What each resource is to get, or to lose.
+/// The entries to add to or remove from each resource.
 type Wanted = BTreeMap<Pattern, BTreeSet<Entry>>;
 
 pub fn run(given: &Given) -> Result<(), Ended> {
@@ -70,7 +70,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
     });
     done.map_err(|ended| match ended.is_usage || ended.told.is_empty() {
         true => ended,
-        // On the standard output, as Kafka's tool has it.
+        // Print to standard output, as Kafka's tool does.
         false => {
             println_line(&format!(
                 "Error while executing ACL command: {}",
@@ -176,7 +176,7 @@ fn principals(given: &Given, option: &str) -> Result<Vec<String>, Ended> {
     names.collect()
 }
 
-/// Of those who are allowed, and of those who are denied, for each operation and each host.
+/// One entry for each allowed or denied principal, operation and host.
 fn entries(given: &Given, operations: &[Operation]) -> Result<BTreeSet<Entry>, Ended> {
     let mut entries = BTreeSet::new();
     for (word, permission) in [("allow", ALLOW), ("deny", DENY)] {
@@ -199,7 +199,7 @@ fn entries(given: &Given, operations: &[Operation]) -> Result<BTreeSet<Entry>, E
     Ok(entries)
 }
 
-/// `Read`, `DescribeConfigs`, in any case; `None`: there is no such operation.
+/// Parses an operation name such as `Read` or `DescribeConfigs`, ignoring case.
 fn operation(word: &str) -> Option<Operation> {
     let word = word.trim();
     let mut all = (0..=i8::MAX).filter_map(Operation::from_code);
@@ -215,7 +215,7 @@ fn wanted(given: &Given) -> Result<Wanted, Ended> {
         ));
     }
     let mut wanted = Wanted::new();
-    // What producers and consumers need, by the kind of the resource.
+    // The operations that producers and consumers need, by resource type.
     let roles: [(&str, ResourceType, &[Operation]); 5] = [
         ("producer", ResourceType::Topic, &[Write, Describe, Create]),
         (

@@ -43,7 +43,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
     })
 }
 
-/// As Java's client shows it.
+/// Formats a broker as the Java client does.
 fn node(broker: &MetadataResponseBroker) -> String {
     let rack = broker.rack.as_ref().map_or("null", |rack| rack.as_str());
     let (host, port) = (broker.host.as_str(), broker.port);

@@ -44,7 +44,7 @@ pub const FLAGS: &[(&str, Takes)] = &[
     ("client-metrics", Takes::Value),
 ];
 
-/// What has options of its own, by the word of `--entity-type`, and the option that names one.
+/// The values of `--entity-type`, each with the option that names an entity of that type.
 const KINDS: [(&str, &str); 8] = [
     ("topics", "topic"),
     ("clients", "client"),
@@ -55,10 +55,10 @@ const KINDS: [(&str, &str); 8] = [
     ("client-metrics", "client-metrics"),
     ("groups", "group"),
 ];
-/// Those that have a default for all of them.
+/// The entity types that have a default entity.
 const WITH_DEFAULTS: [&str; 4] = ["clients", "users", "brokers", "ips"];
 
-/// Of an entity's options those that were set for it while brokers ran, by Kafka's numbers of where a value comes from.
+/// The names of Kafka's config source codes.
 const SOURCES: [(i8, &str); 9] = [
     (0, "UNKNOWN"),
     (1, "DYNAMIC_TOPIC_CONFIG"),
@@ -71,7 +71,7 @@ const SOURCES: [(i8, &str); 9] = [
     (8, "DYNAMIC_GROUP_CONFIG"),
 ];
 
-/// Which entities a command is about: kinds in their order, and names, of which an empty one is the default.
+/// The entity types and names that a command applies to, in order. An empty name means the default entity.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Entities {
     pub kinds: Vec<String>,
@@ -81,7 +81,7 @@ pub struct Entities {
 impl Entities {
     fn of(given: &Given) -> Self {
         let mut kinds = given.all("entity-type").to_vec();
-        // The first name belongs to the first kind, be it the default or not.
+        // Names and defaults are paired with the entity types in order.
         let mut named = given.all("entity-name").iter().cloned();
         let names = given
             .order
@@ -133,7 +133,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
     });
     let done = done.map_err(|ended| hide_fragments(given, ended));
     done.map_err(|ended| match ended.broker_message.is_some() {
-        // As Java shows what a broker has refused.
+        // Format a broker's error as the Java tool does.
         true => Ended::failed(format!(
             "Error while executing config command with args '{}'\njava.util.concurrent.ExecutionException: {}",
             given.line, ended.told
@@ -270,14 +270,14 @@ fn check_alter(given: &Given, entities: &Entities) -> Result<(), Ended> {
     Err(Ended::failed(told))
 }
 
-/// What is set, and what gets its default again.
+/// The configs to set and the configs to delete.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Change {
     pub added: BTreeMap<String, String>,
     pub deleted: Vec<String>,
 }
 
-/// At commas outside of brackets.
+/// Splits at commas outside brackets.
 fn split_configs(text: &str) -> Vec<String> {
     let mut parts = vec![String::new()];
     let mut depth = 0_usize;
@@ -405,7 +405,7 @@ async fn alter(client: &Client, entities: &Entities, change: &Change) -> Result<
     Ok(configs::alter(client, &resource, changes).await?)
 }
 
-/// Those of a kind that there are, or that have options without being there.
+/// The names of the entities of one type that exist or have configs.
 async fn names_of(client: &Client, kind: &str) -> Result<Vec<String>, Ended> {
     let with_configs = async |code: i8| {
         let request = ListConfigResourcesRequest::default().with_resource_types(vec![code]);
@@ -435,7 +435,7 @@ async fn names_of(client: &Client, kind: &str) -> Result<Vec<String>, Ended> {
         _ => {
             let groups = client.groups().await?.into_iter();
             let mut names: Vec<String> = groups.map(|group| group.group).collect();
-            // Brokers before 4.1 do not tell.
+            // Brokers before 4.1 do not support this request.
             names.extend(with_configs(GROUP).await.unwrap_or_default());
             names.sort();
             names.dedup();
@@ -478,7 +478,7 @@ async fn describe_all(client: &Client, given: &Given, entities: &Entities) -> Re
     Ok(())
 }
 
-/// Whether a value was set for this very entity.
+/// Whether a value was set on this entity rather than inherited.
 fn is_own(kind: &str, name: &str, source: i8) -> bool {
     match kind {
         "topics" => source == 1,
@@ -486,7 +486,7 @@ fn is_own(kind: &str, name: &str, source: i8) -> bool {
         "brokers" => source == 2,
         "client-metrics" => source == 7,
         "groups" => source == 8,
-        // Of loggers all levels are shown.
+        // All logger levels are shown.
         _ => true,
     }
 }

@@ -72,7 +72,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
     done
 }
 
-/// The partition, if one is named, where the options go together.
+/// Returns `--partition`, if given, and rejects conflicting options.
 fn partition(given: &Given, group: Option<&String>) -> Result<Option<i32>, Ended> {
     let partition = given.number("partition")?;
     let (topic, offset) = (given.has("topic"), given.has("offset"));
@@ -113,7 +113,7 @@ fn include(given: &Given) -> Result<Option<Regex>, Ended> {
     include.transpose()
 }
 
-/// It may be named by an option and by a property, if both say the same.
+/// Returns the group id. If both an option and a property set it, they must agree.
 pub fn group(given: &Given, properties: &Properties) -> Result<Option<String>, Ended> {
     let named = [
         given.text("group"),
@@ -129,7 +129,7 @@ pub fn group(given: &Given, properties: &Properties) -> Result<Option<String>, E
     Ok(named.first().map(|group| (*group).to_owned()))
 }
 
-/// Where partitions are read from that have no committed offset.
+/// The starting position for partitions without a committed offset.
 fn beginning(given: &Given, reset: Option<&str>) -> Result<Moment, Ended> {
     if let Some(reset) = reset.filter(|reset| given.has("from-beginning") && *reset != "earliest") {
         return Err(Ended::failed(format!(
@@ -151,7 +151,7 @@ fn beginning(given: &Given, reset: Option<&str>) -> Result<Moment, Ended> {
     }
 }
 
-/// Whether records of open and aborted transactions are left out.
+/// Whether the isolation level is `read_committed`.
 fn reads_committed(given: &Given, properties: &Properties) -> Result<bool, Ended> {
     let of_properties = properties.get("isolation.level").map(String::as_str);
     match given.text("isolation-level").or(of_properties) {
@@ -169,7 +169,7 @@ fn commits(properties: &Properties) -> bool {
 }
 
 impl Wanted {
-    /// For `kafka-consumer-perf-test`, which begins at the start.
+    /// The settings for `kafka-consumer-perf-test`, which reads from the beginning.
     pub fn of_test(given: &Given, most: u64, silence: Duration) -> Result<Self, Ended> {
         let properties = properties(given)?;
         Ok(Self {
@@ -205,7 +205,7 @@ impl Wanted {
             )?,
             group,
             commits: commits(&properties),
-            // Anything below 0 is no limit.
+            // A negative value means unlimited.
             most: most
                 .and_then(|most| u64::try_from(most).ok())
                 .unwrap_or(u64::MAX),
@@ -218,7 +218,7 @@ impl Wanted {
     }
 }
 
-/// However it ends, what was shown is committed. A signal ends it with the status that a shell gives.
+/// Commits the printed records on every exit path. After a signal, exits with the status that a shell would report.
 async fn read(
     client: &Client,
     wanted: &Wanted,
@@ -278,7 +278,7 @@ async fn show(
     Ok(())
 }
 
-/// What is shown of a record: Kafka's properties of the same names.
+/// The parts of a record to print. The fields match Kafka's formatter properties.
 #[derive(Debug)]
 pub struct Format {
     timestamp: bool,
@@ -298,7 +298,7 @@ pub struct Format {
     header_type: Type,
 }
 
-/// What bytes stand for.
+/// The type to decode bytes as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Type {
     Text,
@@ -307,7 +307,7 @@ pub enum Type {
 }
 
 impl Type {
-    /// By the class of a deserializer, or of a decoder of `kafka-dump-log`.
+    /// The type for a deserializer class, or for a decoder class of `kafka-dump-log`.
     pub fn of(class: &str) -> Result<Self, Ended> {
         let name = class.rsplit('.').next().unwrap_or_default();
         let name = name.strip_suffix("Deserializer").unwrap_or(name);
@@ -493,7 +493,7 @@ mod tests {
         String::from_utf8(out).unwrap()
     }
 
-    /// What Kafka's tool prints with the same properties.
+    /// The expected output is that of Kafka's tool with the same properties.
     #[test]
     fn records_are_written_as_by_kafka() {
         const ALL: [&str; 5] = [

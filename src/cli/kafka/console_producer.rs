@@ -13,7 +13,7 @@ use crate::connect::Failure;
 use crate::println_line;
 use crate::produce::{split, waits, write_lines};
 
-/// Sizes and times of Java's client, without effect here, are among them.
+/// Includes the Java client's size and timeout options, which have no effect here.
 pub const FLAGS: &[(&str, Takes)] = &[
     ("bootstrap-server", Takes::Value),
     ("command-config", Takes::Value),
@@ -113,7 +113,7 @@ pub fn compression(given: &Given, properties: &Properties) -> Result<Compression
     found.ok_or_else(|| Ended::failed(format!("Unknown compression name: {wanted}")))
 }
 
-/// How a line is a record: `headers<TAB>key<TAB>value`, as far as they are asked for.
+/// Parses a line as `headers<TAB>key<TAB>value`. Headers and key are parsed only if requested.
 #[derive(Debug, PartialEq, Eq)]
 struct LineReader {
     parse_key: bool,
@@ -126,7 +126,7 @@ struct LineReader {
     null_marker: Option<String>,
 }
 
-/// Its name and its value.
+/// A header's name and value.
 type Header = (Vec<u8>, Option<Vec<u8>>);
 
 impl LineReader {
@@ -158,7 +158,7 @@ impl LineReader {
         reader.check().map(|()| reader)
     }
 
-    /// What stands for two things cannot be told apart.
+    /// Rejects ambiguous settings, in which two separators or markers are equal.
     fn check(&self) -> Result<(), Ended> {
         let marker = self.null_marker.as_ref();
         let names = [
@@ -194,7 +194,7 @@ impl LineReader {
 
     fn record(&self, number: u64, line: &[u8]) -> Result<Option<OwnedRecord>, String> {
         let mut rest = line;
-        // `None`: it is not asked for, or is missing where that does not matter.
+        // Returns `None` if the part was not requested, or is missing and errors are ignored.
         let mut part = |is_asked: bool, separator: &str, name: &str| {
             if !is_asked {
                 return Ok(None);

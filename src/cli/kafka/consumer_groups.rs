@@ -85,7 +85,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
         };
         match action {
             "describe" => {
-                // One that is not there keeps all from being shown.
+                // If any group does not exist, none is shown.
                 let mut all = Vec::new();
                 for group in BTreeSet::from_iter(&groups) {
                     all.push(found(&client, group).await?);
@@ -125,7 +125,7 @@ const STATES: [&str; 7] = [
     "Reconciling",
 ];
 
-/// An option that would be passed over is refused: `--delete --topic` must not delete a whole group.
+/// Rejects options that would be ignored, so that `--delete --topic` cannot delete a whole group.
 fn check(given: &Given) -> Result<(), Ended> {
     let has_groups = given.has("group") || given.has("all-groups");
     let of_groups = ["describe", "delete", "reset-offsets"];
@@ -182,7 +182,7 @@ fn check(given: &Given) -> Result<(), Ended> {
     Ok(())
 }
 
-/// Not those of Connect, of Streams' own protocol, or of queues.
+/// Whether this is a consumer group, rather than a Connect, streams or share group.
 fn reads_topics(group: &ListedGroup) -> bool {
     let mut kinds = ["", "classic", "consumer"].into_iter();
     ["", "consumer"].contains(&group.protocol_type.as_str())
@@ -211,7 +211,7 @@ fn listed(groups: &[ListedGroup], given: &Given) -> String {
     let line = |group: &str, kind: &str, state: &str| {
         let mut line = format!("{group:width$}");
         if types {
-            // Brokers write it small.
+            // Brokers return the type in lowercase.
             let (first, rest) = kind.split_at(kind.len().min(1));
             let kind = first.to_uppercase() + rest;
             line += &format!(" {kind:20}");
@@ -233,7 +233,7 @@ async fn found(client: &Client, name: &str) -> Result<Group, Ended> {
         .group(name)
         .await
         .map_err(|error| match error.code() {
-            // In the words that scripts look for.
+            // Use Kafka's wording, which scripts match.
             Some(ErrorCode::GroupIdNotFound) => Ended::failed(format!(
                 "org.apache.kafka.common.errors.GroupIdNotFoundException: Group {name} not found."
             )),
@@ -268,7 +268,7 @@ async fn describe(client: &Client, group: &Group, given: &Given) -> Result<(), E
     Ok(())
 }
 
-/// The widest of a column, and no less than Kafka's own width.
+/// The width of a column's widest cell, but at least Kafka's minimum width.
 pub fn width<'a>(least: usize, cells: impl Iterator<Item = &'a str>) -> usize {
     cells
         .map(|cell| cell.chars().count())
@@ -276,7 +276,7 @@ pub fn width<'a>(least: usize, cells: impl Iterator<Item = &'a str>) -> usize {
 }
 
 fn offsets(group: &Group, progress: &[Progress<'_>], is_verbose: bool) -> String {
-    // A member without a partition has a line, too.
+    // Members without partitions also get a row.
     let idle = group.members.iter().filter(|member| member.owns.is_empty());
     let rows = progress.iter().map(|row| (Some(row), row.member));
     let rows: Vec<_> = rows
@@ -325,7 +325,7 @@ fn offsets(group: &Group, progress: &[Progress<'_>], is_verbose: bool) -> String
             &number(partition),
             &number(row.and_then(|row| row.committed)),
             &number(row.and_then(|row| row.end)),
-            // Below 0 where the log ends before what is committed.
+            // Negative if the committed offset is past the log end.
             &number(row.and_then(|row| Some(row.end? - row.committed?))),
             member.map_or("-", |member| member.id.as_str()),
             member.map_or("-", |member| member.host.as_str()),
@@ -351,7 +351,7 @@ pub fn assignment(partitions: Option<&BTreeSet<TopicPartition>>) -> String {
     }
 }
 
-/// The columns that `--verbose` adds to each member, and their names.
+/// The header and the per-member cells of the columns that `--verbose` adds.
 fn assignments(group: &Group) -> (String, Vec<String>) {
     let now = |member: &GroupMember| assignment(Some(&member.owns));
     let target = |member: &GroupMember| assignment(member.target.as_ref());
@@ -502,7 +502,7 @@ async fn delete(client: &Client, groups: &[String]) {
     }
 }
 
-/// By topic and partition, which a topic has none of that is not there: why its offset stays.
+/// The error, if any, of deleting each offset, by topic and partition. The partition is `None` for an unknown topic.
 type Deleted = BTreeMap<(String, Option<i32>), Option<Refusal>>;
 
 pub async fn delete_offsets(client: &Client, given: &Given) -> Result<(), Ended> {
@@ -597,7 +597,7 @@ mod tests {
         Given::parse(FLAGS, &words).unwrap()
     }
 
-    /// What Kafka's tool prints.
+    /// The expected output is that of Kafka's tool.
     #[test]
     fn groups_are_shown_as_by_kafka() {
         let group = group();

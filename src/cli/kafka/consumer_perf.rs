@@ -91,7 +91,7 @@ impl Test {
     }
 }
 
-/// By the letters of Java's `SimpleDateFormat` that stand for numbers.
+/// Formats a time using the numeric pattern letters of Java's `SimpleDateFormat`.
 fn date(format: &str, time: DateTime) -> String {
     let mut text = String::new();
     let mut letters = format.chars().peekable();
@@ -143,7 +143,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
     ask(read(&client, &test))
 }
 
-/// What was read until some time.
+/// The totals consumed up to a point in time.
 #[derive(Debug, Clone, Copy)]
 struct Progress {
     at: Instant,
@@ -151,7 +151,7 @@ struct Progress {
     records: u64,
 }
 
-/// MiB and records, each with its rate, over a time of which a part went before the first fetch.
+/// MiB/s and records/s over the whole interval, then both again without the time `joined` that preceded the first fetch.
 fn rates(from: Progress, to: Progress, joined: Duration) -> [f64; 4] {
     let all = to.at.duration_since(from.at).as_secs_f64();
     let fetched = all - joined.as_secs_f64();

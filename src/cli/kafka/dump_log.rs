@@ -36,15 +36,15 @@ pub const FLAGS: &[(&str, Takes)] = &[
     ("share-group-state-decoder", Takes::Nothing),
 ];
 
-/// Offset and length, in front of each batch.
+/// The size of the offset and length that precede each batch.
 const OVERHEAD: u64 = 12;
-/// A batch has at least its header.
+/// The size of a batch header, which is the minimum batch size.
 const LEAST: usize = 61;
-/// A batch that decompresses to more is taken for damaged.
+/// A batch that decompresses to a larger size is treated as corrupt.
 const LARGEST: usize = 1 << 30;
 
 struct Wanted {
-    /// `None`: records are not looked at.
+    /// `None` if records are not decoded.
     records: Option<Decoder>,
     contents: bool,
     metadata: bool,
@@ -99,7 +99,7 @@ impl Wanted {
     }
 }
 
-/// What does not fit together, for the end.
+/// Inconsistencies, which are printed at the end.
 #[derive(Default)]
 struct Faults(BTreeMap<(&'static str, PathBuf), Vec<String>>);
 
@@ -149,7 +149,7 @@ fn base_offset(path: &Path) -> i64 {
     name.and_then(|name| name.parse().ok()).unwrap_or(0)
 }
 
-/// The next batch of a file of which so many bytes are left; `None`: there is no whole one.
+/// Reads the next batch from a file with `left` bytes remaining. Returns `None` if there is no complete batch.
 fn next_batch(from: &mut impl Read, left: u64) -> std::io::Result<Option<Vec<u8>>> {
     if left < OVERHEAD {
         return Ok(None);
@@ -304,7 +304,7 @@ fn batch_at(log: &File, position: u64) -> std::io::Result<Option<Vec<u8>>> {
     next_batch(&mut At(log, position), left)
 }
 
-/// The entries of an index up to a tail of zeroes: a number and an offset, in this order of their fields.
+/// The entries of an index, without its zero-filled tail.
 fn entries<const SIZE: usize>(bytes: &[u8]) -> impl Iterator<Item = [u8; SIZE]> {
     let (entries, _) = bytes.as_chunks::<SIZE>();
     let entries = entries.iter().copied().enumerate();
@@ -312,7 +312,7 @@ fn entries<const SIZE: usize>(bytes: &[u8]) -> impl Iterator<Item = [u8; SIZE]> 
     entries.map(|(_, entry)| entry)
 }
 
-/// What a start of the broker looks at: whole entries, none before the segment's first offset.
+/// The checks of a broker at startup: the entries are complete, and none precedes the segment's base offset.
 fn check_sanity(path: &Path, bytes: &[u8], size: usize) -> Done {
     if !bytes.len().is_multiple_of(size) {
         return Err(damaged(format!(
@@ -356,7 +356,7 @@ fn dump_index(path: &Path, wanted: &Wanted, faults: &mut Faults) -> Done {
     Ok(())
 }
 
-/// The last offset and the greatest time of each batch.
+/// The last offset and maximum timestamp of each batch.
 fn batch_times(path: &Path) -> std::io::Result<Vec<(i64, i64)>> {
     let file = File::open(path)?;
     let mut left = file.metadata()?.len();
@@ -414,7 +414,7 @@ fn dump_time_index(path: &Path, wanted: &Wanted, faults: &mut Faults) -> Done {
     Ok(())
 }
 
-/// The producers that a partition knew at an offset.
+/// Dumps a producer state snapshot.
 fn dump_producers(path: &Path) -> Done {
     const HEAD: usize = 10;
     const SIZE: usize = 46;

@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::console_consumer::Type;
 
-/// How keys and values are read.
+/// The decoder for keys and values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Decoder {
     Plain { key: Type, value: Type },
@@ -28,7 +28,7 @@ pub enum Decoder {
     ShareGroupState,
 }
 
-/// Of one record; `None`: it has none.
+/// A record's formatted key and value, each `None` if absent.
 pub type Shown = (Option<String>, Option<String>);
 
 impl Decoder {
@@ -52,7 +52,7 @@ impl Decoder {
     }
 }
 
-/// In this order, which `serde_json` does not keep.
+/// Formats a JSON object with the fields in the given order, which `serde_json` would not preserve.
 fn object(fields: &[(&str, String)]) -> String {
     let fields = fields
         .iter()
@@ -79,7 +79,7 @@ fn key(kind: i16, data: &[(&str, String)]) -> Option<String> {
     ]))
 }
 
-/// Versions are written in front of each value.
+/// Formats a value with its version prefix, or a tombstone.
 fn value(record: &Record<'_>, data: Option<Vec<(&str, String)>>) -> Option<String> {
     let Some(data) = data else {
         return Some("<DELETE>".to_owned());
@@ -271,7 +271,7 @@ fn assigned(topics: &AssignedPartitions) -> String {
     }))
 }
 
-/// Of groups of KIP-848.
+/// Formats a record of a consumer group (KIP-848).
 fn consumer(record: &Record<'_>, group: &str, stored: ConsumerRecord) -> Shown {
     let of_group = || ("groupId", text(group));
     let of_member = |member: &str| [of_group(), ("memberId", text(member))];
@@ -345,7 +345,7 @@ fn consumer(record: &Record<'_>, group: &str, stored: ConsumerRecord) -> Shown {
             });
             (key(8, &of_member(&member)), value(record, data))
         }
-        // Written by releases that no cluster should have any more, and by consumers that subscribe to a regular expression.
+        // Only obsolete releases write partition metadata. Regex records come from subscriptions by regular expression.
         ConsumerRecord::PartitionMetadata(_) => unknown(4, record),
         ConsumerRecord::Regex(regex, stored) => {
             let data = stored.map(|resolved| {
@@ -370,7 +370,7 @@ fn target_metadata(target: &TargetMetadata) -> Vec<(&'static str, String)> {
     data
 }
 
-/// Of share groups.
+/// Formats a record of a share group.
 fn share(record: &Record<'_>, group: &str, stored: ShareRecord) -> Shown {
     let of_group = || ("groupId", text(group));
     let of_member = |member: &str| [of_group(), ("memberId", text(member))];

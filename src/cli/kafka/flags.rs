@@ -10,29 +10,29 @@ use crate::terminal::secrets;
 pub enum Takes {
     Nothing,
     Value,
-    /// What follows, unless it is another option.
+    /// The next argument, unless it is an option.
     Perhaps,
-    /// All that follows, up to the next option.
+    /// All arguments up to the next option.
     Many,
 }
 
-/// Those that every tool knows.
+/// The options that every tool accepts.
 const OF_ALL: [(&str, Takes); 2] = [("help", Takes::Nothing), ("version", Takes::Nothing)];
 
-/// What was said.
+/// A parsed command line.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Given {
-    /// By name. An option without a value has an empty one.
+    /// The values by option name. An option without a value has an empty string.
     options: BTreeMap<String, Vec<String>>,
-    /// What is no option: the command of tools that have several. Others pass over it, as Kafka's do.
+    /// Positional arguments, which select the subcommand. Tools without subcommands ignore them, as Kafka's do.
     pub words: Vec<String>,
-    /// The names of the options, in the order in which they came.
+    /// The option names in command-line order.
     pub order: Vec<String>,
     /// The command line without its secrets, for errors.
     pub line: String,
 }
 
-/// `--name`, and `-n` where the tool has an option of one letter.
+/// Parses `--name`, or `-n` if the tool has that one-letter option.
 fn option_of<'a>(known: &[(&str, Takes)], word: &'a str) -> Option<&'a str> {
     let is_letter = |letter: &&str| known.iter().any(|(name, _)| name == letter);
     let long = word.strip_prefix("--").filter(|name| !name.is_empty());
@@ -132,7 +132,7 @@ impl Given {
         }
     }
 
-    /// Fails where one of `others` was said beside `used`.
+    /// Fails if `used` is combined with any of `others`.
     pub fn apart(&self, used: &str, others: &[&str]) -> Result<(), Ended> {
         let mut others = others.iter().filter(|_| self.has(used));
         match others.find(|other| self.has(other)) {
@@ -143,7 +143,7 @@ impl Given {
         }
     }
 
-    /// Fails where one of these was said twice: to take either would be a guess.
+    /// Fails if any of these options is repeated, because choosing one value would be a guess.
     pub fn once(&self, names: &[&str]) -> Result<(), Ended> {
         match names.iter().find(|name| self.all(name).len() > 1) {
             Some(name) => Err(Ended::failed(format!(
@@ -153,7 +153,7 @@ impl Given {
         }
     }
 
-    /// Fails where an option was said beside the one that has replaced it.
+    /// Fails if an option is combined with its replacement.
     pub fn either(&self, one: &str, other: &str) -> Result<(), Ended> {
         match self.has(one) && self.has(other) {
             true => Err(Ended::usage(format!(
@@ -163,7 +163,7 @@ impl Given {
         }
     }
 
-    /// Which of the tool's actions is asked for; all but one is refused.
+    /// Returns the requested action. Fails unless there is exactly one.
     pub fn action<'a>(&self, actions: &[&'a str]) -> Result<&'a str, Ended> {
         let mut said = actions.iter().filter(|action| self.has(action));
         match (said.next(), said.next()) {
@@ -178,7 +178,7 @@ impl Given {
         }
     }
 
-    /// `key=value` pairs of an option that may come many times.
+    /// The `key=value` pairs of a repeatable option.
     pub fn pairs(&self, name: &str) -> BTreeMap<&str, &str> {
         let pairs = self.all(name).iter();
         pairs

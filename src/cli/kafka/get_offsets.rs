@@ -65,7 +65,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
                 )),
             }
         }
-        // In the order of their names as text: 10 comes before 2.
+        // Sort as text, so that partition 10 comes before 2.
         lines.sort();
         let lines = lines.into_iter().map(|(_, line)| line);
         print_text(&lines.collect::<String>());
@@ -83,7 +83,7 @@ fn when(text: &str) -> Result<When, Ended> {
     Ok(match text {
         "latest" | "-1" => When::End,
         "earliest" | "-2" => When::Start,
-        // The protocol takes these numbers in the place of a time.
+        // The protocol uses these special timestamps.
         "earliest-local" => When::Time(-4),
         "latest-tiered" => When::Time(-5),
         "earliest-pending-upload" => When::Time(-6),
@@ -92,11 +92,11 @@ fn when(text: &str) -> Result<When, Ended> {
     })
 }
 
-/// Which partitions of which topics: `topic:0-3`.
+/// A topic and partition selector, such as `topic:0-3`.
 #[derive(Debug)]
 struct Rule {
     topic: Regex,
-    /// From the first to before the second.
+    /// Half-open ranges.
     partitions: Vec<(i32, i32)>,
 }
 

@@ -83,7 +83,7 @@ const MEANINGS: &[(ErrorCode, &str)] = &[
     ),
 ];
 
-/// `org.apache.kafka.common.errors.TopicExistsException`.
+/// The Java exception class of an error, such as `org.apache.kafka.common.errors.TopicExistsException`.
 pub fn class(code: ErrorCode) -> String {
     let irregular = CLASSES.iter().find(|(known, _)| *known == code);
     let name = match irregular {
@@ -111,7 +111,7 @@ pub fn message(refusal: &Refusal) -> String {
     told.unwrap_or_else(|| refusal.to_string())
 }
 
-/// The class with the message.
+/// The exception class followed by the message.
 pub fn exception(refusal: &Refusal) -> String {
     format!("{}: {}", class(refusal.code), message(refusal))
 }
@@ -136,7 +136,7 @@ pub fn error_message(error: &ClientError) -> String {
     }
 }
 
-/// Where a `HashMap` that has grown to so many entries lists this ASCII key: tools print some maps as they come.
+/// The position of an ASCII key in a Java `HashMap` that has grown to `entries` entries. Kafka's tools print some maps in iteration order.
 pub fn place_in_map(key: &str, entries: usize) -> usize {
     let step = |hash: u32, byte: u8| hash.wrapping_mul(31).wrapping_add(byte.into());
     let hash = key.bytes().fold(0, step);
@@ -144,7 +144,7 @@ pub fn place_in_map(key: &str, entries: usize) -> usize {
     (hash ^ (hash >> 16)) as usize % buckets
 }
 
-/// `1024.0`, `1.0E7`: as Java prints a number with a fraction.
+/// Formats a floating-point number as Java does: `1024.0`, `1.0E7`.
 pub fn number(value: f64) -> String {
     let is_plain = value == 0.0 || (1e-3..1e7).contains(&value.abs());
     if is_plain {
@@ -161,7 +161,7 @@ pub fn number(value: f64) -> String {
 mod tests {
     use super::*;
 
-    /// As `Errors` of Java's client has them.
+    /// The expected classes come from the Java client's `Errors`.
     #[test]
     fn errors_have_javas_classes() {
         let table = [

@@ -7,15 +7,15 @@ use serde_json::Value;
 
 use super::Ended;
 
-/// `None`: it is no JSON.
+/// Returns `None` if the file is not valid JSON.
 pub fn read(path: &str) -> Result<Option<Value>, Ended> {
     let text = std::fs::read_to_string(path);
-    // As Java's client says it.
+    // Use the Java client's wording.
     let text = text.map_err(|_| Ended::failed(format!("Unable to read file {path}")))?;
     Ok(serde_json::from_str(&text).ok())
 }
 
-/// Of files that say their version; there is one.
+/// Checks the file's optional version field. Only version 1 exists.
 pub fn check_version(file: &Value) -> Result<(), Ended> {
     match file.get("version").unwrap_or(&Value::from(1)) {
         version if *version == 1 => Ok(()),
@@ -47,7 +47,7 @@ pub fn partition(entry: &Value) -> Result<TopicPartition, Ended> {
     Ok(TopicPartition::new(topic, integer(entry, "partition")?))
 }
 
-/// Those that are named more than once, each of them once.
+/// The partitions that appear more than once, each listed once.
 pub fn twice<'a>(all: impl Iterator<Item = &'a TopicPartition>) -> Vec<String> {
     let mut seen = BTreeSet::new();
     let twice: BTreeSet<&TopicPartition> = all.filter(|one| !seen.insert(*one)).collect();

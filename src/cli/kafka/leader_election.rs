@@ -54,7 +54,7 @@ fn check(given: &Given) -> Result<(), Ended> {
     }
 }
 
-/// `None`: all of the cluster.
+/// `None` means all partitions of the cluster.
 fn partitions(given: &Given) -> Result<Option<Vec<TopicPartition>>, Ended> {
     if let (Some(topic), Some(partition)) = (given.text("topic"), given.number("partition")?) {
         return Ok(Some(vec![TopicPartition::new(topic, partition)]));

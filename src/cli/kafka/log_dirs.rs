@@ -18,7 +18,7 @@ pub const FLAGS: &[(&str, Takes)] = &[
     ("broker-list", Takes::Value),
 ];
 
-/// The fields in the order of Kafka's tool.
+/// The fields are in the same order as in Kafka's tool.
 #[derive(Debug, Serialize)]
 struct Shown {
     brokers: Vec<Broker>,

@@ -32,7 +32,7 @@ pub const FLAGS: &[(&str, Takes)] = &[
     ("d", Takes::Value),
 ];
 
-/// How long a new controller may take to have everything.
+/// How long a new controller may take to catch up.
 const WITHIN_MS: i32 = 30_000;
 
 pub fn run(given: &Given) -> Result<(), Ended> {
@@ -54,7 +54,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
     }
 }
 
-/// What the leader says of the ensemble.
+/// The leader's description of the quorum.
 async fn quorum(client: &Client) -> Result<(PartitionData, Vec<Node>), Ended> {
     let topic = TopicName(StrBytes::from_static_str("__cluster_metadata"));
     let topic = TopicData::default().with_topic_name(topic);
@@ -106,7 +106,7 @@ fn leader(state: &PartitionData) -> Option<&ReplicaState> {
     voters.find(|voter| voter.replica_id == state.leader_id)
 }
 
-/// `now`: times are shown as how long ago they were.
+/// If `now` is set, times are shown relative to it.
 fn replication(state: &PartitionData, now: Option<i64>) -> String {
     let end = leader(state).map_or(0, |leader| leader.log_end_offset);
     let time = |ms: i64| match now {
@@ -204,7 +204,7 @@ fn replicas(replicas: &[ReplicaState], nodes: &[Node]) -> String {
     joined(shown, ", ")
 }
 
-/// The server that is to vote, as its own file has it.
+/// The node to add as a voter, as described by its own config file.
 struct Controller {
     id: i32,
     directory: TopicId,
@@ -255,7 +255,7 @@ fn directory_id(dir: &str) -> Result<TopicId, Ended> {
     id.ok_or_else(|| Ended::failed(format!("No directory id found in {dir}")))
 }
 
-/// Where the other controllers reach it.
+/// The endpoints at which the other controllers reach the new one.
 fn listeners<'a>(option: &impl Fn(&str) -> Option<&'a str>) -> Result<Vec<VoterListener>, Ended> {
     let names = option("controller.listener.names").ok_or_else(|| {
         Ended::failed(

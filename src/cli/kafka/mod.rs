@@ -52,10 +52,10 @@ use crate::connect::{Failure, block_on};
 use crate::terminal;
 use flags::{Given, Takes};
 
-/// How a tool ends that does not simply succeed.
+/// A tool's unsuccessful exit.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Ended {
-    /// For the standard error; empty: everything is said.
+    /// The message for standard error. Empty if the error was already printed.
     pub told: String,
     /// A broker's error message, without the exception class that `told` starts with.
     broker_message: Option<String>,
@@ -64,7 +64,7 @@ pub struct Ended {
 }
 
 impl Ended {
-    /// The options were not understood, or do not go together.
+    /// An error for invalid or conflicting options.
     pub fn usage(told: impl Into<String>) -> Self {
         Self {
             told: told.into(),
@@ -161,7 +161,7 @@ fn tool(program: &Path) -> Option<&'static Tool> {
     TOOLS.iter().find(|tool| tool.name == name)
 }
 
-/// Runs the tool that this program is started as, if it is one.
+/// Runs the Kafka tool whose name the program was invoked under, if any.
 pub fn run(mut words: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     let program = words.next()?;
     let tool = tool(Path::new(&program))?;
@@ -198,12 +198,12 @@ pub fn run(mut words: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     Some(ExitCode::from(ended.status))
 }
 
-/// Without the name of this program: scripts look for Kafka's words.
+/// Prints to standard error without the program's name, because scripts match Kafka's exact messages.
 fn complain_plainly(text: &str) {
     terminal::eprint_text(&format!("{text}\n"));
 }
 
-/// Whole names that fit a regular expression; a comma separates several.
+/// Compiles a regular expression that must match the whole topic name. Commas separate alternatives.
 fn topic_pattern(wanted: &str) -> Result<Regex, Ended> {
     let wanted = wanted.replace(',', "|").replace(' ', "");
     let wanted = wanted.trim_matches(['"', '\'']);
@@ -217,10 +217,10 @@ fn joined(items: impl IntoIterator<Item: ToString>, by: &str) -> String {
     items.collect::<Vec<_>>().join(by)
 }
 
-/// Options of clients, by their names.
+/// Client properties by name.
 type Properties = BTreeMap<String, String>;
 
-/// Those of a file, and those of the command line, which win.
+/// Merges the client properties from a file and from the command line. The command line takes precedence.
 fn properties(given: &Given) -> Result<Properties, Ended> {
     let files = [
         "command-config",
@@ -247,10 +247,10 @@ fn properties(given: &Given) -> Result<Properties, Ended> {
     Ok(properties)
 }
 
-/// A client by the options that all tools have.
+/// Creates a client from the options common to all tools.
 fn client(given: &Given) -> Result<Client, Ended> {
     let properties = properties(given)?;
-    // Here every server that is asked passes on what controllers do.
+    // The two options are equivalent, because every dohle node forwards controller requests.
     let servers = ["bootstrap-server", "bootstrap-controller"];
     for name in servers {
         // Like Kafka's tools, do not guess which of two clusters is meant.
@@ -278,14 +278,14 @@ fn check_response(code: i16, message: Option<&str>) -> Result<(), Ended> {
     }
 }
 
-/// Runs what a tool asks the cluster.
+/// Runs a tool's requests to completion.
 fn ask(future: impl Future<Output = Result<(), Ended>>) -> Result<(), Ended> {
-    // An error of the tool's own is no failure of the runtime.
+    // Keep the tool's own errors separate from runtime failures.
     let ended = block_on(async { Ok(future.await) });
     ended.map_err(Ended::from)?
 }
 
-/// `dohle install-tools DIR`: this program under the names of Kafka's tools, as links to it.
+/// `dohle install-tools DIR`: creates symbolic links to this program under the names of Kafka's tools.
 pub fn install(dir: &Path) -> Result<(), String> {
     let failed = |error: std::io::Error| format!("{}: {error}", dir.display());
     std::fs::create_dir_all(dir).map_err(failed)?;
@@ -293,7 +293,7 @@ pub fn install(dir: &Path) -> Result<(), String> {
     for tool in TOOLS {
         for name in [tool.name.to_owned(), format!("{}.sh", tool.name)] {
             let link = dir.join(&name);
-            // A link is this command's own; anything else is somebody's tool.
+            // Replace only symbolic links. Any other file is a tool that this command did not install.
             match std::fs::symlink_metadata(&link) {
                 Ok(found) if found.is_symlink() => std::fs::remove_file(&link).map_err(failed)?,
                 Ok(_) => {

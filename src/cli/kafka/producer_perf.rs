@@ -31,7 +31,7 @@ pub const FLAGS: &[(&str, Takes)] = &[
     ("transaction-duration-ms", Takes::Value),
 ];
 
-/// So many latencies are remembered, evenly spread over the test.
+/// The number of latencies to keep, sampled evenly over the test.
 const SAMPLES: u64 = 500_000;
 const MIB: f64 = (1 << 20) as f64;
 
@@ -39,7 +39,7 @@ fn usage(told: &str) -> Ended {
     Ended::usage(format!("kafka-producer-perf-test: error: {told}"))
 }
 
-/// What records are made of.
+/// The source of record values.
 enum Payload {
     Random(usize),
     Lines(Vec<Vec<u8>>),
@@ -88,7 +88,7 @@ impl Payload {
                 record.resize(*size, 0);
                 rand::rng().fill_bytes(record);
                 for byte in record {
-                    // Evenly into the letters A to Z.
+                    // Map the byte evenly to the letters A to Z.
                     *byte = b'A' + ((u16::from(*byte) * 26) >> 8) as u8;
                 }
             }
@@ -103,7 +103,7 @@ impl Payload {
     }
 }
 
-/// Of all records, or of those since the last line.
+/// Totals for the whole test, or for the current reporting interval.
 #[derive(Debug, Clone, Copy)]
 struct Sums {
     since: Instant,
@@ -131,7 +131,7 @@ impl Sums {
         self.longest_ms = self.longest_ms.max(ms);
     }
 
-    /// Records and MiB a second, and the mean latency.
+    /// Records per second, MiB per second, and the mean latency.
     fn rates(&self, now: Instant) -> [f64; 3] {
         let seconds = now.duration_since(self.since).as_secs_f64().max(0.001);
         let mean = self.total_ms as f64 / self.count.max(1) as f64;
@@ -148,7 +148,7 @@ struct Stats {
     window: Sums,
     every: Duration,
     latencies: Vec<u64>,
-    /// Of so many records one is remembered.
+    /// One latency is kept per this many records.
     sampling: u64,
     is_steady: bool,
     prints: bool,
@@ -217,9 +217,9 @@ struct Test {
     records: u64,
     warmup: u64,
     payload: Payload,
-    /// Records a second.
+    /// Records per second.
     throughput: Option<f64>,
-    /// Their id, and how long each lasts.
+    /// The transactional id and the duration of each transaction.
     transactions: Option<(String, Duration)>,
     every: Duration,
 }
@@ -313,7 +313,7 @@ async fn write(client: &Client, test: &Test, options: ProducerOptions) -> Result
     let mut steady: Option<Stats> = None;
     let began = Instant::now();
     let mut record = Vec::new();
-    // When each was begun, and its size; behind it whether it belongs to the steady state.
+    // Each pending record's start time and size, and whether it counts toward the steady state.
     let mut waiting: Vec<(Instant, usize, bool)> = Vec::new();
     for at in 0..test.records {
         if test.warmup > 0 && at == test.warmup {

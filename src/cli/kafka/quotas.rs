@@ -21,7 +21,7 @@ use crate::quotas::alter_quotas;
 use crate::terminal::secrets::HIDDEN;
 use crate::users::{self, credential, credentials};
 
-/// Kafka's words for a kind in requests, and in front of people.
+/// Each entity type's name on the command line, in requests and in output.
 const KINDS: [(&str, &str, &str); 3] = [
     ("users", "user", "user-principal"),
     ("clients", "client-id", "client-id"),
@@ -44,7 +44,7 @@ fn kind_in_requests(kind: &str) -> &'static str {
 /// An entity's quotas by their names.
 type Quotas = BTreeMap<String, f64>;
 
-/// Of entities that have just these parts.
+/// The quotas of the entities that have exactly these components.
 async fn quotas(
     client: &Client,
     entities: &Entities,
@@ -130,7 +130,7 @@ fn is_of_clients(key: &str) -> bool {
     QuotaKey::named(key).is_some_and(|key| !key.is_of_ips())
 }
 
-/// Only what such an entity has may be changed, and quotas not together with passwords.
+/// Rejects configs that the entity type does not support, and changes that mix quotas with passwords.
 fn check(entities: &Entities, change: &Change) -> Result<(), Ended> {
     let added: Vec<&String> = change.added.keys().collect();
     let deleted: Vec<&String> = change.deleted.iter().collect();
@@ -220,7 +220,7 @@ pub async fn alter(client: &Client, entities: &Entities, change: &Change) -> Res
     Ok(alter_quotas(client, &parts.collect::<Vec<_>>(), ops).await?)
 }
 
-/// `iterations=8192,password=…`.
+/// Parses `iterations=8192,password=…`.
 fn parse_credential(name: &str, value: &str) -> Result<(i32, String), Ended> {
     let invalid = || Ended::failed(format!("Invalid credential property {name}={HIDDEN}"));
     let (iterations, rest) = match value.strip_prefix("iterations=") {

@@ -13,22 +13,22 @@ use super::Ended;
 
 /// Kafka's `auto.commit.interval.ms`.
 const COMMIT_EVERY: Duration = Duration::from_secs(5);
-/// How soon it is noticed that a topic or a partition was added.
+/// How often to check for new topics and partitions.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
-/// Of somebody who has no partition.
+/// How long a reader without partitions sleeps between polls.
 const IDLE_FOR: Duration = Duration::from_millis(200);
 
 pub struct Wanted {
     pub topic: Option<String>,
     pub include: Option<Regex>,
     pub partition: Option<i32>,
-    /// Where nothing is committed.
+    /// The starting position for partitions without a committed offset.
     pub from: Moment,
     pub group: Option<String>,
     /// `enable.auto.commit`
     pub commits: bool,
     pub most: u64,
-    /// It ends when nothing has come for so long.
+    /// Reading stops after this long without records.
     pub silence: Duration,
     /// `isolation.level=read_committed`
     pub committed: bool,
@@ -38,10 +38,10 @@ pub struct Reading<'a> {
     client: &'a Client,
     wanted: &'a Wanted,
     member: Option<Member<'a>>,
-    /// With the number of their partitions.
+    /// The partition count of each topic.
     topics: BTreeMap<String, usize>,
     reader: Option<Reader<'a>>,
-    /// Of every partition that is read now.
+    /// The next offset of each assigned partition.
     next: BTreeMap<TopicPartition, i64>,
     saved: Instant,
     looked: Instant,
@@ -91,7 +91,7 @@ impl<'a> Reading<'a> {
         Ok(self.client.positions(&topics, &range).await?)
     }
 
-    /// Which partitions are read from now on, and from where.
+    /// Determines the assigned partitions and their starting offsets.
     async fn take_share(&mut self) -> Result<(), Ended> {
         let topics: Vec<&str> = self.topics.keys().map(String::as_str).collect();
         let share = match &mut self.member {
@@ -105,7 +105,7 @@ impl<'a> Reading<'a> {
             let coordinator = self.client.coordinator(group).await?;
             let ends = self.positions(Moment::End).await?;
             for (partition, at) in self.client.committed(group, coordinator).await? {
-                // An offset behind the end is of a log that is gone.
+                // An offset past the log end belongs to a log that no longer exists.
                 if ends
                     .get(&partition)
                     .is_some_and(|end| self.wanted.committed || at.offset <= end.next)
@@ -128,7 +128,7 @@ impl<'a> Reading<'a> {
     async fn has_changed(&mut self) -> Result<bool, Ended> {
         if self.looked.elapsed() > LOOK_EVERY {
             self.looked = Instant::now();
-            // That nobody answers now is for the reader to find out.
+            // Ignore errors. The next fetch detects an unreachable cluster.
             let found = topics(self.client, self.wanted).await.ok();
             if let Some(found) = found.filter(|found| *found != self.topics) {
                 self.topics = found;
@@ -141,7 +141,7 @@ impl<'a> Reading<'a> {
         }
     }
 
-    /// What has come; nothing after half a second. Whoever takes records says by `seen` how far.
+    /// Returns the fetched records, or none after half a second. The caller reports its progress with `seen`.
     pub async fn next(&mut self) -> Result<Vec<Fetched>, Ended> {
         if self.has_changed().await? {
             self.commit().await?;
@@ -171,7 +171,7 @@ impl<'a> Reading<'a> {
         self.next.insert(partition, next);
     }
 
-    /// Of partitions without new records, too: the group goes on there where it began.
+    /// Also commits partitions without new records, so that the group resumes at their starting offsets.
     async fn commit(&mut self) -> Result<(), Ended> {
         self.saved = Instant::now();
         let member = self.member.as_ref();

@@ -41,7 +41,7 @@ pub const FLAGS: &[(&str, Takes)] = &[
     ("disallow-replication-factor-change", Takes::Nothing),
 ];
 
-/// What each action needs, and what it may have besides.
+/// The required and optional options of each action.
 const ACTIONS: [(&str, &[&str], &[&str]); 5] = [
     (
         "generate",
@@ -82,7 +82,7 @@ const TOPIC_THROTTLES: [&str; 2] = [
     "follower.replication.throttled.replicas",
 ];
 
-/// How long log directories may take to begin a move (`--timeout`).
+/// How long to wait for a move between log directories to start (`--timeout`).
 const TIMEOUT_MS: u64 = 10_000;
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
@@ -147,7 +147,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
     })
 }
 
-/// Without the word in front.
+/// Prints an error to standard output, without a prefix.
 fn tersely(told: &str) -> Ended {
     println_line(told);
     Ended::quietly(1)
@@ -179,7 +179,7 @@ async fn list(client: &Client) -> Result<(), Ended> {
     Ok(())
 }
 
-/// Which brokers hold the partitions of topics that are there.
+/// The replica assignments of the existing topics.
 async fn places(
     client: &Client,
     topics: &BTreeSet<&str>,
@@ -202,7 +202,7 @@ async fn places(
     Ok(places)
 }
 
-/// Where replicas lie, and where they are being moved to.
+/// Each replica's current log directory, and the one to which it is moving.
 type Dirs = BTreeMap<Replica, [Option<String>; 2]>;
 
 async fn dirs(client: &Client, replicas: &BTreeSet<Replica>) -> Result<Dirs, ClientError> {
@@ -251,7 +251,7 @@ async fn with_dirs(
     })
 }
 
-/// Neighbours are in different racks, as far as there are several.
+/// Orders brokers so that neighbors are in different racks where possible.
 fn by_racks(brokers: &[(i32, Option<String>)]) -> Vec<i32> {
     let mut racks: BTreeMap<&Option<String>, Vec<i32>> = BTreeMap::new();
     for (id, rack) in brokers {
@@ -473,7 +473,7 @@ async fn unthrottle(client: &Client, plan: &Plan) -> Result<(), Ended> {
     Ok(())
 }
 
-/// Says of each replica whether it is where it should be; true while one still moves.
+/// Prints whether each replica is in its target directory. Returns true while any is still moving.
 async fn verify_dirs(client: &Client, plan: &Plan) -> Result<bool, Ended> {
     let found = dirs(client, &plan.dirs.keys().cloned().collect()).await?;
     let mut moves = false;
@@ -514,7 +514,7 @@ async fn verify(client: &Client, given: &Given, plan: &Plan) -> Result<(), Ended
     let active: BTreeSet<TopicPartition> = active.collect();
     let mut current = BTreeMap::new();
     for topic in plan.topics() {
-        // One that is gone has no replicas.
+        // A deleted topic has no replicas.
         current.extend(
             places(client, &BTreeSet::from([topic]))
                 .await
@@ -573,7 +573,7 @@ async fn cancel(client: &Client, given: &Given, plan: &Plan) -> Result<(), Ended
         .filter_map(|(replica, [now, soon])| soon.and(now).map(|now| (replica, now)));
     let back: BTreeMap<Replica, String> = back.collect();
     match back.is_empty() {
-        // Without an end of the line, as Kafka's tool has it.
+        // No trailing newline, as in Kafka's tool.
         true => print_text("None of the specified partition moves are active."),
         false => move_dirs(client, given, back).await?,
     }
@@ -583,7 +583,7 @@ async fn cancel(client: &Client, given: &Given, plan: &Plan) -> Result<(), Ended
     }
 }
 
-/// Asks each broker until it has begun: one that only gets a replica now cannot move it yet.
+/// Retries until each broker has started its move, because a broker cannot move a replica that it has not created yet.
 async fn move_dirs(
     client: &Client,
     given: &Given,
@@ -615,7 +615,7 @@ async fn move_dirs(
     Ok(())
 }
 
-/// False: the broker has no such replica yet.
+/// Returns false if the broker does not have the replica yet.
 async fn begins(client: &Client, replica: &Replica, dir: &str) -> Result<bool, Ended> {
     let text = |text: &str| StrBytes::from_string(text.to_owned());
     let Replica { broker, partition } = replica;

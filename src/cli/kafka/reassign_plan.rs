@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::{Ended, joined, json_file};
 use crate::reassign::Moving;
 
-/// A copy of a partition, in the order in which Kafka's tool names them.
+/// A replica. Replicas sort in the order in which Kafka's tool lists them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Replica {
     pub broker: i32,
@@ -23,14 +23,14 @@ impl fmt::Display for Replica {
     }
 }
 
-/// Which brokers hold each partition, and in which of their log directories where that is said.
+/// The brokers of each partition, and the log directories where specified.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     pub places: BTreeMap<TopicPartition, Vec<i32>>,
     pub dirs: BTreeMap<Replica, String>,
 }
 
-/// Any directory will do.
+/// The directory name that allows any log directory.
 const ANY: &str = "any";
 
 fn list<'a>(entry: &'a Value, name: &str) -> Result<&'a [Value], Ended> {
@@ -49,7 +49,7 @@ fn entries(path: &str, name: &str) -> Result<Vec<Value>, Ended> {
     }
 }
 
-/// Of `--topics-to-move-json-file`.
+/// Reads the topics in `--topics-to-move-json-file`.
 pub fn topics(path: &str) -> Result<Vec<String>, Ended> {
     let topics = entries(path, "topics")?;
     let topics = topics.iter().map(|entry| json_file::text(entry, "topic"));
@@ -71,7 +71,7 @@ fn twice_in(ids: &[i32]) -> BTreeSet<i32> {
 }
 
 impl Plan {
-    /// Of `--reassignment-json-file`. What is executed has to make sense, too.
+    /// Reads `--reassignment-json-file`. With `is_executed`, also validates the plan.
     pub fn read(path: &str, is_executed: bool) -> Result<Self, Ended> {
         let mut plan = Self::default();
         let mut all = Vec::new();
@@ -155,7 +155,7 @@ impl Plan {
             .collect()
     }
 
-    /// As the tool reads it again.
+    /// Formats the plan in the tool's input format.
     pub fn json(&self) -> String {
         #[derive(Serialize)]
         struct File<'a> {
@@ -192,10 +192,10 @@ impl Plan {
     }
 }
 
-/// Who gives records, and who gets them.
+/// The source and destination replicas to throttle.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Throttles {
-    /// By topic, as `leader.replication.throttled.replicas` has them: `partition:broker`.
+    /// `partition:broker` entries by topic, for `leader.replication.throttled.replicas`.
     pub leaders: BTreeMap<String, BTreeSet<String>>,
     /// The same for `follower.replication.throttled.replicas`.
     pub followers: BTreeMap<String, BTreeSet<String>>,
@@ -203,7 +203,7 @@ pub struct Throttles {
 }
 
 impl Throttles {
-    /// Of what moves already, and of what is to move from `current` to `proposed`.
+    /// The throttles for the ongoing reassignments, and for the moves from `current` to `proposed`.
     pub fn of(
         moving: &[Moving],
         proposed: &BTreeMap<TopicPartition, Vec<i32>>,
@@ -217,7 +217,7 @@ impl Throttles {
             moves.insert(partition, (&all - &adding, adding));
         }
         for (partition, replicas) in proposed {
-            // Where something moves already, its sources are those of now.
+            // A partition that is already being reassigned keeps its existing sources.
             let of_now = || {
                 current
                     .get(partition)

@@ -13,7 +13,7 @@ use super::flags::Given;
 use super::{Ended, complain_plainly};
 use crate::{print_text, println_line};
 
-/// `topic` or `topic:0,1`, each as often as one likes. No partitions: all of them.
+/// Parses repeated `topic` or `topic:0,1` arguments. An empty partition list means all partitions.
 pub fn named(topics: &[String]) -> Result<BTreeMap<String, Vec<i32>>, Ended> {
     let mut named: BTreeMap<String, Option<BTreeSet<i32>>> = BTreeMap::new();
     for topic in topics {
@@ -47,7 +47,7 @@ pub fn named(topics: &[String]) -> Result<BTreeMap<String, Vec<i32>>, Ended> {
         .collect())
 }
 
-/// `P1DT2H`, with days of 24 hours, as Java has them.
+/// Parses a duration such as `P1DT2H`. As in Java, a day has 24 hours.
 pub fn duration_ms(text: &str) -> Option<i64> {
     let span: Span = text.parse().ok()?;
     let days = SignedDuration::from_hours(24 * i64::from(span.get_days()));
@@ -55,7 +55,7 @@ pub fn duration_ms(text: &str) -> Option<i64> {
     i64::try_from((days + rest).as_millis()).ok()
 }
 
-/// Only one of them can say where a group goes on.
+/// The mutually exclusive options that select the new offsets.
 const SCENARIOS: [&str; 8] = [
     "to-offset",
     "to-datetime",
@@ -67,7 +67,7 @@ const SCENARIOS: [&str; 8] = [
     "from-file",
 ];
 
-/// Where a group is to go on.
+/// The position to reset a group to.
 pub enum Target {
     At(Moment),
     Current,
@@ -151,7 +151,7 @@ pub async fn apply<'a>(
     };
     let mut all = BTreeMap::new();
     for name in groups {
-        // One that nobody knows yet may be given offsets.
+        // Offsets can be set for a group that does not exist yet.
         let group = match client.group(name).await {
             Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => None,
             found => Some(found?),
@@ -182,7 +182,7 @@ pub async fn apply<'a>(
     Ok(all)
 }
 
-/// An offset outside its log would make a consumer begin anew, or skip everything.
+/// Clamps offsets to their logs. An out-of-range offset would make a consumer start over or skip everything.
 async fn within_logs(
     client: &Client,
     plan: &BTreeMap<TopicPartition, i64>,
@@ -207,7 +207,7 @@ async fn within_logs(
     Ok(offsets)
 }
 
-/// Of a line of CSV.
+/// Splits a CSV line into cells.
 fn cells(line: &str) -> Vec<String> {
     let (mut cells, mut cell) = (Vec::new(), String::new());
     let (mut letters, mut is_quoted) = (line.chars().peekable(), false);
@@ -223,7 +223,7 @@ fn cells(line: &str) -> Vec<String> {
     cells
 }
 
-/// In quotes where Kafka's tool puts it so: a long text, or one with a comma or a letter before it in ASCII.
+/// Quotes a cell as Kafka's tool does: if it is long, or contains a comma or a lower ASCII character.
 fn cell(text: &str) -> String {
     match text.len() > 24 || text.contains(|letter: char| letter <= ',') {
         true => format!("\"{}\"", text.replace('"', "\"\"")),
@@ -231,7 +231,7 @@ fn cell(text: &str) -> String {
     }
 }
 
-/// What `--export` has written: of one group without its name.
+/// Reads a file written by `--export`. The group column is optional if there is only one group.
 fn read_plan(
     file: &str,
     groups: &[String],
@@ -343,7 +343,7 @@ pub fn planned(plan: &Plan<'_>) -> String {
     text + "\n"
 }
 
-/// Of one group without its name.
+/// Formats the plan as CSV. The group column is omitted if there is only one group.
 pub fn exported(plan: &Plan<'_>) -> String {
     let mut text = String::new();
     for (group, offsets) in plan {
@@ -363,7 +363,7 @@ pub fn exported(plan: &Plan<'_>) -> String {
 mod tests {
     use super::*;
 
-    /// What Kafka's tool prints.
+    /// The expected output is that of Kafka's tool.
     #[test]
     fn a_plan_is_shown_as_by_kafka() {
         let plan = BTreeMap::from([("g", BTreeMap::from([(TopicPartition::new("b_c", 0), 0)]))]);

@@ -53,7 +53,7 @@ pub const FLAGS: &[(&str, Takes)] = &[
 
 const ACTIONS: [&str; 5] = ["list", "create", "delete", "alter", "describe"];
 const WITHIN_MS: i32 = 30_000;
-/// Where an option's value comes from that nobody has set.
+/// The config source code of a default value.
 const DEFAULT: i8 = 5;
 
 pub fn run(given: &Given) -> Result<(), Ended> {
@@ -87,7 +87,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
     });
     done.map_err(|ended| match ended.told.is_empty() {
         true => ended,
-        // On the standard output, as Kafka's tool has it.
+        // Print to standard output, as Kafka's tool does.
         false => {
             println_line(&format!(
                 "Error while executing topic command : {}",
@@ -98,7 +98,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
     })
 }
 
-/// Which partitions `--describe` can be limited to.
+/// The options that filter the partitions of `--describe`.
 const REPORTS: [&str; 4] = [
     "under-replicated-partitions",
     "under-min-isr-partitions",
@@ -106,7 +106,7 @@ const REPORTS: [&str; 4] = [
     "unavailable-partitions",
 ];
 
-/// An option that would be passed over is refused: `--delete --partitions 0` must not delete a topic.
+/// Rejects options that would be ignored, so that `--delete --partitions 0` cannot delete a topic.
 fn check(given: &Given, action: &str) -> Result<(), Ended> {
     if given.has("delete-config") {
         complain_plainly(
@@ -160,12 +160,12 @@ fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-/// What a broker says, or the name of its error.
+/// Fails with the broker's error message, or with the error's name if there is no message.
 fn refused(refusal: Refusal) -> Ended {
     Ended::failed(refusal.told.unwrap_or_else(|| refusal.code.to_string()))
 }
 
-/// Those whose whole names fit the regular expression; a comma separates several.
+/// The topics whose whole names match the regular expression. Commas separate alternatives.
 async fn topics(client: &Client, given: &Given) -> Result<Vec<String>, Ended> {
     let wanted = given.text("topic").map(topic_pattern).transpose()?;
     let without_internal = given.has("exclude-internal");
@@ -180,7 +180,7 @@ async fn topics(client: &Client, given: &Given) -> Result<Vec<String>, Ended> {
     Ok(names)
 }
 
-/// The same where one has to be there.
+/// Like `topics`, for actions that require a matching topic.
 async fn existing(client: &Client, given: &Given) -> Result<Vec<String>, Ended> {
     let found = topics(client, given).await?;
     match given.text("topic").filter(|topic| !topic.is_empty()) {
@@ -191,7 +191,7 @@ async fn existing(client: &Client, given: &Given) -> Result<Vec<String>, Ended> 
     }
 }
 
-/// `1:2,2:3`: the replicas of partition 0, of partition 1, …
+/// Parses `1:2,2:3`, which lists the replicas of partition 0, partition 1, and so on.
 fn assignment(given: &Given) -> Result<Vec<Vec<BrokerId>>, Ended> {
     let Some(text) = given
         .text("replica-assignment")
@@ -331,7 +331,7 @@ async fn alter(client: &Client, given: &Given) -> Result<(), Ended> {
     refusal.map_or(Ok(()), |refusal| Err(refused(refusal)))
 }
 
-/// Which partitions somebody wants to see.
+/// The filter for the partitions to describe.
 struct Wanted<'a> {
     given: &'a Given,
     live: BTreeSet<i32>,
@@ -379,7 +379,7 @@ async fn describe(client: &Client, given: &Given) -> Result<(), Ended> {
     let wanted = Wanted {
         given,
         live: brokers.iter().map(|broker| broker.node_id.0).collect(),
-        // Who may not see what moves is shown the rest.
+        // A user who may not list reassignments still sees the rest.
         moving: soon(moving(client)).await.unwrap_or_default(),
     };
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -452,7 +452,7 @@ fn shown(
             0.. => leader.to_string(),
             _ => "none".to_owned(),
         };
-        // Brokers before 4.0 do not tell.
+        // Brokers before 4.0 do not report the ELR.
         let elr = |nodes: &Option<Vec<BrokerId>>| nodes.as_deref().map_or("N/A".to_owned(), ids);
         let moves = wanted.moves(name, state).map_or(String::new(), |moves| {
             let (adding, removing) = (ids(&moves.adding), ids(&moves.removing));
@@ -508,7 +508,7 @@ mod tests {
         (topic, configs)
     }
 
-    /// As Kafka's tool prints them.
+    /// The expected output is that of Kafka's tool.
     #[test]
     fn topics_are_described_as_by_kafka() {
         let head = "Topic: a\tTopicId: AAAAAAAAAAAAAAAAAAAAAA\tPartitionCount: 2\tReplicationFactor: 2\tConfigs: min.insync.replicas=2,retention.ms=5\n";

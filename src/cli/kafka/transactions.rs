@@ -74,7 +74,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
     })
 }
 
-/// As the tool says it: what was tried, and the message behind it.
+/// Formats an error as Kafka's tool does: the operation, then the cause.
 fn failed(what: String, why: &str) -> Ended {
     Ended::failed(format!(
         "{what}: {why}. Enable debug logging for additional detail."
@@ -208,7 +208,7 @@ async fn describe_producers(client: &Client, given: &Given) -> Result<(), Ended>
     Ok(())
 }
 
-/// Whose marker ends a transaction.
+/// The producer and epochs of the marker that ends a transaction.
 struct Marker {
     producer: i64,
     epoch: i16,
@@ -251,7 +251,7 @@ async fn marker(
             Ok(Marker {
                 producer,
                 epoch: epoch.ok_or_else(|| missing("producer-epoch"))?,
-                // Of a producer that never ended one it is -1.
+                // The epoch is -1 if the producer has never completed a transaction.
                 coordinator_epoch: coordinator_epoch
                     .ok_or_else(|| missing("coordinator-epoch"))?
                     .max(0),
@@ -303,7 +303,7 @@ async fn abort(client: &Client, given: &Given) -> Result<(), Ended> {
     }
 }
 
-/// Whoever asks for a new epoch ends what the id has open.
+/// Requests a new producer epoch, which aborts the id's open transaction.
 async fn terminate(client: &Client, given: &Given) -> Result<(), Ended> {
     let id = given.text("transactionalId").unwrap_or_default();
     client.fence_producer(id).await.map_err(|error| {
@@ -312,7 +312,7 @@ async fn terminate(client: &Client, given: &Given) -> Result<(), Ended> {
     })
 }
 
-/// The partitions that a search is about.
+/// The partitions to search.
 async fn searched(client: &Client, given: &Given) -> Result<BTreeSet<TopicPartition>, Ended> {
     let broker: Option<i32> = given.number("broker-id")?;
     if given.has("partition") {
@@ -337,7 +337,7 @@ async fn searched(client: &Client, given: &Given) -> Result<BTreeSet<TopicPartit
     Ok(found)
 }
 
-/// Open for longer than a coordinator would leave it, and no coordinator is going to end it.
+/// Finds transactions that have been open for longer than a coordinator allows, and that no coordinator will complete.
 async fn find_hanging(client: &Client, given: &Given) -> Result<(), Ended> {
     if !given.has("topic") && !given.has("broker-id") {
         return Err(Ended::failed(
@@ -373,7 +373,7 @@ async fn find_hanging(client: &Client, given: &Given) -> Result<(), Ended> {
             .with_duration_filter(-1)
             .with_producer_id_filters(ids.collect());
         for (_, state) in client.transactions(&request).await? {
-            // One that is gone by now waits for nothing.
+            // Skip transactional ids that have disappeared since the listing.
             if let Ok((_, state)) = client.transaction(state.transactional_id.as_str()).await {
                 awaited.insert(state.producer_id.0, partitions_of(&state));
             }

@@ -90,7 +90,7 @@ fn member(member: &MemberMetadata) -> Fields {
     ]
 }
 
-/// A field for each role; active tasks with their epochs, where there are such.
+/// One field per task role. Active tasks include their epochs, if any.
 fn tasks(names: [&'static str; 3], duties: &[&Duty], epochs: Option<&HeldDuties>) -> Fields {
     let of_role = |role: Role| {
         let subtopologies = by_subtopology(duties.iter().copied(), role).into_iter();
