@@ -7,15 +7,15 @@ use crate::diagnostics::{Health, Stages};
 pub struct BrokerFacts {
     pub id: i32,
     pub state: State,
-    /// Partitions that it leads.
+    /// The number of partitions that the broker leads.
     pub leads: usize,
-    /// Partitions that it holds a replica of.
+    /// The number of partitions of which the broker has a replica.
     pub holds: usize,
-    /// Those of them that lack its replica, since it is not in sync.
+    /// The number of those partitions whose ISR does not include the broker.
     pub lacking: usize,
-    /// Those of them that nobody leads.
+    /// The number of those partitions that have no leader.
     pub leaderless: usize,
-    /// What it says of itself, where it does.
+    /// The broker's own health report, if available.
     pub health: Option<Health>,
 }
 
@@ -23,24 +23,24 @@ pub struct BrokerFacts {
 pub enum State {
     #[default]
     Alive,
-    /// The metadata counts on it, and it does not answer.
+    /// The broker is active in the metadata, but does not respond.
     Silent,
-    /// It is registered, and the controller does not hear from it.
+    /// The broker is registered, but the controller does not hear from it.
     Fenced,
     Gone,
 }
 
-/// A produce that takes longer, on average, is slow.
+/// The average produce latency above which a broker counts as slow.
 const SLOW_MS: f64 = 100.0;
-/// Less time of all requests together says nothing: the first one to a new partition makes its files.
+/// The minimum total request time for a finding. The first request to a new partition is slow, because it creates files.
 const ENOUGH_MS: f64 = 1_500.0;
 
-/// What there is to say where nothing is found.
+/// The message when there are no findings.
 pub fn well(id: i32) -> String {
     format!("broker {id} is up, and its replicas are in sync")
 }
 
-/// Comes before everything else: what such a broker says of others may be out of date.
+/// This finding comes first, because a broker without a quorum may have stale metadata.
 pub fn without_quorum(health: &Health) -> Option<Finding> {
     let missing = health.cut_off.clone()?;
     Some(Finding {
@@ -120,7 +120,7 @@ fn absent(facts: &BrokerFacts) -> Option<Finding> {
     })
 }
 
-/// The stage that takes the most.
+/// Reports the stage in which produce requests spend the most time.
 fn slow(id: i32, stages: &Stages) -> Option<Finding> {
     let count = stages.requests as f64;
     if stages.requests == 0 {
@@ -129,7 +129,7 @@ fn slow(id: i32, stages: &Stages) -> Option<Finding> {
     let each = |ms: f64| ms / count;
     let flush = stages.flush_ms / stages.flushes.max(1) as f64;
     let remote = each(stages.remote_ms);
-    // A record waits for the flush that is under way, and then for its own.
+    // A record waits for the flush in progress, and then for its own.
     let disk = remote.min(2.0 * flush);
     let all = [
         (

@@ -3,7 +3,7 @@
 use super::Finding;
 use crate::diagnostics::ClientActivity;
 
-/// What there is to say where nothing is found.
+/// The message when there are no findings.
 pub fn well(client: &str) -> String {
     format!("{client} is not throttled by any quota")
 }
@@ -26,7 +26,7 @@ pub fn incomplete(silent_brokers: &[i32]) -> Option<Finding> {
     })
 }
 
-/// Connections of one client id.
+/// `found` has the connections of one client id.
 pub fn explain(client: &str, found: &[ClientActivity]) -> Vec<Finding> {
     if found.is_empty() {
         return vec![Finding {

@@ -6,10 +6,10 @@ use super::{Finding, disk};
 use crate::broker::BrokerFacts;
 use crate::partition::PartitionFacts;
 
-/// Partitions that are told one by one. What is wrong with a broker says enough of the others.
+/// The number of partitions to report individually. The findings about brokers cover the rest.
 pub const PARTITIONS: usize = 10;
 
-/// What there is to say where nothing is found.
+/// The message when there are no findings.
 pub const WELL: &str = "no problems found with brokers, disks or partitions";
 
 pub fn explain(
@@ -30,7 +30,7 @@ pub fn explain_with_disks(
     partitions: &[PartitionFacts],
     disks: Vec<Finding>,
 ) -> Vec<Finding> {
-    // A broker that is away is the cause of what the others suffer, and a lost quorum comes before that.
+    // Report root causes first: a lost quorum, then missing brokers, then their effects on other brokers.
     let mut brokers: Vec<&BrokerFacts> = brokers.iter().collect();
     brokers.sort_by_key(|facts| {
         let health = facts.health.as_ref();

@@ -3,44 +3,44 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The tagged field, in requests and in replies.
+/// The number of the tagged field, in both requests and responses.
 pub const TAG: i32 = 9404;
 
-/// What a request's field asks for.
+/// The diagnostics that a request asks for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Question {
-    /// [`ClientActivity`] of everybody who is connected.
+    /// The [`ClientActivity`] of all connected clients.
     Clients,
-    /// The [`Rebalance`] of a group that the broker coordinates, if one is going on.
+    /// The ongoing [`Rebalance`], if any, of a group that the broker coordinates.
     Rebalance(String),
     /// The broker's own [`Health`].
     Health,
 }
 
-/// What a broker says of itself.
+/// A broker's report of its own health.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Health {
     pub broker: i32,
-    /// It has lost the quorum: whom it cannot reach, a line for each.
+    /// Set if the broker has lost the quorum, with one line for each unreachable node.
     pub cut_off: Option<Vec<String>>,
-    /// Partitions whose logs it cannot open or use.
+    /// The number of partitions whose logs the broker cannot open or use.
     pub offline: usize,
-    /// Of the last ten to twenty seconds.
+    /// Produce request times over the last 10 to 20 seconds.
     pub produce: Stages,
 }
 
-/// Connections of one client id of one user at one address.
+/// The activity of the connections that share a client id, user and address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct ClientActivity {
     pub client_id: String,
-    /// `User:alice`.
+    /// The principal, such as `User:alice`.
     pub user: String,
     pub address: String,
-    /// Library and version; empty: it has not said.
+    /// The client library and its version. Empty if the client did not report them.
     pub software: String,
     pub connections: u32,
-    /// Of the last seconds: how much of them it had to rest for its quotas.
+    /// The percentage of the last few seconds for which quotas throttled the client.
     pub throttled_percent: u32,
     pub topics: Vec<TopicActivity>,
 }
@@ -52,35 +52,35 @@ pub struct TopicActivity {
     pub read_bytes_per_second: u64,
 }
 
-/// Why a group shares out its partitions anew.
+/// The cause and state of a group's rebalance.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Rebalance {
     pub since_ms: i64,
-    /// Who began it, and how: `billing-1 joined`.
+    /// The event that triggered the rebalance, such as `billing-1 joined`.
     pub cause: String,
-    /// Members that have to come back first.
+    /// The members that have not rejoined yet.
     pub waits_for: Vec<String>,
 }
 
-/// Where requests spent their time, in milliseconds, added up.
+/// The total time that requests spent in each stage, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 pub struct Stages {
     pub requests: u64,
-    /// Until they first waited: checks, and writing to the log.
+    /// Time before the first wait: validation and appending to the log.
     pub local_ms: f64,
-    /// For disks and replicas.
+    /// Time waiting for disks and replicas.
     pub remote_ms: f64,
-    /// For the answers before them on their connections.
+    /// Time waiting for earlier responses on the same connection.
     pub queue_ms: f64,
     /// For quotas.
     pub throttle_ms: f64,
-    /// Of flushes to disk, and how many there were.
+    /// The total duration of flushes to disk.
     pub flush_ms: f64,
     pub flushes: u64,
 }
 
 impl Stages {
-    /// What was added since `before`.
+    /// The increase since `before`.
     pub fn since(self, before: Self) -> Self {
         Self {
             requests: self.requests.saturating_sub(before.requests),
@@ -94,7 +94,7 @@ impl Stages {
     }
 }
 
-/// The same client at several brokers, or on several connections, is one.
+/// Merges the entries of the same client across brokers and connections.
 pub fn merged(all: impl IntoIterator<Item = ClientActivity>) -> Vec<ClientActivity> {
     let mut merged: Vec<ClientActivity> = Vec::new();
     let mut all: Vec<ClientActivity> = all.into_iter().collect();

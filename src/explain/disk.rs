@@ -11,27 +11,27 @@ pub struct DirFacts {
     pub host: String,
     pub path: String,
     pub is_online: bool,
-    /// Of its disk; `None`: the broker does not tell.
+    /// The size of the disk, or `None` if the broker does not report it.
     pub total: Option<u64>,
     pub free: Option<u64>,
     pub topics: BTreeMap<String, u64>,
 }
 
-/// How long a topic keeps its records. Known of the largest ones.
+/// A topic's retention. It is collected only for the largest topics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicFacts {
-    /// Below 0: for ever.
+    /// Negative means unlimited.
     pub retention_ms: i64,
-    /// How much of it, in percent, is older than half of that; of a topic without retention, than half of its age.
+    /// The percentage of the topic that is older than half its retention period, or half its age if retention is unlimited.
     pub older_percent: u64,
     /// That half.
     pub half_ms: i64,
     pub is_compacted: bool,
 }
 
-/// A disk that is so full, in percent, is a matter of days.
+/// The disk usage in percent at which a disk may fill up within days.
 const FULL: u64 = 85;
-/// Topics that are named for a disk.
+/// The number of topics to list per disk.
 pub const NAMED: usize = 3;
 
 impl DirFacts {
@@ -44,7 +44,7 @@ impl DirFacts {
         self.used_percent().is_some_and(|used| used >= FULL)
     }
 
-    /// Brokers on one machine, and directories of one broker, may fill the same disk.
+    /// Brokers on one machine, or directories of one broker, may share a disk.
     fn shares_disk(&self, other: &Self) -> bool {
         let (total, free) = (self.total.unwrap_or(0), self.free.unwrap_or(0));
         self.host == other.host
@@ -52,7 +52,7 @@ impl DirFacts {
             && free.abs_diff(other.free.unwrap_or(0)) <= total / 100
     }
 
-    /// The largest first.
+    /// The topics and their sizes, largest first.
     pub fn largest(&self) -> Vec<(&str, u64)> {
         let topics = self.topics.iter().filter(|(_, size)| **size > 0);
         let mut topics: Vec<(&str, u64)> =
@@ -63,7 +63,7 @@ impl DirFacts {
     }
 }
 
-/// What there is to say where nothing is found: what the directories hold all the same.
+/// The message when there are no findings. It summarizes the contents of each directory.
 pub fn well(dirs: &[DirFacts]) -> String {
     let lines = dirs.iter().map(|dir| {
         let mut line = format!("\n  {} on broker {}", dir.path, dir.broker);
@@ -98,7 +98,7 @@ pub fn explain_tiered(
     lost.chain(full).collect()
 }
 
-/// Each with all that is on it, and with the directories beside its first one.
+/// The full disks, each with the combined topic sizes of its directories, and the names of all but its first directory.
 fn full_disks(dirs: &[DirFacts]) -> Vec<(DirFacts, Vec<String>)> {
     let mut disks: Vec<(DirFacts, Vec<String>)> = Vec::new();
     for dir in dirs.iter().filter(|dir| dir.is_online && dir.is_full()) {

@@ -7,21 +7,21 @@ use crate::diagnostics::Rebalance;
 use crate::lag::{Lag, partition_lag};
 use dohle_base::types::TopicPartition;
 
-/// A partition that the group reads, looked at twice.
+/// Two samples of a partition that the group consumes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionFacts {
     pub partition: TopicPartition,
-    /// What the group had committed, then and now. `None`: nothing.
+    /// The committed offset in each sample, if any.
     pub committed: [Option<i64>; 2],
-    /// Where the log ended, then and now. `None`: nobody leads it.
+    /// The log end offset in each sample, or `None` if the partition has no leader.
     pub end: [Option<i64>; 2],
-    /// The first record of the last seconds ([`RECENT_MS`]), which a consumer may have read and not committed yet. `None`: there is none.
+    /// The offset of the first record newer than [`RECENT_MS`], if any. A consumer may have read such records without committing yet.
     pub recent: Option<i64>,
-    /// Up to where readers of committed records may read now.
+    /// The current last stable offset.
     pub last_stable: Option<i64>,
-    /// Whose open transaction is the first one.
+    /// The owner of the oldest open transaction.
     pub held_by: Option<String>,
-    /// Who is to read it, by its place among the members.
+    /// The index of the assigned member.
     pub member: Option<usize>,
 }
 
@@ -30,32 +30,32 @@ pub struct MemberFacts {
     pub id: String,
     pub client_id: String,
     pub host: String,
-    /// What brokers have sent it of late, a second; `None`: they do not tell.
+    /// The bytes per second that brokers recently sent to the member, or `None` if they do not report it.
     pub reads_bytes: Option<u64>,
-    /// How much of its time it is throttled for a quota.
+    /// The percentage of time for which a quota throttles the member.
     pub throttled_percent: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupFacts {
     pub group: String,
-    /// As Kafka names it: `Stable`, `Empty`, …
+    /// Kafka's name of the state, such as `Stable` or `Empty`.
     pub state: String,
     pub members: Vec<MemberFacts>,
     pub partitions: Vec<PartitionFacts>,
-    /// That goes on now, where the coordinator tells of it. A group that is [`NOT_READY`] waits for topics.
+    /// The ongoing rebalance, if the coordinator reports one. A group that is [`NOT_READY`] waits for topics.
     pub rebalance: Option<Rebalance>,
-    /// Between the two looks; 0: there was only one.
+    /// The time between the two samples, or 0 if there was only one.
     pub elapsed_ms: i64,
 }
 
-/// The state of a streams group whose topics do not fit its topology.
+/// The state of a streams group whose topics do not match its topology.
 pub const NOT_READY: &str = "NotReady";
-/// Twice Kafka's `auto.commit.interval.ms`: what is younger is no lag yet.
+/// Twice Kafka's default `auto.commit.interval.ms`. Newer records do not count as lag.
 pub const RECENT_MS: i64 = 10_000;
-/// A lag that is no larger is on its way, where somebody reads.
+/// A lag up to this size is normal for an active consumer.
 const ALWAYS: i64 = 10;
-/// A share of the whole lag, in percent, that one partition has alone.
+/// The percentage of the total lag in one partition that indicates skewed keys.
 const SKEWED: i64 = 80;
 /// Further partitions without a committed offset are only counted.
 const NAMED_PARTITIONS: usize = 5;
@@ -101,7 +101,8 @@ impl PartitionFacts {
         now.unwrap_or(0) - before.or(now).unwrap_or(0)
     }
 
-    /// Everything was read that may be, but for the markers of earlier transactions, which some clients do not commit.
+    /// Whether an open transaction blocks the consumer. It has read up to the last stable offset, except for earlier transactions' markers,
+    /// which some clients do not commit.
     fn is_held_back(&self) -> bool {
         let ([_, Some(committed)], [_, Some(end)], Some(stable)) =
             (self.committed, self.end, self.last_stable)
@@ -112,7 +113,7 @@ impl PartitionFacts {
     }
 }
 
-/// Of all partitions of a member.
+/// Totals over a member's partitions.
 #[derive(Debug, Default)]
 struct Progress {
     lag: i64,
@@ -142,14 +143,14 @@ impl GroupFacts {
         member.map_or(0, |member| member.throttled_percent)
     }
 
-    /// Whether somebody is behind for a reason that shows only in how they get on.
+    /// Whether a member lags for a reason that only a second sample can reveal.
     pub fn needs_second_look(&self) -> bool {
         let mut assigned = self.partitions.iter().filter(|one| one.member.is_some());
         let awaits_commit = assigned.any(PartitionFacts::lacks_commit);
         self.state == "Stable" && (awaits_commit || self.unexplained().next().is_some())
     }
 
-    /// Members that are behind, and that no transaction and no quota holds back.
+    /// Members whose lag is not explained by a transaction or a quota.
     fn unexplained(&self) -> impl Iterator<Item = (usize, Progress)> {
         let mut by_member: BTreeMap<usize, Progress> = BTreeMap::new();
         for state in self.partitions.iter().filter(|state| !state.is_held_back()) {
@@ -166,9 +167,9 @@ impl GroupFacts {
         all.filter(|(member, sum)| sum.is_behind && self.rests(*member) == 0)
     }
 
-    /// Those of them whose partitions grow at least as fast as they read, the slowest first.
+    /// The members with unexplained lag whose partitions grow at least as fast as they consume, slowest first.
     fn slow(&self) -> Vec<(usize, Progress)> {
-        // Who commits every few seconds is always behind by what was read in them.
+        // A member that commits every few seconds always lags by the records read since its last commit.
         let is_slow = |sum: &Progress| {
             !sum.has_just_started && sum.read <= sum.written && sum.lag > 2 * sum.read
         };
@@ -187,7 +188,7 @@ impl GroupFacts {
     }
 }
 
-/// The causes of a lag, the first one first. None: the group keeps up.
+/// The causes of a group's lag, most important first. Empty if the group keeps up.
 pub fn explain(facts: &GroupFacts) -> Vec<Finding> {
     if facts.state == NOT_READY {
         return vec![not_ready(facts)];
@@ -204,7 +205,7 @@ pub fn explain(facts: &GroupFacts) -> Vec<Finding> {
     findings.extend(held_back(facts));
     findings.extend(throttled(facts));
     let slow = facts.slow();
-    // One partition that is too much is no fault of its reader.
+    // If a single partition is overloaded, report the skew rather than its consumer.
     match skewed(facts) {
         Some(finding) if slow.len() == 1 => findings.push(finding),
         _ => findings.extend(slow.iter().map(|slow| slow_member(facts, slow))),
@@ -216,7 +217,7 @@ pub fn explain(facts: &GroupFacts) -> Vec<Finding> {
     findings
 }
 
-/// The same of a share group, whose members are all in it together.
+/// Like `explain`, for a share group, whose members share the partitions.
 pub fn explain_shared(facts: &GroupFacts) -> Vec<Finding> {
     let mut findings = Vec::from_iter(without_leader(facts));
     if facts.lag() > 0 {
@@ -275,7 +276,7 @@ fn not_ready(facts: &GroupFacts) -> Finding {
     }
 }
 
-/// What there is to say where nothing is found.
+/// The message when there are no findings.
 pub fn well(facts: &GroupFacts) -> String {
     let (group, mut all) = (&facts.group, facts.partitions.iter());
     if all.all(|state| state.committed[1].is_none()) {
@@ -360,7 +361,7 @@ fn not_reading(facts: &GroupFacts) -> Option<Finding> {
     (facts.state != "Stable").then(|| rebalancing(facts))
 }
 
-/// Since when, by whom, and who is waited for, as far as the coordinator tells.
+/// Reports a rebalance with its duration, trigger and pending members, as far as the coordinator provides them.
 fn rebalancing(facts: &GroupFacts) -> Finding {
     let (group, lag, members) = (&facts.group, facts.total_lag(), facts.members.len());
     let known = facts.rebalance.clone().unwrap_or_default();
@@ -468,7 +469,7 @@ fn skewed(facts: &GroupFacts) -> Option<Finding> {
     let is_alone = facts.partitions.len() > 1 && most.lag() * 100 >= all * SKEWED;
     let others = facts.partitions.iter().filter(|state| *state != most);
     let others: i64 = others.map(PartitionFacts::written).sum();
-    // More comes into this one than into all others, and its reader is at work.
+    // This partition receives more records than all others combined, and its consumer is active.
     (is_alone && most.written() > others && most.read() > 0).then(|| Finding {
         cause: format!(
             "most records go to {}, which a single member must consume: the keys are skewed",

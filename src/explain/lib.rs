@@ -35,19 +35,19 @@ use serde::Serialize;
 /// One cause.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// What is wrong and why, in a sentence.
+    /// One sentence that states the problem and its cause.
     pub cause: String,
-    /// What it is seen by.
+    /// The observations that support the finding.
     pub evidence: Vec<String>,
-    /// What to do about it.
+    /// The recommended action.
     pub next: String,
 }
 
-/// All causes, the first one first.
+/// All findings, most important first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Answer {
     pub findings: Vec<Finding>,
-    /// What there is to say instead, where there are none.
+    /// The message to show if there are no findings.
     pub well: Option<String>,
 }
 
@@ -68,7 +68,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// `a`, `a and b`, `a, b and c`.
+/// Formats a list as `a`, `a and b` or `a, b and c`.
 fn listed(items: &[String]) -> String {
     match items {
         [] => String::new(),
@@ -77,16 +77,16 @@ fn listed(items: &[String]) -> String {
     }
 }
 
-/// `40 s`, `12 h`, `3 days`.
+/// Formats a duration, such as `40 s`, `12 h` or `3 days`.
 fn span(ms: i64) -> String {
     const UNITS: [(i64, &str); 3] = [(86_400_000, "days"), (3_600_000, "h"), (60_000, "min")];
-    // Two of a unit at least: 36 h say more than a day.
+    // Use a unit only for values of at least 2, because "36 h" is more precise than "1 day".
     let unit = UNITS.iter().find(|(unit, _)| ms >= 2 * unit);
     let (unit, name) = unit.copied().unwrap_or((1000, "s"));
     format!("{} {name}", ms / unit)
 }
 
-/// `70 GiB`, `1.5 MiB`.
+/// Formats a size, such as `70 GiB` or `1.5 MiB`.
 fn bytes(count: u64) -> String {
     const UNITS: [(u64, &str); 4] = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
     let unit = UNITS.iter().find(|(bits, _)| count >= 1 << bits);

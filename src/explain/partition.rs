@@ -9,14 +9,14 @@ pub struct PartitionFacts {
     pub leader: Option<i32>,
     pub replicas: Vec<i32>,
     pub in_sync: Vec<i32>,
-    /// Who has all that was acknowledged, though it is not in sync (KIP-966).
+    /// The eligible leader replicas, which have all acknowledged records but are not in the ISR (KIP-966).
     pub eligible: Vec<i32>,
-    /// Replicas whose broker or disk is not there.
+    /// Replicas whose broker or disk is offline.
     pub offline: Vec<i32>,
-    /// Brokers that are there.
+    /// The live brokers.
     pub alive: Vec<i32>,
     pub min_in_sync: usize,
-    /// What its leader answers in the place of its offsets.
+    /// The error that the leader returns instead of the offsets.
     pub refusal: Option<String>,
 }
 
@@ -32,7 +32,7 @@ fn brokers(ids: &[i32]) -> String {
     format!("{kind} {}", listed(&names))
 }
 
-/// Which of these cannot serve, and why.
+/// Lists the unavailable replicas among `ids`, each with the reason.
 fn missing(facts: &PartitionFacts, ids: &[i32]) -> Vec<String> {
     let gone = ids.iter().filter(|id| !facts.is_there(id));
     gone.map(|id| match facts.alive.contains(id) {
@@ -71,7 +71,7 @@ fn outages(facts: &PartitionFacts, ids: &[i32]) -> (Vec<String>, Vec<String>) {
     (causes, remedies)
 }
 
-/// What there is to say where nothing is found.
+/// The message when there are no findings.
 pub fn well(asked: &str) -> String {
     format!("{asked} has a leader, and all of its replicas are in sync")
 }
@@ -126,7 +126,7 @@ fn without_leader(facts: &PartitionFacts) -> Finding {
     }
 }
 
-/// The causes, the first one first. None: it has a leader, and every replica is in sync.
+/// The findings, most important first. Empty if the partition has a leader and every replica is in sync.
 pub fn explain(facts: &PartitionFacts) -> Vec<Finding> {
     let name = &facts.partition;
     let Some(leader) = facts.leader.filter(|leader| facts.alive.contains(leader)) else {

@@ -11,9 +11,9 @@ pub struct PartitionFacts {
     pub partition: TopicPartition,
     pub start: i64,
     pub end: i64,
-    /// The first record that is not too old: its offset and its time.
+    /// The offset and timestamp of the first record within the retention period.
     pub first_kept: Option<(i64, i64)>,
-    /// The record with the greatest time, where brokers tell (from Kafka 3.0 on).
+    /// The record with the maximum timestamp, if the broker reports it (Kafka 3.0 and later).
     pub newest: Option<(i64, i64)>,
 }
 
@@ -22,19 +22,19 @@ pub struct RetentionFacts {
     pub topic: String,
     /// `cleanup.policy`
     pub policy: String,
-    /// Below 0: for ever.
+    /// Negative means unlimited.
     pub retention_ms: i64,
-    /// Below 0: as many as there are.
+    /// Negative means unlimited.
     pub retention_bytes: i64,
     pub segment_ms: i64,
     pub now_ms: i64,
     pub partitions: Vec<PartitionFacts>,
 }
 
-/// Clocks of clients differ by so much.
+/// The tolerated clock skew of clients.
 const CLOCKS_MS: i64 = 60_000;
 
-/// What there is to say where nothing is found.
+/// The message when there are no findings.
 pub fn well(topic: &str) -> String {
     format!("{topic} has no records older than its retention period")
 }
@@ -71,7 +71,7 @@ pub fn explain(facts: &RetentionFacts) -> Vec<Finding> {
     findings
 }
 
-/// Every record is too old, and the broker has not looked since.
+/// Every record has expired, but the broker's retention check has not run yet.
 fn due(facts: &RetentionFacts) -> Option<Finding> {
     let all = facts.partitions.iter();
     let due = all.filter(|state| state.first_kept.is_none() && state.end > state.start);
@@ -92,7 +92,7 @@ fn due(facts: &RetentionFacts) -> Option<Finding> {
     })
 }
 
-/// A clock was wrong: nothing behind this record goes before its time has come.
+/// A record with a future timestamp blocks the deletion of all later records until it expires.
 fn from_the_future(facts: &RetentionFacts) -> Option<Finding> {
     let future = facts.partitions.iter().filter_map(|state| {
         let (offset, time) = state.newest.or(state.first_kept)?;
@@ -123,7 +123,7 @@ fn from_the_future(facts: &RetentionFacts) -> Option<Finding> {
     })
 }
 
-/// Records that are too old, in a segment with one that is not.
+/// Expired records that share a segment with an unexpired one.
 fn young_segments(facts: &RetentionFacts) -> Option<Finding> {
     let held = facts.partitions.iter().filter_map(|state| {
         let (offset, time) = state.first_kept?;
@@ -166,7 +166,7 @@ mod tests {
     const DAY: i64 = 86_400_000;
     const NOW: i64 = 1_798_000_000_000;
 
-    /// `newest` is the first that is kept, or one behind it.
+    /// `first_kept` is also used as the newest record.
     fn facts(policy: &str, retention_ms: i64, first_kept: Option<(i64, i64)>) -> RetentionFacts {
         RetentionFacts {
             topic: "t".to_owned(),

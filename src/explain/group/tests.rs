@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Committed and end, before and now.
+/// `read` and `end` have the committed and end offsets of the two samples.
 fn partition(index: i32, read: [i64; 2], end: [i64; 2], member: usize) -> PartitionFacts {
     PartitionFacts {
         partition: TopicPartition::new("t", index),
@@ -44,7 +44,7 @@ fn causes(facts: &GroupFacts) -> Vec<String> {
 fn who_keeps_up_needs_no_explanation() {
     let busy = group(1, vec![partition(0, [100, 200], [105, 205], 0)]);
     assert_eq!(causes(&busy), [""; 0]);
-    // It lags and catches up.
+    // The group lags, but is catching up.
     let catching = group(1, vec![partition(0, [100, 900], [5000, 5100], 0)]);
     assert_eq!(causes(&catching), [""; 0]);
     assert!(well(&catching).starts_with("g has a lag of 4200 but is consuming"));
@@ -80,7 +80,7 @@ fn a_streams_group_without_its_topics_says_which() {
 fn who_commits_every_five_seconds_is_well() {
     let mut between = partition(0, [1000, 1000], [1400, 1400], 0);
     between.recent = Some(500);
-    // A transaction that has just begun holds nobody back, and spare members are no fault.
+    // Neither a new transaction nor idle members are a problem.
     let mut open = between.clone();
     open.last_stable = Some(1000);
     let mut new = partition(0, [0, 0], [900, 900], 0);
@@ -91,7 +91,7 @@ fn who_commits_every_five_seconds_is_well() {
         assert_eq!(causes(&facts), [""; 0]);
         assert!(!facts.needs_second_look());
     }
-    // Its records carry times of long ago: it takes a second look.
+    // Records with old timestamps require a second sample.
     let dated = group(1, vec![partition(0, [1000, 1500], [1400, 2000], 0)]);
     assert!(dated.needs_second_look());
     assert_eq!(causes(&dated), [""; 0]);
@@ -112,7 +112,7 @@ fn each_cause_comes_first_where_it_is_the_one() {
         waits_for: vec!["d".to_owned()],
     });
     let mut held = partition(0, [100, 100], [5000, 5100], 0);
-    // Behind the marker of an earlier one.
+    // The last stable offset follows an earlier transaction's marker.
     held.last_stable = Some(101);
     let mut whose = held.clone();
     whose.held_by = Some("pay-1".to_owned());
