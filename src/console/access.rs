@@ -26,7 +26,7 @@ pub(crate) fn routes() -> Router<ConsoleState> {
         .route("/access", get(as_json))
 }
 
-/// ACLs that one page shows.
+/// The maximum number of ACLs on a page.
 const MOST: usize = 500;
 
 #[derive(Debug, Clone, Serialize, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +35,7 @@ struct Rule {
     allowed: bool,
     operation: &'static str,
     resource: &'static str,
-    /// With a `*` behind what names only begin with.
+    /// Prefixed patterns end with `*`.
     name: String,
     host: String,
     #[serde(skip)]
@@ -59,14 +59,14 @@ struct Quota {
 #[derive(Debug, Serialize, PartialEq)]
 struct Rights {
     acls: Vec<Rule>,
-    /// There are more that fit.
+    /// Whether more ACLs match than are shown.
     is_cut: bool,
     users: Vec<User>,
-    /// `None`: the viewer may not describe the configs of the cluster, as DescribeClientQuotas asks.
+    /// `None` if the viewer lacks DescribeConfigs on the cluster, which DescribeClientQuotas requires.
     quotas: Option<Vec<Quota>>,
 }
 
-/// `user alice, any client id`
+/// Describes a quota entity, such as `user alice, any client id`.
 fn client(entity: &QuotaEntity) -> String {
     let parts = [
         ("user", &entity.user),
@@ -132,7 +132,7 @@ fn find(state: &ConsoleState, viewer: &Viewer, asked: &Params) -> Result<Rights,
     viewer.needs_cluster()?;
     let find = asked.get("find").map_or("", |find| find.trim());
     let mut found = rights(state.node()?.metadata().security(), find);
-    // As over Kafka's protocol.
+    // Require the same permission as the Kafka protocol does.
     if !viewer.may_describe_configs_of_cluster() {
         found.quotas = None;
     }

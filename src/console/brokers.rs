@@ -47,7 +47,7 @@ struct Broker {
     endpoints: Vec<String>,
     leads: usize,
     replicas: usize,
-    /// Replicas that are not in sync.
+    /// The number of replicas that are not in sync.
     behind: usize,
     disks: Vec<Disk>,
 }
@@ -88,7 +88,7 @@ fn brokers(image: &MetadataImage) -> Vec<Broker> {
     brokers
 }
 
-/// Where its logs lie; nothing of a broker that does not answer.
+/// A broker's log directories. Empty if the broker does not respond.
 async fn disks(client: &Client, broker: i32) -> Vec<Disk> {
     let dirs = soon(client.bare_log_dirs(broker)).await.unwrap_or_default();
     let known = |bytes: i64| (bytes >= 0).then_some(bytes);
@@ -105,7 +105,7 @@ async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Vec<Broker>, Page
     let (image, client) = (state.node()?.metadata(), state.client()?);
     let found = tokio::task::spawn_blocking(move || brokers(&image)).await;
     let mut found = found.map_err(|_| PageError::Internal)?;
-    // Without a quorum nobody is fenced.
+    // Without a quorum, unreachable brokers are not fenced.
     let unreachable = state.node()?.unreachable();
     for broker in found
         .iter_mut()

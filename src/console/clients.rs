@@ -22,7 +22,7 @@ pub(crate) fn routes() -> Router<ConsoleState> {
         .route("/clients", get(as_json))
 }
 
-/// Clients of one page, the busiest ones, and topics of each.
+/// A page shows at most this many clients, choosing the busiest. The number of topics per client is also limited.
 const PAGE: usize = 200;
 const TOPICS: usize = 20;
 

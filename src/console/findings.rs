@@ -40,13 +40,13 @@ pub(crate) fn routes() -> Router<ConsoleState> {
         .route("/explain/{what}/{name}", get(as_json))
 }
 
-/// Topics with trouble that are looked into.
+/// The maximum number of unhealthy topics to inspect.
 const TOPICS: usize = 100;
 
-/// The words behind `dohle explain`, as the parts of a path.
+/// The arguments of `dohle explain`, as path segments.
 type Words = Path<Vec<String>>;
 
-/// Brokers and the first partitions without a leader, by the metadata.
+/// The brokers and the first partitions without a leader, according to the metadata.
 fn remembered(image: &MetadataImage, viewer: &Viewer) -> (Vec<BrokerFacts>, Vec<PartitionFacts>) {
     let brokers = image.brokers().map(|broker| BrokerFacts {
         id: broker.id.0,
@@ -97,7 +97,7 @@ fn without_leader(
         eligible: ids(state.elr()),
         offline: offline.map(|id| id.0).collect(),
         alive: alive.map(|broker| broker.id.0).collect(),
-        // Nothing is written to it, however many are in sync.
+        // The value is irrelevant, because a partition without a leader accepts no writes.
         min_in_sync: 1,
         refusal: None,
     }
@@ -109,12 +109,12 @@ async fn of_metadata(
 ) -> Result<(Vec<BrokerFacts>, Vec<PartitionFacts>), PageError> {
     viewer.needs_cluster()?;
     let (image, viewer) = (state.node()?.metadata(), viewer.clone());
-    // A hundred thousand partitions take a while.
+    // This is slow with 100,000 partitions.
     let found = tokio::task::spawn_blocking(move || remembered(&image, &viewer));
     found.await.map_err(|_| PageError::Internal)
 }
 
-/// The part of the first page; nothing for who may not describe the cluster.
+/// The findings on the overview page. Empty if the viewer may not describe the cluster.
 pub(crate) async fn of_cluster(state: &ConsoleState, viewer: &Viewer) -> Markup {
     let (Ok((mut brokers, partitions)), Ok(node)) =
         (of_metadata(state, viewer).await, state.node())
@@ -137,7 +137,7 @@ pub(crate) async fn of_cluster(state: &ConsoleState, viewer: &Viewer) -> Markup 
     part(&[], "Check the cluster for problems", &known)
 }
 
-/// A part of a page: what is known already, and the way to the whole answer.
+/// A page section with the findings known so far, and a link to the full explanation.
 pub(crate) fn part(words: &[&str], link: &str, known: &[Finding]) -> Markup {
     let path: String = words
         .iter()
@@ -151,7 +151,7 @@ pub(crate) fn part(words: &[&str], link: &str, known: &[Finding]) -> Markup {
     }
 }
 
-/// The same as `live.js` makes.
+/// Renders the same markup as `live.js`.
 pub(crate) fn shown(findings: &[Finding]) -> Markup {
     html! { @for finding in findings { div.finding {
         strong { (finding.cause) }
@@ -163,7 +163,7 @@ pub(crate) fn shown(findings: &[Finding]) -> Markup {
 async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answer, PageError> {
     let client = state.client()?;
     let (brokers, mut partitions) = of_metadata(state, viewer).await?;
-    // Whether one that lacks replicas refuses producers is said by the options of its topic.
+    // Whether an under-replicated partition rejects writes depends on its topic's configs.
     if brokers.iter().any(|facts| facts.lacking > 0)
         && let Ok(troubled) = facts::troubled(&client, TOPICS).await
     {
@@ -281,7 +281,7 @@ fn with_tiers(viewer: &Viewer, mut problems: Vec<Problem>, findings: Vec<Finding
     tiers::explain(problems, findings)
 }
 
-/// Without a quorum the metadata stands still, and makes everything look well.
+/// Reports a lost quorum first, because the frozen metadata makes the cluster look healthy.
 fn behind_quorum(state: &ConsoleState, viewer: &Viewer, findings: Vec<Finding>) -> Vec<Finding> {
     let node = state.node().ok().filter(|_| viewer.may_describe_cluster());
     let lost = node.and_then(|node| broker::without_quorum(&node.health()));

@@ -4,7 +4,7 @@ use maud::{DOCTYPE, Markup, html};
 
 use crate::viewer::Viewer;
 
-/// A part of the console, as its navigation has it.
+/// A section in the console's navigation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Section {
     Overview,
@@ -28,7 +28,7 @@ const SECTIONS: [(Section, &str, &str); 8] = [
     (Section::Access, "Access", "/console/access"),
 ];
 
-/// A whole page. `title` is its heading, too.
+/// Renders a complete page. `title` is also its heading.
 pub(crate) fn page(viewer: &Viewer, here: Section, title: &str, body: Markup) -> Markup {
     html! {
         (DOCTYPE)
@@ -60,7 +60,7 @@ pub(crate) fn page(viewer: &Viewer, here: Section, title: &str, body: Markup) ->
     }
 }
 
-/// How something is, by colour and word.
+/// The severity of a status, which selects its color.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tone {
     Plain,
@@ -79,7 +79,7 @@ impl Tone {
         }
     }
 
-    /// Bad unless there is none.
+    /// The tone for a count of problems.
     pub(crate) fn of_trouble(count: usize) -> Self {
         match count {
             0 => Self::Plain,
@@ -92,7 +92,7 @@ pub(crate) fn badge(tone: Tone, text: &str) -> Markup {
     html! { span class=(tone.class()) { (text) } }
 }
 
-/// A figure with its name below. `field` is where the live module finds its next value in the page's JSON.
+/// A figure with its label below. `field` names the value in the page's JSON that the live module uses to update it.
 pub(crate) fn tile(name: &str, value: &str, tone: Tone, field: &str) -> Markup {
     let class = match tone {
         Tone::Plain => "tile",
@@ -104,23 +104,23 @@ pub(crate) fn tile(name: &str, value: &str, tone: Tone, field: &str) -> Markup {
     html! { div class=(class) { dd data-field=[field] { (value) } dt { (name) } } }
 }
 
-/// A count that is trouble unless it is zero.
+/// A count of problems, highlighted unless it is zero.
 pub(crate) fn trouble(count: usize) -> Markup {
     html! { @if count > 0 { strong.bad { (grouped(count)) } } @else { span.quiet { "0" } } }
 }
 
-/// A count that should be 0, for as long as the page is open.
+/// A live tile for a count of problems, highlighted whenever it is not zero.
 pub(crate) fn trouble_tile(name: &str, count: usize, field: &str) -> Markup {
     let class = if count > 0 { "tile bad" } else { "tile" };
     html! { div class=(class) data-trouble { dd data-field=(field) { (grouped(count)) } dt { (name) } } }
 }
 
-/// Where there is nothing, and why that may be.
+/// The placeholder for an empty list, with a hint about the likely cause.
 pub(crate) fn empty(what: &str, hint: &str) -> Markup {
     html! { div.empty { p { strong { (what) } } p { (hint) } } }
 }
 
-/// A form that looks for names, with what was looked for.
+/// A form to search by name, filled with the current query.
 pub(crate) fn finder(hint: &str, find: &str) -> Markup {
     html! {
         form.finder role="search" {
@@ -130,7 +130,7 @@ pub(crate) fn finder(hint: &str, find: &str) -> Markup {
     }
 }
 
-/// The next rows of a long list.
+/// A link to the next page of a long list.
 pub(crate) fn more(find: &str, next: Option<&String>) -> Markup {
     html! {
         @if let Some(next) = next {
@@ -180,7 +180,7 @@ pub(crate) fn bytes(count: f64) -> String {
     format!("{left:.digits$} {}", unit.unwrap_or(&"B"))
 }
 
-/// A name as one part of a path.
+/// Encodes a name as one path segment.
 pub(crate) fn segment(name: &str) -> String {
     let mut path = String::new();
     for byte in name.bytes() {
@@ -188,7 +188,7 @@ pub(crate) fn segment(name: &str) -> String {
             b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'~' => {
                 path.push(char::from(byte));
             }
-            // A browser takes a part that is nothing but dots for a step up, however it is written.
+            // Browsers treat a segment that consists only of dots as a relative path, however it is encoded.
             b'.' if name.bytes().any(|byte| byte != b'.') => path.push('.'),
             _ => path.push_str(&format!("%{byte:02X}")),
         }

@@ -28,7 +28,7 @@ pub(crate) fn routes() -> Router<ConsoleState> {
 #[derive(Debug, Serialize, PartialEq, Eq)]
 struct Overview {
     cluster_id: String,
-    /// The server that leads the cluster.
+    /// The active controller.
     leader: Option<i32>,
     brokers: usize,
     fenced_brokers: usize,
@@ -38,7 +38,7 @@ struct Overview {
     under_replicated: usize,
 }
 
-/// Without a quorum nobody is fenced: `unreachable` stands in for that.
+/// Without a quorum no broker is fenced, so `unreachable` is used instead.
 fn overview(
     image: &MetadataImage,
     (leader, unreachable): (Option<NodeId>, &[NodeId]),
@@ -78,7 +78,7 @@ fn overview(
 async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Overview, PageError> {
     let (image, leader) = (state.node()?.metadata(), state.ensemble()?.leader());
     let (viewer, unreachable) = (viewer.clone(), state.node()?.unreachable());
-    // A hundred thousand partitions take a while.
+    // This is slow with 100,000 partitions.
     let found =
         tokio::task::spawn_blocking(move || overview(&image, (leader, &unreachable), &viewer));
     found.await.map_err(|_| PageError::Internal)

@@ -69,7 +69,7 @@ fn has_messages(path: &str) -> bool {
     }
 }
 
-/// Each piece is passed on when the quota has room for it.
+/// Throttles a body by forwarding each chunk only when the quota allows it.
 fn slowed(body: Body, (node, user): (&Arc<Node>, &Principal), key: QuotaKey) -> Body {
     let (node, user) = (Arc::clone(node), user.clone());
     Body::from_stream(body.into_data_stream().then(move |piece| {

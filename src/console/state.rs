@@ -15,20 +15,20 @@ use dohle_registry_client::Decoder;
 use dohle_runtime::Node;
 use dohle_runtime::ensemble::zab_peer::MetadataHandle;
 
-/// Whoever reads messages holds some of them in memory: further ones wait.
+/// Limits concurrent record reads, because each buffers records in memory. Further reads wait.
 const READERS: usize = 4;
 /// Further live tails are refused.
 pub(crate) const MAX_TAILS: usize = 8;
-/// Brokers close a connection on which nothing comes.
+/// Clients are replaced after this time, because brokers close idle connections.
 const CLIENT_LASTS: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub(crate) struct ConsoleState {
     pub(crate) access: Arc<Access>,
-    /// From when this node serves clients.
+    /// Set once this node serves clients.
     pub(crate) node: Arc<OnceLock<Arc<Node>>>,
     pub(crate) ensemble: Arc<OnceLock<MetadataHandle>>,
-    /// `auto.rebalance.enable` of this node's file.
+    /// `auto.rebalance.enable` in this node's config file.
     pub(crate) spreads: bool,
     pub(crate) readers: Arc<Semaphore>,
     pub(crate) tails: Arc<Semaphore>,
@@ -38,7 +38,7 @@ pub(crate) struct ConsoleState {
     client: Arc<Mutex<Option<Kept>>>,
 }
 
-/// A client knows the brokers by the keys of their processes: it is good for as long as those are there.
+/// A cached client. It identifies brokers by their process keys, so it is valid only while the same processes are running.
 struct Kept {
     client: Arc<Client>,
     of: Vec<(NodeId, Zxid)>,

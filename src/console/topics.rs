@@ -13,11 +13,11 @@ use dohle_explain::tiers::Usage;
 #[derive(Debug, Serialize, PartialEq, Eq)]
 pub(crate) struct Partition {
     pub(crate) partition: i32,
-    /// `None`: nobody leads it.
+    /// `None` if the partition has no leader.
     pub(crate) leader: Option<i32>,
     pub(crate) replicas: Vec<i32>,
     pub(crate) in_sync: Vec<i32>,
-    /// The first offset and that behind the last one; `None` where the leader does not answer.
+    /// The start and end offsets are `None` if the leader does not respond.
     pub(crate) start: Option<i64>,
     pub(crate) end: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
