@@ -50,7 +50,7 @@ fn make_all(dir: &Path) -> io::Result<()> {
         let place = place(dir, seed);
         fs::create_dir_all(&place)?;
         let cleanings = make(&storage, &place, seed)?;
-        // How far a cleaning may go is not asked of Kafka's cleaner but of its manager.
+        // In Kafka, the cleaner manager rather than the cleaner determines the cleanable range.
         let tried = dir.join("tried");
         copy(&place, &tried)?;
         let ours = clean(&storage, &tried, &cleanings)?;
@@ -70,8 +70,8 @@ fn make_all(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes a log of records of 250 bytes, a tenth of them with keys of their own, and cleans a copy of it. Kafka's cleaner
-/// cleans the other by `CleanerRecorder bench DIR/cases`.
+/// Generates a log of 250-byte records, a tenth of them with unique keys, and compacts a copy. To compact the original with Kafka's cleaner,
+/// run `CleanerRecorder bench DIR/cases`.
 fn bench(dir: &Path, mib: &str, codec: &str) -> io::Result<()> {
     let parse = |text: &str| text.parse::<u64>().map_err(io::Error::other);
     let storage: Arc<dyn Storage> = Arc::new(RealStorage);

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// A JVM on a busy machine.
+/// Long enough for a JVM on a busy machine.
 const STARTED: Duration = Duration::from_secs(120);
 
 pub struct ApacheKafka {
@@ -20,8 +20,8 @@ fn free_address() -> Result<SocketAddr> {
 }
 
 impl ApacheKafka {
-    /// Its data and what it says stay in `dir`. `java` makes a command that lacks only a class and its arguments; `options` are lines
-    /// of a `server.properties`.
+    /// Kafka's data and output are stored in `dir`. `java` returns a JVM command without a class or arguments. `options` has lines for
+    /// `server.properties`.
     pub fn start(java: impl Fn() -> Command, dir: &Path, options: &str) -> Result<ApacheKafka> {
         let (address, controller) = (free_address()?, free_address()?);
         let properties = format!(
@@ -49,7 +49,7 @@ impl ApacheKafka {
         Ok(kafka)
     }
 
-    /// Stops it in good order.
+    /// Stops Kafka cleanly.
     pub fn stop(&mut self) -> Result<()> {
         Command::new("kill")
             .arg(self.process.id().to_string())
@@ -58,7 +58,7 @@ impl ApacheKafka {
         Ok(())
     }
 
-    /// The same, and starts it again with what it has in `dir`.
+    /// Stops Kafka cleanly, and restarts it with its data in `dir`.
     pub fn restart(&mut self, java: impl Fn() -> Command, dir: &Path) -> Result<()> {
         self.stop()?;
         self.process = run(&java, dir, "kafka.Kafka")?
@@ -98,7 +98,7 @@ fn ended(dir: &Path) -> Error {
 
 impl Drop for ApacheKafka {
     fn drop(&mut self) {
-        // It is gone already, or it goes now.
+        // The process may already have exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

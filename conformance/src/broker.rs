@@ -8,7 +8,7 @@ use dohle::Embedded;
 use dohle::config::kafka_only::kafka_only;
 use dohle::runtime::partition::Partition;
 
-/// A script that finds less than was written says what is missing.
+/// After this timeout the script continues, and reports any missing records itself.
 const LONGEST_FLUSH: Duration = Duration::from_secs(10);
 
 pub struct Dohle(Embedded);
@@ -35,7 +35,7 @@ impl Dohle {
         listener.map(|listener| listener.address)
     }
 
-    /// Until all that was appended can be read: by default it is shown once it is on disk. Kafka shows it at once.
+    /// Waits until all appended records are readable. By default, dohle exposes records only after a flush, whereas Kafka does so immediately.
     pub fn wait_for_the_disk(&self) {
         let Some(broker) = self.0.broker(1) else {
             return;

@@ -34,7 +34,6 @@ use dohle::types::{
 
 static GOLDEN: &[u8] = include_bytes!("../golden/cleaner-4.4.0.tsv.gz");
 
-/// How many cases there are.
 pub const CASES: u64 = 24;
 pub const SEGMENT_BYTES: u32 = 4000;
 pub const INDEX_INTERVAL_BYTES: u32 = 500;
@@ -44,7 +43,7 @@ const START: i64 = 1_700_000_000_000;
 /// A directory's segments and transaction indexes by name.
 pub type Files = BTreeMap<String, Vec<u8>>;
 
-/// One cleaning.
+/// The parameters of one compaction pass.
 #[derive(Debug, Clone, Copy)]
 pub struct Cleaning {
     pub high_watermark: i64,
@@ -55,7 +54,7 @@ struct Dice(u64);
 
 impl Dice {
     fn roll(&mut self, sides: u64) -> u64 {
-        // xorshift: any state but 0.
+        // xorshift, which requires a nonzero state.
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
@@ -137,7 +136,7 @@ fn fill(dice: &mut Dice, builder: &mut BatchBuilder, records: u64, clock: i64) {
     }
 }
 
-/// Makes the log of a case, closed, in a directory that exists; and what is to be done with it.
+/// Writes and closes a case's log in an existing directory. Returns the compaction passes to run.
 pub fn make(storage: &Arc<dyn Storage>, dir: &Path, seed: u64) -> io::Result<[Cleaning; 2]> {
     let mut dice = Dice((seed + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
     let mut log = open_log(storage, dir)?;
@@ -207,7 +206,7 @@ fn open_large(storage: &Arc<dyn Storage>, dir: &Path) -> io::Result<PartitionLog
     Ok(log)
 }
 
-/// For measurements: a log of so many bytes before compression.
+/// Generates a log for benchmarks. The size is measured before compression.
 pub fn make_large(
     storage: &Arc<dyn Storage>,
     dir: &Path,
@@ -244,7 +243,7 @@ pub fn make_large(
     })
 }
 
-/// Cleans it as the broker does by default; up to where that was allowed.
+/// Compacts the log with the broker's defaults, and returns the end of the cleanable range.
 pub fn clean_large(storage: &Arc<dyn Storage>, dir: &Path, cleaning: Cleaning) -> io::Result<i64> {
     let mut log = open_large(storage, dir)?;
     let mut cleaner = Cleaner::new(134_217_728, 0.9, 524_288 / 2);
@@ -291,7 +290,7 @@ impl CleaningHost for Host<'_> {
     }
 }
 
-/// What dohle leaves after each cleaning, and how far each was allowed to go.
+/// Returns dohle's files and the end of the cleanable range for each compaction pass.
 pub fn clean(
     storage: &Arc<dyn Storage>,
     dir: &Path,
@@ -325,7 +324,7 @@ pub fn files(storage: &dyn Storage, dir: &Path) -> io::Result<Files> {
         let file = storage.open(&dir.join(&entry.name), dohle::log::storage::OpenMode::Read)?;
         let mut bytes = vec![0; usize::try_from(file.len()?).unwrap_or(0)];
         dohle::log::storage::read_exact_at(&*file, &mut bytes, 0)?;
-        // Kafka makes an empty file where an index may come.
+        // Kafka creates empty transaction index files in advance.
         if !entry.name.ends_with(".txnindex") || !bytes.is_empty() {
             found.insert(entry.name, bytes);
         }
@@ -333,7 +332,7 @@ pub fn files(storage: &dyn Storage, dir: &Path) -> io::Result<Files> {
     Ok(found)
 }
 
-/// The CRC of each file in place of its bytes.
+/// Replaces the contents of each file with its CRC.
 pub fn digests(files: Files) -> Files {
     let crc = |bytes: &[u8]| {
         let mut crc = flate2::Crc::new();
@@ -357,8 +356,7 @@ pub fn to_line(seed: u64, round: usize, name: &str, bytes: &[u8]) -> String {
     line
 }
 
-/// What Kafka left, by case and cleaning. Cleaning 0 is the log as it was made, of which only CRCs are
-/// kept.
+/// Kafka's files, by case and compaction pass. Pass 0 is the original log, for which only CRCs are stored.
 pub fn golden() -> io::Result<BTreeMap<(u64, usize), Files>> {
     let invalid = || io::Error::other("the golden file is damaged");
     let mut text = String::new();

@@ -5,14 +5,14 @@ use dohle::protocol::frame::encode_response;
 use dohle::protocol::messages::*;
 use kafka_protocol::protocol::{Decodable, Encodable};
 
-/// What a message's type makes of a body.
+/// The result of decoding a body and encoding it again.
 #[derive(Debug, PartialEq, Eq)]
 pub struct RoundTrip {
     /// The body encoded again.
     pub body: Bytes,
-    /// The same as a response frame.
+    /// The encoded body as a response frame.
     pub frame: BytesMut,
-    /// What the body left unread.
+    /// The number of bytes that decoding did not consume.
     pub left: usize,
 }
 

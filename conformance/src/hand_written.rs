@@ -33,7 +33,7 @@ pub fn produce_request(theirs: ProduceRequest) -> produce::ProduceRequest {
     }
 }
 
-/// `None` when it bears an error code that Kafka does not have.
+/// Returns `None` if the response has an error code that Kafka does not define.
 pub fn produce_response(theirs: ProduceResponse) -> Option<produce::ProduceResponse> {
     let mut topics = Vec::new();
     for topic in theirs.responses {
@@ -136,7 +136,7 @@ pub fn fetch_request(theirs: FetchRequest, version: i16) -> fetch::FetchRequest 
     }
 }
 
-/// `None` when it bears an error code that Kafka does not have.
+/// Returns `None` if the response has an error code that Kafka does not define.
 pub fn fetch_response(theirs: FetchResponse) -> Option<fetch::FetchResponse<Bytes>> {
     let mut topics = Vec::new();
     for topic in theirs.responses {

@@ -22,12 +22,12 @@ const PRODUCE: i16 = 0;
 
 type Row = (i16, i16);
 
-/// What was seen of each API and version.
+/// The test coverage of each API version.
 #[derive(Debug, Default)]
 pub struct Evidence {
-    /// Kafka's serializer wrote the request and the response.
+    /// The versions with a recorded request and response from Kafka's serializer.
     golden: BTreeSet<Row>,
-    /// How many requests both brokers answered.
+    /// The number of script requests that were sent to both Kafka and dohle.
     asked: BTreeMap<Row, usize>,
     clients: BTreeMap<Row, BTreeSet<String>>,
     differences: Vec<Difference>,
@@ -41,7 +41,7 @@ struct Difference {
 }
 
 impl Evidence {
-    /// Reads it all; `scripts` is where the scripts are.
+    /// Reads the recordings, and the scripts in the directory `scripts`.
     pub fn read(scripts: &Path) -> Result<Evidence, String> {
         let mut evidence = Evidence::default();
         let golden = crate::golden()?.messages;
@@ -119,7 +119,7 @@ impl Evidence {
         }
     }
 
-    /// What is served without Kafka's own bytes, or without a question that Kafka answered too.
+    /// The supported API versions that lack either recorded bytes or a script request with Kafka's response.
     pub fn unbacked(&self) -> Vec<String> {
         let mut unbacked = Vec::new();
         for api in APIS {
@@ -160,7 +160,7 @@ impl Evidence {
                 .into_iter()
                 .map(|(name, versions)| format!("{name} {}", ranges(versions)))
                 .collect();
-            // Writing to a text does not fail.
+            // Writing to a string cannot fail.
             let _ = writeln!(
                 out,
                 "| {} | {} | {} | {} | {} ({asked}) | {} |",

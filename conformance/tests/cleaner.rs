@@ -11,7 +11,7 @@ use dohle::log::storage::Storage;
 use dohle::protocol::compression::Compression;
 use dohle::protocol::record_batch::{BatchHeader, Batches, Records, ensure_crc};
 
-/// Each batch as text; of a compressed one what is in it.
+/// Formats each batch as text. Compressed batches are decompressed.
 fn batches(log: &[u8]) -> Vec<String> {
     let shown = Batches::new(log).map(|batch| {
         let (header, bytes) = batch.unwrap();

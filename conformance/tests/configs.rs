@@ -7,14 +7,14 @@ use std::io::Read as _;
 
 use dohle::config::{self, BrokerConfig, ConfigOverrides, OptionSpec, describe};
 
-/// Kafka prints these from a set, in no order.
+/// Sorts the words of a message, because Kafka prints these lists from an unordered set.
 fn sorted(message: &str) -> String {
     let mut words: Vec<&str> = message.split([' ', ',', '[', ']']).collect();
     words.sort_unstable();
     words.join(" ")
 }
 
-/// Options of which dohle says something else on purpose, and why.
+/// Options for which dohle intentionally responds differently, with the reason.
 const OTHERWISE: &[(&str, &str)] = &[
     ("listeners", "says in its own words what is malformed"),
     (
@@ -35,7 +35,7 @@ const OTHERWISE: &[(&str, &str)] = &[
     ),
 ];
 
-/// Defaults that are not Kafka's, on purpose.
+/// Defaults that intentionally differ from Kafka's.
 const OTHER_DEFAULTS: &[(&str, &str)] = &[
     (
         "broker.session.timeout.ms",
@@ -64,7 +64,7 @@ struct Definition {
     is_internal: bool,
 }
 
-/// What Kafka says to a value.
+/// Kafka's result of validating a value.
 struct Verdict {
     kind: String,
     name: String,
@@ -112,7 +112,7 @@ fn spec(kind: &str, name: &str) -> Option<&'static OptionSpec> {
     }
 }
 
-/// What dohle says to the same value.
+/// dohle's result of validating the same value.
 fn dohle(verdict: &Verdict) -> Result<String, String> {
     let Verdict {
         kind, name, value, ..
@@ -134,7 +134,7 @@ fn dohle(verdict: &Verdict) -> Result<String, String> {
             let changed = base.with_dynamic(&ConfigOverrides::new(), &set);
             let checked = config::broker::validate_overrides(&base, &set, is_one);
             let mut entries = describe::broker(&changed);
-            // Kafka's word for a secret was recorded where it prints one; who asks is told nothing at all.
+            // Clients never receive a sensitive value. Substitute the stored one, to compare it with the recording.
             for entry in entries.iter_mut().filter(|entry| entry.is_sensitive) {
                 assert_eq!(entry.value, None, "{name} is told");
                 entry.value = changed.get(&entry.name);
@@ -162,7 +162,7 @@ fn options_take_and_refuse_what_kafkas_do_in_its_words() {
         let is_here = spec(&verdict.kind, &verdict.name).is_some();
         let agrees = match (&verdict.kafka, &told) {
             (Ok(kafka), Ok(told)) => kafka == told || !is_here,
-            // What only Kafka has is kept with any value, since nothing reads it.
+            // Options that only Kafka implements accept any value, because dohle never reads them.
             (Err(kafka), Err(told)) => kafka == told || sorted(kafka) == sorted(told) || !is_here,
             (Err(kafka), Ok(_)) => !is_here && !kafka.starts_with("Cannot update"),
             (Ok(_), Err(_)) => false,

@@ -36,7 +36,7 @@ fn served() -> impl Iterator<Item = Message> {
     golden().messages.into_iter()
 }
 
-/// Header and body of a recorded frame, the header checked.
+/// Splits a recorded frame into header and body, and checks the header.
 fn split(message: &Message) -> (i16, Bytes) {
     let api = schema::api(message.key).unwrap();
     let mut frame = message.frame.clone();
@@ -150,7 +150,7 @@ fn hand_written_requests_are_read_as_kafka_wrote_them() {
     );
 }
 
-/// Values that the types cannot hold, put to ones that they can: error codes are Kafka's own, records never null.
+/// Replaces values that dohle's types cannot represent: unknown error codes and null records.
 fn representable(key: i16, body: Bytes, version: i16) -> Bytes {
     use kafka_protocol::messages::{FetchResponse, ProduceResponse};
     let mut out = BytesMut::new();
@@ -297,7 +297,7 @@ fn kafkas_batches_are_read_in_every_compression() {
     }
 }
 
-/// The same records through our builder: the same bytes where they are not compressed, the same records where they are.
+/// dohle's builder produces the same bytes for uncompressed batches, and the same records for compressed ones.
 #[test]
 fn batches_are_built_as_kafka_builds_them() {
     for golden in golden().batches {
@@ -316,7 +316,7 @@ fn batches_are_built_as_kafka_builds_them() {
         if stamped {
             builder = builder.log_append_time(theirs.max_timestamp);
         }
-        // A stamped batch says no more what its records were stamped with before.
+        // Decoding a batch with log append time does not return the records' original timestamps.
         let plain = [1_700_000_000_000, 1_699_999_999_000, 1_700_000_000_500];
         for (index, (_, time, key, value, headers)) in decoded(&golden.bytes).iter().enumerate() {
             let headers: Vec<Header> = headers

@@ -18,7 +18,7 @@ use dohle::security::scram::ScramCredential;
 use dohle::security::subject;
 use serde_json::{Value, json};
 
-/// Where dohle says something else on purpose, and why. What is recorded begins with the text.
+/// Intentional differences from Kafka, with the reason. An entry matches recorded inputs that start with its text.
 const OTHERWISE: &[(&str, &str, &str)] = &[
     (
         "rule",
@@ -49,7 +49,7 @@ fn rows(kind: &str) -> Vec<Vec<Value>> {
     rows
 }
 
-/// Holds every row to what `ours` makes of all cells but the last.
+/// Checks that for every row, `ours` computes the last cell from the other cells.
 fn hold(kind: &str, mut ours: impl FnMut(&[&str]) -> Value) {
     let mut wrong = Vec::new();
     let mut unused: Vec<&str> = Vec::new();
@@ -110,7 +110,7 @@ fn jaas_texts_have_the_options_that_kafka_reads() {
         let &[text] = asked else { unreachable!() };
         let module = LoginModule::parse(text).ok();
         let plain = "org.apache.kafka.common.security.plain.PlainLoginModule";
-        // The recorder asked for the options of this class.
+        // The recorder queried the options of this class.
         json!(module.map(|module| {
             match module.class == plain {
                 true => module
@@ -136,7 +136,7 @@ fn first_users_have_the_passwords_that_kafka_gives_them() {
         let Ok([user]) = <[_; 1]>::try_from(users) else {
             return Value::Null;
         };
-        // What is kept is no password: it is made of Kafka's once more.
+        // dohle stores only a derived credential, so derive one from Kafka's password and compare the two.
         let kafkas = &passwords[text][1];
         let Some(password) = kafkas.as_str() else {
             return json!([user.name, null]);

@@ -12,12 +12,12 @@ use dohle::protocol::record_batch::{BatchHeader, Records, TimestampType, ensure_
 use dohle::types::{LeaderEpoch, TimestampMs};
 
 fn is_stricter(case: &Case, kafka: &Answer) -> bool {
-    // What is made anew is numbered by the broker, and what is not compressed is held to its sizes by Kafka, too.
+    // Excludes recompressed batches, which the broker renumbers, and uncompressed ones whose sizes Kafka also validates.
     (matches!(kafka.code, 0 | -1 | UNANSWERED) && !case.name.contains("-to-"))
         && STRICTER.iter().any(|(name, _)| case.name.starts_with(name))
 }
 
-/// Two stored batches: the same bytes, but for what two compressors make of the same records, and the broker's time.
+/// Compares two stored batches byte for byte, ignoring differences between compressors and the broker's timestamps.
 fn is_same_batch(case: &Case, ours: &[u8], kafkas: &[u8]) -> Result<(), String> {
     if ours == kafkas {
         return Ok(());

@@ -55,7 +55,7 @@ fn scripts_are_answered_as_by_kafka() {
     assert!(!paths.is_empty());
     let paths = Mutex::new(paths);
     let wrong = Mutex::new(Vec::new());
-    // They wait more than they work.
+    // Run scripts in parallel, because they spend most of their time waiting.
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {

@@ -19,13 +19,13 @@ mod payloads;
 mod structures;
 mod topics;
 
-/// Long ago, and long hence.
+/// Timestamps in the distant past and future.
 const PAST: i64 = 1_700_000_000_000;
 const FUTURE: i64 = 4_102_444_800_000;
 
 const GOOD: i16 = 12;
 
-/// A record of which every part can be wrong.
+/// A record's fields, each of which a case can corrupt.
 #[derive(Clone)]
 struct Parts {
     attributes: u8,
@@ -97,7 +97,7 @@ fn header(records: i32) -> BatchHeader {
     }
 }
 
-/// A batch of a head and its payload as it is; lengths and CRC are right.
+/// Builds a batch from a header and a raw payload, with correct lengths and CRC.
 fn sealed(mut header: BatchHeader, payload: &[u8]) -> Vec<u8> {
     let mut out = vec![0; HEADER_BYTES];
     out.extend(payload);
@@ -186,7 +186,7 @@ fn good(cases: &mut Cases) {
     cases.add("no-records", Vec::new());
 }
 
-/// What stands around batches, and the fields that say where they end.
+/// Cases for the bytes around batches, and for length fields.
 fn frames(cases: &mut Cases) {
     let whole = batch(Compression::None, &three());
     let joined = |tail: &[u8]| [whole.as_slice(), tail].concat();

@@ -19,11 +19,11 @@ use kafka_protocol::protocol::{Decodable, Encodable};
 use super::{Answer, Case};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The code that stands for a request that is never answered, or answered by a close.
+/// A pseudo error code for a request that gets no response or closes the connection.
 pub const UNANSWERED: i16 = i16::MIN;
-/// Times no further from the clock than this are `now`.
+/// Timestamps this close to the current time are recorded as `now`.
 const NOW_MS: u64 = 600_000;
-/// The defaults of the window that a record's time must be in.
+/// The default bounds of a record's timestamp.
 const BEFORE_MAX_MS: i64 = i64::MAX;
 const AFTER_MAX_MS: i64 = 3_600_000;
 
@@ -57,7 +57,7 @@ impl Client {
         })
     }
 
-    /// Makes the case's topic, puts a record in it, sends the case, and reads what is stored.
+    /// Creates the case's topic, writes one record, sends the case's request, and fetches the stored bytes.
     pub fn run(&mut self, case: &Case) -> io::Result<Answer> {
         let topic = format!("t-{}", case.name);
         self.create(&topic, &case.options)?;
@@ -118,7 +118,7 @@ impl Client {
         }
     }
 
-    /// Asked for until there is a leader.
+    /// Retries until the topic has a leader.
     fn topic_id(&mut self, topic: &str) -> io::Result<uuid::Uuid> {
         let asked =
             metadata_request::MetadataRequestTopic::default().with_name(Some(name_of(topic)));
@@ -160,7 +160,7 @@ impl Client {
             let mut topic = reply.responses.pop().ok_or_else(|| other("no topic"))?;
             let partition = topic.partition_responses.pop();
             let partition = partition.ok_or_else(|| other("no partition"))?;
-            // The leader is known a moment before it knows.
+            // The metadata may name a leader shortly before that broker takes over.
             if !matches!(partition.error_code, 3 | 6 | 100) {
                 return Ok(partition);
             }
@@ -232,7 +232,7 @@ fn is_now(time: i64, now: i64) -> bool {
     time.abs_diff(now) < NOW_MS
 }
 
-/// The window of times that a message quotes, in words.
+/// Replaces the timestamp range in an error message with placeholders.
 fn without_times(text: &str, now: i64, options: &[(String, String)]) -> String {
     const BEFORE: &str = "within [";
     let mut parts = text.split(BEFORE);

@@ -19,17 +19,17 @@ use bytes::Bytes;
 
 static GOLDEN: &[u8] = include_bytes!("../../golden/produce-4.4.0.tsv.gz");
 
-/// One request: one partition's records.
+/// A Produce request for one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Case {
     pub name: String,
-    /// Of the topic.
+    /// The topic configs.
     pub options: Vec<(String, String)>,
     pub version: i16,
     pub records: Option<Bytes>,
 }
 
-/// What came back.
+/// The broker's response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
     pub code: i16,
@@ -39,11 +39,11 @@ pub struct Answer {
     pub log_start_offset: i64,
     pub message: Option<String>,
     pub record_errors: Vec<(i32, Option<String>)>,
-    /// What a fetch then finds behind the first record.
+    /// The bytes that a later fetch returns after the topic's first record.
     pub stored: Bytes,
 }
 
-/// What dohle refuses as an invalid record and Kafka does not: by the beginning of the name, and why.
+/// The cases that dohle rejects as invalid records but Kafka does not, as (name prefix, reason).
 pub const STRICTER: &[(&str, &str)] = &[
     ("null-records", "Kafka fails and never answers"),
     ("deltas-", "records that are not numbered one after another"),
@@ -147,7 +147,7 @@ fn from_line(line: &str) -> Option<(Case, Answer)> {
     Some((case, answer))
 }
 
-/// The cases and Kafka's answers.
+/// The cases and Kafka's responses.
 pub fn golden() -> Result<Vec<(Case, Answer)>, String> {
     let mut text = String::new();
     let read = flate2::read::GzDecoder::new(GOLDEN).read_to_string(&mut text);

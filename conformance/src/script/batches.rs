@@ -33,7 +33,7 @@ fn number(
     number.map(Some).ok_or_else(wrong)
 }
 
-/// A word that nothing reads is a mistake.
+/// Rejects unknown field names.
 fn check_names(object: &Map<String, Value>, known: &[&str]) -> Result<(), ScriptError> {
     match object.keys().find(|name| !known.contains(&name.as_str())) {
         None => Ok(()),
@@ -112,7 +112,7 @@ fn encode_batch(batch: &Map<String, Value>, names: &mut Names) -> Result<Vec<u8>
     Ok(builder.build())
 }
 
-/// What is stored, in words; what is no whole batch by its length.
+/// Decodes stored batches to JSON. An incomplete batch is shown only by its length.
 pub fn decode(bytes: &[u8], names: &mut Names) -> Value {
     let mut batches = Vec::new();
     let mut reader = Batches::new(bytes);

@@ -12,12 +12,12 @@ use uuid::Uuid;
 use super::batches;
 use super::names::Names;
 
-/// Before the number of a tagged field that the schema does not know.
+/// The name prefix of unknown tagged fields, which is followed by the tag number.
 pub const UNKNOWN_TAG: &str = "tag ";
 
 type Outcome<T> = Result<T, String>;
 
-/// The body of an answer; an error says where it is not one.
+/// Decodes a response body. The error shows where decoding failed.
 pub fn body(message: &Message, version: i16, bytes: &[u8], names: &mut Names) -> Outcome<Value> {
     let mut reader = Reader {
         bytes,
@@ -32,7 +32,7 @@ pub fn body(message: &Message, version: i16, bytes: &[u8], names: &mut Names) ->
     }
 }
 
-/// A field's value where nothing is said.
+/// A field's default value.
 pub fn default_of(field: &Field) -> Value {
     if field.default == Some("null") {
         return Value::Null;
@@ -73,7 +73,7 @@ fn is_own_option(element: &Value) -> bool {
     name.is_some_and(|name| OWN_OPTIONS.contains(&name))
 }
 
-/// Leaves out the fields of these names and dohle's own options, and sorts arrays of structs unless they are to stay in their order.
+/// Removes the `hidden` fields and dohle's own options. Sorts arrays of structs unless `ordered` is set.
 pub fn tidied(value: Value, hidden: &BTreeSet<String>, ordered: bool) -> Value {
     match value {
         Value::Object(fields) => fields
@@ -223,7 +223,7 @@ impl<'a> Reader<'a, '_> {
             }
             Kind::Uuid => {
                 let id = Uuid::from_slice(self.take(16)?).map_err(|error| error.to_string())?;
-                // The first hundred are Kafka's own, for nobody and for its metadata.
+                // Kafka reserves low UUIDs, such as the zero UUID and the id of its metadata topic.
                 match id.as_u128() < 100 {
                     true => json!(id.to_string()),
                     false => json!(self.names.uuid(id)),

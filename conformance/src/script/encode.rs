@@ -13,8 +13,7 @@ use super::names::Names;
 /// The version and whether lengths are varints.
 type Form = (i16, bool);
 
-/// The body of a request: fields that are left out have their defaults, fields that the version does not have are
-/// left out.
+/// Encodes a request body. Omitted fields get their defaults, and fields that the version lacks are ignored.
 pub fn body(
     message: &Message,
     version: i16,
@@ -33,7 +32,7 @@ pub fn body(
     Ok(out)
 }
 
-/// `0x00ff` is bytes; any other text, its own.
+/// Decodes hex such as `0x00ff`. Any other text is used as it is.
 pub fn bytes_of(word: &str) -> Result<Vec<u8>, ScriptError> {
     match word.strip_prefix("0x") {
         Some(hex) => Ok(crate::hex(hex).map_err(ScriptError::Syntax)?.into()),
@@ -186,13 +185,13 @@ mod tests {
     use super::super::decode;
     use super::*;
 
-    /// What each golden message says, written again from its text, says the same.
+    /// Each recorded message survives a round trip through its text form.
     #[test]
     fn every_message_of_kafka_is_read_and_written() {
         let golden = crate::golden().unwrap();
         assert!(golden.messages.len() > 2_000, "{}", golden.messages.len());
         for message in golden.messages {
-            // Kafka's serializer has also messages that only controllers exchange.
+            // The recording also has messages that only controllers exchange.
             let Some(api) = schema::api(message.key) else {
                 continue;
             };

@@ -12,7 +12,7 @@ use super::print::print;
 
 #[derive(Debug, Default)]
 pub struct Script {
-    /// Options of the broker that it is for.
+    /// The broker options for this script.
     pub broker: Vec<(String, String)>,
     pub hidden: BTreeSet<String>,
     pub ordered: bool,
@@ -30,16 +30,16 @@ pub enum Item {
 pub struct Step {
     pub connection: String,
     pub action: Action,
-    /// Kafka's answers.
+    /// Kafka's responses.
     pub answers: Answers,
-    /// Why dohle differs, and how.
+    /// The reason why dohle differs, and dohle's responses.
     pub differs: Option<(String, Answers)>,
 }
 
 #[derive(Debug)]
 pub enum Action {
     Ask(Request),
-    /// The answer to what was asked `later`.
+    /// Reads the response to a `later` request.
     Read,
     Bytes(Vec<u8>),
     Close,
@@ -50,7 +50,7 @@ pub struct Request {
     pub how: How,
     pub api: &'static Api,
     pub versions: Versions,
-    /// As it is written: `v*` stays what it is.
+    /// The versions as written in the script, so that `v*` is preserved.
     versions_word: String,
     pub body: Body,
 }
@@ -58,13 +58,13 @@ pub struct Request {
 #[derive(Debug)]
 pub enum How {
     Once,
-    /// The answer is read by a later step.
+    /// A later step reads the response.
     Later,
-    /// Until its answer has this word.
+    /// Retry until the response contains this word.
     Until(String),
-    /// While its answer has an error of what is about to be.
+    /// Retry while the response has a transient error.
     Settled,
-    /// It has no answer.
+    /// No response is expected.
     Silent,
 }
 
@@ -79,11 +79,11 @@ pub enum Answer {
     Said(Value),
     /// The connection was closed.
     Closed,
-    /// No answer in the time that an answer has.
+    /// No response arrived before the timeout.
     Nothing,
 }
 
-/// The answer in each version, where that is what differs.
+/// The responses, each with its version if they differ between versions.
 pub type Answers = Vec<(Option<i16>, Answer)>;
 
 const BROKER: &str = "broker ";
@@ -108,7 +108,7 @@ impl Script {
         Ok(script)
     }
 
-    /// Reads one thing, and gives back what is behind it.
+    /// Parses one item and returns the remaining text.
     fn item<'t>(&mut self, text: &'t str) -> Result<&'t str, ScriptError> {
         let (line, after) = text.split_once('\n').unwrap_or((text, ""));
         if line.is_empty() || line.starts_with('#') {
@@ -192,7 +192,7 @@ impl Script {
     }
 }
 
-/// What is before the end of the line, and what is behind it.
+/// Splits the text at the first line break.
 fn rest_of_line(text: &str) -> (&str, &str) {
     text.split_once('\n').unwrap_or((text, ""))
 }
@@ -298,7 +298,7 @@ fn parse_action(text: &str) -> Result<(Action, &str), ScriptError> {
     ))
 }
 
-/// What dohle answered to a step and should not have: as Kafka, unless the script says why not.
+/// Describes how dohle's responses differ from the expected ones. These are Kafka's, unless the script documents a difference.
 pub fn difference(step: &Step, ours: &Answers) -> Option<String> {
     let (expected, whose) = match &step.differs {
         Some((_, instead)) if *instead == step.answers => {
@@ -327,7 +327,7 @@ pub fn difference(step: &Step, ours: &Answers) -> Option<String> {
 impl std::fmt::Display for Script {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut items = self.items.iter().peekable();
-        // What the script is about stands first.
+        // The script's description comes first.
         while let Some(Item::Line(line)) =
             items.next_if(|item| matches!(item, Item::Line(line) if !line.is_empty()))
         {
@@ -395,7 +395,7 @@ fn hex_of(bytes: &[u8]) -> String {
         .fold("0x".to_owned(), |word, byte| format!("{word}{byte:02x}"))
 }
 
-/// Lines of answers; versions in a row that answer the same share one.
+/// Formats the responses. Consecutive versions with the same response share a line.
 pub(super) fn answers_text(head: &str, answers: &Answers) -> String {
     let mut out = String::new();
     let mut rest = answers.as_slice();
@@ -412,7 +412,7 @@ pub(super) fn answers_text(head: &str, answers: &Answers) -> String {
             Answer::Closed => "closed".to_owned(),
             Answer::Nothing => "nothing".to_owned(),
         };
-        // Writing to a text does not fail.
+        // Writing to a string cannot fail.
         let _ = writeln!(out, "{head}{versions}{answer}");
         rest = after;
     }

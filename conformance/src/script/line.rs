@@ -24,12 +24,12 @@ fn names() -> MutexGuard<'static, Names> {
 #[derive(Debug)]
 pub struct Line {
     stream: TcpStream,
-    /// What was sent and has no answer yet.
+    /// The requests in flight.
     waiting: VecDeque<(&'static Api, i16)>,
 }
 
 impl Line {
-    /// An answer that takes longer than `within` is an error.
+    /// Connects to a broker. `within` is the timeout for each response.
     pub fn to(address: &str, within: Duration) -> Result<Line, ScriptError> {
         let stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(within))?;
@@ -43,7 +43,7 @@ impl Line {
         self.receive()
     }
 
-    /// Without waiting for the answer.
+    /// Sends a request without waiting for the response.
     pub fn send(&mut self, api: &str, version: i16, fields: &Value) -> Result<(), ScriptError> {
         let known = schema::apis().iter().find(|known| known.name == api);
         let api = known.ok_or_else(|| ScriptError::syntax(format!("there is no {api}")))?;
@@ -53,7 +53,7 @@ impl Line {
         Ok(())
     }
 
-    /// The next answer. Fields that have their default are left out, except error codes.
+    /// Reads the next response. Fields with default values are omitted, except for error codes.
     pub fn receive(&mut self) -> Result<Value, ScriptError> {
         let asked = self.waiting.pop_front();
         let (api, version) = asked.ok_or_else(|| ScriptError::syntax("nothing was asked"))?;

@@ -6,9 +6,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use dohle::types::TopicId;
 use uuid::Uuid;
 
-/// Times no further from the clock than this are `now`.
+/// Timestamps this close to the current time are recorded as `now`.
 const NOW_MS: u64 = 600_000;
-/// Of `00000000-0000-0000-0000-000000000000`.
+/// The length of `00000000-0000-0000-0000-000000000000`.
 const UUID_CHARS: usize = 36;
 
 /// The values seen so far, in the order in which they were first seen.
@@ -22,7 +22,7 @@ pub struct Names {
     hmacs: Vec<Vec<u8>>,
     pub cluster: Option<String>,
     pub port: u16,
-    /// `t-$v`, and what it was in the request that was sent last: `t-3`.
+    /// Each template such as `t-$v`, with its expansion in the last request, such as `t-3`.
     pub versioned: Vec<(String, String)>,
 }
 
@@ -76,7 +76,7 @@ impl Names {
         time_ms.abs_diff(now_ms()) < NOW_MS
     }
 
-    /// A text of an answer: with words for what is in it.
+    /// Replaces the variable values in a response's string with placeholders.
     pub fn text(&mut self, text: &str) -> String {
         let mut out = self.without_uuids(text);
         for (index, id) in self.uuids.iter().enumerate() {
@@ -122,13 +122,13 @@ impl Names {
         out
     }
 
-    /// A text of a request, with what its words stand for.
+    /// Expands the placeholders in a request's string.
     pub fn text_sent(&mut self, written: &str, version: i16) -> String {
         let mut out = written.replace("$v", &version.to_string());
         if out != written {
             self.versioned.push((written.to_owned(), out.clone()));
         }
-        // From the last: `uuid#1` begins `uuid#11`.
+        // Replace in reverse order, because `uuid#1` is a prefix of `uuid#11`.
         for (index, id) in self.uuids.iter().enumerate().rev() {
             out = out.replace(&format!("uuid#{}", index + 1), &id.to_string());
         }
@@ -149,7 +149,7 @@ impl Names {
         }
     }
 
-    /// A number of a request that is written as a word.
+    /// Expands a numeric placeholder in a request.
     pub fn number_sent(&self, written: &str) -> Option<i64> {
         if written == "port" {
             return Some(i64::from(self.port));

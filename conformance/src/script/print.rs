@@ -4,7 +4,7 @@ use serde_json::Value;
 
 const WIDTH: usize = 120;
 
-/// `indent` is where the text begins, and what its first line has before it.
+/// `indent` is the column at which the text starts. The caller has already written that much of the first line.
 pub fn print(value: &Value, indent: usize) -> String {
     let mut out = String::new();
     write(value, indent, 0, &mut out);

@@ -14,12 +14,12 @@ use super::file::{Action, Answer, Answers, Body, How, Request, Script, Step};
 use super::names::Names;
 use super::{decode, encode};
 
-/// How long an answer may take before it is `nothing`.
+/// A response that takes longer is recorded as `nothing`.
 const ANSWER: Duration = Duration::from_secs(4);
-/// How long a script waits for what is about to be.
+/// How long a script retries a request while it waits for a condition.
 const SETTLED: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(20);
-/// What it is when a topic, its leader or a coordinator is not there yet, or a transaction not over.
+/// Transient errors: a topic, leader or coordinator does not exist yet, or a transaction is still completing.
 const UNSETTLED: [ErrorCode; 8] = [
     ErrorCode::UnknownTopicOrPartition,
     ErrorCode::LeaderNotAvailable,
@@ -31,11 +31,10 @@ const UNSETTLED: [ErrorCode; 8] = [
     ErrorCode::ConcurrentTransactions,
 ];
 
-/// A step's answers.
+/// The responses of each step.
 pub type Ran = Vec<Answers>;
 
-/// Runs all steps, in their order. After each Produce `written` waits until what it wrote can be read, where the broker takes
-/// its time for that.
+/// Runs all steps in order. After each Produce request, `written` waits until its records are readable, for brokers that delay this.
 pub fn run(script: &Script, address: SocketAddr, written: &dyn Fn()) -> Result<Ran, ScriptError> {
     let mut runner = Runner {
         script,
@@ -57,7 +56,7 @@ pub fn run(script: &Script, address: SocketAddr, written: &dyn Fn()) -> Result<R
 struct Connection {
     stream: TcpStream,
     next_correlation: i32,
-    /// What was sent and has no answer yet.
+    /// The requests in flight.
     waiting: VecDeque<(i32, &'static Api, i16)>,
 }
 
@@ -69,7 +68,7 @@ struct Runner<'s> {
     connections: BTreeMap<String, Connection>,
 }
 
-/// A frame, or why there is none.
+/// Reads a frame. The inner error means that the connection closed or timed out.
 pub(super) fn read_frame(stream: &mut TcpStream) -> io::Result<Result<Vec<u8>, Answer>> {
     let mut length = [0; 4];
     let read = stream.read_exact(&mut length).and_then(|()| {
@@ -88,7 +87,7 @@ pub(super) fn read_frame(stream: &mut TcpStream) -> io::Result<Result<Vec<u8>, A
     }
 }
 
-/// A request with its header.
+/// Writes a request with its header.
 pub(super) fn write_frame(
     stream: &mut TcpStream,
     (correlation, api, version): (i32, &Api, i16),
@@ -138,7 +137,7 @@ impl Runner<'_> {
             let answer = match &request.how {
                 How::Later => {
                     self.send(connection, request, version)?;
-                    // What is asked next, on another connection, must not overtake it.
+                    // Keep the next request, on another connection, from overtaking this one.
                     std::thread::sleep(PAUSE);
                     continue;
                 }
@@ -167,7 +166,7 @@ impl Runner<'_> {
         Ok(answers)
     }
 
-    /// Comes back when the broker has got to the end of what was sent: a connection's requests are taken in their order.
+    /// Waits until the broker has processed all requests sent on the connection. Relies on their being processed in order.
     fn pass(&mut self, connection: &str) -> Result<(), ScriptError> {
         const API_VERSIONS: i16 = 18;
         let api = schema::api(API_VERSIONS).ok_or_else(|| ScriptError::syntax("no ApiVersions"))?;
@@ -253,7 +252,7 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// The next answer; a connection that has none is done with.
+    /// Reads the next response, and discards the connection if there is none.
     fn receive(&mut self, name: &str) -> Result<Answer, ScriptError> {
         let connection = self.connection(name)?;
         let (correlation, api, version) = connection
@@ -274,7 +273,7 @@ impl Runner<'_> {
         if head != correlation.to_be_bytes() {
             return Err(wrong("the answer to another request"));
         }
-        // An older form of ApiVersions is how a newer one is refused.
+        // A broker rejects an unsupported ApiVersions version with a response in an older format.
         let refused = api.name == "ApiVersions"
             && body.starts_with(&ErrorCode::UnsupportedVersion.code().to_be_bytes());
         let version = if refused { 0 } else { version };

@@ -65,7 +65,7 @@ pub(super) fn recompressed(cases: &mut Cases) {
     }
 }
 
-/// Payloads that are not what the codec writes.
+/// Cases with payloads that the codec's encoder would not produce.
 pub(super) fn payloads(cases: &mut Cases) {
     let records = three().concat();
     for codec in &Compression::ALL[1..] {
@@ -130,7 +130,7 @@ pub(super) fn payloads(cases: &mut Cases) {
     }
 }
 
-/// Snappy without a frame: one literal.
+/// Unframed Snappy that consists of one literal.
 fn raw_snappy(bytes: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     varint::write_u32(&mut out, bytes.len() as u32);

@@ -5,7 +5,7 @@ use dohle::protocol::varint;
 
 use super::{Cases, Parts, batch, parts, sized};
 
-/// Second records that are wrong in their structure.
+/// Malformed variants of a batch's second record.
 fn broken_records() -> Vec<(&'static str, Vec<u8>)> {
     let body = parts(1).body();
     // attributes, timestamp delta, offset delta, key size.
@@ -136,7 +136,7 @@ pub(super) fn structures(cases: &mut Cases) {
             let records = [first.clone(), broken.clone(), last.clone()];
             cases.add(format!("{name}-{}", codec.name()), batch(codec, &records));
         }
-        // Where the batch is decoded to be compressed anew.
+        // Also cover batches that are decoded for recompression.
         let records = [first.clone(), broken.clone(), last.clone()];
         cases.with(
             &[("compression.type", "lz4")],

@@ -233,7 +233,7 @@ pub(super) fn sizes(cases: &mut Cases) {
         let bytes = batch(*codec, &[large(vec![7; 2000])]);
         cases.with(&limited, format!("large-{}", codec.name()), bytes.clone());
         cases.with(&unpacked, format!("large-{}-unpacked", codec.name()), bytes);
-        // A record is bounded, whatever the batch.
+        // The size limit applies to each record, regardless of the batch.
         for (name, max) in [("less", "99"), ("exact", "107"), ("one-less", "106")] {
             let bytes = batch(
                 *codec,
