@@ -52,7 +52,7 @@ const FETCH: (i16, i16) = (1, 12);
 const LIST_OFFSETS: (i16, i16) = (2, 8);
 const METADATA: (i16, i16) = (3, 12);
 const CREATE_TOPICS: (i16, i16) = (19, 7);
-/// A batch of the log that is read.
+/// The batch size of the log that the fetch cases read.
 const BATCH_BYTES: usize = 16 << 10;
 const BATCHES: i64 = 4_000;
 const WIDE_PARTITIONS: i32 = 10_000;
@@ -61,7 +61,7 @@ fn topic(name: &str) -> TopicName {
     StrBytes::from_string(name.to_owned()).into()
 }
 
-/// A frame without its length.
+/// Encodes a request frame without its length prefix.
 fn frame((key, version): (i16, i16), request: &impl Encodable) -> Bytes {
     let mut out = BytesMut::new();
     out.put_i16(key);
@@ -116,7 +116,7 @@ fn fetch(from: &str, offset: i64, max_bytes: i32) -> Bytes {
     )
 }
 
-/// As many users, each with a topic and with what begins like it.
+/// 10,000 ACLs, each for a different user. Half are prefixed and half are literal.
 fn acls() -> AclSet {
     let mut acls = AclSet::default();
     for number in 0..10_000 {
@@ -148,10 +148,10 @@ impl Bench {
         let mut builder = Embedded::builder();
         for (name, value) in [
             ("log.durable.acks", "false"),
-            // What is appended for as long as the benchmark runs does not stay.
+            // Limit the disk space that the append cases use.
             ("log.segment.bytes", "67108864"),
             ("log.retention.bytes", "268435456"),
-            // The records are of 1970.
+            // The records have timestamps in 1970.
             ("log.retention.ms", "-1"),
             ("log.retention.check.interval.ms", "1000"),
             ("log.segment.delete.delay.ms", "1000"),
@@ -185,7 +185,7 @@ impl Bench {
         self.embedded.broker(1).unwrap()
     }
 
-    /// Serves a frame as a connection does; how long the reply is.
+    /// Handles a frame as a connection would, and returns the size of the response.
     fn serve(&self, frame: Bytes) -> usize {
         let (header, body) = RequestHeader::parse(frame).unwrap();
         let ctx = RequestContext {
@@ -212,7 +212,7 @@ impl Bench {
     fn cases(&self) -> Vec<Case<'_>> {
         let acls = acls();
         let mut next = 0;
-        // In an order that no read-ahead foresees, and the same in each run.
+        // A fixed order that defeats read-ahead.
         let mut somewhere = move || {
             next = (next + 7_919) % BATCHES;
             next
@@ -286,7 +286,7 @@ impl Bench {
                     let mut length = [0; 4];
                     socket.read_exact(&mut length).unwrap();
                     let length = u32::from_be_bytes(length) as usize;
-                    // Whole batches: what is left is less than one.
+                    // The response has only whole batches, so it may be slightly below the limit.
                     assert!(length > (1 << 20) - 2 * BATCH_BYTES);
                     socket.read_exact(&mut into[..length]).unwrap();
                 }),
@@ -326,10 +326,10 @@ impl Bench {
     }
 }
 
-/// A name, the bytes that it moves, and the work.
+/// The name, the number of bytes processed, and the code to measure.
 type Case<'b> = (&'static str, usize, Box<dyn FnMut() + 'b>);
 
-/// What callgrind counts, by this name.
+/// Callgrind finds the code to measure by this function's name.
 #[inline(never)]
 fn measured(times: usize, work: &mut dyn FnMut()) {
     (0..times).for_each(|_| work());
@@ -339,7 +339,7 @@ fn main() {
     let bench = Bench::start();
     let words: Vec<String> = std::env::args().skip(1).collect();
     match words.iter().position(|word| word == "--times") {
-        // For callgrind: one case, so often.
+        // For callgrind: run one case the given number of times.
         Some(at) => {
             let times: usize = words[at + 1].parse().unwrap();
             let (_, _, mut work) = bench.cases().swap_remove(words[at + 2].parse().unwrap());

@@ -23,7 +23,7 @@ use dohle::types::{Offset, TimestampMs};
 const NOW: TimestampMs = TimestampMs(1_700_000_000_000);
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Half of it words, half of it noise: it shrinks to about a half.
+/// A value of half text and half random bytes, which compresses to about half its size.
 fn value(bytes: usize, seed: u64) -> Vec<u8> {
     let mut state = seed | 1;
     (0..bytes)

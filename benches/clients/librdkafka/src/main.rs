@@ -22,7 +22,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// How long nothing may happen before a run is given up.
+/// A run fails after this long without progress.
 const STUCK: Duration = Duration::from_secs(60);
 
 fn main() -> Result<()> {
@@ -128,9 +128,9 @@ fn collect_acknowledgements(producer: &BaseProducer<Acknowledged>) {
     }
 }
 
-/// From the assignment at the log's start until `records` records of `size` bytes have been handed out.
+/// Times the consumption of `records` records of `size` bytes, from the assignment at the start of the log.
 ///
-/// Takes messages from librdkafka in bulk: one call a message would make the client the bottleneck.
+/// Reads from librdkafka in bulk, because one call per record would make the client the bottleneck.
 fn consume(bootstrap: &str, topic: &str, records: u64, size: usize) -> Result<Duration> {
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", bootstrap)
@@ -181,7 +181,7 @@ fn consume(bootstrap: &str, topic: &str, records: u64, size: usize) -> Result<Du
     }
 }
 
-/// Bytes that no compression would shrink, the same every time (xorshift).
+/// Deterministic incompressible bytes (xorshift).
 fn incompressible(size: usize) -> Vec<u8> {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     std::iter::repeat_with(|| {
