@@ -25,7 +25,7 @@ pub(crate) const AUTHORIZER: &str =
     "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 const MESSAGE: &str = r#"{"value":"v"}"#;
 
-/// A source that never answers, and the request for a link to it.
+/// A source cluster that never responds, and the request that creates a link to it.
 fn silent_source() -> (TcpListener, String) {
     let source = TcpListener::bind("127.0.0.1:0").unwrap();
     let request = format!("PUT /links/l?from={}", source.local_addr().unwrap());
@@ -49,7 +49,7 @@ async fn start(options: &[&str]) -> TestNode {
     broker
 }
 
-/// The status, and all of the answer.
+/// Returns the status code and the complete response.
 pub(crate) async fn ask(broker: &Broker, request: &str, head: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(broker.http.unwrap()).await.unwrap();
     let host = match head.contains("Host:") {
@@ -114,7 +114,7 @@ async fn each_route_opens_with_the_right_that_a_client_needs() {
     let broker = start(&[&LOGINS[..], &[AUTHORIZER]].concat()).await;
     limit(&broker, "request_percentage", 900.0).await;
     let (_source, link) = silent_source();
-    // Bob gets one right after the other.
+    // Bob is granted the permissions one at a time.
     let steps: [(_, _, &[&str]); 8] = [
         (
             Describe,
@@ -194,7 +194,7 @@ async fn each_route_opens_with_the_right_that_a_client_needs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_writes_and_reads_no_faster_than_his_quotas_allow() {
     let broker = start(&LOGINS).await;
-    // Up to eleven seconds of the quota are a burst: this is a second more.
+    // The quota allows a burst of up to 11 seconds' worth. This is one second more.
     let message = format!(r#"{{"value":"{}"}}"#, "x".repeat(120_000));
     for (quota, request, body) in [
         ("producer_byte_rate", "POST /topics/t/messages", &*message),

@@ -26,7 +26,7 @@ async fn a_secret_goes_to_the_node_of_the_known_certificate_alone() {
         ("http.listen", "127.0.0.1:0"),
         ("http.tls", "true"),
         ("listener.name.http.ssl.keystore.location", &own),
-        // Who asks shows a certificate, too, where that is said of the pages.
+        // The HTTP listener also requires a client certificate.
         ("ssl.truststore.location", &format!("{other}.trusted")),
         ("listener.name.http.ssl.client.auth", "required"),
         ("http.token", "hush"),
@@ -49,13 +49,13 @@ async fn a_secret_goes_to_the_node_of_the_known_certificate_alone() {
         let shown = [ran.stdout, ran.stderr].concat();
         (ran.status.success(), String::from_utf8(shown).unwrap())
     };
-    // The node goes on with the certificate that it has, whatever the key store on disk has become.
+    // The node keeps its current certificate, even if the key store on disk changes.
     for store in [&own, &other] {
         let (is_ready, shown) = ask(&["health"], true, store);
         assert!(is_ready && shown.contains("ready"), "{shown}");
     }
     assert!(!ask(&["health"], false, &own).0, "in the clear");
-    // Its owner needs no key store that can be read.
+    // The data owner does not need a readable key store.
     let asks = "listener.name.http.ssl.client.auth=required";
     for (dir, is_owner) in [(data.as_str(), true), ("elsewhere", false)] {
         let log_dirs = format!("log.dirs={dir}");
@@ -123,7 +123,7 @@ async fn who_changes_something_owns_the_data_or_may_alter_the_cluster() {
         told.contains("not authorized to alter the cluster"),
         "{told}"
     );
-    // What lets the owner in is the owner's alone, as are all credentials.
+    // Like all credentials, the owner's token is readable only by the owner.
     let secrets = Path::new(&data).join("zab");
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(&secrets), 0o700);

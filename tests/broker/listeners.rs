@@ -54,7 +54,7 @@ async fn set(broker: &Broker, options: &[(&str, &str)]) {
     assert_eq!(outcomes, [Ok(())]);
 }
 
-/// Where clients are told to find a listener.
+/// A listener's advertised port.
 fn port(broker: &Broker, listener: &str) -> Option<u16> {
     let image = broker.node.metadata();
     let endpoint = image.broker(broker.node.id).unwrap().endpoint(listener)?;
@@ -119,7 +119,7 @@ async fn a_listener_comes_gets_another_key_and_goes_while_the_node_runs() {
     .await;
     assert!(connect(tls, &first_certificate).await.is_none());
 
-    // Clients would stay away from another server's. What counts is the key that they see, whatever has been written over it since.
+    // Clients would reject a certificate for another host. The check compares with the key in use, even if its file has been overwritten.
     let (others, _) = store(dir.path(), "others.pem", "elsewhere");
     let kept = std::fs::read(&second).unwrap();
     std::fs::copy(&others, &second).unwrap();

@@ -74,7 +74,7 @@ impl Client {
         self.0.write_all(&frame).await.unwrap();
     }
 
-    /// The next frame; `None` when the connection has ended.
+    /// The next frame, or `None` if the connection has closed.
     pub(crate) async fn next(&mut self) -> Option<Vec<u8>> {
         let read = async {
             let len = self.0.read_i32().await.ok()?;
@@ -87,7 +87,7 @@ impl Client {
             .expect("still open")
     }
 
-    /// The error code that begins the answer, behind the correlation id.
+    /// The error code that follows the response's correlation id.
     pub(crate) async fn code(&mut self) -> Option<i16> {
         let frame = self.next().await?;
         Some(i16::from_be_bytes(frame[4..6].try_into().unwrap()))
@@ -107,7 +107,7 @@ impl Client {
         self.code().await
     }
 
-    /// Whether Metadata is answered.
+    /// Whether a Metadata request gets a response.
     async fn is_in(&mut self) -> bool {
         self.send(3, 1, &0i32.to_be_bytes()).await;
         self.next().await.is_some()
@@ -137,7 +137,7 @@ async fn nothing_but_a_login_is_heard_before_one() {
     let mut client = Client::connect(&broker).await;
     assert_eq!(client.handshake(1, "PLAIN").await, Some(0));
     assert_eq!(client.token(&[0; 1000]).await, None, "it is too long");
-    // One that says nothing, and one that is slow.
+    // A client that sends nothing is disconnected.
     let mut client = Client::connect(&broker).await;
     assert_eq!(client.next().await, None);
 }
@@ -154,20 +154,20 @@ async fn who_logs_in_is_in_and_may_do_it_again_as_the_same() {
     assert_eq!(client.handshake(1, "PLAIN").await, Some(0));
     assert_eq!(client.token(b"\0a\0b").await, Some(0));
     assert!(client.is_in().await);
-    // Again, and nothing else is lost.
+    // Re-authenticating as the same user keeps the connection usable.
     assert_eq!(client.handshake(1, "PLAIN").await, Some(0));
     assert_eq!(client.token(b"\0a\0b").await, Some(0));
     assert!(client.is_in().await);
     tokio::time::sleep(Duration::from_millis(1600)).await;
     assert!(!client.is_in().await, "its login has ended");
-    // As somebody else.
+    // Re-authenticate as a different user.
     let mut client = Client::connect(&broker).await;
     client.handshake(1, "PLAIN").await;
     client.token(b"\0a\0b").await;
     client.handshake(1, "PLAIN").await;
     assert_eq!(client.token(b"\0c\0d").await, Some(58));
     assert_eq!(client.next().await, None);
-    // As a server of the cluster, whatever it might prove.
+    // Re-authenticate as a cluster node, which must fail regardless of the credentials.
     for mechanism in ["DOHLE-SERVER-KEY", "DOHLE-SERVER"] {
         let mut client = Client::connect(&broker).await;
         client.handshake(1, "PLAIN").await;
@@ -175,12 +175,12 @@ async fn who_logs_in_is_in_and_may_do_it_again_as_the_same() {
         assert_eq!(client.handshake(1, mechanism).await, Some(0));
         assert_eq!(client.token(&[0; 68]).await, None);
     }
-    // With a wrong password.
+    // Use a wrong password.
     let mut client = Client::connect(&broker).await;
     client.handshake(1, "PLAIN").await;
     assert_eq!(client.token(b"\0a\0x").await, Some(58));
     assert_eq!(client.next().await, None);
-    // As clients did before SaslAuthenticate: bare tokens.
+    // Send bare tokens, as clients did before SaslAuthenticate.
     let mut client = Client::connect(&broker).await;
     assert_eq!(client.handshake(0, "PLAIN").await, Some(0));
     client.0.write_all(b"\0\0\0\x04\0a\0b").await.unwrap();
@@ -190,7 +190,7 @@ async fn who_logs_in_is_in_and_may_do_it_again_as_the_same() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn users_of_plain_change_while_the_node_runs() {
-    // A server of keys that takes connections and does not answer holds up nobody else.
+    // A JWKS server that accepts connections but never responds must not block other clients.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let keys = format!("http://{}/keys", silent.local_addr().unwrap());
     let options = [
@@ -227,7 +227,7 @@ async fn users_of_plain_change_while_the_node_runs() {
     assert!(!logs_in(b"\0a\0b").await, "who is a user no more");
 }
 
-/// Serves the same text to everybody who asks over HTTP.
+/// Serves the same text for every HTTP request.
 async fn publish(text: String) -> String {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
@@ -279,8 +279,7 @@ async fn who_bears_a_token_of_a_believed_key_is_in() {
             part(signature.as_ref())
         )
     };
-    // The keys are asked for while it starts.
-    // The keys are asked for again soon: after 0.1 and 0.3 s.
+    // The node fetches the keys during startup, and retries after 0.1 s and 0.3 s.
     let deadline = Instant::now() + Duration::from_secs(4);
     loop {
         let mut client = Client::connect(&broker).await;
@@ -294,7 +293,7 @@ async fn who_bears_a_token_of_a_believed_key_is_in() {
     }
     let mut client = Client::connect(&broker).await;
     client.handshake(1, "OAUTHBEARER").await;
-    // What is wrong is said first, and then that it is over.
+    // The broker first sends the error details, and then fails the authentication.
     assert_eq!(client.token(token("others").as_bytes()).await, Some(0));
     assert_eq!(client.token(b"\x01").await, Some(58));
     assert_eq!(client.next().await, None);
@@ -345,7 +344,7 @@ async fn the_key_in_the_metadata_lets_in_servers_of_earlier_releases_alone() {
     for (node, key, gets_in) in [
         (2, cluster_key, true),
         (2, &[0; 32][..], false),
-        // It has a key of its own, or is none.
+        // Node 1 has its own key, and node 3 does not exist.
         (1, cluster_key, false),
         (3, cluster_key, false),
     ] {
@@ -354,7 +353,7 @@ async fn the_key_in_the_metadata_lets_in_servers_of_earlier_releases_alone() {
         let logged_in = connection.log_in(NodeId(node), key).await;
         assert_eq!(logged_in.is_ok(), gets_in, "{node}");
     }
-    // It may be a server whose metadata lacks the key of this process.
+    // The rejected client could be a node whose metadata lacks this process's key.
     assert_eq!(broker.node.own_keys.times_unheard(), 1);
     request_as_broker(&broker).await;
 }
@@ -371,7 +370,7 @@ async fn servers_of_the_cluster_get_in_where_clients_have_to_show_a_certificate(
     );
     std::fs::write(&store, key.serialize_pem() + &certificate.pem()).unwrap();
     std::fs::write(&trusted, certificate.pem()).unwrap();
-    // Where there is a login, too, the certificate need be nobody's by the rules.
+    // With SASL, the client certificate does not have to map to a user.
     for (listener, rules) in [("SSL", "DEFAULT"), ("SASL_SSL", "RULE:^CN=nobody$/x/")] {
         let (listens, small) = (format!("{listener}://127.0.0.1:0"), listener.to_lowercase());
         let asks = format!("listener.name.{small}.ssl.client.auth");

@@ -40,7 +40,7 @@ async fn connect(broker: &Broker) -> TcpStream {
     TcpStream::connect(address).await.unwrap()
 }
 
-/// Metadata of no topic: how long the client is told to wait, in milliseconds. `None` when the connection has ended.
+/// Sends a Metadata request without topics. Returns the throttle time in milliseconds, or `None` if the connection has closed.
 async fn ask(stream: &mut TcpStream) -> Option<i32> {
     let mut request = vec![0, 0, 0, 14, 0, 3, 0, 3, 0, 0, 0, 7, 0xff, 0xff];
     request.extend(0i32.to_be_bytes());
@@ -69,7 +69,7 @@ async fn who_uses_too_much_time_is_told_to_rest_and_rests() {
     assert_eq!(ask(&mut stream).await, Some(0));
 }
 
-/// A request that has no flexible header, and its answer.
+/// Sends a request with a non-flexible header, and returns the response.
 async fn call<A: Decodable>(
     stream: &mut TcpStream,
     key: i16,
@@ -116,9 +116,9 @@ async fn bytes_beyond_a_quota_are_waited_for() {
     for key in ["producer_byte_rate", "consumer_byte_rate"] {
         limit(&broker, "user", "ANONYMOUS", key, 2900.0).await;
     }
-    // 30 kB in what counts as ten seconds to eleven: a twentieth beyond 2,900 a second, at most.
+    // 30 kB over a window of 10 to 11 seconds exceeds 2,900 bytes per second by at most 5%.
     for told in [false, true] {
-        // Each with a connection of its own: who has to rest is not heard.
+        // Use a new connection for each request, because throttled connections are muted.
         let mut stream = connect(&broker).await;
         let produced: ProduceResponse = call(&mut stream, 0, 3, &produce).await;
         assert_eq!(produced.responses[0].partition_responses[0].error_code, 0);
@@ -156,7 +156,7 @@ async fn who_comes_too_often_is_turned_away_after_a_while() {
         }
         came_in += 1;
     }
-    // Ten or eleven seconds are measured, which were quiet before.
+    // The rate is measured over 10 or 11 seconds, which were idle until now.
     assert!((10..=12).contains(&came_in), "{came_in}");
 }
 
@@ -194,7 +194,7 @@ async fn brokers_are_not_held_back_by_what_clients_may_do() {
         assert_eq!(ask(&mut stream).await, Some(0));
         open.push(stream);
     }
-    // Eighteen seconds for clients.
+    // Client connections would take 18 seconds.
     assert!(began.elapsed() < Duration::from_secs(9));
     let mut client = TcpStream::connect(broker.listeners[1].address)
         .await
@@ -224,13 +224,13 @@ async fn a_listener_has_limits_of_its_own() {
     assert_eq!(few.each_ref().map(|few| few.1), [Some(0), Some(0), None]);
     let began = Instant::now();
     let mut slow = Vec::new();
-    // Ten may come at once.
+    // The quota allows a burst of ten.
     for _ in 0..13 {
         slow.push(connect(1).await);
     }
     assert!(slow.iter().all(|slow| slow.1 == Some(0)));
     assert!(began.elapsed() > Duration::from_secs(1));
-    // Whoever goes makes room.
+    // Closing a connection frees its slot.
     drop(few);
     let deadline = Instant::now() + Duration::from_secs(10);
     while connect(0).await.1.is_none() {
@@ -249,7 +249,7 @@ async fn a_host_has_a_limit_by_its_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_has_no_partitions_left_gets_no_topic_by_asking_for_it() {
-    // What a second gives may be had at once for so many seconds, and the last of it a little overdrawn.
+    // The quota allows a burst of one second's worth per window, and the last request may slightly exceed it.
     for (windows, expected) in [("11", [0, 3]), ("30", [0, 0])] {
         let options = [
             ("num.partitions", "12"),
@@ -260,7 +260,7 @@ async fn who_has_no_partitions_left_gets_no_topic_by_asking_for_it() {
     }
 }
 
-/// What it is told of the topics a and b, which it asks for one after the other.
+/// The error codes for the topics `a` and `b`, which the client requests one after the other.
 async fn topics_of_a_client_with_a_quota(options: &[(&str, &str)]) -> Vec<i16> {
     let broker = TestNode::start(options);
     let key = "controller_mutation_rate";

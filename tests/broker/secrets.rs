@@ -6,7 +6,7 @@ use dohle::config::{BROKER_OPTIONS, ConfigType};
 
 const SECRET: &str = "xyzzy-plugh";
 
-/// Everything that it says.
+/// Runs `dohle` and returns all its output.
 fn said(args: &[&str]) -> String {
     let ran = Command::new(env!("CARGO_BIN_EXE_dohle"))
         .args(args)

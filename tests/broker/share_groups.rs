@@ -17,7 +17,7 @@ use kafka_protocol::messages as k;
 
 use crate::TestNode;
 
-/// Longer than anything here takes; a test that waits so long has failed.
+/// A test fails if it waits this long.
 const DEADLINE: Duration = Duration::from_secs(30);
 const NODE: To = To::Broker(1);
 const ACCEPT: i8 = 1;
@@ -108,7 +108,7 @@ impl Queue {
         queue
     }
 
-    /// A member comes, gets the partition, and goes.
+    /// A member joins, is assigned the partition, and leaves.
     async fn begin(&self) {
         let beat = self.join().await.with_member_epoch(-1);
         assert_eq!(self.client.ask(NODE, &beat).await.unwrap().error_code, 0);
@@ -130,7 +130,7 @@ impl Queue {
         beat
     }
 
-    /// Records of these sizes.
+    /// Writes records of these sizes.
     async fn write(&self, sizes: &[usize]) {
         let producer = Producer::new(&self.client, "t", ProducerOptions::default());
         let mut producer = producer.await.unwrap();
@@ -206,7 +206,7 @@ impl Queue {
         .await;
     }
 
-    /// Of each in `dlq.t`: the size of its value, and its reason.
+    /// The value size and reason of each record in `dlq.t`.
     async fn letters(&self) -> Vec<(Option<usize>, String)> {
         let partition =
             m::fetch_request::FetchPartition::default().with_partition_max_bytes(1 << 20);
@@ -237,7 +237,7 @@ impl Queue {
     }
 }
 
-/// A session, which ends when this is dropped.
+/// A share session, which ends on drop.
 struct Member {
     client: Client,
     key: ShareKey,
@@ -245,7 +245,7 @@ struct Member {
 }
 
 impl Member {
-    /// First and last offsets, and how often they were delivered.
+    /// Returns the acquired ranges as (first offset, last offset, delivery count).
     async fn fetch(&mut self, wait: Duration) -> Vec<(i64, i64, i16)> {
         let answer = self.share_fetch(wait).await;
         let partitions = answer.responses.iter().flat_map(|topic| &topic.partitions);
@@ -316,7 +316,7 @@ async fn a_dead_letter_that_is_too_large_goes_without_its_record_and_takes_no_ot
     let queue = Queue::start(&[HAS_QUEUE, copies]).await;
     let limit = ("max.message.bytes", "5000");
     make_topic(&queue.client, "dlq.t", &[IS_QUEUE, limit]).await;
-    // The fourth is too large only with its headers, the last two only together.
+    // The fourth record is too large only with its headers. The last two are too large only together.
     queue.write(&[1, 6_000, 2, 4_990, 2_450, 2_451]).await;
     let mut member = queue.member();
     assert_eq!(member.fetch(LONG).await, [(0, 5, 1)]);
@@ -371,7 +371,7 @@ async fn what_is_read_is_counted_and_what_is_deleted_unread_is_no_lag() {
     queue.write(&[1; 3]).await;
     let mut member = queue.member();
     assert_eq!(member.fetch(LONG).await, [(0, 2, 1)]);
-    // Where the group began is stored before it gets a record.
+    // The group's start offset is stored before any record is delivered.
     let stored = queue.broker.node.share_state(&queue.key, Asked::Summary);
     assert!(matches!(stored.await, Ok(Answer::Summary(at)) if at.start_offset == 0));
     let read = r#"dohle_topic_messages_out_total{topic="t"} 3"#;
@@ -388,7 +388,7 @@ async fn what_is_read_is_counted_and_what_is_deleted_unread_is_no_lag() {
 async fn a_log_that_has_lost_its_end_loses_no_other_record() {
     let queue = Queue::start(&[]).await;
     queue.write(&[1; 5]).await;
-    // A leader with a longer log has seen all from the third on accepted.
+    // Simulate a leader with a longer log, at which all records from the third on were accepted.
     let accepted = StateBatch {
         first: 2,
         last: 9,
@@ -424,7 +424,7 @@ async fn the_client_of_the_commands_shows_a_share_group_and_sets_it_back() {
     let at = |offset| [(TopicPartition::new("t", 0), offset)].into();
     assert_eq!((group.committed, reads), (at(3), Reads::Records));
     assert!(queue.client.any_group("nobody").await.is_err());
-    // The member still holds records of the group as it was.
+    // The member still holds records from before the reset.
     queue.client.set_share_offsets("g", &at(1)).await.unwrap();
     queue.lags(4).await;
     assert_eq!(queue.member().fetch(LONG).await, [(1, 4, 1)]);
@@ -495,7 +495,7 @@ async fn a_group_that_reads_what_is_committed_gets_nothing_aborted_or_open() {
     let write = async || {
         let producer = Producer::new(&queue.client, "t", ProducerOptions::default());
         let mut producer = producer.await.unwrap();
-        // It aborts what the one before has left open.
+        // This aborts the previous producer's open transaction.
         producer.in_transactions("writer").await.unwrap();
         producer.add(&NewRecord::default()).unwrap();
         producer.flush(&mut Vec::new()).await.unwrap();
@@ -504,7 +504,7 @@ async fn a_group_that_reads_what_is_committed_gets_nothing_aborted_or_open() {
     let _aborted = write().await;
     let mut open = write().await;
     let mut member = queue.member();
-    // Markers are given out, and clients pass over them.
+    // Markers are delivered, and clients skip them.
     assert_eq!(member.fetch(LONG).await, [(1, 1, 1)]);
     assert_eq!(member.fetch(Duration::ZERO).await, []);
     open.commit().await.unwrap();

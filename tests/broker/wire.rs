@@ -24,7 +24,7 @@ use tokio::net::TcpStream;
 
 use crate::TestNode;
 
-/// Longer than anything here takes; a test that waits so long has failed.
+/// A test fails if it waits this long.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 impl TestNode {
@@ -39,7 +39,7 @@ impl TestNode {
 
 struct Client(TcpStream);
 
-/// A request frame, its length in front.
+/// A request frame with its length prefix.
 fn frame<R: Encodable>(key: i16, version: i16, correlation_id: i32, request: &R) -> BytesMut {
     let mut body = BytesMut::new();
     request.encode(&mut body, version).unwrap();
@@ -75,7 +75,7 @@ impl Client {
         self.0.write_all(bytes).await.unwrap();
     }
 
-    /// The next reply: its correlation id and what follows it.
+    /// The next response's correlation id and remaining bytes.
     async fn reply(&mut self) -> (i32, Bytes) {
         let read = async {
             let len = self.0.read_i32().await.unwrap();
@@ -90,11 +90,11 @@ impl Client {
         (i32::from_be_bytes(head[..].try_into().unwrap()), bytes)
     }
 
-    /// Whether the broker ends the connection, having said nothing more.
+    /// Whether the broker closes the connection without sending anything more.
     async fn is_closed(&mut self) -> bool {
         let mut rest = Vec::new();
         let end = tokio::time::timeout(DEADLINE, self.0.read_to_end(&mut rest));
-        // A reset is a close, too: the client's bytes were not all read.
+        // A reset counts as a close. It happens if the broker has not read all of the client's bytes.
         end.await
             .expect("still open")
             .map_or(true, |_| rest.is_empty())
@@ -196,7 +196,7 @@ async fn replies_come_in_the_order_of_their_requests() {
     let mut client = node.connect().await;
     let mut pipeline = BytesMut::new();
     for n in 0..20 {
-        // Durable appends wait for the disk; what is asked behind them does not.
+        // Durable appends wait for the disk, but the requests pipelined after them do not.
         pipeline.extend(frame(0, 8, 2 * n, &produce("t", -1, &["a", "b"])));
         pipeline.extend(frame(18, 0, 2 * n + 1, &ApiVersionsRequest::default()));
     }
@@ -208,7 +208,7 @@ async fn replies_come_in_the_order_of_their_requests() {
     }
 }
 
-/// The topic `t` with another retention time.
+/// A request that sets `retention.ms` of the topic `t`.
 fn alter(retention_ms: i32) -> IncrementalAlterConfigsRequest {
     let config = incremental_alter_configs_request::AlterableConfig::default()
         .with_name(StrBytes::from_static_str("retention.ms"))
@@ -230,7 +230,7 @@ fn describe() -> DescribeConfigsRequest {
     ])
 }
 
-/// The retention time.
+/// The `retention.ms` value in a DescribeConfigs response.
 fn described(mut body: Bytes) -> String {
     let response = DescribeConfigsResponse::decode(&mut body, 1).unwrap();
     let value = &response.results[0].configs[0].value;
@@ -243,7 +243,7 @@ async fn changes_that_overlap_are_made_in_order_and_seen_by_what_is_asked_behind
     create(&node, "t").await;
     let mut client = node.connect().await;
     let mut pipeline = BytesMut::new();
-    // More than may overlap at once.
+    // Send more requests than may be in progress at once.
     for n in 0..400 {
         pipeline.extend(match n % 100 {
             99 => frame(32, 1, n, &describe()),
@@ -263,7 +263,7 @@ async fn changes_that_overlap_are_made_in_order_and_seen_by_what_is_asked_behind
     }
 }
 
-/// The group `g` has read the first partition of `t` so far.
+/// A request that commits an offset for the group `g` in the first partition of `t`.
 fn commit(offset: i64) -> OffsetCommitRequest {
     let partition = offset_commit_request::OffsetCommitRequestPartition::default()
         .with_committed_offset(offset)
@@ -284,7 +284,7 @@ fn committed(mut body: Bytes) -> i16 {
     response.topics[0].partitions[0].error_code
 }
 
-/// Until the group's coordinator has loaded what there is.
+/// Waits until the group's coordinator has loaded.
 async fn coordinate(client: &mut Client) {
     let find = FindCoordinatorRequest::default().with_key(StrBytes::from_static_str("g"));
     let serves = async {
@@ -399,7 +399,7 @@ async fn produce_without_replies(node: &TestNode, count: i32) -> Client {
     client
 }
 
-/// Each fetch would wait longer than the test does.
+/// Each fetch has a maximum wait that is longer than the test's deadline.
 async fn read_batches(node: &TestNode, count: i64) {
     let mut reader = node.connect().await;
     let mut records = 0;
@@ -436,7 +436,7 @@ async fn a_version_from_the_future_is_answered_in_the_oldest_form() {
     let response = ApiVersionsResponse::decode(&mut body, 0).unwrap();
     assert_eq!((id, response.error_code), (5, 35));
     assert_eq!(response.api_keys[0].api_key, 18);
-    // The connection goes on.
+    // The connection stays usable.
     client.send(&frame(18, 4, 6, &software())).await;
     let (id, mut body) = client.reply().await;
     let response = ApiVersionsResponse::decode(&mut body, 4).unwrap();
@@ -462,7 +462,7 @@ async fn bytes_that_are_no_requests_end_their_connection_after_the_replies_befor
     let node = TestNode::start(&[("socket.request.max.bytes", "1000000")]);
     create(&node, "t").await;
     let mut whole = frame(3, 4, 1, &metadata("t")).to_vec();
-    // A count of two thousand million topics.
+    // Set the topic count to about two billion.
     whole[14..18].copy_from_slice(&i32::MAX.to_be_bytes());
     let cases: Vec<(&str, Vec<u8>)> = vec![
         ("a negative length", (-1i32).to_be_bytes().to_vec()),
@@ -497,7 +497,7 @@ async fn bytes_that_are_no_requests_end_their_connection_after_the_replies_befor
         let mut client = node.connect().await;
         client.send(&bytes).await;
         assert!(client.is_closed().await, "{what}");
-        // Behind a request that waits for the disk.
+        // Repeat this behind a request that waits for the disk.
         let mut client = node.connect().await;
         let mut pipeline = frame(0, 8, 7, &produce("t", -1, &["x"]));
         pipeline.extend(bytes);
@@ -514,7 +514,7 @@ async fn bytes_that_are_no_requests_end_their_connection_after_the_replies_befor
         "dohle_connections_closed_total{reason=\"header\"} 6",
         "dohle_connections_closed_total{reason=\"request\"} 8",
     ] {
-        // Counted by the connection's task after the client has seen its end.
+        // The connection's task updates the metric after the client has seen the close.
         let counted = async {
             while !node.node.metrics.render().contains(line) {
                 tokio::task::yield_now().await;
@@ -532,7 +532,7 @@ async fn a_client_that_has_left_is_not_waited_for_because_of_bytes_that_are_no_r
     let mut client = node.connect().await;
     let hello = frame(18, 0, 1, &ApiVersionsRequest::default());
     client.send(&hello).await;
-    // From here on it is counted.
+    // After the first response, the connection is counted.
     client.reply().await;
     let mut pipeline = frame(1, 11, 2, &fetch("t", 0, i32::MAX));
     pipeline.extend((-1i32).to_be_bytes());
@@ -571,7 +571,7 @@ async fn connections_beyond_the_limit_are_refused_and_the_place_is_given_back() 
     first.reply().await;
     assert!(node.connect().await.is_closed().await);
     drop(first);
-    // The first one's end is noticed by its own task: the next try may still come too early.
+    // Retry, because the first connection's task may not have noticed the close yet.
     let served = async {
         loop {
             let mut next = node.connect().await;
@@ -586,7 +586,7 @@ async fn connections_beyond_the_limit_are_refused_and_the_place_is_given_back() 
         .expect("no place was given back");
 }
 
-/// By one socket; an IPv4 client is counted as what it is.
+/// One socket serves both IP versions, and an IPv4 client is counted under its IPv4 address.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_host_is_every_address_of_both_kinds() {
     let limits = ("max.connections.per.ip.overrides", "127.0.0.1:1");
@@ -628,7 +628,7 @@ async fn a_shutdown_answers_what_is_due_first() {
         .unwrap();
 }
 
-/// What only waits for something to happen is given up, and says where to look: a container is killed after 10 s.
+/// A shutdown aborts requests that only wait, with errors that redirect the client. A container is killed after 10 s.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shutdown_does_not_wait_for_who_only_waits() {
     const NOT_COORDINATOR: i16 = 16;
@@ -654,11 +654,11 @@ async fn a_shutdown_does_not_wait_for_who_only_waits() {
         .with_protocols(vec![protocol]);
     member.send(&frame(11, 1, 2, &join)).await;
     reader.send(&frame(1, 11, 4, &fetch("t", 1, 60_000))).await;
-    // By the time that others have had their answers, these wait.
+    // Once these other requests have completed, the earlier ones are waiting.
     for _ in 0..20 {
         create(&node, "t").await;
     }
-    // It asks for megabytes of replies, and reads none.
+    // This client requests megabytes of responses and reads none.
     for id in 0..30 {
         idle.send(&frame(1, 11, id, &fetch("t", 0, 0))).await;
     }
