@@ -38,13 +38,13 @@ impl ApacheKafka {
         self.dir.join("data")
     }
 
-    /// Stops it in good order, and says where its data are.
+    /// Stops Kafka cleanly and returns its data directory.
     pub fn stop(&mut self) -> Result<PathBuf> {
         self.server.as_mut().context("it has ended")?.stop()?;
         Ok(self.data_dir())
     }
 
-    /// Ends it and starts it again, where it was.
+    /// Restarts Kafka with the same address and data.
     pub fn restart(&mut self) -> Result<()> {
         let jars = tools::jars()?;
         let server = self.server.as_mut().context("it has ended")?;

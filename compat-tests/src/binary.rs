@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 
 use crate::paths;
 
-/// The path of the binary; `DOHLE_BIN` names another one.
+/// The path of the binary. `DOHLE_BIN` overrides it.
 pub fn dohle() -> Result<PathBuf> {
     static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     if let Some(path) = std::env::var_os("DOHLE_BIN") {
@@ -20,7 +20,7 @@ pub fn dohle() -> Result<PathBuf> {
         .map_err(|error| anyhow!(error))
 }
 
-/// `cargo test` does not build another package's binary, so ask Cargo, who knows best whether it is stale.
+/// Runs Cargo, because `cargo test` does not build another package's binary.
 fn build() -> Result<PathBuf> {
     let profile_dir = paths::profile_dir();
     let profile = profile_dir
@@ -39,7 +39,7 @@ fn build() -> Result<PathBuf> {
     if profile != "debug" {
         cargo.args(["--profile", profile]);
     }
-    // What the outer Cargo set for this test would make build scripts run again.
+    // Environment variables from the outer Cargo would cause build scripts to run again.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         let inherited = text.starts_with("CARGO_PKG_")

@@ -9,18 +9,18 @@ use anyhow::{Context as _, Result, anyhow};
 use crate::driver::Driver;
 use crate::{paths, prepare};
 
-/// Something that not every client knows; a scenario that needs it is listed for those that do.
+/// A feature that only some clients support. Scenarios that need it run only with those clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
     /// A header without a value.
     NullHeaderValues,
-    /// IncrementalAlterConfigs; without it the old AlterConfigs.
+    /// IncrementalAlterConfigs. Other clients use the legacy AlterConfigs.
     IncrementalConfigs,
-    /// ListOffsets by the greatest timestamp.
+    /// ListOffsets for the maximum timestamp.
     MaxTimestamp,
-    /// What a described group's members own.
+    /// Group descriptions include the members' assignments.
     MemberAssignments,
-    /// Groups that the broker assigns (KIP-848).
+    /// The consumer group protocol (KIP-848).
     ConsumerProtocol,
     /// Transactional producers.
     Transactions,
@@ -37,12 +37,12 @@ use Feature::{
 
 pub struct Client {
     pub name: &'static str,
-    /// The compressions that it writes and reads.
+    /// The compression codecs that the client can write and read.
     pub codecs: &'static [&'static str],
     pub features: &'static [Feature],
     /// Programs that must be installed.
     pub needs: &'static [&'static str],
-    /// Prepares the driver and gives the command that starts it, short of the broker's address.
+    /// Builds the driver and returns its command line, without the broker's address.
     command: fn() -> Result<Command>,
     driver: Mutex<Option<Driver>>,
 }
@@ -156,8 +156,8 @@ pub static CLIENTS: [Client; 8] = [
     ),
 ];
 
-/// Confluent's client for Node, which is librdkafka once more: its driver knows groups alone. It is compiled for minutes where there is none for the
-/// machine.
+/// Confluent's Node.js client, which wraps librdkafka. Its driver supports only groups. Without a prebuilt binary for the machine, it takes
+/// minutes to compile.
 pub static NODE_CONFLUENT: Client = Client::new(
     "node-confluent",
     ALL,
@@ -166,7 +166,7 @@ pub static NODE_CONFLUENT: Client = Client::new(
     || node("node-confluent", Some("@confluentinc/kafka-javascript")),
 );
 
-/// Where Cargo put the librdkafka driver; only the test target is told.
+/// The path of the librdkafka driver. Cargo provides it only to the test target.
 pub static RDKAFKA_DRIVER: OnceLock<PathBuf> = OnceLock::new();
 
 fn rdkafka() -> Result<Command> {
@@ -220,7 +220,7 @@ impl Client {
         self.features.contains(&feature)
     }
 
-    /// What is missing on this machine, if anything.
+    /// The first required program that is not installed.
     pub fn missing(&self) -> Option<&'static str> {
         self.needs
             .iter()
@@ -228,7 +228,7 @@ impl Client {
             .copied()
     }
 
-    /// The client's driver, for as long as the guard is held; started at first use, and anew after it broke.
+    /// Locks the client's shared driver. The driver starts on first use, and restarts after a failure.
     pub fn driver(&self, address: &str) -> Result<DriverGuard<'_>> {
         let mut slot = self
             .driver
@@ -241,21 +241,21 @@ impl Client {
         Ok(DriverGuard(slot))
     }
 
-    /// A driver of its own, for a broker of its own.
+    /// Starts a separate driver, for a test that has its own broker.
     pub fn new_driver(&self, name: &str, address: &str) -> Result<Driver> {
         let mut command = (self.command)()?;
         command.arg(address);
         Driver::start(name, command)
     }
 
-    /// The same, logged in: mechanism, user, password, and the file of the authority to believe.
+    /// Starts a separate driver that authenticates. `login` has the mechanism, user, password and CA certificate file.
     pub fn new_driver_as(&self, name: &str, address: &str, login: &str) -> Result<Driver> {
         let mut command = (self.command)()?;
         command.arg(address).env("DOHLE_COMPAT_LOGIN", login);
         Driver::start(name, command)
     }
 
-    /// Ends the driver.
+    /// Stops the driver.
     pub fn close(&self) {
         if let Ok(mut slot) = self.driver.lock() {
             *slot = None;

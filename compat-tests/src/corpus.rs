@@ -22,7 +22,7 @@ use crate::{paths, tools, wait};
 const LEAST: usize = 1_000_000;
 const PARTITIONS: usize = 6;
 
-/// Where text lies on a Debian machine: read in this order until there is enough of it.
+/// Sources of text on a Debian machine. They are read in order until the corpus is large enough.
 const SOURCES: [&str; 10] = [
     "/usr/share/common-licenses",
     "/var/lib/dpkg/status",
@@ -36,10 +36,10 @@ const SOURCES: [&str; 10] = [
     "/usr/lib/python3.11",
 ];
 
-/// The lines of real files, each with the file that it is from.
+/// Lines of real text files, each with its source file.
 pub struct Corpus {
     files: Vec<String>,
-    /// The index of its file, and the line.
+    /// The index into `files`, and the line.
     lines: Vec<(usize, String)>,
 }
 
@@ -90,7 +90,7 @@ impl Corpus {
         }
     }
 
-    /// Takes every line of a text; what is not UTF-8 is no text. A line ends where Java's `readLine` ends it.
+    /// Adds every line of a file, unless it is not UTF-8. Lines are split as by Java's `readLine`.
     fn add_text(&mut self, name: &str, bytes: &[u8]) {
         let Ok(text) = std::str::from_utf8(bytes) else {
             return;
@@ -121,7 +121,7 @@ impl Corpus {
     }
 }
 
-/// The partition that Kafka's producer gives to a key.
+/// The partition that Kafka's default partitioner chooses for a key.
 fn partition_of(key: &[u8]) -> usize {
     (murmur2(key) & 0x7fff_ffff) as usize % PARTITIONS
 }
@@ -153,7 +153,7 @@ struct Read {
     value: Box<[u8]>,
 }
 
-/// What the three members were given, by partition, as it came.
+/// The records that the three members received, by partition and in order of arrival.
 struct Shared {
     partitions: [Mutex<Vec<Read>>; PARTITIONS],
     count: AtomicUsize,
@@ -199,7 +199,7 @@ pub fn scenario(address: &str) -> Result<()> {
     ];
     tools::ok(tools::TOPICS, &create, "")?;
 
-    // The members first: once they own two partitions each, nothing moves and every record comes once.
+    // Start the members first. Once each owns two partitions, there are no more rebalances and every record is delivered once.
     let members = (0..3)
         .map(|_| member(address, &group, &topic))
         .collect::<Result<Vec<_>>>()?;
@@ -228,7 +228,7 @@ pub fn scenario(address: &str) -> Result<()> {
         .into_iter()
         .map(|consumer| {
             let shared = Arc::clone(&shared);
-            // No member leaves before all have committed: the others would lose what they own.
+            // Keep each member open until all have committed. Otherwise a rebalance would revoke the others' partitions.
             thread::spawn(move || (follow(&consumer, &shared), consumer))
         })
         .collect();
@@ -248,7 +248,7 @@ pub fn scenario(address: &str) -> Result<()> {
     });
     shared.stop.store(true, Ordering::Relaxed);
     let followed: Vec<_> = threads.into_iter().map(thread::JoinHandle::join).collect();
-    // What went wrong first is said first: a member that was given nothing has nothing to commit either.
+    // Report the root cause first: a member that received nothing also fails to commit.
     arrived?;
     for member in &followed {
         let Ok((followed, _)) = member else {
@@ -272,7 +272,7 @@ fn produce(address: &str, topic: &str, input: &Path) -> Result<()> {
         "parse.key=true",
         "--reader-property",
         "key.separator=\t",
-        // This tool gives up after four times 1.5 s, a disk that is busy with other things' files need not have failed then.
+        // By default this tool fails after four attempts of 1.5 s, which is too short for a disk that other processes keep busy.
         "--request-timeout-ms",
         "30000",
     ];
@@ -287,7 +287,7 @@ fn produce(address: &str, topic: &str, input: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Keeps everything that comes until told to stop, then commits.
+/// Collects records until `stop` is set, then commits.
 fn follow(consumer: &BaseConsumer, shared: &Shared) -> Result<()> {
     while !shared.stop.load(Ordering::Relaxed) {
         let Some(message) = consumer.poll(Duration::from_millis(100)) else {
@@ -320,7 +320,7 @@ fn follow(consumer: &BaseConsumer, shared: &Shared) -> Result<()> {
     Ok(consumer.commit(&offsets, CommitMode::Sync)?)
 }
 
-/// Every partition holds its keys' lines, all of them, in the order in which they were written.
+/// Checks that each partition has all the lines of its keys, in the order written.
 fn compare(corpus: &Corpus, shared: &Shared) -> Result<()> {
     let mut wanted: [Vec<&(usize, String)>; PARTITIONS] = Default::default();
     let of_file: Vec<_> = corpus

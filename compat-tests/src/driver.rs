@@ -15,10 +15,10 @@ use serde_json::{Value, json};
 
 use crate::paths;
 
-/// The longest that one operation may take.
+/// The timeout of one operation.
 const LONGEST: Duration = Duration::from_secs(120);
 
-/// A line-by-line process: requests in, answers out, everything it says besides into a log file.
+/// A child process that reads requests and writes responses, one per line. Its other output goes to a log file.
 pub struct LineProcess {
     child: Child,
     stdin: Option<ChildStdin>,
@@ -56,7 +56,7 @@ impl LineProcess {
         })
     }
 
-    /// Sends one request and waits for its answer. After an error the process must be started anew.
+    /// Sends one request and waits for the response. After an error, the process must be restarted.
     pub fn ask(&mut self, request: &Value) -> Result<String> {
         self.exchange(request).map_err(|error| {
             self.broken = true;
@@ -86,7 +86,7 @@ impl LineProcess {
 
 impl Drop for LineProcess {
     fn drop(&mut self) {
-        // The end of its input asks it to stop; a driver that does not is ended.
+        // Closing stdin asks the driver to exit. It is killed if it does not.
         self.stdin = None;
         for _ in 0..100 {
             if self.broken || !matches!(self.child.try_wait(), Ok(None)) {
@@ -126,12 +126,12 @@ impl Driver {
         self.process.is_broken()
     }
 
-    /// Ends the process wherever it is.
+    /// Kills the process immediately.
     pub fn kill(mut self) {
         self.process.broken = true;
     }
 
-    /// Performs `op`; what the client reported as an error is an error here.
+    /// Performs `op`, and fails if the client reports an error.
     pub fn call(&mut self, op: &str, mut arguments: Value) -> Result<Value> {
         let fields = arguments
             .as_object_mut()
@@ -151,7 +151,7 @@ impl Driver {
         }
     }
 
-    /// One field of what `op` answers.
+    /// Performs `op` and returns one field of the response.
     pub fn get<T: DeserializeOwned>(
         &mut self,
         op: &str,

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::driver::LineProcess;
 use crate::prepare;
 
-/// The broker whose log code it is.
+/// The Kafka version whose log code is used.
 const VERSION: &str = "4.4.0";
 
 /// How a log is opened.
@@ -35,7 +35,7 @@ pub struct KafkaLog {
 }
 
 impl KafkaLog {
-    /// Every log has these topic options.
+    /// `configs` has the topic configs for every log.
     pub fn start(configs: Value) -> Result<Self> {
         let prepared = prepare::java("kafka-log", "kafka-log", VERSION)?;
         let mut command = prepare::jvm(&prepared, "192m");
@@ -46,7 +46,7 @@ impl KafkaLog {
         })
     }
 
-    /// Makes a log. Not closed it is left as a broker that was killed leaves it.
+    /// Writes a log. Unless it is closed, it is left as after a broker crash.
     pub fn write(
         &mut self,
         dir: &Path,
@@ -57,7 +57,7 @@ impl KafkaLog {
         self.ask(json!({"op": "write", "dir": dir, "seed": seed, "steps": steps, "close": close}))
     }
 
-    /// Opens a log, closes it clean, and says what was in it.
+    /// Opens a log, closes it cleanly, and returns a description of its contents.
     pub fn open(&mut self, dir: &Path, opening: Opening) -> Result<Vec<String>> {
         let Opening {
             clean,

@@ -17,11 +17,11 @@ use crate::broker::{FAILED, answers, free_port};
 use crate::ensemble::log_tail;
 use crate::{paths, prepare, wait};
 
-/// A JVM on a busy machine.
+/// Long enough for a JVM on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(300);
 const OPTIONS: &str = "kafka.properties";
 
-/// Everybody may do everything, and ACLs are kept all the same.
+/// Clients are super users, but ACLs are still stored.
 const COMMON: &str = "super.users=User:ANONYMOUS\ninter.broker.listener.name=PLAINTEXT\n\
     listener.security.protocol.map=PLAINTEXT:PLAINTEXT,LINK:PLAINTEXT,CONTROLLER:PLAINTEXT\n\
     group.initial.rebalance.delay.ms=0\nlog.cleaner.backoff.ms=300\nlog.cleaner.dedupe.buffer.size=4000000\n\
@@ -41,7 +41,7 @@ pub struct KafkaRelease {
 
 pub struct KafkaNode {
     pub address: String,
-    /// Of a second listener: its port, and the one that it names to clients. Whoever relays between them can cut a link.
+    /// The bound port and the advertised port of a second listener. A proxy between the two can interrupt a cluster link.
     pub link_ports: (u16, u16),
     controller: u16,
     dir: PathBuf,
@@ -143,7 +143,7 @@ impl KafkaRelease {
         )
     }
 
-    /// Starts all nodes with what they have.
+    /// Starts all nodes with their existing data.
     pub fn launch(&mut self) -> Result<()> {
         for node in &mut self.nodes {
             let mut command = java(&self.jars, &node.dir, "kafka.Kafka")?;
@@ -159,7 +159,7 @@ impl KafkaRelease {
         Ok(())
     }
 
-    /// Stops all nodes at once, in good order, and says where their data are.
+    /// Stops all nodes cleanly at the same time, and returns their data directories.
     pub fn stop(&mut self) -> Result<Vec<PathBuf>> {
         for process in self.nodes.iter().filter_map(|node| node.process.as_ref()) {
             kill_process(Pid::from_child(process), Signal::TERM)?;
@@ -180,7 +180,7 @@ impl KafkaRelease {
     }
 }
 
-/// What it says goes to `log` in its directory.
+/// The process writes its output to the file `log` in `dir`.
 fn java(jars: &Path, dir: &Path, class: &str) -> Result<Command> {
     let mut log = File::options();
     let log = log.create(true).append(true).open(dir.join("log"))?;

@@ -12,17 +12,17 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::wait;
 use crate::wire::{Blob, Incoming};
 
-/// Partition, offset, timestamp, lengths of key and value, then both and the headers, so that any bytes can be read.
+/// Prints the lengths of the key and value before their contents, so that arbitrary bytes can be parsed.
 const FORMAT: &str = "%p %o %T %K %S %k%s%h\\n";
 
-/// With the librdkafka that it was made for: a test run by cargo has that of the `rdkafka` crate in its library path.
+/// Runs kcat with the system's librdkafka. Cargo puts the `rdkafka` crate's build of it on a test's library path.
 fn command() -> Command {
     let mut command = Command::new("kcat");
     command.env_remove("LD_LIBRARY_PATH");
     command
 }
 
-/// Runs kcat to its end with something on its standard input, and gives what it prints.
+/// Runs kcat with the given standard input, and returns its output.
 pub fn run(address: &str, args: &[&str], stdin: &[u8]) -> Result<Vec<u8>> {
     let mut child = command()
         .args(["-b", address])
@@ -45,7 +45,7 @@ pub fn run(address: &str, args: &[&str], stdin: &[u8]) -> Result<Vec<u8>> {
     Ok(output.stdout)
 }
 
-/// Reads a partition from `offset` (in kcat's own words) to its end.
+/// Reads a partition from `offset` (in kcat's syntax) to its end.
 pub fn read(address: &str, topic: &str, partition: i32, offset: &str) -> Result<Vec<Incoming>> {
     let partition = partition.to_string();
     let out = run(
@@ -110,7 +110,7 @@ fn header(text: &str) -> (String, Option<Blob>) {
 
 #[derive(Default)]
 pub struct Seen {
-    /// Partition, offset and value, as they came.
+    /// Partition, offset and value, in order of arrival.
     pub records: Vec<(i32, i64, String)>,
     pub owned: BTreeSet<i32>,
 }
@@ -166,7 +166,7 @@ impl Member {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends it as a person would; it commits what it printed.
+    /// Stops kcat with a signal, so that it commits the records that it printed.
     pub fn close(mut self) -> Result<()> {
         let pid = Pid::from_raw(i32::try_from(self.child.id())?).context("no such process")?;
         kill_process(pid, Signal::INT)?;

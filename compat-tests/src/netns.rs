@@ -29,12 +29,12 @@ const PREFIX: &str = "dohle";
 const KAFKA: u16 = 9092;
 const ENSEMBLE: u16 = 9192;
 const HTTP: u16 = 9292;
-/// Of the clients' own port.
+/// The host number of the clients' address.
 const CLIENTS: u16 = 254;
-/// Subnets of 256 addresses in 198.18.0.0/15.
+/// The number of /24 subnets in 198.18.0.0/15.
 const SUBNETS: u32 = 512;
 
-/// Why no such network can be made here.
+/// The reason why this machine cannot create such a network, if any.
 pub fn forbidden() -> Option<String> {
     static TRIED: OnceLock<Option<String>> = OnceLock::new();
     let tried = TRIED.get_or_init(|| {
@@ -47,7 +47,7 @@ pub fn forbidden() -> Option<String> {
 
 /// A namespace for each node, and the switch between them.
 pub struct Network {
-    /// Ends first: the devices go with it.
+    /// Dropped first, which also removes the devices.
     pub switch: Switch,
     namespaces: Vec<Namespace>,
     subnet: u32,
@@ -56,13 +56,13 @@ pub struct Network {
 impl Network {
     pub fn new(nodes: u16, seed: u64) -> Result<Self> {
         ensure!(nodes < CLIENTS, "too many nodes");
-        // Else two that are made at a time could choose one subnet.
+        // Prevents two concurrent calls from choosing the same subnet.
         static MAKING: Mutex<()> = Mutex::new(());
         let _alone = MAKING.lock().unwrap_or_else(PoisonError::into_inner);
         remove_stale()?;
         let unique = paths::unique(PREFIX);
         let subnet = free_subnet()?;
-        // At most fifteen letters.
+        // Interface names are limited to 15 characters.
         let short = unique.trim_start_matches(PREFIX).replace('-', "d");
         let tap = |port: u16| -> Result<(String, Tap)> {
             let name = format!("{short}p{port}");
@@ -95,7 +95,7 @@ impl Network {
         address(self.subnet, port)
     }
 
-    /// A program in a node's namespace. `ip` becomes the program: the process that is started is the one that is signalled.
+    /// Returns a command that runs `program` in a node's namespace. `ip` execs the program, so signals to the child reach it.
     pub fn command(&self, node: u16, program: impl AsRef<OsStr>) -> Command {
         let namespace = self.namespaces.get(usize::from(node).wrapping_sub(1));
         let name = namespace.map_or("", |namespace| &namespace.0);
@@ -104,7 +104,7 @@ impl Network {
         command
     }
 
-    /// Ends whatever runs on the nodes.
+    /// Kills all processes on the nodes.
     pub fn end_all(&self) {
         for namespace in &self.namespaces {
             end_all(&namespace.0);
@@ -117,7 +117,7 @@ fn address(subnet: u32, port: u16) -> String {
     format!("198.{}.{}.{host}", 18 + subnet / 256, subnet % 256)
 }
 
-/// What `ip` is told for a port's interface to come up with its address, and to know its neighbours.
+/// The `ip` commands that bring up a port's interface, with its address and neighbor entries.
 fn interface_up(name: &str, subnet: u32, port: u16, nodes: u16) -> Vec<String> {
     let hardware = |port: u16| {
         let bytes = hardware_address(port.into()).map(|byte| format!("{byte:02x}"));
@@ -171,7 +171,7 @@ fn ip_batch(namespace: Option<&str>, lines: &[String]) -> Result<()> {
     said("ip -batch", child.wait_with_output()?).map(drop)
 }
 
-/// One that no interface of this machine has an address in.
+/// Finds a subnet that no local interface uses.
 fn free_subnet() -> Result<u32> {
     let taken = ip(&["-4", "-oneline", "address", "show"])?;
     let first = std::process::id();
@@ -190,9 +190,9 @@ impl Namespace {
     }
 }
 
-/// Kills what runs in a namespace.
+/// Kills all processes in a namespace.
 fn end_all(name: &str) {
-    // Somebody else may be at it, too.
+    // Ignore errors, because another test may be cleaning up the same namespace.
     for pid in ip(&["netns", "pids", name]).unwrap_or_default().lines() {
         if let Some(pid) = pid.trim().parse().ok().and_then(Pid::from_raw) {
             let _ = kill_process(pid, Signal::KILL);
@@ -208,7 +208,7 @@ impl Drop for Namespace {
     }
 }
 
-/// Namespaces whose maker has ended, and what it left running in them.
+/// Removes namespaces whose creator has exited, and kills the processes in them.
 fn remove_stale() -> Result<()> {
     for line in ip(&["netns", "list"])?.lines() {
         let name = line.split_whitespace().next().unwrap_or_default();
@@ -237,7 +237,7 @@ pub struct NetworkCluster {
 }
 
 impl NetworkCluster {
-    /// Comes back when every node has been started; none may be ready yet.
+    /// Starts all nodes, without waiting until they are ready.
     pub fn start(nodes: u16, set: &[&str], seed: u64) -> Result<Self> {
         let dir = paths::work_dir().join("run").join(paths::unique("network"));
         let network = Network::new(nodes, seed)?;

@@ -21,7 +21,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::kafka_log::Opening;
 
-/// As the Java side has it.
+/// The same fixed time as in the Java driver.
 const NOW: i64 = 1_700_000_000_000;
 const TIMES: [i64; 6] = [
     -3,
@@ -58,7 +58,7 @@ impl OurLog {
         Ok(open(Arc::new(RealStorage), dir, opened, &|_| {})?)
     }
 
-    /// Opens a log, closes it clean, and says what was in it.
+    /// Opens a log, closes it cleanly, and returns a description of its contents.
     pub fn open(&self, dir: &Path, opening: Opening) -> Result<Vec<String>> {
         let mut log = self.load(dir, opening)?;
         let lines = describe(&mut log, dir)?;
@@ -66,7 +66,7 @@ impl OurLog {
         Ok(lines)
     }
 
-    /// Makes a log of all kinds of batches. Not closed it is left as a broker that was killed leaves it.
+    /// Writes a log with all kinds of batches. Unless `closed` is set, it is left as after a broker crash.
     pub fn write(&self, dir: &Path, seed: u64, steps: usize, closed: bool) -> Result<Vec<String>> {
         fs::create_dir_all(dir)?;
         let new = Opening {
@@ -83,7 +83,7 @@ impl OurLog {
                 1 => log.roll()?,
                 2 => flush(&mut log)?,
                 3 => {
-                    // A new leader cuts some of it off, and leads under another epoch.
+                    // Simulate a leader change: truncate the tail and start a new epoch.
                     let keep = log.log_end_offset().0 - random.random_range(0..12);
                     log.truncate_to(Offset(keep.max(0)))?;
                     epoch += 1;
@@ -118,14 +118,14 @@ impl OurLog {
         if closed {
             close(&mut log)?;
         } else {
-            // Small files, too, are as the last flush has left them.
+            // A flush also brings the log's small files up to date.
             flush(&mut log)?;
         }
         Ok(lines)
     }
 }
 
-/// Mostly later and later.
+/// Timestamps mostly increase.
 fn timestamp(random: &mut StdRng, step: usize) -> TimestampMs {
     TimestampMs(NOW - 1_000_000 + step as i64 * 1000 + random.random_range(0..3000))
 }
@@ -176,7 +176,7 @@ fn close(log: &mut PartitionLog) -> Result<()> {
     Ok(log.close_clean()?)
 }
 
-/// The files of a directory with an ending, by name.
+/// The files in `dir` with the given suffix, sorted by name.
 pub fn files(dir: &Path, ending: &str) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -189,7 +189,7 @@ pub fn files(dir: &Path, ending: &str) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Everything is replicated.
+/// Describes the log, after advancing its high watermark to the log end.
 fn describe(log: &mut PartitionLog, dir: &Path) -> Result<Vec<String>> {
     let end = log.log_end_offset();
     log.on_high_watermark_updated(end);

@@ -10,7 +10,7 @@ pub fn client_source(name: &str) -> PathBuf {
         .join(name)
 }
 
-/// The directory of the running profile: a program is in it, a test executable in its `deps`.
+/// The current Cargo profile's directory. It contains the binaries, and test executables are in its `deps`.
 pub fn profile_dir() -> PathBuf {
     let exe = std::env::current_exe().unwrap_or_default();
     let dir = exe.parent().unwrap_or(Path::new("target/debug"));
@@ -20,13 +20,13 @@ pub fn profile_dir() -> PathBuf {
     }
 }
 
-/// Everything that this suite fetches, builds and leaves behind: `target/compat`.
+/// `target/compat`, which holds the suite's downloads, builds and test data.
 pub fn work_dir() -> PathBuf {
     let profile = profile_dir();
     profile.parent().unwrap_or(&profile).join("compat")
 }
 
-/// A topic or group name that nothing else uses, also where the broker outlives this run.
+/// A topic or group name that is unique, even on a broker that outlives this run.
 pub fn unique(what: &str) -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     format!(

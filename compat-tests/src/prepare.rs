@@ -17,13 +17,13 @@ use crate::paths;
 const COPY_DEPENDENCIES: &str =
     "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies";
 
-/// Whether a program is to be found on the path.
+/// Whether a program is on `PATH`.
 pub fn installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
 }
 
-/// Runs `build` on `target/compat/<name>`, unless it was already run for these very sources.
+/// Runs `build` in `target/compat/<name>`, unless it has already run for the same sources.
 fn once(
     name: &str,
     source: &Path,
@@ -32,7 +32,7 @@ fn once(
 ) -> Result<PathBuf> {
     let dir = paths::work_dir().join(name);
     fs::create_dir_all(&dir)?;
-    // Two test runs at a time must not fetch into one directory.
+    // Concurrent test runs must not download into the same directory.
     let lock = File::create(paths::work_dir().join(format!("{name}.lock")))?;
     lock.lock()?;
     let mut hasher = DefaultHasher::new();
@@ -75,11 +75,11 @@ fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// A Java project: its jars in `lib`, its classes and resources in `classes`. One may be of jars alone.
+/// Builds a Java project, with its jars in `lib` and its classes and resources in `classes`. A project may consist only of jars.
 pub fn java(name: &str, project: &str, kafka_version: &str) -> Result<PathBuf> {
     let source = paths::client_source(project);
     once(name, &source, kafka_version, |dir| {
-        // Maven's local repository does not like two at a time.
+        // Maven's local repository is not safe for concurrent use.
         static MAVEN: Mutex<()> = Mutex::new(());
         let one = MAVEN.lock();
         run(Command::new("mvn")
@@ -116,7 +116,7 @@ pub fn java(name: &str, project: &str, kafka_version: &str) -> Result<PathBuf> {
     })
 }
 
-/// A JVM on a prepared Java project: small, and quick to start.
+/// The JVM command for a prepared Java project, tuned for low memory use and fast startup.
 pub fn jvm(dir: &Path, heap: &str) -> Command {
     let mut command = Command::new("java");
     command
@@ -136,7 +136,7 @@ pub fn jvm(dir: &Path, heap: &str) -> Command {
     command
 }
 
-/// A virtual environment with one requirements file; gives its interpreter.
+/// Creates a virtual environment from a requirements file, and returns its interpreter.
 pub fn python(name: &str, requirements: &str) -> Result<PathBuf> {
     let source = paths::client_source("python");
     let dir = once(name, &source, requirements, |dir| {
@@ -155,7 +155,7 @@ pub fn python(name: &str, requirements: &str) -> Result<PathBuf> {
     Ok(dir.join("bin/python"))
 }
 
-/// The Go commands; gives the directory they are in.
+/// Builds the Go commands and returns their directory.
 pub fn go() -> Result<PathBuf> {
     let source = paths::client_source("go");
     once("go", &source, "", |dir| {
@@ -168,7 +168,7 @@ pub fn go() -> Result<PathBuf> {
     })
 }
 
-/// A Node project with its modules beside it. No module may run anything but the one that has to be compiled.
+/// Installs the modules of a Node.js project. Install scripts are disabled, except for the module `compiled`.
 pub fn node(name: &str, compiled: Option<&str>) -> Result<PathBuf> {
     let source = paths::client_source(name);
     once(name, &source, "", |dir| {
@@ -188,13 +188,13 @@ pub fn node(name: &str, compiled: Option<&str>) -> Result<PathBuf> {
             .args(["-p", "process.execPath"])
             .output()?
             .stdout;
-        // The headers are beside the program.
+        // The headers are installed under the same prefix as `node`.
         let program = PathBuf::from(String::from_utf8_lossy(&program).trim());
         let installed = program.parent().and_then(Path::parent);
         run(Command::new("npm")
             .current_dir(dir)
             .env("npm_config_nodedir", installed.context("no node")?)
-            // The C libraries of this machine: others would have to be downloaded, by no package manager.
+            // Link the system's C libraries. Static linking would download libraries outside the package manager.
             .env("CKJS_LINKING", "dynamic")
             .args(["rebuild", module]))
     })

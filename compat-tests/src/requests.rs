@@ -59,7 +59,7 @@ pub fn delete_topic(address: &str, name: &str, within: Duration) -> Result<i16> 
     answer.i16()
 }
 
-/// Metadata, version 1, of some topics, which are made where they are missing: the error of each.
+/// Metadata, version 1, which creates missing topics. Returns each topic's error code.
 pub fn look_up(address: &str, topics: &[&str], within: Duration) -> Result<BTreeMap<String, i16>> {
     let mut body = Vec::new();
     body.extend(i32::try_from(topics.len())?.to_be_bytes());
@@ -131,7 +131,7 @@ pub fn group_coordinator(address: &str, group: &str, within: Duration) -> Result
 const TOPIC: u8 = 2;
 const BROKER: u8 = 4;
 
-/// One option of one topic is set.
+/// Sets one topic config.
 pub fn set_topic_config(
     address: &str,
     topic: &str,
@@ -142,7 +142,7 @@ pub fn set_topic_config(
     set_config(address, (TOPIC, topic), option, value, within)
 }
 
-/// One option of one broker is set.
+/// Sets one broker config.
 pub fn set_broker_config(
     address: &str,
     broker: u16,
@@ -250,7 +250,7 @@ pub fn http(
     Ok((status, body.to_owned()))
 }
 
-/// A connection that is not open by then will not be.
+/// Connects with a timeout.
 pub fn connect(address: &str, within: Duration) -> Result<TcpStream> {
     let mut last = None;
     for address in address.to_socket_addrs()? {
@@ -270,10 +270,10 @@ fn put(into: &mut Vec<u8>, text: &str) {
     into.extend(text.as_bytes());
 }
 
-/// One request; the answer behind the correlation id.
+/// Sends one request, and returns the part of the response after the correlation id.
 fn ask(address: &str, key: i16, version: i16, body: &[u8], within: Duration) -> Result<Answer> {
     let mut stream = connect(address, within)?;
-    // A little longer than the node itself waits for the leader.
+    // Slightly longer than the node waits for the leader.
     let patience = within + Duration::from_secs(1);
     stream.set_read_timeout(Some(patience))?;
     stream.set_write_timeout(Some(patience))?;
@@ -294,14 +294,14 @@ fn ask(address: &str, key: i16, version: i16, body: &[u8], within: Duration) -> 
     Ok(Answer { bytes, at: 0 })
 }
 
-/// What is left of an answer.
+/// A cursor over a response.
 struct Answer {
     bytes: Vec<u8>,
     at: usize,
 }
 
 impl Answer {
-    /// Those of Metadata, version 1, and the controller behind them.
+    /// Skips the brokers and the controller id of a Metadata response, version 1.
     fn brokers(&mut self) -> Result<()> {
         for _broker in 0..self.i32()? {
             let (_id, _host, _port, _rack) =

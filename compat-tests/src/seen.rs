@@ -11,14 +11,14 @@ use std::sync::Mutex;
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 
-/// Brokers end at the same time.
+/// Several brokers may stop at the same time.
 static WRITING: Mutex<()> = Mutex::new(());
 
 pub fn file() -> Option<PathBuf> {
     std::env::var_os("DOHLE_COMPAT_SEEN").map(PathBuf::from)
 }
 
-/// What makes a broker log what is read here.
+/// The broker options that enable the log entries which this module reads.
 pub fn options() -> Vec<String> {
     match file() {
         Some(_) => vec![
@@ -45,7 +45,7 @@ fn rows(log: &str) -> BTreeSet<Row> {
                 software.insert(text("client"), text("name"));
             }
             "answered" => {
-                // An address is used again by another client, after a while.
+                // Another client may reuse the address later.
                 if let Some(name) = software.get(&text("client")).cloned() {
                     rows.insert((text("api"), fields["version"].as_i64().unwrap_or(-1), name));
                 }
@@ -56,7 +56,7 @@ fn rows(log: &str) -> BTreeSet<Row> {
     rows
 }
 
-/// Adds what a broker's log shows.
+/// Records the API versions that appear in a broker's log.
 pub fn add(log: &Path) -> Result<()> {
     let Some(file) = file() else {
         return Ok(());

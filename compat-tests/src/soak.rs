@@ -5,8 +5,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result, bail};
 use serde::Serialize;
 
-/// Hands over each argument by its name, with what fetches the value behind it; a name that `take` does not know
-/// is an error.
+/// Calls `take` with each argument's name and a function that reads its value. Fails if `take` does not recognize the name.
 pub fn arguments(
     usage: &'static str,
     mut take: impl FnMut(&str, &mut dyn FnMut() -> Result<String>) -> Result<bool>,
@@ -20,7 +19,7 @@ pub fn arguments(
     Ok(())
 }
 
-/// The summary as JSON on stdout; what was found, if anything, on stderr and in the exit code.
+/// Prints the summary as JSON to stdout. A failure is reported on stderr and in the exit code.
 pub fn outcome(summary: &impl Serialize, found: Result<()>) -> Result<ExitCode> {
     println!("{}", serde_json::to_string(summary)?);
     Ok(match found {

@@ -11,12 +11,12 @@ pub fn line(address: &str) -> Result<Line> {
     Ok(Line::to(address, wait::SOON)?)
 }
 
-/// On a connection of its own.
+/// Sends one request on a new connection.
 pub fn ask(address: &str, api: &str, version: i16, fields: &Value) -> Result<Value> {
     Ok(line(address)?.ask(api, version, fields)?)
 }
 
-/// Whether no error code of an answer names an error.
+/// Whether a response contains no errors.
 pub fn is_fine(answer: &Value) -> bool {
     match answer {
         Value::Array(all) => all.iter().all(is_fine),
@@ -32,7 +32,7 @@ pub fn is_fine(answer: &Value) -> bool {
     }
 }
 
-/// Asks again until nothing is refused.
+/// Retries the request until the response contains no errors.
 pub fn settled(address: &str, api: &str, version: i16, fields: &Value) -> Result<Value> {
     let mut last = Value::Null;
     let answer = wait::until(api, wait::SOON, || {
@@ -42,17 +42,17 @@ pub fn settled(address: &str, api: &str, version: i16, fields: &Value) -> Result
     answer.with_context(|| format!("{fields}: {last}"))
 }
 
-/// An answer leaves out what is 0.
+/// Defaults to 0, because decoded responses omit zero fields.
 pub fn number(value: &Value) -> i64 {
     value.as_i64().unwrap_or(0)
 }
 
-/// An answer leaves out what is empty.
+/// Defaults to no elements, because decoded responses omit empty arrays.
 pub fn each(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-/// A topic with one partition on these nodes, of which the first one leads.
+/// Creates a topic with one partition on the nodes `on`. The first node is the leader.
 pub fn create(address: &str, topic: &str, on: &[u16], options: &[(&str, &str)]) -> Result<()> {
     let options = options.iter();
     let options = options.map(|(name, value)| json!({"name": name, "value": value}));
@@ -68,7 +68,7 @@ pub fn delete(address: &str, topic: &str) -> Result<()> {
     settled(address, "DeleteTopics", 5, &request).map(drop)
 }
 
-/// The first partition of a topic, as a node knows it.
+/// One node's metadata for a topic's first partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shown {
     pub topic_id: Value,
@@ -78,13 +78,13 @@ pub struct Shown {
     pub in_sync: usize,
 }
 
-/// Waits until a node shows it so.
+/// Waits until a node's metadata satisfies `is_so`.
 pub fn shown(address: &str, topic: &str, is_so: impl Fn(&Shown) -> bool) -> Result<Shown> {
     let request = json!({"topics": [{"name": topic}], "allow_auto_topic_creation": false});
     let node = |id: &Value| u16::try_from(number(id)).ok();
     let mut last = None;
     let found = wait::until("a partition is as it should be", wait::SOON, || {
-        // It may have been started a moment ago.
+        // The node may still be starting.
         let answer = ask(address, "Metadata", 12, &request).unwrap_or_default();
         let topic = &answer["topics"][0];
         let first = each(&topic["partitions"]).find(|one| number(&one["partition_index"]) == 0);
@@ -100,7 +100,7 @@ pub fn shown(address: &str, topic: &str, is_so: impl Fn(&Shown) -> bool) -> Resu
     found.with_context(|| format!("{topic} at {address}: {last:?}"))
 }
 
-/// One batch for the first partition.
+/// A Produce request with one batch for the first partition.
 pub fn produce(topic: &str, acks: i16, values: &[String]) -> Value {
     let records = values.iter();
     let records = records.map(|value| json!({"value": value, "timestamp": "now"}));
@@ -140,7 +140,7 @@ pub fn end(address: &str, topic: &str) -> Result<i64> {
     offset(address, topic, -1, 0)
 }
 
-/// Below it every transaction is decided.
+/// The last stable offset.
 pub fn stable(address: &str, topic: &str) -> Result<i64> {
     offset(address, topic, -1, 1)
 }
@@ -164,14 +164,14 @@ pub fn coordinator(address: &str, key_type: i8, key: &str) -> Result<u16> {
     Ok(u16::try_from(number(&answer["node_id"]))?)
 }
 
-/// Of a group without members, in the first partition.
+/// Commits an offset in the first partition, for a group without members.
 pub fn commit(address: &str, group: &str, topic: &str, offset: i64) -> Result<()> {
     let topics = json!([{"name": topic, "partitions": [{"committed_offset": offset}]}]);
     let request = json!({"group_id": group, "topics": topics});
     settled(address, "OffsetCommit", 8, &request).map(drop)
 }
 
-/// For OffsetFetch, version 7.
+/// An OffsetFetch request, version 7.
 pub fn offset_fetch(group: &str, topic: &str) -> Value {
     json!({"group_id": group, "topics": [{"name": topic, "partition_indexes": [0]}]})
 }

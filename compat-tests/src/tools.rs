@@ -41,7 +41,7 @@ pub const DELEGATION_TOKENS: &str = "org.apache.kafka.tools.DelegationTokenComma
 pub const TRANSACTIONS: &str = "org.apache.kafka.tools.TransactionsCommand";
 pub const DUMP_LOG: &str = "org.apache.kafka.tools.DumpLogSegments";
 
-/// How a tool ended and what it printed.
+/// A tool's exit code and output.
 #[derive(Debug, Deserialize)]
 pub struct Output {
     pub exit: i32,
@@ -51,7 +51,7 @@ pub struct Output {
 
 static RUNNER: Mutex<Option<LineProcess>> = Mutex::new(None);
 
-/// Where Kafka's own jars are, the broker's among them.
+/// The prepared Java project with Kafka's jars, including the broker's.
 pub fn jars() -> Result<PathBuf> {
     prepare::java("kafka-tools", "kafka-tools", VERSION)
 }
@@ -74,7 +74,7 @@ pub fn run(tool: &str, args: &[&str], stdin: &str) -> Result<Output> {
     serde_json::from_str(&answer).context(answer)
 }
 
-/// What a tool prints that must succeed.
+/// Runs a tool that must succeed, and returns its output.
 pub fn ok(tool: &str, args: &[&str], stdin: &str) -> Result<String> {
     let Output {
         exit,
@@ -110,7 +110,7 @@ pub fn start(tool: &str, args: &[&str], stdin: impl Into<Stdio>) -> Result<Strin
     Ok(out.into_owned())
 }
 
-/// Ends the shared JVM.
+/// Stops the shared JVM.
 pub fn close() {
     *RUNNER.lock().unwrap_or_else(PoisonError::into_inner) = None;
 }

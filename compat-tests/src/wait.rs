@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-/// How long anything in this suite may take that ought to happen at once; generous, since CI machines are slow.
+/// The timeout for anything that should happen promptly. It is generous, because CI machines are slow.
 pub const SOON: Duration = Duration::from_secs(60);
 
-/// Asks until the answer is `Some`, at most until `within` has passed.
+/// Polls until the result is `Some`, or fails after `within`.
 pub fn until<T>(
     what: &str,
     within: Duration,

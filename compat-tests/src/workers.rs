@@ -22,18 +22,18 @@ const COMMIT_EVERY: usize = 500;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     Classic,
-    /// That of KIP-848.
+    /// The consumer protocol (KIP-848).
     Consumer,
 }
 
-/// What became of a topic's records in a group.
+/// A group's deliveries and commits for one topic.
 #[derive(Default)]
 pub struct History {
     /// How often each record was delivered, by partition and offset.
     delivered: BTreeMap<i32, Vec<u32>>,
     committed: BTreeMap<i32, i64>,
     last_commit: Option<Instant>,
-    /// The longest time between two commits, since it was last asked for.
+    /// The longest time between two commits since this value was last read.
     longest_gap: Duration,
     faults: Vec<String>,
 }
@@ -69,14 +69,14 @@ impl History {
         offsets.filter(|times| **times > 0).count()
     }
 
-    /// Deliveries beyond the first.
+    /// The number of redeliveries.
     pub fn repeated(&self) -> u32 {
         let offsets = self.delivered.values().flatten();
         offsets.map(|times| times.saturating_sub(1)).sum()
     }
 }
 
-/// What a member has read and not yet committed.
+/// A member's uncommitted positions.
 struct Reading {
     topic: String,
     positions: Mutex<BTreeMap<i32, i64>>,
@@ -88,7 +88,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Reading {
-    /// Where nobody answers in time the positions stay, and are committed the next time.
+    /// After a timeout, the positions are kept for the next commit.
     fn commit(&self, consumer: &BaseConsumer<Reading>) {
         let positions = locked(&self.positions).clone();
         if positions.is_empty() {
@@ -115,7 +115,7 @@ impl ConsumerContext for Reading {
     fn pre_rebalance(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
         if let Rebalance::Revoke(partitions) = rebalance {
             self.commit(consumer);
-            // The next owner begins where the last commit was.
+            // The next owner resumes from the last commit.
             let mut positions = locked(&self.positions);
             for gone in partitions.elements() {
                 positions.remove(&gone.partition());
@@ -129,7 +129,7 @@ struct Worker {
     thread: JoinHandle<Result<()>>,
 }
 
-/// A group of one topic.
+/// A group that consumes one topic.
 pub struct Workers {
     pub group: String,
     bootstrap: String,
@@ -184,7 +184,7 @@ impl Workers {
         Ok(())
     }
 
-    /// The member that has been there for longest commits and goes.
+    /// The oldest member commits and leaves.
     pub fn close_first(&mut self) -> Result<()> {
         ensure!(!self.running.is_empty(), "nobody is there");
         let worker = self.running.remove(0);
@@ -200,7 +200,7 @@ impl Workers {
         Ok(())
     }
 
-    /// Waits until so many different records were delivered.
+    /// Waits until `records` distinct records have been delivered.
     pub fn wait_for(&self, records: usize, within: Duration) -> Result<()> {
         let reached = wait::until("the group has read on", within, || {
             Ok((self.history().delivered() >= records).then_some(()))
@@ -208,12 +208,12 @@ impl Workers {
         reached.with_context(|| format!("{} of {records} came", self.history().delivered()))
     }
 
-    /// The longest time between two commits since this was last asked.
+    /// The longest time between two commits since the previous call.
     pub fn longest_gap(&self) -> Duration {
         std::mem::take(&mut self.history().longest_gap)
     }
 
-    /// Every record came, and none after it had been committed.
+    /// Checks that every record was delivered, and none after it was committed.
     pub fn check(&self, records: usize) -> Result<()> {
         let history = self.history();
         ensure!(
@@ -248,7 +248,7 @@ fn read(consumer: &BaseConsumer<Reading>, name: &str, stop: &AtomicBool) -> Resu
                 locked(&reading.positions).insert(partition, offset + 1);
                 since_commit += 1;
             }
-            // The client says what it tries again by itself, too.
+            // The client also reports errors that it retries by itself.
             Some(Err(error)) => eprintln!("{name}: {error}"),
             None => since_commit = COMMIT_EVERY,
         }
@@ -261,7 +261,7 @@ fn read(consumer: &BaseConsumer<Reading>, name: &str, stop: &AtomicBool) -> Resu
     Ok(())
 }
 
-/// Counts what was acknowledged.
+/// Counts acknowledged and failed records.
 #[derive(Default)]
 struct Counted {
     acknowledged: AtomicU64,
@@ -282,8 +282,7 @@ impl ProducerContext for Counted {
     }
 }
 
-/// Sends `records` to the partitions in turn, about as many in a second as `rate`, by an idempotent producer: each is in the
-/// topic once.
+/// Sends `records` records to the partitions in turn, at about `rate` per second. The producer is idempotent, so there are no duplicates.
 pub fn feed(
     bootstrap: &str,
     topic: &str,

@@ -9,7 +9,7 @@ use compat_tests::soak;
 
 const USAGE: &str = "usage: hostile-frames [--frames N] [--seed N] [--round N] [--connections N] [--resident-mb N] [--only N]";
 
-/// And the one frame that is to be seen.
+/// Also returns the number of the single frame to show, if one was given.
 fn options() -> Result<(Options, Option<u64>)> {
     let mut options = Options {
         seed: rand::random(),

@@ -65,10 +65,10 @@ struct Produce {
     records: Vec<Outgoing>,
 }
 
-/// The partition and offset of a record, or why it has none.
+/// The partition and offset of a record, or the delivery error.
 type Placement = Result<(i32, i64), String>;
 
-/// Keeps where each record of one `produce` went.
+/// Collects the placement of each record of one `produce` call.
 #[derive(Clone, Default)]
 struct Placed(Arc<Mutex<BTreeMap<usize, Placement>>>);
 
@@ -97,7 +97,7 @@ fn text(request: &Value, name: &str) -> Result<String> {
     field(request, name)
 }
 
-/// A connection ended, and the client looks for another by itself.
+/// Whether the error is a lost connection, from which the client recovers by itself.
 fn is_passing(error: &KafkaError) -> bool {
     use RDKafkaErrorCode::{AllBrokersDown, BrokerTransportFailure};
     let code = error.rdkafka_error_code();
@@ -159,7 +159,7 @@ impl Driver {
             }
             "txn_open" => self.txn_open(&request),
             "txn_close" => {
-                // Whoever walks away leaves its transaction open.
+                // Abandoning the producer leaves its transaction open.
                 self.producers.remove(&text(&request, "producer")?);
                 Ok(json!({}))
             }
@@ -488,7 +488,7 @@ impl Driver {
         Ok(json!({"configs": configs}))
     }
 
-    /// The old AlterConfigs: what is set here is all that is set.
+    /// Uses the legacy AlterConfigs, which replaces all of a resource's configs.
     fn replace_configs(&self, request: &Value, options: &AdminOptions) -> Result<Value> {
         let name = text(request, "name")?;
         let configs: BTreeMap<String, String> = field(request, "configs")?;
@@ -589,7 +589,7 @@ fn txn_send(producer: &BaseProducer<Placed>, request: &Value) -> Result<Value> {
     Ok(json!({"placed": placed.map_err(|error| anyhow!(error))?}))
 }
 
-/// The answer to the only thing that was asked.
+/// The result of a request for a single resource.
 fn only<T>(answers: Vec<T>) -> Result<T> {
     answers.into_iter().next().context("nothing was answered")
 }

@@ -17,36 +17,36 @@ use crate::ensemble::Nodes;
 use crate::requests::{create_topic, delete_topic, set_topic_config};
 
 pub const OPTION: &str = "retention.ms";
-/// A client gives up on a node after so long, and goes to another.
+/// The timeout after which a client switches to another node.
 pub const PATIENCE: Duration = Duration::from_secs(3);
-/// Between two requests of a client: what is looked for does not need the machine to be busy.
+/// The pause between a client's requests. The test does not need high load.
 const PAUSE: Duration = Duration::from_millis(4);
-/// Topics of a client that are there at a time, at most.
+/// The maximum number of topics that a client has at one time.
 const MOST_TOPICS: usize = 40;
-/// So many requests until a client that was driven away from its own node tries that again.
+/// The number of requests after which a client that has switched nodes retries its home node.
 const AWAY: u32 = 20;
 
-/// Kafka's code for a node that has not had the leader's word in time: the one answer that says nothing.
+/// The node did not hear from the leader in time, so the outcome of the request is unknown.
 const REQUEST_TIMED_OUT: i16 = 7;
-/// Of a node that is stopping.
+/// Returned by a node that is stopping.
 const NOT_CONTROLLER: i16 = 41;
-/// Of a node whose disk is full.
+/// Returned by a node whose disk is full.
 const KAFKA_STORAGE_ERROR: i16 = 56;
 
-/// What became of a topic.
+/// The last known state of a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
     Created,
     Deleted,
-    /// It was asked for, and nobody said what came of it.
+    /// A change was requested, but its outcome is unknown.
     Unknown,
 }
 
-/// Of its one option; values only grow.
+/// The value of the one topic config that clients change. Values only increase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Setting {
     pub acknowledged: Option<u64>,
-    /// The last attempt, if nobody said what came of it.
+    /// The last value sent, if its outcome is unknown.
     pub unknown: Option<u64>,
 }
 
@@ -56,24 +56,24 @@ pub struct Topic {
     pub setting: Setting,
 }
 
-/// What one client has seen so far.
+/// The observations of one client.
 #[derive(Debug, Default)]
 pub struct Seen {
     pub topics: BTreeMap<String, Topic>,
-    /// Those that are there for certain.
+    /// The topics that are known to exist.
     living: BTreeSet<String>,
     pub altered: usize,
     pub unknown: usize,
     /// When each change was acknowledged.
     pub times: Vec<Instant>,
-    /// Answers that cannot be right.
+    /// Responses that contradict the client's history.
     pub wrong: Vec<String>,
 }
 
-/// The clients and whoever looks at them.
+/// State shared by the clients and the checker.
 pub struct Clients {
     pub seen: Vec<Mutex<Seen>>,
-    /// Whoever writes holds them up between two requests.
+    /// Taking the write lock pauses the clients between requests.
     pub gate: RwLock<()>,
     pub stop: AtomicBool,
 }
@@ -98,7 +98,7 @@ impl Clients {
         seen.map(|seen| seen.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// One client's life.
+    /// Runs one client.
     pub fn run(&self, cluster: &dyn Nodes, client: usize, mut random: StdRng) {
         let home = 1 + client as u16 % cluster.nodes();
         let (mut node, mut away) = (home, 0);
@@ -159,7 +159,7 @@ impl Seen {
         (name, Request::Alter(next))
     }
 
-    /// Whether it was done.
+    /// Records the outcome of a request, and returns whether it succeeded.
     fn note(&mut self, name: String, request: &Request, answer: Result<i16>, node: u16) -> bool {
         let done = matches!(answer, Ok(0));
         let what = match request {
@@ -172,7 +172,7 @@ impl Seen {
             Ok(REQUEST_TIMED_OUT | NOT_CONTROLLER | KAFKA_STORAGE_ERROR) | Err(_) => {
                 self.unknown += 1
             }
-            // It has been done twice, or what was promised is gone.
+            // The request was applied twice, or an acknowledged change was lost.
             Ok(code) => self
                 .wrong
                 .push(format!("{what} {name} by node {node}: error {code}")),

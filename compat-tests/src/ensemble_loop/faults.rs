@@ -13,43 +13,43 @@ use super::records::{set_room, wipe};
 use crate::ensemble::Nodes;
 use crate::switch::{Burst, Policy, Port};
 
-/// Where the clients are.
+/// The clients' port on the switch.
 const CLIENTS: Port = 0;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
-    /// kill -9, and started again.
+    /// `kill -9` and a restart.
     Killed,
     /// SIGSTOP for a while, then SIGCONT.
     Stopped,
-    /// Two nodes do not reach each other.
+    /// Two nodes cannot reach each other.
     Cut,
-    /// One of two does not reach the other.
+    /// Traffic between two nodes is dropped in one direction.
     CutOneWay,
-    /// A node reaches no other one, but clients reach it.
+    /// A node is cut off from the other nodes, but not from clients.
     Isolated,
-    /// It hears none of the others, and they hear it.
+    /// A node can send to the other nodes, but receives nothing from them.
     Deaf,
-    /// The others do not hear it.
+    /// A node receives from the other nodes, but cannot send to them.
     Mute,
-    /// The smaller part of the nodes and the larger do not reach each other.
+    /// A network partition between a minority and a majority.
     Split,
-    /// Frames are lost, come twice and out of order, between all nodes or those of one, perhaps to clients, too.
+    /// Frames are lost, duplicated and reordered. This affects all nodes or one, and sometimes clients too.
     Lossy,
-    /// 50 to 200 ms each way.
+    /// A delay of 50 to 200 ms in each direction.
     Slow,
-    /// Not more than some kilobytes a second.
+    /// Bandwidth is limited to kilobytes per second.
     Narrow,
-    /// A cut that comes and goes.
+    /// A connection repeatedly fails and recovers.
     Flapping,
-    /// Clients do not reach a node.
+    /// Clients cannot reach a node.
     WithoutClients,
     /// kill -9 of all nodes at once.
     AllKilled,
-    /// A node is killed, and comes back without its records.
+    /// A node is killed and restarts without its records.
     Wiped,
-    /// A node's disk is as good as full for a while.
+    /// A node temporarily treats its disk as full.
     Full,
 }
 
@@ -69,7 +69,7 @@ pub enum Step {
     RestartAll,
     Stop(u16),
     Continue(u16),
-    /// Of a node that does not run.
+    /// Deletes the records of a stopped node.
     Wipe(u16),
     Fill(u16),
     MakeRoom(u16),
@@ -78,15 +78,15 @@ pub enum Step {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Fault {
     pub kind: Kind,
-    /// Whom it concerns alone, if there is one.
+    /// The affected node, if there is only one.
     pub node: Option<u16>,
-    /// A process is killed or stopped meanwhile.
+    /// Whether a process is also killed or paused during the fault.
     pub combined: bool,
-    /// When, from the beginning on; ascending.
+    /// The steps, sorted by their time since the start of the fault.
     pub steps: Vec<(Duration, Step)>,
 }
 
-/// The cluster, as far as faults are drawn by it.
+/// The facts about the cluster that are needed to choose a fault.
 #[derive(Debug, Clone, Copy)]
 pub struct Scene {
     pub nodes: u16,
@@ -100,7 +100,7 @@ fn ms(random: &mut StdRng, from: u64, to: u64) -> Duration {
 }
 
 impl Scene {
-    /// Leaders more often than others: that is where something can go wrong.
+    /// Chooses a node. Prefers the leader, whose failures are the most likely to expose bugs.
     fn node(&self, random: &mut StdRng) -> u16 {
         if random.random_ratio(1, 2) {
             self.leader
@@ -198,7 +198,7 @@ impl Scene {
         }
     }
 
-    /// What only matters where there are records.
+    /// Chooses a fault that is relevant only to runs with records.
     fn of_disks(&self, random: &mut StdRng) -> Fault {
         let node = self.node(random);
         let back = ms(random, 0, 1500);
@@ -248,7 +248,7 @@ impl Scene {
             }
             2 => (Kind::Isolated, self.around(node, Policy::CUT), long),
             3 => {
-                // Until there is another leader, and some more.
+                // Long enough for a new leader to be elected, plus a margin.
                 let lasts = ms(random, 3000, 5000);
                 let links = self.around(self.leader, Policy::CUT);
                 return self.finish(random, Kind::Isolated, Some(self.leader), links, lasts);
@@ -300,7 +300,7 @@ impl Scene {
         self.finish(random, kind, alone.then_some(node), links, lasts)
     }
 
-    /// The smaller part, and who is in it.
+    /// Returns the policies that separate a minority, including `node`, from the other nodes.
     fn split(&self, random: &mut StdRng, node: u16) -> Vec<(Port, Port, Policy)> {
         let mut small = vec![node];
         while small.len() < usize::from(self.nodes - 1) / 2 {
@@ -316,7 +316,7 @@ impl Scene {
             .collect()
     }
 
-    /// The steps, with something done to a process among them at times.
+    /// Builds the fault's steps, and sometimes adds a process fault.
     fn finish(
         &self,
         random: &mut StdRng,
@@ -344,7 +344,7 @@ impl Scene {
         if combined {
             let victim = self.node(random);
             let at = lasts.mul_f64(random.random());
-            // Often only after the network is well again.
+            // This is often after the network has recovered.
             let back = at + ms(random, 0, 2500);
             let (harm, undo) = if random.random_ratio(2, 3) {
                 (Step::Kill(victim), Step::Restart(victim))
@@ -408,7 +408,7 @@ impl Fault {
         format!("{:?}: {}", self.kind, steps.collect::<Vec<_>>().join("; "))
     }
 
-    /// When it began.
+    /// Injects the fault and returns its start time.
     pub fn play(&self, cluster: &dyn Nodes) -> Result<Instant> {
         let began = Instant::now();
         for (at, step) in &self.steps {

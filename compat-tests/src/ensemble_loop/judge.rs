@@ -10,20 +10,20 @@ use crate::ensemble::Nodes;
 use crate::requests::{topic_configs, topics};
 use crate::wait;
 
-/// What the option is as long as nobody has set it.
+/// The default value of the topic config.
 const DEFAULT: u64 = 7 * 24 * 3600 * 1000;
 
 /// Epoch and counter.
 type Zxid = (u32, u32);
 
-/// Everything that a node has: its topics, and the option of those that somebody was promised.
+/// A node's topics, and the config values of the topics that clients track.
 #[derive(Debug, PartialEq, Eq)]
 struct Had {
     topics: BTreeSet<String>,
     settings: BTreeMap<String, Option<String>>,
 }
 
-/// What all nodes have applied.
+/// The last zxid that each node has applied.
 fn applied(cluster: &dyn Nodes) -> Result<Vec<Zxid>> {
     let nodes = 1..=cluster.nodes();
     nodes
@@ -36,7 +36,7 @@ fn applied(cluster: &dyn Nodes) -> Result<Vec<Zxid>> {
         .collect()
 }
 
-/// Every node comes to where one of them is now.
+/// Waits until every node has reached the current position of one of them.
 pub fn wait_until_caught_up(cluster: &dyn Nodes) -> Result<()> {
     let mut target = None;
     let caught_up = wait::until("every node has caught up", wait::SOON, || {
@@ -49,7 +49,7 @@ pub fn wait_until_caught_up(cluster: &dyn Nodes) -> Result<()> {
     caught_up.with_context(|| cluster.state())
 }
 
-/// All have applied the same; then what each has is compared. Clients wait meanwhile.
+/// Pauses the clients, waits until all nodes have applied the same changes, and compares their state.
 pub fn judge(cluster: &dyn Nodes, clients: &Clients, summary: &mut Summary) -> Result<()> {
     let held = clients.gate.write();
     let mut promised = BTreeMap::new();
@@ -57,7 +57,7 @@ pub fn judge(cluster: &dyn Nodes, clients: &Clients, summary: &mut Summary) -> R
         let topics = seen.topics.iter();
         promised.extend(topics.map(|(name, topic)| (name.clone(), *topic)));
     }
-    // What somebody gave up on may still be done: then it is looked at again.
+    // A request that timed out may still be applied during the check, in which case the check is repeated.
     let had = wait::until("every node has applied everything", wait::SOON, || {
         let Ok(before) = applied(cluster) else {
             return Ok(None);
@@ -68,7 +68,7 @@ pub fn judge(cluster: &dyn Nodes, clients: &Clients, summary: &mut Summary) -> R
         let nodes = 1..=cluster.nodes();
         let had = nodes.map(|node| had_by(cluster, node, &promised));
         let had: Vec<Had> = had.collect::<Result<_>>()?;
-        // Replicas come and go on a busy machine, which changes nothing of this.
+        // On a busy machine, ISR changes keep advancing the zxid without affecting the compared state.
         let is_same = had.windows(2).all(|pair| pair[0] == pair[1]);
         Ok((is_same || applied(cluster)? == before).then_some(had))
     });
@@ -77,7 +77,7 @@ pub fn judge(cluster: &dyn Nodes, clients: &Clients, summary: &mut Summary) -> R
     for (node, had) in (1..).zip(&had) {
         compare(node, had, &promised, summary);
     }
-    // Nor do they differ in what nobody was promised.
+    // The nodes must also agree on changes that were never acknowledged.
     if had.windows(2).any(|pair| pair[0] != pair[1]) {
         summary.differing += 1;
     }
@@ -118,7 +118,7 @@ fn compare(node: u16, had: &Had, promised: &BTreeMap<String, Topic>, summary: &m
     }
 }
 
-/// The last value that was acknowledged, or the attempt after it.
+/// Whether `value` is the last acknowledged value, or a later one whose outcome is unknown.
 fn allowed(setting: Setting, value: Option<u64>) -> bool {
     let last = setting.acknowledged.unwrap_or(DEFAULT);
     value == Some(last) || value.is_some() && value == setting.unknown

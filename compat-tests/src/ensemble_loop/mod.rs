@@ -32,15 +32,15 @@ use summary::longest_gap;
 
 pub use summary::{Spread, Summary};
 
-/// Faults between two comparisons.
+/// The number of faults between consistency checks.
 const JUDGE_EVERY: u32 = 10;
-/// What a fault does to clients they notice within.
+/// Clients notice the effects of a fault within this time.
 const AFTERMATH: Duration = Duration::from_secs(2);
-/// Who writes beside librdkafka.
+/// The clients that produce in addition to librdkafka.
 const DRIVERS: [&str; 2] = ["java-4.4.0", "go-franz"];
-/// Records a second of each of three producers.
+/// Records per second for each of the three producers.
 const RATE: u32 = 400;
-/// Within which a leader that is not heard has been replaced.
+/// A silent leader is replaced within this time.
 const SILENCE: Duration = Duration::from_millis(2500);
 
 #[derive(Debug, Clone)]
@@ -48,15 +48,15 @@ pub struct Options {
     pub nodes: u16,
     pub faults: u32,
     pub seed: u64,
-    /// As many as nodes, unless it is said.
+    /// Defaults to the number of nodes.
     pub clients: Option<u16>,
-    /// Milliseconds between two faults at most.
+    /// The maximum time between two faults.
     pub longest_calm_ms: u64,
-    /// Each node in a network namespace, and a network that fails between them.
+    /// Run each node in a network namespace, and inject network faults.
     pub network: bool,
-    /// Topics with three replicas are written and read meanwhile, and disks fail, too.
+    /// Also produce to and consume from topics with three replicas, and inject disk faults.
     pub records: bool,
-    /// By clients of other languages, too.
+    /// Also produce with clients in other languages.
     pub languages: bool,
     pub set: Vec<String>,
     pub verbose: bool,
@@ -79,17 +79,17 @@ impl Default for Options {
     }
 }
 
-/// What happened, for the times to be held against.
+/// The timeline of faults, used to attribute gaps in acknowledgements.
 #[derive(Default)]
 struct Chronicle {
-    /// What befell the leader, and nobody else: the fault's number, its name, from when until when.
+    /// The faults that affected only the leader, as (number, name, start, end).
     leader: Vec<(u32, String, Instant, Instant)>,
     whole_again: BTreeMap<Kind, Vec<Duration>>,
     /// When each fault began.
     began: Vec<Instant>,
 }
 
-/// What the nodes leave behind stays if anything is wrong.
+/// The nodes' files are kept if the run fails.
 pub fn run(options: &Options) -> Result<Summary> {
     let set: Vec<&str> = options.set.iter().map(String::as_str).collect();
     let mut set = set;
@@ -159,14 +159,14 @@ fn suffer_all(cluster: &dyn Nodes, options: &Options) -> Result<Summary> {
     Ok(summary)
 }
 
-/// Topics that are written, and what is seen of them.
+/// The topics under load, and the clients' observations of them.
 struct Written<'a> {
     topics: &'a [Topic],
     watch: &'a Watch,
 }
 
 impl Written<'_> {
-    /// After a fault: all replicas are in sync, and producers get through again.
+    /// Waits until all replicas are in sync and producers make progress again.
     fn wait_until_whole(&self, cluster: &dyn Nodes) -> Result<()> {
         records::wait_until_in_sync(cluster, self.topics)?;
         self.watch.disturbed.store(true, Ordering::Relaxed);
@@ -199,7 +199,7 @@ fn among_clients(
     })
 }
 
-/// Ends with a calm.
+/// Injects the faults, and ends with a period without faults.
 fn disturb(
     cluster: &dyn Nodes,
     options: &Options,
@@ -252,7 +252,7 @@ fn leadership(cluster: &dyn Nodes) -> Result<(u16, u64)> {
     Ok((leader, shown["epoch"].as_u64().context("no epoch")?))
 }
 
-/// How long it took until all were whole again.
+/// Injects one fault and returns how long the cluster took to recover.
 fn suffer(
     cluster: &dyn Nodes,
     number: u32,
@@ -270,7 +270,7 @@ fn suffer(
     whole_again.entry(fault.kind).or_default().push(took);
     if fault.node == Some(leader) && !fault.combined {
         let until = over.max(began + AFTERMATH);
-        // Others lead only after so long a silence.
+        // A shorter silence may not cause a leader change.
         let briefly = fault.kind != Kind::Killed && over - began < SILENCE;
         let briefly = if briefly { "_briefly" } else { "" };
         let what = format!("leader_{}{briefly}", fault.kind.name());
@@ -299,7 +299,7 @@ fn tell(clients: &Clients, chronicle: &Chronicle, verbose: bool, summary: &mut S
     times.sort_unstable();
     let mut gaps: BTreeMap<String, Vec<Duration>> = BTreeMap::new();
     for (number, what, from, until) in &chronicle.leader {
-        // What the next fault does is not this one's.
+        // Exclude the effects of the next fault.
         let next = chronicle.began.iter().find(|began| *began > from);
         let until = next.map_or(*until, |next| *next.min(until));
         let gap = longest_gap(&times, *from, until);

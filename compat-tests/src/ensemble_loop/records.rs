@@ -18,11 +18,11 @@ use crate::requests::set_broker_config;
 use crate::wait;
 
 pub const REPLICAS: i32 = 3;
-/// How the names of the topics begin.
+/// The prefix of the topic names.
 const PREFIX: &str = "history-";
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Compacted ones and short segments among them.
+/// The topics of the workload. Some are compacted or have small segments.
 pub fn topics() -> Vec<Topic> {
     let plain = |name: &str, partitions, weight, burst, filler| Topic {
         configs: &[("min.insync.replicas", "2")],
@@ -80,7 +80,7 @@ pub fn create(cluster: &dyn Nodes, topics: &[Topic]) -> Result<()> {
     Ok(())
 }
 
-/// Every replica of every partition.
+/// Waits until every replica of every partition is in sync.
 pub fn wait_until_in_sync(cluster: &dyn Nodes, topics: &[Topic]) -> Result<()> {
     let consumer: BaseConsumer = config(cluster).create()?;
     let mut missing = Vec::new();
@@ -111,7 +111,7 @@ pub fn wait_until_in_sync(cluster: &dyn Nodes, topics: &[Topic]) -> Result<()> {
     in_sync.with_context(|| format!("{missing:?}\n{}", cluster.state()))
 }
 
-/// What a node that does not run has of the topics is gone.
+/// Deletes a stopped node's replicas of the workload's topics.
 pub fn wipe(cluster: &dyn Nodes, node: u16) -> Result<()> {
     for entry in fs::read_dir(cluster.data_dir(node))? {
         let entry = entry?;
@@ -122,7 +122,7 @@ pub fn wipe(cluster: &dyn Nodes, node: u16) -> Result<()> {
     Ok(())
 }
 
-/// How much has to be free on a node's disk for it to take records.
+/// Sets the free space that a node requires in order to accept records.
 pub fn set_room(cluster: &dyn Nodes, node: u16, bytes: &str) -> Result<()> {
     const OPTION: &str = "log.dirs.min.free.bytes";
     let answer = set_broker_config(&cluster.address(node), node, OPTION, bytes, PATIENCE)?;
@@ -130,7 +130,7 @@ pub fn set_room(cluster: &dyn Nodes, node: u16, bytes: &str) -> Result<()> {
     Ok(())
 }
 
-/// Whether the replicas of each partition say the same, byte for byte; compaction has its own pace on each node.
+/// Compares the replicas of each partition byte for byte. Compacted topics are skipped, because each node compacts at its own pace.
 fn differing(cluster: &dyn Nodes, topics: &[Topic]) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for topic in topics.iter().filter(|topic| !topic.compacted) {
@@ -153,7 +153,7 @@ fn differing(cluster: &dyn Nodes, topics: &[Topic]) -> Result<Vec<String>> {
     Ok(found)
 }
 
-/// Of all segments.
+/// The contents of all segments.
 fn records(dir: &Path) -> Result<Vec<u8>> {
     let mut segments = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -167,16 +167,16 @@ fn records(dir: &Path) -> Result<Vec<u8>> {
     Ok(all.collect::<Result<Vec<_>, _>>()?.concat())
 }
 
-/// What became of the records.
+/// The result of checking the records.
 #[derive(Debug, Default, Serialize)]
 pub struct Records {
     #[serde(flatten)]
     pub verdict: Verdict,
-    /// Records whose delivery report said no.
+    /// Records whose delivery report was an error.
     pub unknown: u64,
     pub reread: u64,
     pub offset_commits: u64,
-    /// Replicas that are not the same.
+    /// Replicas whose contents differ.
     pub differing: Vec<String>,
     pub complaints: Vec<String>,
 }

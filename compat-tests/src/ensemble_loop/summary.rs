@@ -16,28 +16,27 @@ pub struct Summary {
     pub seed: u64,
     pub seconds: u64,
     pub faults: BTreeMap<Kind, u32>,
-    /// Of those of the network: with a process killed or stopped meanwhile.
+    /// The number of network faults that were combined with killing or pausing a process.
     pub combined: u32,
-    /// Faults after which another leadership was there.
+    /// The number of faults that changed the leader or its epoch.
     pub leaders_lost: u32,
     pub created: usize,
     pub deleted: usize,
     pub altered: usize,
     pub unknown: usize,
-    /// How often everything was compared.
+    /// The number of consistency checks.
     pub judged: u32,
     pub lost: Vec<String>,
     pub revived: Vec<String>,
-    /// An option with a value that was replaced before.
+    /// Configs that have a value which was already overwritten.
     pub stale: Vec<String>,
-    /// Answers that cannot be right.
+    /// Responses that contradict a client's history.
     pub wrong: Vec<String>,
-    /// How often nodes did not all have the same.
+    /// The number of checks in which the nodes disagreed.
     pub differing: u32,
-    /// Milliseconds: the longest time in which no client's change was acknowledged, by what befell the leader, while nothing
-    /// else did.
+    /// The longest time without an acknowledged change, by type of fault. Counts only faults that affected the leader alone.
     pub gaps_ms: BTreeMap<String, Spread>,
-    /// Milliseconds until all nodes were up to date again after a fault.
+    /// The time until all nodes had caught up after a fault.
     pub whole_again_ms: BTreeMap<Kind, Spread>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub records: Option<Records>,
@@ -80,8 +79,7 @@ impl Spread {
     }
 }
 
-/// The longest time without one of `times`, which ascend, that was not over at `from`; what is after `until` does not
-/// count.
+/// The longest gap in the sorted `times` that ends at or after `from`. Time after `until` is ignored.
 pub fn longest_gap(times: &[Instant], from: Instant, until: Instant) -> Duration {
     let first = times.partition_point(|time| *time < from).saturating_sub(1);
     let near = times.iter().skip(first);

@@ -16,7 +16,7 @@ use super::record::{Place, Record, Stamp, value};
 use crate::client::Client;
 use crate::wire::{Blob, Outgoing};
 
-/// Records of a helping, at most.
+/// The maximum number of records per `produce` call.
 const HELPING: u64 = 20;
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -56,7 +56,7 @@ impl Driven {
                 timestamp: None,
             });
             let values: Vec<_> = values.collect();
-            // Kafka's default: a request to a server that is cut off takes 20 s alone.
+            // Use Kafka's default delivery timeout, because a single request to an unreachable broker takes 20 s.
             let request = json!({
                 "topic": topic.name, "compression": "lz4", "idempotent": true, "delivery_ms": 120_000,
                 "records": values,

@@ -4,23 +4,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::record::{Record, Stamp};
 
-/// A delivery report that said yes; the offset is unknown where the broker only said that it has it already.
+/// A successful delivery report. The offset is unknown if the broker only reported a duplicate.
 #[derive(Debug, Clone, Copy)]
 pub struct Acked {
     pub record: Record,
     pub offset: Option<i64>,
 }
 
-/// All that is known of one partition.
+/// The observations of one partition.
 #[derive(Debug, Default)]
 pub struct Facts {
     pub compacted: bool,
-    /// By producer: every number below was sent.
+    /// The number of records that each producer sent. Records are numbered from 0.
     pub sent: BTreeMap<u32, u64>,
     pub acked: Vec<Acked>,
-    /// What a consumer has seen below the high watermark, at any time.
+    /// Every record that a consumer has read below the high watermark.
     pub seen: BTreeMap<i64, Record>,
-    /// Where the log begins at the end, and everything in it.
+    /// The log start offset at the end of the run. `found` has the log's records at that time.
     pub log_start: i64,
     pub found: BTreeMap<i64, Record>,
 }
@@ -30,21 +30,21 @@ pub struct Verdict {
     pub sent: u64,
     pub acked: u64,
     pub found: u64,
-    /// Acknowledged and not there.
+    /// Acknowledged, but missing.
     pub lost: u64,
-    /// There more than once.
+    /// Stored more than once.
     pub repeated: u64,
-    /// Behind a later record of the same producer.
+    /// Stored after a later record of the same producer.
     pub out_of_order: u64,
-    /// Not where it was acknowledged.
+    /// Not at the acknowledged offset.
     pub misplaced: u64,
-    /// Seen by a consumer, and now another record or none.
+    /// Read by a consumer, but since replaced or removed.
     pub changed: u64,
     /// Never sent.
     pub invented: u64,
-    /// Compacted away, rightly.
+    /// Correctly removed by compaction.
     pub compacted: u64,
-    /// Below the start of the log at the end.
+    /// Below the final log start offset.
     pub deleted: u64,
 }
 
@@ -89,7 +89,7 @@ pub fn judge(facts: &Facts, complain: &mut dyn FnMut(String)) -> Verdict {
         found: facts.found.len() as u64,
         ..Verdict::default()
     };
-    // What was deleted is known from when it was seen.
+    // Deleted records are known from the consumer's earlier reads.
     let deleted: BTreeMap<i64, Record> = facts
         .seen
         .range(..facts.log_start)
@@ -119,7 +119,7 @@ pub fn judge(facts: &Facts, complain: &mut dyn FnMut(String)) -> Verdict {
             complain(format!("{stamp:?} at {offset} is behind {before:?}"));
         }
     }
-    // The last record of each key may not be compacted away.
+    // Compaction must keep the last record of each key.
     let mut last_of_key: BTreeMap<Option<u32>, i64> = BTreeMap::new();
     for (offset, record) in &facts.found {
         last_of_key.insert(record.key, *offset);
@@ -169,7 +169,7 @@ fn judge_acked(
                 complain(format!("{stamp:?} acknowledged at {offset} is at {place}"));
             }
             (Some(_), _) => {}
-            // Without an offset: where it was once seen, if it was.
+            // If the offset is unknown, use the one at which a consumer read the record.
             (None, offset) => match offset.or_else(|| seen_at.get(&stamp).copied()) {
                 Some(offset) if may_be_compacted(record, offset) => verdict.compacted += 1,
                 _ => {
@@ -195,7 +195,7 @@ mod tests {
         }
     }
 
-    /// Ten records where they belong; the last one was never acknowledged.
+    /// Ten records at the correct offsets. The last one was never acknowledged.
     fn whole(compacted: bool) -> Facts {
         let all = (0..10).map(|n| (n, record(n as u64, compacted.then_some(n as u32 % 3))));
         let found: BTreeMap<i64, Record> = all.collect();

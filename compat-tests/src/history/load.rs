@@ -19,10 +19,10 @@ use super::Topic;
 use super::judge::Acked;
 use super::record::{Place, Record, Stamp, key_text, value};
 
-/// Keys of a compacted topic.
+/// The number of keys in a compacted topic.
 const KEYS: u32 = 150;
 
-/// What the delivery reports said.
+/// The collected delivery reports.
 #[derive(Clone, Default)]
 pub struct Reports(Arc<ReportState>);
 
@@ -47,7 +47,7 @@ impl Reports {
         std::mem::take(&mut *locked(&self.0.acked))
     }
 
-    /// The offset is not told where the broker had the record already.
+    /// `offset` is `None` if the broker already had the record.
     pub(super) fn acked(&self, place: Place, record: Record, offset: Option<i64>) {
         let acked = Acked { record, offset };
         locked(&self.0.acked).entry(place).or_default().push(acked);
@@ -62,12 +62,12 @@ impl Reports {
         locked(&self.0.stuck).push(line);
     }
 
-    /// Producers that were not told of everything.
+    /// Producers that are still missing delivery reports.
     pub fn stuck_producers(&self) -> Vec<String> {
         locked(&self.0.stuck).clone()
     }
 
-    /// Records of which nobody knows whether they were written.
+    /// Records whose delivery failed. They may or may not have been written.
     pub fn failures(&self) -> Vec<String> {
         locked(&self.0.failed).clone()
     }
@@ -90,16 +90,16 @@ impl ProducerContext for Reports {
     }
 }
 
-/// One producer and what it has sent: by partition, every number below.
+/// One producer of the workload. It numbers its records separately for each partition.
 pub struct Load {
     pub id: u32,
     pub address: String,
     pub seed: u64,
-    /// Records a second, on average.
+    /// Average records per second.
     pub rate: u32,
 }
 
-/// Different batches on their way, by producer.
+/// The codec, linger time and batch size of each producer, so that batches vary.
 const SHAPES: [(&str, &str, &str); 3] =
     [("none", "1", "20"), ("lz4", "0", "5"), ("zstd", "5", "200")];
 
@@ -115,7 +115,7 @@ impl Load {
             .set("linger.ms", linger)
             .set("batch.num.messages", batch)
             .set("queue.buffering.max.messages", "1000")
-            // It never gives up: a record without a report at the end is a finding.
+            // Retry indefinitely. A record that has no delivery report at the end fails the test.
             .set("message.timeout.ms", "0")
             .set("reconnect.backoff.ms", "10")
             .set("reconnect.backoff.max.ms", "200")
@@ -124,7 +124,7 @@ impl Load {
             .create_with_context(reports.clone())?)
     }
 
-    /// Produces until `stop`, then waits for what is on its way.
+    /// Produces until `stop` is set, then waits for the records in flight.
     pub fn run(
         &self,
         topics: &[Topic],
@@ -160,7 +160,7 @@ impl Load {
                     break;
                 }
             }
-            // What was held up is not caught up with.
+            // Do not make up for time lost in a stall.
             due = due.max(Instant::now() - Duration::from_millis(100));
         }
         if let Err(error) = producer.flush(Timeout::After(Duration::from_secs(60))) {

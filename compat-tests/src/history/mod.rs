@@ -32,19 +32,19 @@ use load::{Load, Reports};
 use observer::{Observed, Observer, places, topic_of};
 use record::{Place, Record};
 
-/// A topic of the load.
+/// A topic of the workload.
 #[derive(Debug, Clone)]
 pub struct Topic {
     pub name: String,
     pub partitions: i32,
     pub configs: &'static [(&'static str, &'static str)],
-    /// How much of the load goes here.
+    /// This topic's relative share of the workload.
     pub weight: u32,
-    /// Records at once to one partition, and their filler, at most.
+    /// The maximum number of records sent to one partition at a time. `filler` is their maximum padding.
     pub burst: u32,
     pub filler: usize,
     pub compacted: bool,
-    /// Its records are deleted as they get old.
+    /// Whether old records are deleted during the run.
     pub shortened: bool,
 }
 
@@ -79,40 +79,40 @@ pub fn create_topic(
     Ok(())
 }
 
-/// Who writes and reads, and where.
+/// The configuration of the workload's producers and consumer.
 pub struct Clients<'a> {
     pub address: &'a str,
     pub topics: &'a [Topic],
     pub producers: u32,
-    /// Others that write, too, each a process.
+    /// Additional producers, each in its own process.
     pub drivers: &'a [&'static Client],
-    /// Records a second of each producer.
+    /// Records per second for each producer.
     pub rate: u32,
     pub seed: u64,
 }
 
-/// What whoever disturbs them sees, and says.
+/// State shared between the clients and the code that injects faults.
 #[derive(Default)]
 pub struct Watch {
     pub reports: Reports,
     pub observed: Mutex<Observed>,
-    /// Set after each disturbance: the consumer reads its last records again.
+    /// Set after each fault, so that the consumer rereads its latest records.
     pub disturbed: AtomicBool,
 }
 
-/// What must hold at the end.
+/// The history against which the logs are checked at the end.
 pub struct Promised {
-    /// By partition and producer: every number below.
+    /// The number of records sent, by partition and producer.
     sent: BTreeMap<Place, BTreeMap<u32, u64>>,
     reports: Reports,
     observed: Observed,
 }
 
-/// What was found at the end.
+/// The result of the final check.
 #[derive(Debug, Default)]
 pub struct Found {
     pub verdict: Verdict,
-    /// Records whose delivery report said no.
+    /// Records whose delivery report was an error.
     pub unknown: u64,
     /// Records that the consumer read again.
     pub reread: u64,
@@ -125,7 +125,7 @@ impl Clients<'_> {
         self.seed.wrapping_mul(1_000_003).wrapping_add(what)
     }
 
-    /// They work until `disturb` comes back.
+    /// Runs the clients until `disturb` returns.
     pub fn run<T>(&self, disturb: impl FnOnce(&Watch) -> Result<T>) -> Result<(T, Promised)> {
         let watch = Watch::default();
         let (stop_load, stop) = (AtomicBool::new(false), AtomicBool::new(false));
@@ -209,12 +209,12 @@ impl Clients<'_> {
 }
 
 impl Promised {
-    /// Producers that were not told of everything.
+    /// Producers that are still missing delivery reports.
     pub fn stuck_producers(&self) -> Vec<String> {
         self.reports.stuck_producers()
     }
 
-    /// Reads everything and compares it.
+    /// Reads all partitions and checks them against the history.
     pub fn compare(mut self, address: &str, topics: &[Topic]) -> Result<Found> {
         let mut acked = self.reports.take_acked();
         let mut all = read_all(address, topics)?;
@@ -248,7 +248,7 @@ impl Promised {
     }
 }
 
-/// Where a partition begins, and every record in it.
+/// A partition's log start offset and records.
 type Contents = (i64, BTreeMap<i64, Record>);
 
 fn read_all(address: &str, topics: &[Topic]) -> Result<BTreeMap<Place, Contents>> {

@@ -19,7 +19,7 @@ use rdkafka::{Offset, TopicPartitionList};
 use super::Topic;
 use super::record::{Place, Record, parse};
 
-/// How far it goes back after a crash at most; `DeleteRecords` stays further behind.
+/// The maximum number of records that the observer rereads after a crash. `DeleteRecords` never deletes them.
 pub const REWIND: i64 = 300;
 const COMMIT_EVERY: Duration = Duration::from_millis(400);
 const GROUP: &str = "history-observer";
@@ -33,7 +33,7 @@ pub struct Observed {
 }
 
 impl Observed {
-    /// Behind the last record seen.
+    /// The offset after the last record read.
     pub fn end(&self, place: Place) -> i64 {
         let last = self.seen.get(&place).and_then(|seen| seen.last_key_value());
         last.map_or(0, |(offset, _)| offset + 1)
@@ -139,7 +139,7 @@ impl Observer<'_> {
         Ok(())
     }
 
-    /// A broker that is gone comes back; a position that is gone does not.
+    /// A lost connection is expected, but an invalid position is a failure.
     fn judge_error(&self, error: &KafkaError) {
         if let KafkaError::MessageConsumption(
             RDKafkaErrorCode::AutoOffsetReset
@@ -152,7 +152,7 @@ impl Observer<'_> {
         }
     }
 
-    /// Of a few partitions. What fails may have been committed or not.
+    /// Commits the offsets of a few partitions. A failed commit may or may not have taken effect.
     fn commit(
         &self,
         consumer: &BaseConsumer,
@@ -186,7 +186,7 @@ impl Observer<'_> {
             list.add_partition(&self.topics[place.0].name, place.1);
         }
         let deadline = Instant::now() + Duration::from_secs(60);
-        // It may be killed again meanwhile.
+        // Retry, because the broker may be killed again.
         let kept = loop {
             match consumer.committed_offsets(list.clone(), Duration::from_secs(5)) {
                 Ok(kept) => break kept,

@@ -3,38 +3,38 @@
 use anyhow::{Context as _, Result, ensure};
 use rdkafka::Message;
 
-/// A topic of the load (by its place in the table) and a partition of it.
+/// The index of a topic in the workload, and a partition.
 pub type Place = (usize, i32);
 
-/// Who sent a record, and its running number among what that producer sent to the partition.
+/// Identifies a record by its producer and that producer's sequence number for the partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
     pub producer: u32,
     pub number: u64,
 }
 
-/// A record, as far as it is compared.
+/// The parts of a record that are compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Record {
     pub stamp: Stamp,
-    /// Of compacted topics only.
+    /// Set only in compacted topics.
     pub key: Option<u32>,
 }
 
-/// The bytes behind the head of a value: known to whoever knows the stamp.
+/// The padding that follows a value's header. It is derived from the stamp, so that it can be verified.
 fn filler(stamp: Stamp, len: usize) -> impl Iterator<Item = u8> {
     let mut state = (u64::from(stamp.producer) << 48 | stamp.number).wrapping_add(1);
     std::iter::repeat_with(move || {
         state = state
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
-        // Few values: compressible, but not to nothing.
+        // A small alphabet makes the padding moderately compressible.
         b'a' + (state >> 60) as u8
     })
     .take(len)
 }
 
-/// `len` bytes of filler behind the head.
+/// Builds a value from a header and `len` bytes of padding.
 pub fn value(place: Place, record: Record, len: usize) -> Vec<u8> {
     let Stamp { producer, number } = record.stamp;
     let mut value = format!("{producer} {} {} {number} {len}\n", place.0, place.1).into_bytes();
@@ -46,7 +46,7 @@ pub fn key_text(key: u32) -> String {
     format!("key-{key}")
 }
 
-/// Reads a record back; an error is a record that nobody has sent in this form to this place.
+/// Parses a consumed record. Fails if no producer could have sent it to this partition.
 pub fn parse(place: Place, message: &impl Message) -> Result<Record> {
     let value = message.payload().context("without a value")?;
     let head = value.split(|byte| *byte == b'\n').next().unwrap_or(value);

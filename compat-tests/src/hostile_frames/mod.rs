@@ -23,11 +23,11 @@ use crate::broker::Broker;
 use crate::{seen, wait};
 use mutation::{Spoiled, spoil};
 
-/// An answer that has not begun by then is not waited for: the request waits for others, or for bytes that do not come.
+/// How long to wait for a response to start. A request may be waiting for other clients, or for bytes that never arrive.
 const PATIENCE: Duration = Duration::from_millis(20);
-/// No answer is longer than this.
+/// The maximum size of a response.
 const LONGEST_ANSWER: usize = 16 << 20;
-/// Of one broker's log: nonsense must not fill a disk.
+/// The maximum size of a broker's log output. Malformed requests must not fill the disk.
 const LOG_BYTES: usize = 1 << 20;
 const BATCH: u64 = 64;
 
@@ -35,10 +35,10 @@ const BATCH: u64 = 64;
 pub struct Options {
     pub frames: u64,
     pub seed: u64,
-    /// Frames for one broker.
+    /// The number of frames sent to each broker.
     pub round: u64,
     pub connections: usize,
-    /// What the broker may have of memory at any time.
+    /// The limit of the broker's resident memory.
     pub resident_mb: u64,
 }
 
@@ -60,16 +60,16 @@ pub struct Summary {
     pub frames: u64,
     pub answered: u64,
     pub closed: u64,
-    /// Neither, within 20 ms.
+    /// Frames that caused neither a response nor a disconnect within 20 ms.
     pub left_waiting: u64,
     pub brokers: u64,
-    /// APIs and versions, and how many frames each has had at least.
+    /// The number of API versions tested. The next field is the fewest frames that any of them received.
     pub versions: usize,
     pub least_of_a_version: u64,
     pub resident_mb_at_most: u64,
     pub log_mb_at_most: u64,
     pub seconds: u64,
-    /// What should not have been, and the number of the frame.
+    /// The failures, each with its frame number.
     pub found: Vec<String>,
 }
 
@@ -80,7 +80,7 @@ impl Summary {
     }
 }
 
-/// What became of a frame.
+/// The broker's reaction to a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Answered,
@@ -105,7 +105,7 @@ pub fn corpus() -> Result<Vec<Message>> {
         .collect())
 }
 
-/// One frame at a broker of its own: what it is, and what becomes of it.
+/// Sends one frame to a new broker, and describes the frame and the outcome.
 pub fn show(seed: u64, number: u64) -> Result<String> {
     let corpus = corpus()?;
     let spoiled = spoil(&corpus, seed, number);
@@ -143,7 +143,7 @@ pub fn run(options: &Options) -> Result<Summary> {
     Ok(summary)
 }
 
-/// One broker's frames.
+/// Sends one round of frames to a broker.
 fn round(
     options: &Options,
     corpus: &[Message],
@@ -205,7 +205,7 @@ fn round(
     Ok(())
 }
 
-/// Some numbers at a time, until there are none.
+/// Claims frame numbers in batches until none remain.
 fn take_turns(next: &AtomicU64, end: u64, mut with: impl FnMut(u64) -> Result<()>) -> Result<()> {
     loop {
         let first = next.fetch_add(BATCH, Ordering::Relaxed);
@@ -226,7 +226,8 @@ impl Counts {
     }
 }
 
-/// The broker serves, has let go of every connection, has neither panicked nor made a reply that its version cannot carry, and ends and begins as any other.
+/// Checks that the broker still serves requests, has released every connection, and stops and starts normally. It must not have panicked or
+/// built a response that the request's version cannot encode.
 fn is_sound(broker: &mut Broker, summary: &mut Summary) -> Result<()> {
     ensure!(broker.is_up()?, "the broker is gone");
     wait::until("every connection is let go", wait::SOON, || {
@@ -240,10 +241,10 @@ fn is_sound(broker: &mut Broker, summary: &mut Summary) -> Result<()> {
     ensure!(status.success(), "SIGTERM: {status}");
     let log = fs::read_to_string(broker.log())?;
     summary.log_mb_at_most = summary.log_mb_at_most.max(log.len() as u64 >> 20);
-    // Where every request is logged on purpose it is longer.
+    // The limit does not apply when request logging is enabled.
     let short = log.len() <= LOG_BYTES || seen::file().is_some();
     ensure!(short, "the log has {} bytes", log.len());
-    // Neither is the client's doing.
+    // Both messages indicate a bug in the broker, whatever the client sent.
     let faults = ["panicked", "cannot be encoded"];
     let fault = log
         .lines()
@@ -254,7 +255,7 @@ fn is_sound(broker: &mut Broker, summary: &mut Summary) -> Result<()> {
     Ok(())
 }
 
-/// In bytes, until it is over.
+/// The broker's peak resident memory in bytes, sampled until `over` is set.
 fn most_resident(broker: &Broker, over: &AtomicBool) -> u64 {
     let mut most = 0;
     while !over.load(Ordering::Relaxed) {
@@ -264,7 +265,7 @@ fn most_resident(broker: &Broker, over: &AtomicBool) -> u64 {
     most
 }
 
-/// An error is what should not be: bytes that are no answer to this frame, or a broker that nobody reaches.
+/// Sends one frame. Fails if the broker is unreachable, or returns bytes that are not a response to this frame.
 fn throw(address: &str, connection: &mut Option<TcpStream>, spoiled: &Spoiled) -> Result<Outcome> {
     let mut stream = match connection.take() {
         Some(stream) => stream,
@@ -274,7 +275,7 @@ fn throw(address: &str, connection: &mut Option<TcpStream>, spoiled: &Spoiled) -
         return Ok(Outcome::Closed);
     }
     let outcome = answer(&mut stream, spoiled)?;
-    // Behind half a frame, or with an answer still to come, nothing else makes sense.
+    // The connection cannot be reused after a partial frame or while a response is pending.
     if outcome == Outcome::Answered && spoiled.is_whole() {
         *connection = Some(stream);
     }
@@ -285,7 +286,7 @@ fn connect(address: &str) -> Result<TcpStream> {
     let stream = TcpStream::connect(address).context("the broker is not reached")?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(PATIENCE))?;
-    // Its port is free at once when this side ends it: there are many.
+    // Skip TIME_WAIT, because the many connections would exhaust the ports.
     set_socket_linger(&stream, Some(Duration::ZERO))?;
     Ok(stream)
 }
@@ -307,7 +308,7 @@ fn answer(stream: &mut TcpStream, spoiled: &Spoiled) -> Result<Outcome> {
         spoiled.correlation_id()
     );
     let mut rest = vec![0; length - id.len()];
-    // What has begun comes.
+    // Once a response has started, wait for the rest.
     stream.set_read_timeout(Some(wait::SOON))?;
     let whole = read(stream, &mut rest)?;
     stream.set_read_timeout(Some(PATIENCE))?;
@@ -317,7 +318,7 @@ fn answer(stream: &mut TcpStream, spoiled: &Spoiled) -> Result<Outcome> {
     }
 }
 
-/// `None` when it is filled.
+/// Returns `None` if the buffer was filled.
 fn read(stream: &mut TcpStream, into: &mut [u8]) -> Result<Option<Outcome>> {
     match stream.read_exact(into) {
         Ok(()) => Ok(None),

@@ -3,9 +3,9 @@
 use conformance::Message;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-/// API key, version and correlation id: most frames keep them, for else they would go no further.
+/// The size of the API key, version and correlation id. Most mutations preserve them, so that the frame is not rejected immediately.
 const HEAD: usize = 8;
-/// A frame is seldom spoiled in more places.
+/// The usual maximum number of mutations per frame.
 const MOST_CHANGES: usize = 4;
 const LENGTHS: [u64; 8] = [
     0,
@@ -17,20 +17,20 @@ const LENGTHS: [u64; 8] = [
     0x8000_0000,
     u64::MAX,
 ];
-/// The greatest unsigned varint of 32 bits, and one that does not end.
+/// Extreme varints, including the largest unsigned 32-bit value and an unterminated one.
 const VARINTS: [&[u8]; 3] = [
     &[0xff, 0xff, 0xff, 0xff, 0x0f],
     &[0x80, 0x80, 0x80, 0x80, 0x08],
     &[0xff; 11],
 ];
 
-/// What goes over the connection.
+/// A mutated frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Spoiled {
-    /// In the corpus.
+    /// The index of the original frame in the corpus.
     pub of: usize,
     pub payload: Vec<u8>,
-    /// What is said to come: mostly what comes.
+    /// The length prefix, which is usually correct.
     pub length: i32,
 }
 
@@ -39,18 +39,18 @@ impl Spoiled {
         [&self.length.to_be_bytes()[..], &self.payload].concat()
     }
 
-    /// What an answer would begin with.
+    /// The correlation id that a response must start with.
     pub fn correlation_id(&self) -> Option<&[u8]> {
         self.payload.get(4..HEAD)
     }
 
-    /// Whether the broker gets a whole frame, and nothing behind it.
+    /// Whether the length prefix matches the payload.
     pub fn is_whole(&self) -> bool {
         usize::try_from(self.length) == Ok(self.payload.len())
     }
 }
 
-/// The frames take turns, so that each is spoiled as often as the others.
+/// Mutates the corpus's frames in round-robin order.
 pub fn spoil(corpus: &[Message], seed: u64, number: u64) -> Spoiled {
     let mut random = StdRng::seed_from_u64(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let of = (number % corpus.len() as u64) as usize;

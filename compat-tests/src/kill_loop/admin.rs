@@ -18,14 +18,14 @@ use crate::history::{Topic, create_topic};
 use crate::paths;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Topics that come and go.
+/// The prefix of topics that are repeatedly created and deleted.
 const CHURN: &str = "kill-loop-churn";
 
 pub struct Admin {
     client: AdminClient<DefaultClientContext>,
 }
 
-/// What was answered with yes, and what nobody knows.
+/// The topic changes that were acknowledged, and those whose outcome is unknown.
 #[derive(Default)]
 pub struct Churn {
     created: BTreeSet<String>,
@@ -56,7 +56,7 @@ impl Admin {
         create_topic(&self.client, (name, partitions, 1), configs, &options())
     }
 
-    /// Goes on until `stop`, whatever fails meanwhile.
+    /// Runs until `stop` is set, ignoring errors.
     pub fn run(
         &self,
         topics: &[Topic],
@@ -80,7 +80,7 @@ impl Admin {
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .end((at, partition));
-            // Never what the observer may read again.
+            // Never delete records that the observer may reread.
             let before = end - REWIND - random.random_range(1..400);
             if before > 0 {
                 let mut list = TopicPartitionList::new();
@@ -110,7 +110,7 @@ impl Admin {
         }
     }
 
-    /// Topics as they are now against what was promised.
+    /// Checks the current topics against the acknowledged changes.
     pub fn check(&self, churn: &Churn) -> Result<()> {
         let metadata = self.client.inner().fetch_metadata(None, TIMEOUT)?;
         let there: BTreeSet<&str> = metadata.topics().iter().map(|topic| topic.name()).collect();

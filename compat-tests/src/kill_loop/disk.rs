@@ -66,8 +66,8 @@ impl Disk {
         Ok(())
     }
 
-    /// What was not synced is gone. Nobody may have a file of it open: a process that lives on would be told lies, for
-    /// `fdatasync` of ext4 and xfs now and then succeeds after a shutdown though nothing was written.
+    /// Discards all unsynced data. No process may have a file open, because after a shutdown of ext4 or xfs, `fdatasync` sometimes succeeds
+    /// without writing anything.
     pub fn lose_power(&mut self) -> Result<()> {
         run("python3", &["-c", CUT, text(&self.mount)?])?;
         run("umount", &[text(&self.mount)?])?;

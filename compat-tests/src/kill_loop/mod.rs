@@ -27,15 +27,15 @@ pub struct Options {
     pub kills: u32,
     pub seed: u64,
     pub producers: u32,
-    /// Records a second of each producer.
+    /// Records per second for each producer.
     pub rate: u32,
-    /// Milliseconds that the broker serves between two kills at most.
+    /// The maximum time for which the broker runs between kills.
     pub longest_run_ms: u64,
-    /// The file system to make and to cut the power of: `ext4` or `xfs`.
+    /// The file system on which to simulate power failures: `ext4` or `xfs`.
     pub power_cut: Option<String>,
-    /// Further options of the broker, `key=value`.
+    /// Additional broker options, as `key=value`.
     pub set: Vec<String>,
-    /// A line for each kill, on standard error.
+    /// Print a line to standard error for each kill.
     pub verbose: bool,
 }
 
@@ -79,7 +79,7 @@ fn topics(power_cut: bool) -> Vec<Topic> {
         },
     ];
     if !power_cut {
-        // What is only in the page cache survives the end of a process.
+        // Data in the page cache survives a process crash.
         topics.push(Topic {
             configs: &[("durable.acks", "false")],
             ..plain("kill-cached", 2, 2, 20, 200)
@@ -88,7 +88,7 @@ fn topics(power_cut: bool) -> Vec<Topic> {
     topics
 }
 
-/// Everything that runs from time to time runs often, and the journal's files are small.
+/// Short intervals for all periodic tasks, and small journal files.
 const BROKER_OPTIONS: [&str; 9] = [
     "log.durable.journal.bytes=262144",
     "log.flush.offset.checkpoint.interval.ms=300",
@@ -105,17 +105,17 @@ const BROKER_OPTIONS: [&str; 9] = [
 pub struct Summary {
     pub seed: u64,
     pub kills: u32,
-    /// Of these: while it recovered from the one before, and while it was stopping.
+    /// The number of kills during recovery. The next field counts those during shutdown.
     pub kills_in_recovery: u32,
     pub kills_in_stop: u32,
     pub clean_stops: u32,
     pub power_cuts: u32,
-    /// Starts at which records came back from the journal, and partitions of these.
+    /// The number of starts that recovered records from the journal.
     pub recoveries_from_journal: u32,
     pub partitions_from_journal: u32,
     #[serde(flatten)]
     pub verdict: Verdict,
-    /// Records whose delivery report said no.
+    /// Records whose delivery report was an error.
     pub unknown: u64,
     /// Records that the observer read again after a crash.
     pub reread: u64,
@@ -136,7 +136,7 @@ impl Summary {
     }
 }
 
-/// The broker, and the ways in which it ends.
+/// The broker under test, with methods to kill or stop it.
 struct Victim {
     broker: Broker,
     disk: Option<Disk>,
@@ -178,7 +178,7 @@ impl Victim {
         }
     }
 
-    /// `kill -9`, and the power with it.
+    /// Sends SIGKILL, and simulates a power failure if configured.
     fn kill(&mut self) -> Result<()> {
         self.summary.kills += 1;
         self.broker.end_anyhow(Signal::KILL)?;
@@ -190,7 +190,7 @@ impl Victim {
     }
 
     fn pause(&mut self, most_ms: u64) {
-        // Short ones more often than long ones.
+        // Favor short runs.
         let drawn: f64 = self.random.random_range(0.0..1.0);
         std::thread::sleep(Duration::from_secs_f64(
             drawn * drawn * most_ms as f64 / 1000.0,
@@ -253,7 +253,7 @@ impl Victim {
     }
 }
 
-/// Kills until it is enough. An error says that the run could not be made; what was found is in the summary.
+/// Runs the kill loop. An error means that the test could not run. Violations are reported in the summary.
 pub fn run(options: &Options) -> Result<Summary> {
     let started = Instant::now();
     let mut victim = Victim::start(options)?;
@@ -287,7 +287,7 @@ pub fn run(options: &Options) -> Result<Summary> {
     });
     let (churn, promised) = served.inspect_err(|_| FAILED.store(true, Ordering::Relaxed))?;
     if !promised.stuck_producers().is_empty() {
-        // While it can still be asked.
+        // Save the diagnostics while the broker still responds.
         victim.broker.keep_state();
     }
     let summary = finish(&mut victim, &topics, &admin, &churn, promised)?;
@@ -311,7 +311,7 @@ fn kill_all(options: &Options, victim: &mut Victim, watch: &Watch) -> Result<()>
     Ok(())
 }
 
-/// The last stop is a clean one, so that what is read has been through that as well.
+/// Ends with a clean restart, so that the final check also covers a clean shutdown.
 fn finish(
     victim: &mut Victim,
     topics: &[Topic],

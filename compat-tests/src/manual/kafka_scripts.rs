@@ -15,7 +15,7 @@ use super::machines::{self, Machines};
 use crate::driver::LineProcess;
 use crate::{paths, tools};
 
-/// The program `kafka-tool`, which stands for each script.
+/// The path of `kafka-tool`, which stands in for every script.
 pub static KAFKA_TOOL: OnceLock<PathBuf> = OnceLock::new();
 
 /// The scripts, with the classes that they run.
@@ -53,10 +53,10 @@ impl Scripts {
         Self::start(programs, machines.command(0, &tools::runner()?)?)
     }
 
-    /// With the command that starts their JVM, `tools::runner`.
+    /// `jvm` is the command from `tools::runner`.
     pub fn start(programs: &Path, jvm: Command) -> Result<Self> {
         let tool = KAFKA_TOOL.get().context("kafka-tool is not known")?;
-        // The name of a socket is short.
+        // Unix socket paths must be short.
         let dir = tempfile::tempdir()?;
         let socket = dir.path().join("jvm");
         let listener = UnixListener::bind(&socket)?;
@@ -87,7 +87,7 @@ impl Scripts {
     }
 }
 
-/// None: nobody asks any more.
+/// Returns `None` when the server should stop.
 fn answer(jvm: &mut LineProcess, caller: &UnixStream) -> Result<Option<String>> {
     let mut line = String::new();
     if BufReader::new(caller).read_line(&mut line)? == 0 {
@@ -103,7 +103,7 @@ fn answer(jvm: &mut LineProcess, caller: &UnixStream) -> Result<Option<String>> 
 
 impl Drop for Scripts {
     fn drop(&mut self) {
-        // Who asks for nothing ends it.
+        // An empty request stops the server thread.
         drop(UnixStream::connect(&self.socket));
         if let Some(serving) = self.serving.take() {
             let _ = serving.join();

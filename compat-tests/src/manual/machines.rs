@@ -18,20 +18,20 @@ use super::page::shows;
 use crate::netns::Network;
 use crate::wait::SOON;
 
-/// What a server says when its reader would go on in another terminal.
+/// Output that shows that a server is running, at which point the reader would continue in another terminal.
 const SERVES: &[&str] = &[
     "Kafka Server started",
     "nodes are ready after",
     "waiting to join the cluster",
 ];
-/// What has said so may still end by itself, for so long.
+/// How long to wait after that output, in case the server still exits.
 const SETTLED: Duration = Duration::from_millis(300);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Knows the other machines by their names, and its own.
+/// Sets the machine's host name and its `/etc/hosts`.
 const MACHINE: &str = r#"hostname "$1" && mount --bind "$0" /etc/hosts && shift && exec "$@""#;
 
-/// Types what comes in on its input, and says behind each command how it ended.
+/// Runs the commands from standard input, and prints the exit status after each.
 const TERMINAL: &str = r#"exec 2>&1; set -o pipefail
 while IFS= read -r -d '' typed; do eval "$typed" </dev/null; printf '\036%s\036' $?; done"#;
 const MARK: char = '\x1e';
@@ -40,7 +40,7 @@ pub struct Machines {
     dir: PathBuf,
     names: Vec<String>,
     network: Network,
-    /// What the page calls by its name.
+    /// The directory of the programs that a page runs by name.
     programs: PathBuf,
     terminals: Vec<Terminal>,
 }
@@ -65,7 +65,7 @@ impl Machines {
         })
     }
 
-    /// The machines of these names; the first one where none is named.
+    /// The indexes of the named machines, or the first machine if `names` is empty.
     pub fn find(&self, names: &[String]) -> Vec<usize> {
         let all = self.names.iter().enumerate();
         let named = all.filter(|(at, name)| match names {
@@ -75,7 +75,7 @@ impl Machines {
         named.map(|(at, _)| at).collect()
     }
 
-    /// A program on a machine, in its folder.
+    /// Returns a command that runs `program` in a machine's working directory.
     pub fn command(&self, machine: usize, program: &Command) -> Result<Command> {
         let name = self.names.get(machine).context("no such machine")?;
         let home = self.dir.join(name);
@@ -97,8 +97,7 @@ impl Machines {
         Ok(command)
     }
 
-    /// Types a command on machines, on all of them before any of them is waited for. Gives how it ended on each, and nothing where it
-    /// serves and goes on.
+    /// Starts a command on all the given machines, then waits for each. Returns the exit statuses, with `None` for a server that keeps running.
     pub fn enter(&mut self, machines: &[usize], command: &str) -> Result<Vec<Option<i32>>> {
         let mut typed = Vec::new();
         for machine in machines {
@@ -110,7 +109,7 @@ impl Machines {
         ended.collect()
     }
 
-    /// Of those in which nothing runs, the one in which somebody typed last; a new one where there is none.
+    /// Returns the machine's most recently used idle terminal, or opens a new one.
     fn free_terminal(&mut self, machine: usize) -> Result<usize> {
         let all = self.terminals.iter().enumerate();
         let free = all.filter(|(_, terminal)| terminal.machine == machine && !terminal.serves);
@@ -124,7 +123,7 @@ impl Machines {
         Ok(self.terminals.len() - 1)
     }
 
-    /// Where somebody typed last on a machine, or started what still serves.
+    /// The machine's most recently used terminal. With `serves`, only terminals that run a server are considered.
     fn last_terminal(&mut self, machine: usize, serves: bool) -> Result<&mut Terminal> {
         let terminals = self.terminals.iter_mut().filter(|terminal| {
             let is_meant = terminal.serves || !serves;
@@ -138,7 +137,7 @@ impl Machines {
         self.last_terminal(machine, true)?.press_ctrl_c()
     }
 
-    /// What a machine's last command has printed, and whether that is what a page shows. One that serves may still come to it.
+    /// Returns the output of a machine's last command, and whether it matches `shown`. Waits for a running server to print it.
     pub fn last_words(&mut self, machine: usize, shown: &str) -> Result<(String, bool)> {
         let terminal = self.last_terminal(machine, false)?;
         let until = Instant::now() + SOON;
@@ -150,7 +149,7 @@ impl Machines {
         Ok((text, is_shown))
     }
 
-    /// Whatever still serves has to stop as it should.
+    /// Stops all running servers, which must exit cleanly.
     pub fn stop(&mut self) -> Result<()> {
         for terminal in self.terminals.iter_mut().filter(|terminal| terminal.serves) {
             terminal.press_ctrl_c()?;
@@ -174,17 +173,17 @@ struct Terminal {
     child: Child,
     keys: ChildStdin,
     printed: Receiver<Vec<u8>>,
-    /// Since the last command was typed.
+    /// The output since the last command was entered.
     bytes: Vec<u8>,
     entered: Instant,
-    /// What runs here goes on until somebody presses Ctrl-C.
+    /// Whether the terminal runs a server, which continues until Ctrl-C.
     serves: bool,
 }
 
 impl Terminal {
     fn open(machine: usize, mut shell: Command) -> Result<Self> {
         let shell = shell.stdin(Stdio::piped()).stdout(Stdio::piped());
-        // Ctrl-C is for whatever runs in this terminal, and for nobody else.
+        // Use a separate process group, so that Ctrl-C reaches only this terminal's processes.
         let mut child = shell.process_group(0).spawn().context("no terminal")?;
         let keys = child.stdin.take().context("no input")?;
         let mut output = child.stdout.take().context("no output")?;
@@ -208,7 +207,7 @@ impl Terminal {
         })
     }
 
-    /// What the last command has printed by now.
+    /// The output of the last command so far.
     fn text(&self) -> String {
         let text = String::from_utf8_lossy(&self.bytes);
         text.split(MARK).next().unwrap_or_default().to_owned()
@@ -229,7 +228,7 @@ impl Terminal {
         Ok(())
     }
 
-    /// Until the command has ended, or serves, if it may.
+    /// Waits until the command exits or, unless `must_end` is set, has started a server.
     fn wait(&mut self, must_end: bool) -> Result<Option<i32>> {
         let until = Instant::now() + SOON;
         let mut serves_since = None;
@@ -261,7 +260,7 @@ impl Terminal {
     }
 }
 
-/// A script that a page calls as if it were installed.
+/// Installs a script that pages can run by name.
 pub fn script(programs: &Path, name: &str, text: &str) -> Result<()> {
     let path = programs.join(name);
     fs::write(&path, text)?;

@@ -19,16 +19,16 @@ use crate::broker::FAILED;
 use crate::scenarios::{Test, tools};
 use crate::{binary, netns, paths};
 
-/// What pages call that not every machine has.
+/// Programs that pages use, but that may not be installed.
 const PROGRAMS: &[&str] = &["curl", "kcat", "openssl", "keytool", "krb5kdc"];
 
-/// Cargo has built the program that is tried; `cargo run --release` starts it.
+/// A stub for `cargo`. The binary under test is already built, so `cargo run --release` only starts it.
 const CARGO: &str = r#"#!/bin/sh
 case "$1" in run) exec dohle;; install | test) exit 0;; esac
 echo "cargo $*: not tried here" >&2; exit 1
 "#;
 
-/// Commands that change nothing. Who does not see what the page shows looks again.
+/// Read-only commands. They are retried until their output matches the page.
 const LOOKS: &[&str] = &[
     "--describe",
     "describe --status",
@@ -44,7 +44,7 @@ const LOOKS: &[&str] = &[
 const LOOK_FOR: Duration = Duration::from_secs(20);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Where the README is.
+/// The repository root.
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
@@ -66,7 +66,7 @@ fn pages() -> Result<Vec<(String, String)>> {
     pages.collect()
 }
 
-/// A test for each page on which somebody types something.
+/// One test for each page that has commands.
 pub fn listed() -> Vec<Test> {
     let pages = match pages() {
         Ok(pages) => pages,
@@ -76,7 +76,7 @@ pub fn listed() -> Vec<Test> {
         }
     };
     let tests = pages.into_iter().filter_map(|(name, text)| {
-        // What cannot be read fails as a test.
+        // A page that cannot be parsed becomes a failing test.
         let typed = blocks(&text).map_or_else(|_| text.clone(), |blocks| typed(&blocks));
         if typed.is_empty() {
             return None;
@@ -112,7 +112,7 @@ fn calls_scripts(typed: &str) -> bool {
     names.any(|(name, _)| typed.contains(name))
 }
 
-/// Does what a page says.
+/// Runs the commands of a page and checks their output.
 fn read(name: &str, text: &str) -> Result<()> {
     let blocks = blocks(text).with_context(|| name.to_owned())?;
     let title = name.trim_end_matches(".md").replace('/', "-");
@@ -156,17 +156,17 @@ fn read_on(blocks: &[(usize, Block)], machines: &mut Machines) -> Result<()> {
     Ok(())
 }
 
-/// A command, and where it was typed.
+/// The index of a machine, and a command that ran on it.
 type Typed = (usize, String);
 
-/// Types a block, and gives its last command.
+/// Runs a block and returns its last command.
 fn type_all(
     machines: &mut Machines,
     on: &[usize],
     block: &str,
     shown: Option<&str>,
 ) -> Result<Option<Typed>> {
-    // A page may show how something fails: then the last command has to.
+    // If the page shows an error, the last command must fail.
     let fails = shown.is_some_and(|shown| shown.lines().any(|line| line.starts_with("dohle: ")));
     let commands = commands(block)?;
     let mut last = None;
@@ -188,7 +188,7 @@ fn type_all(
     Ok(last)
 }
 
-/// Whether the last command has printed what the page shows; one that only looks is typed again until it has.
+/// Checks the last command's output against the page. A read-only command is retried until it matches.
 fn check(machines: &mut Machines, last: Option<&Typed>, shown: &str) -> Result<()> {
     let (machine, command) = last.context("nothing was typed that could print this")?;
     let until = Instant::now() + LOOK_FOR;
@@ -206,7 +206,7 @@ fn check(machines: &mut Machines, last: Option<&Typed>, shown: &str) -> Result<(
     }
 }
 
-/// The commands of a block, each as long as it takes for the shell to understand it. Comments are left out but for those that ask for Ctrl-C.
+/// Splits a block into complete shell commands, which may span lines. Drops comments, except those that request Ctrl-C.
 fn commands(block: &str) -> Result<Vec<String>> {
     let mut commands = Vec::new();
     let mut command = String::new();
@@ -229,7 +229,7 @@ fn commands(block: &str) -> Result<Vec<String>> {
     Ok(commands)
 }
 
-/// Whether the shell waits for no further line.
+/// Whether the command is complete, so that the shell would not wait for another line.
 fn is_whole(command: &str) -> Result<bool> {
     if command.ends_with('\\') {
         return Ok(false);
@@ -237,7 +237,7 @@ fn is_whole(command: &str) -> Result<bool> {
     let read = std::process::Command::new("bash")
         .args(["-n", "-c", command])
         .output()?;
-    // A here-document without its end is only warned of.
+    // An unterminated here-document causes only a warning.
     Ok(read.status.success() && read.stderr.is_empty())
 }
 

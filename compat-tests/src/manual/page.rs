@@ -13,16 +13,16 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-/// What a page may ask for and this test has not.
+/// Environments that a page may require, but that this test does not provide.
 const ELSEWHERE: &[&str] = &["docker", "elsewhere", "kafka", "kubernetes", "systemd"];
 
-/// What a comment begins with that asks for Ctrl-C in the terminal of what was started last.
+/// A comment with this prefix sends Ctrl-C to the most recently started server.
 pub const CTRL_C: &str = "# Ctrl-C";
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Block {
     Typed {
-        /// None is named where the page is about one machine.
+        /// Empty if the page uses only one machine.
         on: Vec<String>,
         commands: String,
     },
@@ -33,7 +33,7 @@ pub enum Block {
     },
 }
 
-/// The blocks of a page that mean something here, each with its line.
+/// Returns the blocks that this test interprets, each with its line number.
 pub fn blocks(page: &str) -> Result<Vec<(usize, Block)>> {
     let mut found = Vec::new();
     let mut lines = page.lines().enumerate();
@@ -106,7 +106,7 @@ fn block(info: &str, text: String) -> Result<Option<Block>> {
     Ok(Some(Block::Options { format, text }))
 }
 
-/// The machines of a page, in the order in which it names them.
+/// The machines of a page, in order of first appearance.
 pub fn hosts(blocks: &[(usize, Block)]) -> Vec<String> {
     let mut machines: Vec<String> = Vec::new();
     for (_, block) in blocks {
@@ -122,7 +122,7 @@ pub fn hosts(blocks: &[(usize, Block)]) -> Vec<String> {
     machines
 }
 
-/// Whether `seen` has the lines that a page shows, in their order. Blanks count as one, as in columns that are wider today.
+/// Whether `seen` contains the lines of `shown` in order. Runs of whitespace are collapsed, because column widths vary.
 pub fn shows(seen: &str, shown: &str) -> bool {
     let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
     let mut seen = seen.lines().map(words);
@@ -130,7 +130,7 @@ pub fn shows(seen: &str, shown: &str) -> bool {
     shown.all(|line| line == "…" || seen.any(|seen| is_like(&seen, &line)))
 }
 
-/// `…` stands for anything.
+/// `…` matches any text.
 fn is_like(seen: &str, shown: &str) -> bool {
     let mut pieces = shown.split('…');
     let first = pieces.next().unwrap_or_default();

@@ -14,7 +14,7 @@ fn a_command_is_as_long_as_the_shell_says() {
     assert!(commands("echo 'a").is_err());
 }
 
-/// What headings are called in a link: as GitHub does it.
+/// The anchors that GitHub generates for the headings.
 fn anchors(text: &str) -> Vec<String> {
     let headings = text.lines().filter(|line| line.starts_with('#'));
     let anchor = |line: &str| {
@@ -89,7 +89,7 @@ fn options_on_a_page_are_taken_as_they_stand() {
     assert!(refused.is_empty(), "{refused:#?}");
 }
 
-/// The sources of dohle as one text, in which a message stands in one piece.
+/// Concatenates dohle's sources, joining messages that span several lines.
 fn sources() -> String {
     fn walk(dir: &Path, text: &mut String) {
         for entry in fs::read_dir(dir).unwrap() {
@@ -108,7 +108,7 @@ fn sources() -> String {
     pieces.fold(first, |text, piece| text + piece.trim_start())
 }
 
-/// The messages of `troubleshooting.md` are in code at the beginning of a heading or a row; `…` stands for what differs.
+/// `troubleshooting.md` quotes each message as code at the start of a heading or table row. `…` stands for the variable parts.
 #[test]
 fn messages_on_the_page_about_them_are_those_of_today() {
     let (_, page) = pages()

@@ -122,7 +122,7 @@ pub fn configs(run: &mut Run<'_>) -> Result<()> {
     wait_for_config(run, &topic, "retention.ms", "604800000")
 }
 
-/// The old AlterConfigs: what it does not name goes back to its default.
+/// The legacy AlterConfigs resets omitted configs to their defaults.
 fn replaced_configs(run: &mut Run<'_>, topic: &str) -> Result<()> {
     let replace = |run: &mut Run<'_>, configs: Value| {
         run.driver.call(
@@ -139,7 +139,7 @@ fn replaced_configs(run: &mut Run<'_>, topic: &str) -> Result<()> {
     replace(run, json!({"segment.bytes": "4194304"}))?;
     wait_for_config(run, topic, "segment.bytes", "4194304")?;
     wait_for_config(run, topic, "retention.ms", "604800000")?;
-    // Refused: the crate `rdkafka` keeps that from its user, so what counts is that nothing changed.
+    // The broker rejects this, but the `rdkafka` crate hides the error. So check only that nothing changed.
     let _ = replace(
         run,
         json!({"retention.ms": "a week", "segment.bytes": "8388608"}),
@@ -258,7 +258,7 @@ pub fn groups(run: &mut Run<'_>) -> Result<()> {
     look_after(run, json!({}))
 }
 
-/// The same of a group that the broker assigns.
+/// The same scenario with the consumer protocol (KIP-848).
 pub fn assigned_groups(run: &mut Run<'_>) -> Result<()> {
     look_after(run, json!({"protocol": "consumer"}))
 }

@@ -76,7 +76,7 @@ fn create(address: &str, name: &str, partitions: i32) -> Result<()> {
     Ok(())
 }
 
-/// The leader of each partition, and the ids of all brokers, as one node has them.
+/// The partition leaders and broker ids according to one node.
 fn seen_by(address: &str, topic: &str) -> Result<(Vec<i32>, BTreeSet<i32>)> {
     let metadata = consumer(address)?.fetch_metadata(Some(topic), wait::SOON)?;
     let brokers = metadata
@@ -92,7 +92,7 @@ fn seen_by(address: &str, topic: &str) -> Result<(Vec<i32>, BTreeSet<i32>)> {
     Ok((leaders.collect(), brokers))
 }
 
-/// What one node has told a client, every other one knows from then on.
+/// Once one node has acknowledged a change, every other node shows it.
 fn told_anywhere(_shared: &str) -> Result<()> {
     let cluster = Cluster::start(3, &[])?;
     cluster.wait_until_whole()?;
@@ -128,7 +128,7 @@ fn any_node(_shared: &str) -> Result<()> {
             "node {node}: partitions by leader {counts:?}"
         );
     }
-    // Every partition is served by its owner, whomever a client asks first.
+    // Clients reach each partition's leader, whichever node they bootstrap from.
     let producer: BaseProducer = ClientConfig::new()
         .set("bootstrap.servers", cluster.address(1))
         .create()?;
@@ -177,7 +177,7 @@ fn fenced(_shared: &str) -> Result<()> {
             Ok((!brokers.contains(&gone) && !leaders.contains(&gone)).then_some(()))
         })?;
     }
-    // New topics are placed on those who live.
+    // New topics are placed on live brokers.
     create(&cluster.address(leader), "meanwhile", 6)?;
     let (leaders, _) = seen_by(&cluster.address(leader), "meanwhile")?;
     ensure!(
@@ -195,7 +195,7 @@ fn fenced(_shared: &str) -> Result<()> {
     })
 }
 
-/// What is known is answered; what would be a change says at once that it is not now, by errors that clients retry.
+/// Without a quorum, reads still succeed, and requests that need a metadata change fail quickly with retriable errors.
 fn without_a_quorum(_shared: &str) -> Result<()> {
     const LEADER_NOT_AVAILABLE: i16 = 5;
     const COORDINATOR_LOAD_IN_PROGRESS: i16 = 14;
@@ -212,7 +212,7 @@ fn without_a_quorum(_shared: &str) -> Result<()> {
         let error = requests::init_producer_id(&cluster.address(1), wait::SOON)?;
         ensure!(error == COORDINATOR_LOAD_IN_PROGRESS, "error {error}");
     }
-    // Until the silence is noticed each may wait for a second.
+    // Until the node notices the lost quorum, each request may wait for a second.
     let took = began.elapsed();
     ensure!(took < Duration::from_secs(8), "ten requests took {took:?}");
     let began = Instant::now();
@@ -220,7 +220,7 @@ fn without_a_quorum(_shared: &str) -> Result<()> {
     requests::init_producer_id(&cluster.address(1), wait::SOON)?;
     let took = began.elapsed();
     ensure!(took < Duration::from_millis(500), "it still takes {took:?}");
-    // What was asked for is waited for, though not by everybody in turn.
+    // Explicit changes wait for the quorum, but not every request waits for its full timeout.
     let began = Instant::now();
     for value in ["1000000", "2000000", "3000000"] {
         let (address, option) = (cluster.address(1), "retention.ms");
@@ -257,7 +257,7 @@ fn five(_shared: &str) -> Result<()> {
     run(&options)?.check()
 }
 
-/// By this seed six faults of six kinds, whoever leads: among them a leader is killed, and one reaches nobody but clients.
+/// This seed gives six different faults, whichever node leads. One kills the leader, and one isolates it from all but the clients.
 fn five_on_a_network(_shared: &str) -> Result<()> {
     let options = Options {
         nodes: 5,
@@ -311,7 +311,7 @@ fn quorum(_shared: &str) -> Result<()> {
         "{replication}"
     );
 
-    // A fourth node observes; then it gets a vote, and loses it again.
+    // A fourth node joins as an observer, becomes a voter, and is demoted again.
     let listener = free_port()?;
     let observer = cluster.join(4, listener, &[])?;
     let replication = describe("--replication")?;

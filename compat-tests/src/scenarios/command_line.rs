@@ -20,13 +20,13 @@ pub fn listed() -> Vec<Test> {
     vec![Test::new("dohle::command_line", |_| command_line()).ours_only()]
 }
 
-/// Somebody at a terminal, with a file of his own.
+/// A command-line user with their own config file.
 struct Person {
     address: String,
     config: PathBuf,
 }
 
-/// How a command ended, and what it said.
+/// A command's exit status and output.
 struct Said {
     is_ok: bool,
     out: String,
@@ -46,7 +46,7 @@ impl Person {
             .stderr(Stdio::piped());
         let mut child = command.spawn()?;
         let mut stdin = child.stdin.take().context("no input")?;
-        // Most commands do not read it.
+        // Most commands do not read standard input.
         let _ = stdin.write_all(input.as_bytes());
         drop(stdin);
         let ended = child.wait_with_output()?;
@@ -63,7 +63,7 @@ impl Person {
         Ok(said.out)
     }
 
-    /// The command fails, and says why.
+    /// Checks that the command fails with a message that contains `part`.
     fn hears(&self, words: &str, part: &str) -> Result<()> {
         let said = self.types(words, "")?;
         ensure!(
@@ -132,7 +132,7 @@ fn command_line() -> Result<()> {
     };
     timed(0).and_then(|_| timed(1))?;
     console(&broker)?;
-    // Quotas take more than Describe of the cluster.
+    // Quotas require more than the Describe permission on the cluster.
     admin.gets("acls allow User:alice describe cluster", "")?;
     admin.gets("quotas set --client limited produce=1000", "")?;
     for (name, sees) in [("alice", false), ("admin", true)] {
@@ -161,7 +161,7 @@ fn records(admin: &Person) -> Result<()> {
     ensure!(read.lines().count() == 3, "{read}");
     admin.gets("produce copy --json", &read)?;
     let copied = admin.gets("consume copy --json", "")?;
-    // What a record is, in its order within the partition.
+    // Extracts the contents of the records, preserving their order within each partition.
     let content = |text: &str| -> Result<Vec<[String; 5]>> {
         let lines = text.lines().map(|line| {
             let record: Value = serde_json::from_str(line)?;
@@ -221,7 +221,7 @@ fn console(broker: &Broker) -> Result<()> {
         "{status} {page}"
     );
     ensure!(!page.contains(HOSTILE), "{page}");
-    // What nobody has allowed her to see does not exist.
+    // Resources that the user may not see are reported as nonexistent.
     let hidden = "/console/topics/__consumer_offsets";
     let (status, page) = broker.http_ask(hidden, &login("alice"))?;
     ensure!(status == 404, "{status} {page}");
@@ -244,7 +244,7 @@ fn console(broker: &Broker) -> Result<()> {
         ];
         ensure!(statuses == [refused, 200], "{path}: {statuses:?}");
     }
-    // She may see this group, and not the topic that it lags in.
+    // The user may see this group, but not the topic in which it lags.
     for path in ["/groups", "/groups/watched", "/explain/group/watched"] {
         let (status, page) = broker.http_ask(path, &login("alice"))?;
         let is_told = ["secret", "\"lag\":2", "lag of 2", "2]"]
@@ -255,7 +255,7 @@ fn console(broker: &Broker) -> Result<()> {
             "{path}: {page}"
         );
     }
-    // From a moment on, the earliest ones of all partitions.
+    // Reading from a point in time returns the earliest records across all partitions.
     let (_, first) =
         broker.http_ask("/topics/timed/messages?from=start&count=2", &login("admin"))?;
     ensure!(

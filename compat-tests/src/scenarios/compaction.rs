@@ -58,7 +58,7 @@ fn read_all(run: &mut Run<'_>, topic: &str) -> Result<Vec<Incoming>> {
         if next >= end {
             return Ok(read);
         }
-        // The last record is always there: it lies in the active segment.
+        // The last record always exists, because it is in the active segment.
         read.extend(run.consume(topic, 0, next, 1)?);
     }
 }
@@ -113,7 +113,7 @@ fn last_of_each_key(_shared: &str) -> Result<()> {
     }
     let written = gauge(&broker, "dohle_log_end_offset", &topic)?;
     ensure!(written == sent.len() as f64, "{written} records");
-    // What goes on being written moves the segments that are compacted.
+    // Further writes roll the active segment, so that it can be compacted.
     let more = |run: &mut Run<'_>, sent: &mut Vec<Outgoing>| -> Result<()> {
         let filler: Vec<_> = (0..60)
             .map(|_| record("filler", Some("y".repeat(100))))
@@ -155,7 +155,7 @@ fn last_of_each_key(_shared: &str) -> Result<()> {
         others.map(|record| record.offset).collect()
     };
     ensure!(keys(&again) == keys(&read), "other records after a crash");
-    // The next record follows.
+    // The next record gets the next offset.
     let placed = run.produce(&topic, "none", &[record("key 0", Some("back".into()))])?;
     let end = i64::try_from(sent.len())?;
     ensure!(placed == [(0, end)], "{placed:?}, not at {end}");
@@ -166,7 +166,7 @@ fn is_filler(record: &Incoming) -> bool {
     record.key == Some(Blob(b"filler".to_vec()))
 }
 
-/// What was read is what was sent at its offset, in order, and the last of each key.
+/// Checks that the records are in order, match those sent at their offsets, and include the last record of each key.
 fn check(read: &[Incoming], sent: &[Outgoing]) -> Result<()> {
     let mut last: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
     for (offset, record) in sent.iter().enumerate() {
@@ -227,7 +227,7 @@ fn consumer_offsets(_shared: &str) -> Result<()> {
     group.commit(run.driver, 13)?;
     let end = gauge(&broker, "dohle_log_end_offset", "__consumer_offsets")?;
     ensure!(end > 2400.0, "{end} records");
-    // One round of commits is 6 records; what is active is left as it is.
+    // One round of commits is 6 records. The active segment is not compacted.
     let left = wait::until("the offsets are compacted", wait::SOON, || {
         let left = size(&broker)?;
         Ok((left < 30_000.0).then_some(left))

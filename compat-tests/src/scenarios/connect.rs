@@ -25,10 +25,10 @@ type Scenario = fn(&'static Client) -> Result<()>;
 
 const KAFKA: &str = "4.3.1";
 const LINES: usize = 600;
-/// A worker starts, joins its group and makes its topics, on a busy machine.
+/// Enough time for a worker to start, join its group and create its topics on a busy machine.
 const STARTED: Duration = Duration::from_secs(180);
 
-/// What both have in common, as properties.
+/// The properties that Connect and MirrorMaker share.
 const WORKER: &str = "\
 exactly.once.source.support=enabled
 offset.storage.replication.factor=1
@@ -43,7 +43,7 @@ scheduled.rebalance.max.delay.ms=0
 plugin.discovery=service_load
 ";
 
-/// A process of Kafka's that ends with the test.
+/// A Kafka process that is killed when the test ends.
 struct Worker(Child);
 
 impl Worker {
@@ -72,7 +72,7 @@ fn work_dir() -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Whether the worker takes the connector; it does not before it is ready.
+/// Returns whether the worker accepted the connector, which it does only when it is ready.
 fn put_connector(port: u16, name: &str, config: &Value) -> Result<bool> {
     let Ok(mut stream) = connect(&format!("127.0.0.1:{port}"), Duration::from_secs(1)) else {
         return Ok(false);
@@ -109,7 +109,7 @@ fn wait_for(driver: &mut Driver, topic: &str, count: usize) -> Result<Vec<String
     })
 }
 
-/// Everything is there once, in its order.
+/// Checks that every value is present exactly once and in order.
 fn check(found: &[String], wanted: &[String]) -> Result<()> {
     let differs = found
         .iter()
@@ -122,7 +122,7 @@ fn check(found: &[String], wanted: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Each line of a file is there once, in its place, though the worker is killed while it copies.
+/// Each line of a file is copied exactly once and in order, although the worker is killed during the copy.
 fn file_source(client: &'static Client) -> Result<()> {
     let broker = Broker::start(&["group.min.session.timeout.ms=500"])?;
     let mut driver = client.new_driver("connect", &broker.address)?;
@@ -146,7 +146,7 @@ fn file_source(client: &'static Client) -> Result<()> {
     for life in 0..2 {
         all.extend(write_lines(&file, life * LINES)?);
         if life == 1 {
-            // The connector keeps the last lines of a file until more come: these are not waited for.
+            // The connector holds back the last lines of a file until more arrive, so the test does not wait for these.
             write_lines(&file, 2 * LINES)?;
         }
         let class = "org.apache.kafka.connect.cli.ConnectDistributed";
@@ -199,7 +199,7 @@ fn mirror_to_kafka(client: &'static Client) -> Result<()> {
     mirror_between(client, &one.address, &two.address)
 }
 
-/// What is committed at one broker comes to another once, and with it how far a group has got.
+/// Committed records and a group's offsets are mirrored to another broker exactly once.
 fn mirror_between(client: &'static Client, one: &str, two: &str) -> Result<()> {
     let mut source = client.new_driver("mirrored", one)?;
     let mut target = client.new_driver("mirror", two)?;
@@ -220,7 +220,7 @@ fn mirror_between(client: &'static Client, one: &str, two: &str) -> Result<()> {
          refresh.topics.interval.seconds=1\nrefresh.groups.interval.seconds=1\n{WORKER}",
         free_port()?,
     );
-    // What is not a client's option it takes for each cluster alone.
+    // MirrorMaker reads options other than client options only with a cluster prefix.
     let of_target = WORKER.lines().map(|line| format!("two.{line}\n"));
     let properties: String = std::iter::once(properties).chain(of_target).collect();
     let mut all = Vec::new();

@@ -20,7 +20,7 @@ pub fn listed() -> Vec<Test> {
     )]
 }
 
-/// It does not outlive a test that fails.
+/// Kills the process if the test fails.
 struct Running(Child);
 
 impl Drop for Running {
@@ -84,7 +84,7 @@ fn shares(address: &str) -> Result<()> {
     write("shared")?;
     has_read(3)?;
 
-    // It commits and leaves when it is told to end: the next one reads nothing twice.
+    // On SIGTERM the consumer commits and leaves the group, so the next one reads no duplicates.
     kill_process(Pid::from_child(&ours.0), Signal::TERM)?;
     ensure!(ours.0.wait()?.code() == Some(143), "not as a shell has it");
     ensure!(fs::read_to_string(&out)? == "alone\nalone\nshared\n");

@@ -56,7 +56,7 @@ pub fn listed() -> Vec<Test> {
     tests
 }
 
-/// What a member has read is committed with a transaction, or not at all.
+/// Offsets sent in a transaction are committed only if the transaction commits.
 fn in_transactions(run: &mut Run<'_>) -> Result<()> {
     let topic = run.create_topic("group-in-transaction", 1)?;
     fill(run, &topic, 1, 0, 10)?;
@@ -74,7 +74,7 @@ fn in_transactions(run: &mut Run<'_>) -> Result<()> {
     transact("txn_open", json!({}))?;
     for (offset, commit) in [(4, true), (7, false)] {
         transact("txn_begin", json!({}))?;
-        // A client need not tell the end of a transaction that has no records.
+        // Send a record, because a client may skip EndTxn for a transaction without records.
         let record = json!({"partition": 0, "key": null, "value": ""});
         transact("txn_send", json!({"topic": topic, "records": [record]}))?;
         let offsets = [(&topic, 0, offset)];
@@ -123,7 +123,7 @@ fn protocol_changes(address: &str) -> Result<()> {
     Ok(())
 }
 
-/// Member by member to the new protocol, and back.
+/// Migrates the group to the consumer protocol and back, one member at a time.
 fn change(group: &mut Workers, address: &str, records: usize) -> Result<()> {
     for _ in 0..3 {
         group.open(Protocol::Classic)?;
@@ -136,7 +136,7 @@ fn change(group: &mut Workers, address: &str, records: usize) -> Result<()> {
         for _ in 0..3 {
             group.close_first()?;
             group.open(protocol)?;
-            // All of them have a part of what comes from now on.
+            // Every member must receive some of the following records.
             let so_far = group.history().delivered();
             group.wait_for((so_far + records / 20).min(records), wait::SOON)?;
         }
@@ -178,7 +178,7 @@ fn coordinators_killed(_shared: &str) -> Result<()> {
     Ok(())
 }
 
-/// The coordinator of one group, and then that of the other one.
+/// Kills each group's coordinator in turn.
 fn kill_coordinators(cluster: &Cluster, groups: &[&Workers], records: usize) -> Result<()> {
     for group in groups {
         group.wait_for(records / 10, wait::SOON)?;

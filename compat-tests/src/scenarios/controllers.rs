@@ -90,7 +90,7 @@ fn at_its_port(_shared: &str) -> Result<()> {
     let shown = ours("kafka-configs", other, &format!("{defaults} --describe"))?;
     ensure!(shown.contains("log.cleaner.threads=2"), "{shown}");
 
-    // One of them does not lead.
+    // One of the two is not the leader.
     for (node, port) in [(1, other), (2, one)] {
         let own = format!("--entity-type brokers --entity-name {node}");
         let change = format!("{own} --alter --add-config max.connections=50{node}");
@@ -152,7 +152,7 @@ fn killed_in_turn(_shared: &str) -> Result<()> {
     Ok(())
 }
 
-/// The controller makes a topic, a coordinator each commits a transaction and an offset, and what was written is read.
+/// Exercises the controller and both coordinators: creates a topic, commits a transaction and an offset, and reads the records back.
 fn use_everything(driver: &mut Driver, topic: &str) -> Result<()> {
     driver.call("create_topic", json!({"topic": topic, "partitions": 1}))?;
     let mut producer = Producer {

@@ -19,7 +19,7 @@ struct Written {
 
 type Cell = Arc<OnceLock<Result<Vec<Written>, String>>>;
 
-/// Written once by each writer, however many read it.
+/// Each writer produces its topics once, and all readers share them.
 fn written(writer: &'static Client, address: &str) -> Result<Cell> {
     static ALL: Mutex<BTreeMap<&'static str, Cell>> = Mutex::new(BTreeMap::new());
     let cell = ALL

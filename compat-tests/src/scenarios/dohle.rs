@@ -97,7 +97,7 @@ fn restart(_shared: &str) -> Result<()> {
         json!({"topic": topic, "partition": 3, "before": 16}),
     )?;
 
-    // A client that only holds a connection must not hold up the end.
+    // An idle connection must not delay the shutdown.
     let idle = TcpStream::connect(&address)?;
     let status = broker.end(Signal::TERM)?;
     ensure!(status.success(), "SIGTERM: {status}");
@@ -152,7 +152,7 @@ fn restart(_shared: &str) -> Result<()> {
     group.close_all(run.driver)
 }
 
-/// The value of each acknowledged record, by where it was acknowledged; failures by value.
+/// The values of acknowledged records by partition and offset, and the failures by value.
 #[derive(Clone, Default)]
 pub(super) struct Acks(Arc<Mutex<AckState>>);
 
@@ -181,7 +181,7 @@ impl ProducerContext for Acks {
 }
 
 impl Acks {
-    /// What was acknowledged in a partition, by offset.
+    /// A partition's acknowledged values, by offset.
     pub(super) fn of(&self, partition: i32) -> BTreeMap<i64, u64> {
         let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let range = state.acked.range((partition, 0)..(partition + 1, 0));
@@ -211,7 +211,7 @@ impl Acks {
 
 const CRASH_PARTITIONS: i32 = 3;
 
-/// Produces until `stop` holds; the producer's own queue paces it.
+/// Produces until `stop` returns true. The producer's queue limits the rate.
 fn load(
     producer: &BaseProducer<Acks>,
     topic: &str,
@@ -267,7 +267,7 @@ fn kill_9(_shared: &str) -> Result<()> {
         .create_with_context(acks.clone())?;
     let mut next = 0;
     for round in 1..=3 {
-        // Kill while records are on their way: some acknowledged since the last crash, more behind them.
+        // Kill the broker with records in flight, after some have been acknowledged since the last crash.
         let enough = acks.count() + 3000;
         load(&producer, &topic, &mut next, || acks.count() >= enough)?;
         broker
@@ -359,7 +359,7 @@ fn metrics(_shared: &str) -> Result<()> {
 
 const LISTED: &str = include_str!("../../../config/metrics.md");
 
-/// Each of its queries is one to promtool, as the expression of a rule.
+/// Validates the dashboard's queries with promtool, by wrapping each in a recording rule.
 fn check_dashboard() -> Result<()> {
     let dashboard: serde_json::Value =
         serde_json::from_str(include_str!("../../../config/grafana-dashboard.json"))?;
@@ -520,7 +520,7 @@ pub(super) fn dump(args: &[&str]) -> Result<String> {
     Ok(text)
 }
 
-/// Runs `dohle` where it must refuse, and gives the one line in which it says why.
+/// Runs `dohle`, expects it to fail, and returns its one-line error.
 fn refusal(args: &[&str]) -> Result<String> {
     let dir = tempfile::tempdir()?;
     let mut child = Command::new(binary::dohle()?)

@@ -23,10 +23,10 @@ use crate::wire::{Incoming, Outgoing};
 
 const INPUTS: usize = 600;
 const PARTITIONS: i32 = 3;
-/// A dead worker's partitions are given to others after this.
+/// A dead worker's partitions are reassigned after this time.
 const SESSION_MS: u32 = 1_000;
 
-/// One transaction: what came is passed on, and that it came is committed with it. `dies_at` is a step.
+/// Copies the polled records and commits their offsets in one transaction. `dies_at` is the step at which the worker dies.
 fn pass_on(driver: &mut Driver, worker: usize, dies_at: u32) -> Result<()> {
     let records: Vec<Incoming> = driver.get(
         "member_poll",
@@ -79,7 +79,7 @@ fn pass_on(driver: &mut Driver, worker: usize, dies_at: u32) -> Result<()> {
     ask("txn_end", with(json!({"commit": true})))
 }
 
-/// The lives of one worker: each is a process, ended by an error or by chance, wherever it is.
+/// Runs one worker as a series of processes. Each is killed after an error or at a random step.
 fn work(client: &'static Client, address: &str, worker: usize, is_done: &AtomicBool) -> usize {
     let mut random = StdRng::seed_from_u64(worker as u64);
     let mut lives = 0;
@@ -94,7 +94,7 @@ fn work(client: &'static Client, address: &str, worker: usize, is_done: &AtomicB
             .call("txn_open", json!({"producer": id, "id": id}))
             .and_then(|_| driver.call("member_open", group));
         while opened.is_ok() && !is_done.load(Ordering::Relaxed) {
-            // Its first transaction it does not survive, and of ten others one.
+            // The worker always dies in its first transaction, and then in about one of ten.
             let dies_at = match lives {
                 1 => worker as u32 + 2,
                 _ => random.random_range(1..40),
@@ -129,7 +129,7 @@ fn committed(driver: &mut Driver, count: usize, timeout_ms: u32) -> Result<Vec<I
     driver.get("consume", request, "records")
 }
 
-/// Feeds three workers, disturbs what they need after each helping, and counts what came out.
+/// Feeds three workers, injects a fault after each batch of input, and counts the output.
 fn every_input_once(
     client: &'static Client,
     bootstrap: &str,
@@ -195,8 +195,8 @@ fn broker_killed(client: &'static Client) -> Result<()> {
     })
 }
 
-/// The same with three nodes: whoever coordinates the transactions is killed, then who coordinates the group, then who
-/// leads the output; the last one hands over what it leads and stops.
+/// The same scenario on three nodes. Kills the transaction coordinator, the group coordinator and the output's leader in turn. The last node
+/// hands over its leaderships and stops cleanly.
 fn nodes_killed(client: &'static Client) -> Result<()> {
     let cluster = Cluster::start(3, &TRANSACTIONS_ON_THREE)?;
     cluster.wait_until_whole()?;

@@ -41,7 +41,7 @@ pub fn listed() -> Vec<Test> {
     tests.map(Test::ours_only).into()
 }
 
-/// What there is to say of a cluster without trouble.
+/// The output for a healthy cluster.
 const WELL: &str = "no problems found";
 const DAY_MS: i64 = 86_400_000;
 
@@ -50,7 +50,7 @@ pub(super) struct Asker {
 }
 
 impl Asker {
-    /// A command of `dohle`, its words at blanks.
+    /// Runs a `dohle` command. `words` is split at spaces.
     pub(super) fn types(&self, words: &str) -> Result<String> {
         self.types_with(words, "")
     }
@@ -75,12 +75,12 @@ impl Asker {
         Ok(out)
     }
 
-    /// Until the first sentence has each of the parts of `cause`, which `…` divides.
+    /// Waits until the first sentence contains every part of `cause`. The parts are separated by `…`.
     pub(super) fn hears(&self, words: &str, cause: &str) -> Result<()> {
         self.hears_after(|| Ok(()), words, cause)
     }
 
-    /// The same of a cause that has to be made again and again.
+    /// Like `hears`, but calls `make` before each attempt to reproduce the cause.
     pub(super) fn hears_after(
         &self,
         make: impl Fn() -> Result<()>,
@@ -93,7 +93,7 @@ impl Asker {
             let asked = self.types(&format!("explain {words}"));
             told = asked.unwrap_or_else(|error| error.to_string());
             let first = told.lines().next().unwrap_or_default();
-            // The disk of a machine for tests may well be full, which is told behind what is wrong with brokers.
+            // The test machine's disk may be nearly full. That finding ranks below broker problems, so it hides none.
             let is_full = cause == WELL && first.starts_with("the disk of ");
             let is_told = cause.split('…').all(|part| first.contains(part));
             let is_told = is_told || is_full && !told.contains("has no leader");
@@ -106,7 +106,7 @@ impl Asker {
     }
 }
 
-/// The first sentence of what a route of `/explain` has answered.
+/// The first sentence of an `/explain` response.
 pub(super) fn first_sentence(answer: &str) -> Result<String> {
     let answer: Value = serde_json::from_str(answer).with_context(|| answer.to_owned())?;
     let first = answer["findings"][0]["cause"].as_str();
@@ -117,7 +117,7 @@ pub(super) fn first_sentence(answer: &str) -> Result<String> {
 }
 
 fn causes() -> Result<()> {
-    // Retention that has looked would leave nothing to explain.
+    // A retention check would delete the records that the test asks about.
     let cluster = Cluster::start(3, &["log.retention.check.interval.ms=3600000"])?;
     let asker = Asker {
         address: cluster.address(1),
@@ -192,7 +192,7 @@ fn hanging_broker() -> Result<()> {
     Ok(())
 }
 
-/// Producers wait for a follower that stands still for a second.
+/// Producers wait for a follower that is paused for a second.
 fn slow_replica(cluster: &Cluster, asker: &Asker) -> Result<()> {
     asker.types("topics create waits --partitions 1 --replicas 3")?;
     let described = asker.types("topics describe waits --json")?;
@@ -240,7 +240,7 @@ fn copying(asker: &Asker) -> Result<()> {
     asker.hears("broker 2", "broker 2 is lagging on 1 of")
 }
 
-/// A line for `dohle produce --json`, dated so long ago.
+/// A line for `dohle produce --json`, with a timestamp `ago_ms` in the past.
 pub(super) fn dated(value: &str, ago_ms: i64) -> Result<String> {
     let now = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?;
     Ok(format!(
@@ -249,7 +249,7 @@ pub(super) fn dated(value: &str, ago_ms: i64) -> Result<String> {
     ))
 }
 
-/// Records by their age in days, into a topic that keeps them for one.
+/// Writes records with the given ages in days to a topic with one day of retention.
 fn write_dated(asker: &Asker, topic: &str, ages: &[i64]) -> Result<()> {
     asker.types(&format!(
         "topics create {topic} --partitions 1 --config retention.ms={DAY_MS} \
@@ -272,7 +272,7 @@ fn retention(asker: &Asker) -> Result<()> {
     asker.hears("retention mixed", cause)
 }
 
-/// A file system of 48 MiB is filled by a file of somebody else, and then by a topic.
+/// A 48 MiB file system is filled first by an unrelated file, and then by a topic.
 fn disk() -> Result<()> {
     let mount = Mount::new(&paths::unique("explain"))?;
     let broker = Broker::start(&[

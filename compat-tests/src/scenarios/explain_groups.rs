@@ -52,7 +52,7 @@ struct Group<'a> {
 }
 
 impl<'a> Group<'a> {
-    /// It has committed the start of both partitions.
+    /// Creates a group that has committed the start offsets of both partitions.
     fn new(asker: &'a Asker, name: &'static str) -> Result<Self> {
         asker.types(&format!("topics create {name} --partitions 2"))?;
         let reset = format!("groups reset {name} --topic {name} --to start --yes");
@@ -62,7 +62,7 @@ impl<'a> Group<'a> {
         Ok(Self { asker, name })
     }
 
-    /// Records that are a minute old, into partition 0.
+    /// Writes one-minute-old records to partition 0.
     fn backlog(&self, bytes: usize) -> Result<()> {
         let lines = dated(&"x".repeat(bytes), 60_000)?.repeat(300);
         let words = format!("produce {} --json --partition 0", self.name);
@@ -76,7 +76,7 @@ impl<'a> Group<'a> {
         config
     }
 
-    /// It commits by itself every five seconds, as clients do unless they are told otherwise.
+    /// A member with the default auto-commit interval of five seconds.
     fn member(&self, client: &str) -> Result<BaseConsumer> {
         let mut config = self.config(client);
         config.set("max.partition.fetch.bytes", "10000");
@@ -110,7 +110,7 @@ impl<'a> Group<'a> {
     }
 }
 
-/// `step` is done ten times a second for as long as `ask` takes.
+/// Calls `step` ten times per second while `ask` runs.
 fn meanwhile(step: impl Fn() -> Result<()> + Sync, ask: impl FnOnce() -> Result<()>) -> Result<()> {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -127,7 +127,7 @@ fn meanwhile(step: impl Fn() -> Result<()> + Sync, ask: impl FnOnce() -> Result<
     })
 }
 
-/// One record, which is committed at once.
+/// Reads one record and commits it immediately.
 fn read_one(member: &BaseConsumer) -> Result<()> {
     if let Some(Ok(record)) = member.poll(Duration::ZERO) {
         member.commit_message(&record, CommitMode::Async)?;
@@ -135,7 +135,7 @@ fn read_one(member: &BaseConsumer) -> Result<()> {
     Ok(())
 }
 
-/// Between two commits there is always a lag, and it is no finding at any moment.
+/// The normal lag between two commits is never reported as a problem.
 fn healthy(group: &Group<'_>) -> Result<()> {
     let (member, producer) = (group.assigned("1")?, group.config("writer").create()?);
     let step = || {
@@ -219,7 +219,7 @@ fn throttled(group: &Group<'_>) -> Result<()> {
     )
 }
 
-/// The first member is busy, and does not poll when the second one comes.
+/// The first member is busy and does not poll when the second one joins.
 fn rebalancing(group: &Group<'_>) -> Result<()> {
     let _busy = group.assigned("1")?;
     group.backlog(1)?;
@@ -252,7 +252,7 @@ fn held(group: &Group<'_>) -> Result<()> {
     meanwhile(|| read_one(&member), || group.hears(cause))
 }
 
-/// Why a produce is slow: by far the most of its time goes to a quota.
+/// A slow producer spends most of its time throttled by a quota.
 fn held_producer(broker: &Broker, asker: &Asker) -> Result<()> {
     let group = Group::new(asker, "greedy")?;
     asker.types("quotas set --client greedy-writer produce=1000")?;

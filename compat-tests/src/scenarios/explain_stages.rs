@@ -12,7 +12,7 @@ use super::explain::Asker;
 use crate::broker::Broker;
 use crate::{paths, spoken};
 
-/// An ext4 in a file, on another one. While the inner one is frozen writes wait; while the outer one is, only flushes do.
+/// An ext4 image stored on another ext4 file system. Freezing the inner one blocks writes. Freezing the outer one blocks only flushes.
 pub(super) struct Disk(PathBuf);
 
 fn run(command: &mut Command) -> Result<()> {
@@ -56,7 +56,7 @@ impl Drop for Disk {
     }
 }
 
-/// A process of its own thaws it, whatever becomes of this one.
+/// A separate process unfreezes the file system, even if this one dies.
 fn while_frozen(at: &Path, work: impl FnOnce() -> Result<()>) -> Result<()> {
     let script = r#"fsfreeze --freeze "$0" && echo && sleep 1 && fsfreeze --unfreeze "$0""#;
     let mut command = Command::new("sh");
@@ -69,7 +69,7 @@ fn while_frozen(at: &Path, work: impl FnOnce() -> Result<()>) -> Result<()> {
     worked
 }
 
-/// Two producers, each of which sends a request for each of `acks` without waiting for answers.
+/// Runs two producers. Each pipelines one request per entry in `acks`.
 fn produce(address: &str, acks: &[i16]) -> Result<()> {
     let one = || -> Result<()> {
         let mut line = spoken::line(address)?;
@@ -95,7 +95,7 @@ pub(super) fn causes() -> Result<()> {
         (disk.inner(), &[1], "appending them to the log"),
         (disk.outer(), &[-1, 1, 1, 1], "behind earlier responses"),
     ];
-    // A broker for each: one remembers the last twenty seconds.
+    // Use a new broker for each case, because the statistics cover the last twenty seconds.
     for (number, (frozen, acks, cause)) in causes.into_iter().enumerate() {
         let data = disk.inner().join(number.to_string());
         let broker = Broker::start(&[

@@ -31,7 +31,7 @@ pub fn listed() -> Vec<Test> {
     scenarios.into_iter().map(test).collect()
 }
 
-/// It must handle the signal itself: the first process of a container is not killed by one.
+/// The node must handle the signal itself, because default signal actions do not apply to a container's PID 1.
 fn waiting_server(_shared: &str) -> Result<()> {
     let voters = (1..=3).map(|node| Ok(format!("{node}@127.0.0.1:{}", free_port()?)));
     let voters = voters.collect::<Result<Vec<_>>>()?.join(",");
@@ -90,12 +90,13 @@ fn wrong_address(_shared: &str) -> Result<()> {
     Ok(())
 }
 
-/// Run by root, as with sudo, on the data of another user. Anyone else runs it on their own.
+/// As root, runs on another user's data, as with sudo. Other users run it on their own data.
 fn standalone(_shared: &str) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (program, data) = (dir.path().join("dohle"), dir.path().join("data"));
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755))?;
-    // The other user may not reach the build directory. A child copies it: a file that this process has open for writing cannot be run.
+    // The other user may have no access to the build directory. Copy in a child process, because a file that this process has open for writing
+    // cannot be executed.
     let copied = Command::new("cp")
         .arg(binary::dohle()?)
         .arg(&program)
@@ -121,7 +122,7 @@ fn standalone(_shared: &str) -> Result<()> {
 }
 
 fn closed_terminal(_shared: &str) -> Result<()> {
-    // Under nohup the cluster inherits an ignored SIGHUP, and is right to go on.
+    // Under nohup the cluster inherits an ignored SIGHUP, and correctly keeps running.
     if Command::new("sh")
         .args(["-c", "kill -HUP $$"])
         .status()?
@@ -152,7 +153,7 @@ fn announced(_shared: &str) -> Result<()> {
     Ok(())
 }
 
-/// What a script of the image prints. It finds `dohle` in `dir`, and keeps there what `kafka-storage` is told.
+/// Runs one of the image's scripts and returns its output. `dir` contains `dohle` and the state that `kafka-storage` saves.
 fn script(dir: &Path, name: &str, words: &[&str]) -> Result<String> {
     let image = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/image");
     let ended = Command::new("sh")
@@ -206,7 +207,7 @@ fn start_script(_shared: &str) -> Result<()> {
     // A command that does not work on a node would reject the node's configuration.
     ensure!(script(dir, "run", &["completions", "bash"])?.contains("dohle"));
 
-    // The system has programs of these names, too.
+    // These commands share their names with system programs.
     for command in ["groups", "link", "users"] {
         let help = script(dir, "run", &[command, "--help"])?;
         ensure!(help.contains(&format!("Usage: dohle {command}")), "{help}");

@@ -34,12 +34,12 @@ fn create(address: &str, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Empties the disk of a node that does not run.
+/// Deletes the data of a stopped node.
 fn empty(cluster: &Cluster, node: u16) -> Result<()> {
     Ok(fs::remove_dir_all(cluster.data_dir(node))?)
 }
 
-/// It asks nobody and founds a cluster, while the brokers are knocking already.
+/// The only controller bootstraps a new cluster on an empty disk, while the old cluster's brokers try to connect.
 fn only_controller_emptied(_shared: &str) -> Result<()> {
     let cluster = Cluster::start_apart((2, 1), &["cluster.id=MkU3OEVBNTcwNTJENDM2Qk"])?;
     create(&cluster.address(1), "kept")?;
@@ -65,7 +65,7 @@ fn only_controller_emptied(_shared: &str) -> Result<()> {
     Ok(())
 }
 
-/// Without waiting for it: it may not become ready.
+/// Starts a node without waiting, because it may never become ready.
 pub(super) fn spawn(cluster: &Cluster, node: u16) -> Result<()> {
     let dir = cluster.node_dir(node);
     let log = File::options().append(true).open(dir.join("log"))?;
@@ -77,12 +77,12 @@ pub(super) fn spawn(cluster: &Cluster, node: u16) -> Result<()> {
         .stderr(log)
         .spawn()?;
     fs::write(dir.join("pid"), format!("{}\n", child.id()))?;
-    // The cluster ends it, by its process id.
+    // The cluster kills the process by its id.
     std::thread::spawn(move || child.wait_with_output());
     Ok(())
 }
 
-/// The ids of those whose votes count, as a node shows them.
+/// The ids of the voters in a node's status.
 fn voters(shown: &Value) -> BTreeSet<i64> {
     let members = shown["quorum"]["members"].as_array();
     let voters = members.into_iter().flatten().filter(|m| m["voter"] == true);
@@ -106,7 +106,7 @@ fn replaced(_shared: &str) -> Result<()> {
     empty(&cluster, replaced)?;
     cluster.restart(replaced)?;
     all_vote(|| cluster.ensemble(cluster.leader()?))?;
-    // Its vote is needed now.
+    // The quorum now depends on the replaced node's vote.
     cluster.kill(1 + replaced % 3)?;
     wait::until("the other two agree", wait::SOON, || {
         let error = requests::create_topic(&cluster.address(replaced), "after", wait::SOON)?;
@@ -135,7 +135,7 @@ fn two_emptied(_shared: &str) -> Result<()> {
             Ok((shown["cluster_id"] == id && shown["waiting"].is_object()).then_some(()))
         })?;
     }
-    // More than the time that an election takes.
+    // Longer than an election takes.
     std::thread::sleep(Duration::from_secs(1));
     for node in [2, 3] {
         ensure!(
@@ -172,7 +172,7 @@ fn two_emptied(_shared: &str) -> Result<()> {
     Ok(())
 }
 
-/// As the README says: the new ones first, then the one that was alone.
+/// Follows the README: start the new nodes first, then the original single node.
 fn grown(_shared: &str) -> Result<()> {
     let mut first = Broker::start(&[])?;
     create(&first.address, "before")?;

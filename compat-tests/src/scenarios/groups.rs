@@ -13,12 +13,12 @@ use crate::driver::Driver;
 use crate::paths;
 use crate::wire::{Blob, Incoming, Outgoing, PartitionOffset, TopicPartition};
 
-/// What one poll of a member gives.
+/// The result of one poll.
 #[derive(Deserialize)]
 pub struct Poll {
     pub records: Vec<Incoming>,
     pub assignment: Vec<TopicPartition>,
-    /// Partitions that it gave up since the last poll, where the client says so.
+    /// Partitions revoked since the last poll, if the client reports them.
     #[serde(default)]
     pub revoked: Vec<TopicPartition>,
 }
@@ -28,14 +28,14 @@ pub fn poll(driver: &mut Driver, member: &str) -> Result<Poll> {
     Ok(serde_json::from_value(answer)?)
 }
 
-/// A running group of one topic: its members, and everything that they were given.
+/// A running group that consumes one topic, with all records that its members received.
 pub struct Group {
     pub name: String,
     pub topic: String,
     pub members: Vec<String>,
-    /// What each owned at its last poll.
+    /// Each member's assignment at its last poll.
     pub owned: BTreeMap<String, BTreeSet<i32>>,
-    /// Everything delivered since the members were opened, with who got it.
+    /// All records delivered since the members were opened, each with its member.
     pub delivered: Vec<(String, Incoming)>,
     pub revoked: Vec<(String, i32)>,
 }
@@ -52,7 +52,7 @@ impl Group {
         }
     }
 
-    /// Opens one more member, with further settings.
+    /// Adds a member, with the additional settings in `more`.
     pub fn open(&mut self, driver: &mut Driver, more: Value) -> Result<String> {
         let member = paths::unique("member");
         let mut request = json!({"member": member, "group": self.name, "topics": [self.topic]});
@@ -118,7 +118,7 @@ impl Group {
         Ok(())
     }
 
-    /// Polls until each member owns as many of `partitions` as the others and none is owned twice.
+    /// Polls until the partitions are assigned evenly and none has two owners.
     pub fn settle(&mut self, driver: &mut Driver, partitions: usize) -> Result<()> {
         self.poll_until(driver, "the partitions are shared evenly", |group| {
             let each = partitions / group.members.len();
@@ -163,7 +163,7 @@ impl Group {
             .collect())
     }
 
-    /// The offsets delivered of each partition, from `from` on, in the order in which they came.
+    /// Each partition's delivered offsets starting at `from`, in order of delivery.
     pub fn offsets_from(&self, from: i64) -> BTreeMap<i32, Vec<i64>> {
         let mut offsets: BTreeMap<i32, Vec<i64>> = BTreeMap::new();
         for (_, record) in self
@@ -179,7 +179,7 @@ impl Group {
         offsets
     }
 
-    /// Whether each of `partitions` has had the record at `offset` from its present owner.
+    /// Whether each partition's current owner has received the record at `offset`.
     pub fn has_reached(&self, partitions: i32, offset: i64) -> bool {
         (0..partitions).all(|partition| {
             self.owner(partition).is_ok_and(|owner| {
@@ -191,7 +191,7 @@ impl Group {
     }
 }
 
-/// `each` records for every partition; the value says where it is to be.
+/// Writes `each` records to every partition. Each value names its expected position.
 pub fn fill(run: &mut Run<'_>, topic: &str, partitions: i32, from: i64, each: i64) -> Result<()> {
     let mut records = Vec::new();
     for offset in from..from + each {
@@ -225,7 +225,7 @@ pub fn three_members(run: &mut Run<'_>) -> Result<()> {
     share(run, &json!({}))
 }
 
-/// The same by the protocol of KIP-848.
+/// The same scenario with the consumer protocol (KIP-848).
 pub fn three_members_assigned(run: &mut Run<'_>) -> Result<()> {
     share(run, &json!({"protocol": "consumer"}))
 }
@@ -238,7 +238,7 @@ fn share(run: &mut Run<'_>, settings: &Value) -> Result<()> {
     }
     group.settle(run.driver, 6)?;
 
-    // Nothing moves any more: each record comes once, to the owner of its partition, in order.
+    // The assignment is stable, so each record is delivered once, in order, to its partition's owner.
     fill(run, &topic, PARTITIONS, 0, 60)?;
     group.poll_until(run.driver, "360 records came", |group| {
         group.delivered.len() >= 360
@@ -257,7 +257,7 @@ fn share(run: &mut Run<'_>, settings: &Value) -> Result<()> {
         ensure!(record.value == Some(wanted), "{record:?}");
     }
 
-    // They commit half and go; those who come back go on there.
+    // The members commit half of the records and leave. New members resume from there.
     group.commit(run.driver, 30)?;
     group.close_all(run.driver)?;
     let committed = group.committed(run.driver)?;
@@ -289,7 +289,7 @@ fn share(run: &mut Run<'_>, settings: &Value) -> Result<()> {
         );
     }
 
-    // Committed to the end, then new records: exactly those, exactly once.
+    // After a commit at the log end, only new records are delivered, exactly once.
     group.commit(run.driver, 60)?;
     fill(run, &topic, PARTITIONS, 60, 10)?;
     group.poll_until(run.driver, "the new records came", |group| {
@@ -302,7 +302,7 @@ fn share(run: &mut Run<'_>, settings: &Value) -> Result<()> {
     );
     group.commit(run.driver, 70)?;
 
-    // One goes: the two that are left have three each, and read on where it was.
+    // One member leaves. The other two get three partitions each and resume from its offsets.
     let leaver = group.members.first().context("no member")?.clone();
     group.close(run.driver, &leaver)?;
     group.settle(run.driver, 6)?;

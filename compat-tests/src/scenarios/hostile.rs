@@ -20,7 +20,7 @@ pub fn listed() -> Vec<Test> {
     ]
 }
 
-/// A short one of what `hostile-frames` does for hours.
+/// A short run of `hostile-frames`.
 fn spoiled(_shared: &str) -> Result<()> {
     let frames = 20_000;
     let options = hostile_frames::Options {
@@ -31,7 +31,7 @@ fn spoiled(_shared: &str) -> Result<()> {
     hostile_frames::run(&options)?.check()
 }
 
-/// A request frame of `api` with a body; the length in front is right.
+/// A request frame with a correct length prefix.
 pub(super) fn frame(api: i16, version: i16, body: &[u8]) -> Vec<u8> {
     let mut payload = Vec::new();
     payload.extend(api.to_be_bytes());
@@ -47,7 +47,7 @@ pub(super) fn frame(api: i16, version: i16, body: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Bytes that no client sends, each with what it is.
+/// Malformed inputs, each with a description.
 fn hostile_inputs() -> Vec<(&'static str, Vec<u8>)> {
     let mut random = StdRng::seed_from_u64(7);
     let noise: Vec<u8> = (0..4096).map(|_| random.random::<u8>() | 0x80).collect();
@@ -105,7 +105,7 @@ fn hostile(_shared: &str) -> Result<()> {
     for _ in 0..100 {
         for (_, bytes) in hostile_inputs() {
             let _ = throw(&address, &bytes);
-            // The same, cut off anywhere, and left hanging.
+            // Also send truncated input, and leave the connection open.
             let mut stream = TcpStream::connect(&address)?;
             let cut = random.random_range(0..=bytes.len());
             let _ = stream.write_all(&bytes[..cut]);
@@ -138,7 +138,7 @@ fn hostile(_shared: &str) -> Result<()> {
     super::records::round_trip(&mut run, "none")
 }
 
-/// Sends bytes and reads until the broker closes; an error if it does not.
+/// Sends bytes and reads until the broker closes the connection. Fails if it stays open.
 fn throw(address: &str, bytes: &[u8]) -> Result<Vec<u8>> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(Duration::from_secs(20)))?;

@@ -167,8 +167,7 @@ pub fn broker_configs(run: &mut Run<'_>) -> Result<()> {
         .context("no log.retention.ms")?;
     ensure!(retention["read_only"] == json!(false), "{retention}");
 
-    // One broker, its own value: it stands above the default, and goes again. The two Java clients run side by side
-    // and must not undo each other's change.
+    // A per-broker value overrides the default until it is deleted. The two Java clients run concurrently, so each uses a different option.
     let (option, default) = match run.client.name {
         "java-4.4.0" => ("log.cleaner.min.compaction.lag.ms", "0"),
         _ => ("log.cleaner.delete.retention.ms", "86400000"),
@@ -212,7 +211,7 @@ pub fn group_offsets(run: &mut Run<'_>) -> Result<()> {
     let topic = run.create_topic("group-offsets", 2)?;
     fill(run, &topic, 2, 0, 10)?;
     let group = Group::new(&topic);
-    // A group that never had a member begins with offsets that were written for it.
+    // A group that never had a member starts at the offsets that were set for it.
     let offsets = json!([[topic, 0, 4], [topic, 1, 7]]);
     run.driver.call(
         "alter_group_offsets",
@@ -257,7 +256,7 @@ pub fn static_membership(run: &mut Run<'_>) -> Result<()> {
     come_back(run, &json!({}))
 }
 
-/// The same of a group that the broker assigns.
+/// The same scenario with the consumer protocol (KIP-848).
 pub fn static_membership_assigned(run: &mut Run<'_>) -> Result<()> {
     come_back(run, &json!({"protocol": "consumer"}))
 }
@@ -281,7 +280,7 @@ fn come_back(run: &mut Run<'_>, settings: &Value) -> Result<()> {
         .map(|member| group.owned.get(member).cloned())
         .collect();
 
-    // A static member comes back within its session: the same partitions, and nobody else gave up theirs.
+    // A static member that returns within its session timeout gets the same partitions, and no other member's are revoked.
     group.revoked.clear();
     group.close(run.driver, &members[1])?;
     let returned = group.open(run.driver, known_as(ids[1]))?;
@@ -325,7 +324,7 @@ pub fn cooperative_sticky(run: &mut Run<'_>) -> Result<()> {
     group.settle(run.driver, 6)?;
     let before: BTreeMap<_, _> = group.owned.clone();
 
-    // A third joins: each of the two gives up one partition and keeps the rest without a pause.
+    // A third member joins. Each of the others releases one partition and keeps the rest without interruption.
     group.revoked.clear();
     group.open(run.driver, assignor)?;
     group.settle(run.driver, 6)?;

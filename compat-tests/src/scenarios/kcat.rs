@@ -36,7 +36,7 @@ pub fn listed() -> Vec<Test> {
     tests
 }
 
-/// A topic comes into being with its first record, or through a client where it needs more partitions.
+/// A topic with one partition is created by its first record. Larger topics are created by another client.
 fn topic(address: &str, what: &str, partitions: i32) -> Result<String> {
     let client = CLIENTS
         .iter()
@@ -241,7 +241,7 @@ fn three_members(address: &str) -> Result<()> {
                 offsets.entry(*partition).or_default().push(*offset);
             }
         }
-        // The second round begins where the first one committed: no loss, nothing again.
+        // The second round resumes at the first round's commit, without loss or duplicates.
         let wanted: Vec<i64> = (round * 20..round * 20 + 20).collect();
         ensure!(
             offsets.len() == 6 && offsets.values().all(|offsets| *offsets == wanted),
@@ -269,7 +269,7 @@ fn reads_java(address: &str) -> Result<()> {
         let topic = run.create_topic(&format!("kcat-reads-{codec}"), 1)?;
         let mut sent = varied(client, 100, 1);
         for record in &mut sent {
-            // kcat prints headers as text without escapes: what it cannot show is left out here.
+            // kcat prints headers as unescaped text, so omit those that it cannot show.
             record
                 .headers
                 .retain(|(name, value)| name != "empty" && value.is_some());

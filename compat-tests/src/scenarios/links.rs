@@ -17,7 +17,7 @@ use crate::driver::LineProcess;
 use crate::kafka_release::KafkaRelease;
 use crate::{paths, prepare, wait};
 
-/// A release of Kafka, and how many servers it has or dohle has.
+/// A Kafka release, and the number of nodes in the Kafka or dohle cluster.
 type Case = (&'static str, usize);
 
 const NEWEST: &str = "4.4.0";
@@ -44,13 +44,13 @@ pub fn listed() -> Vec<Test> {
 
 struct Clients {
     process: LineProcess,
-    /// What the group `late` speaks.
+    /// The protocol of the group `late`.
     protocol: &'static str,
     has_users: bool,
 }
 
 impl Clients {
-    /// With topics, permissions and users at Kafka, and all applications running there.
+    /// Creates the topics, ACLs and users in Kafka, and starts all applications there.
     fn on(kafka: &KafkaRelease, version: &str) -> Result<Self> {
         let mut command = prepare::jvm(&prepare::java("move", "move", "4.3.1")?, "256m");
         command.arg("dohle.compat.Move");
@@ -61,7 +61,7 @@ impl Clients {
             } else {
                 "classic"
             },
-            // KRaft has them since 3.5.
+            // KRaft supports SCRAM users since 3.5.
             has_users: !version.starts_with("3.3"),
         };
         let address = address_of(kafka)?;
@@ -80,7 +80,7 @@ impl Clients {
         Ok(())
     }
 
-    /// And waits until each is seen to go on.
+    /// Starts the applications and waits until each makes progress.
     fn start(&mut self, names: &[&str], address: &str) -> Result<()> {
         for name in names {
             let protocol = if *name == "late" {
@@ -93,7 +93,7 @@ impl Clients {
         self.tell(&["progress"])
     }
 
-    /// One after the other, so that each has records left to read.
+    /// Stops the applications one at a time, so that each has unread records.
     fn stop(&mut self, names: &[&str]) -> Result<()> {
         for name in names {
             self.tell(&["progress"])?;
@@ -102,7 +102,7 @@ impl Clients {
         Ok(())
     }
 
-    /// All run there for a while, and then everything is there once.
+    /// Runs all applications against `address` for a while, then checks that every record is present exactly once.
     fn go_on_at(&mut self, address: &str) -> Result<()> {
         self.start(&APPLICATIONS, address)?;
         self.stop(&APPLICATIONS)?;
@@ -114,7 +114,7 @@ fn address_of(kafka: &KafkaRelease) -> Result<String> {
     Ok(kafka.nodes.first().context("no node")?.address.clone())
 }
 
-/// The servers of one cluster, not started.
+/// Configures the nodes of a cluster without starting them.
 pub(super) fn servers(count: usize) -> Result<Vec<Broker>> {
     let mut voters = Vec::new();
     for id in 1..=count {
@@ -140,7 +140,7 @@ pub(super) fn servers(count: usize) -> Result<Vec<Broker>> {
     Ok(servers)
 }
 
-/// They may need each other to answer.
+/// Starts all nodes before waiting for any, because they may need a quorum to respond.
 pub(super) fn launch(servers: &mut [Broker]) -> Result<()> {
     servers.iter_mut().try_for_each(Broker::spawn)?;
     wait::until("all servers answer", wait::SOON * 2, || {
@@ -154,7 +154,7 @@ fn link(servers: &[Broker], words: &[&str]) -> Result<String> {
     asked.command(&[&["link"], words].concat())
 }
 
-/// There and back. `is_long`: Kafka is restarted, too.
+/// Migrates to dohle and fails back. With `is_long`, Kafka is also restarted.
 fn by_link((version, count): Case, is_long: bool) -> Result<(KafkaRelease, Clients)> {
     let mut kafka = KafkaRelease::start(version, 1)?;
     let mut clients = Clients::on(&kafka, version)?;
@@ -174,7 +174,7 @@ fn by_link((version, count): Case, is_long: bool) -> Result<(KafkaRelease, Clien
             .with_context(|| format!("{:?}", link(ours, &["status"])))
     };
     shows(&ours, "shortened")?;
-    // The user's password cannot come.
+    // A cluster link cannot copy the user's password.
     shows(&ours, "dohle link access old")?;
     ensure!(link(&ours, &["access", "old"])?.contains("dohle users set alice"));
     let mut disturb = |clients: &mut Clients, ours: &mut [Broker]| {
@@ -245,7 +245,7 @@ fn three_ways() -> Result<()> {
     Ok(())
 }
 
-/// Stops Kafka, and makes as many servers of its directories as it had. They have all that it had.
+/// Stops Kafka, imports each of its nodes into a dohle node, and checks that nothing is missing.
 fn import(kafka: &mut KafkaRelease, clients: &mut Clients) -> Result<Vec<Broker>> {
     let users = if clients.has_users { "users" } else { "" };
     clients.tell(&["remember", &address_of(kafka)?, users])?;
@@ -282,12 +282,12 @@ fn by_import((version, count): Case) -> Result<()> {
     clients.stop(&APPLICATIONS)?;
     let mut ours = import(&mut kafka, &mut clients)?;
     if let [first, second, _] = &mut ours[..] {
-        // The others have everything.
+        // The other nodes have all the data.
         first.end(Signal::TERM)?;
         clients.tell(&["check", &second.address])?;
     }
     drop(ours);
-    // Kafka finds what it has left.
+    // Kafka's own data is still intact.
     kafka.launch()?;
     clients.tell(&["replicas", &old, &count.to_string()])?;
     clients.tell(&["same", &old])

@@ -50,7 +50,7 @@ const FEW: [&str; 2] = [
     "share.coordinator.state.topic.num.partitions=1",
 ];
 
-/// A command of a client, which has to succeed.
+/// Runs a client command that must succeed.
 fn typed(broker: &Broker, words: &str) -> Result<String> {
     let words = words
         .split(' ')
@@ -79,7 +79,7 @@ fn values(broker: &Broker, topic: &str) -> Result<String> {
     Ok(lines.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
-/// The old one has the topics `a` and `b`, and a group in `a`.
+/// Starts the old and the new cluster. The old one has the topics `a` and `b`, and a group that consumes `a`.
 fn clusters() -> Result<(Broker, Broker)> {
     let (old, new) = (Broker::start(&FEW)?, Broker::start(&FEW)?);
     typed(&old, "topics create a b")?;
@@ -90,7 +90,7 @@ fn clusters() -> Result<(Broker, Broker)> {
 
 fn hasty() -> Result<()> {
     let (old, new) = clusters()?;
-    // A client that came early has made it.
+    // A client that connected too early has created the topic.
     typed(&new, "topics create b")?;
     link(&new, &format!("create old --from {}", old.address))?;
     refused(&new, "promote old", "topic b is not mirrored")?;
@@ -100,7 +100,7 @@ fn hasty() -> Result<()> {
     let promoted = link(&new, "promote old")?;
     ensure!(promoted.contains("b is promoted"), "{promoted}");
     ensure!(values(&new, "a")? == "0 1 2 3 4");
-    // It shows where the group was before. Here first: the link follows what moves there.
+    // The reset shows the group's previous offsets. Reset the new cluster first, because the link copies changes from the old one.
     let position = |broker| typed(broker, "groups reset readers --to end --json --yes");
     let (here, there) = (position(&new)?, position(&old)?);
     ensure!(
@@ -179,7 +179,7 @@ fn comes<T: PartialEq>(what: &str, wanted: &T, found: impl Fn() -> Result<T>) ->
     wait::until(what, wait::SOON, || Ok((found()? == *wanted).then_some(())))
 }
 
-/// The leader before has read another record in this place, and its batch arrives when the next one has begun.
+/// The previous leader fetched a different record for this offset, and its batch arrives after the next leader has started.
 fn late_batch() -> Result<()> {
     let (old, new) = clusters()?;
     typed(&old, "topics create c --config cleanup.policy=compact")?;
@@ -204,7 +204,7 @@ fn late_batch() -> Result<()> {
     Ok(())
 }
 
-/// The stray record leaves a gap in the numbers of the way back.
+/// A stray record leaves a gap in the numbering of the reverse link.
 fn behind_a_stray() -> Result<()> {
     let (old, new) = clusters()?;
     typed(&old, "topics create c --config cleanup.policy=compact")?;
@@ -216,7 +216,7 @@ fn behind_a_stray() -> Result<()> {
     typed(&new, "produce c --key 1 1 2")?;
     link(&new, "reverse old")?;
     comes("they arrive", &4, || spoken::end(&old.address, "c"))?;
-    // This one comes while the way back runs.
+    // This record arrives while the reverse link is running.
     typed(&old, "produce c --key stray stray")?;
     typed(&new, "produce c --key 3 3")?;
     link(&new, "reverse old --finish")?;
@@ -226,7 +226,7 @@ fn behind_a_stray() -> Result<()> {
         &new,
         "c-0: the source cluster may have records from offset 1 onward",
     )?;
-    // Offset 3 is the record 2 there, and behind it here.
+    // Offset 3 points to record 2 in the old cluster, but past it in the new one.
     spoken::commit(&old.address, "late", "c", 3)?;
     comes("it skips nothing", &1, || committed(&new, "late", "c"))
 }
@@ -242,12 +242,12 @@ fn throttle() -> Result<()> {
     link(&new, &format!("create old --from {}", old.address))?;
     wait::until("it goes on bit by bit", wait::SOON, || {
         let copied = spoken::end(&new.address, "b")?;
-        // It asks for a second's worth at once.
+        // The link fetches one second's worth of data at a time.
         let most = (began.elapsed().as_secs_f64() + 1.5) * f64::from(RATE);
         ensure!(copied as f64 * 1000.0 <= most, "{copied} records");
         Ok((copied > 40).then_some(()))
     })?;
-    // The next record would be owed for a quarter of an hour.
+    // At this rate, the next record would throttle the link for 15 minutes.
     typed(&new, "configs set broker link.throttled.rate=1")?;
     typed(&old, &format!("produce a {kilobyte}"))?;
     link(&new, "status")?;
@@ -262,7 +262,7 @@ fn committed(broker: &Broker, group: &str, topic: &str) -> Result<i64> {
     Ok(spoken::committed_in(&answer))
 }
 
-/// Who deletes offsets wants a group to begin anew.
+/// A user who deletes offsets expects the group to start over.
 fn deleted_groups() -> Result<()> {
     let (old, new) = clusters()?;
     for (group, topic) in [("half", "a"), ("half", "b"), ("late", "a")] {
@@ -285,7 +285,7 @@ fn deleted_groups() -> Result<()> {
 
     link(&new, "promote old")?;
     typed(&new, "groups delete late")?;
-    // Two more looks at the source.
+    // Wait for two more polls of the source cluster.
     for offset in [1, 2] {
         spoken::commit(&old.address, "witness", "a", offset)?;
         is_at("witness", "a", offset)?;
@@ -296,7 +296,7 @@ fn deleted_groups() -> Result<()> {
     Ok(())
 }
 
-/// Of a cluster with one server.
+/// Sets a share group's start offset on a single-node cluster.
 pub(super) fn share_at(address: &str, group: &str, topic: &str, offset: i64) -> Result<()> {
     spoken::coordinator(address, 0, group)?;
     let topics = json!([{"topic_name": topic, "partitions": [{"start_offset": offset}]}]);
@@ -304,7 +304,7 @@ pub(super) fn share_at(address: &str, group: &str, topic: &str, offset: i64) -> 
     settled(address, "AlterShareGroupOffsets", 0, &request).map(drop)
 }
 
-/// Where it is in each topic that it has begun.
+/// A share group's start offset in each topic that it consumes.
 pub(super) fn shared(address: &str, group: &str) -> Result<Vec<i64>> {
     spoken::coordinator(address, 0, group)?;
     let request = json!({"groups": [{"group_id": group, "topics": null}]});
@@ -313,7 +313,7 @@ pub(super) fn shared(address: &str, group: &str) -> Result<Vec<i64>> {
     Ok(partitions.map(|one| number(&one["start_offset"])).collect())
 }
 
-/// One that began anew would pass over all that waits for it.
+/// A share group that lost its offsets would skip its whole backlog.
 fn share_groups() -> Result<()> {
     let (old, new) = clusters()?;
     for (group, topic) in [
@@ -355,7 +355,7 @@ fn share_groups() -> Result<()> {
     Ok(())
 }
 
-/// The user has what the manual asks for and no more, and its logins run out all the time.
+/// The link's user has only the permissions that the manual lists, and must re-authenticate frequently.
 fn secured() -> Result<()> {
     const PASSWORD: &str = "hush-hush";
     let dir = tempfile::tempdir()?;
@@ -435,12 +435,12 @@ fn secured() -> Result<()> {
     Ok(())
 }
 
-/// After a move the old name is often made to lead to the new cluster.
+/// After a migration, the old host name is often pointed at the new cluster.
 fn own_source() -> Result<()> {
     let (mut old, mut new) = clusters()?;
     let itself = format!("create me --from {}", new.address);
     refused(&new, &itself, "this cluster itself")?;
-    // It was started with the file of the old one.
+    // This node was started with the old cluster's config file.
     let hidden = Broker::start(&[&format!("advertised.listeners=PLAINTEXT://{}", old.address)])?;
     let create = format!("create old --from {}", old.address);
     refused(&hidden, &create, "change advertised.listeners")?;

@@ -45,7 +45,7 @@ pub(super) fn is_failing(ours: &Broker) -> Result<()> {
     })
 }
 
-/// First in good order, then uncleanly: the next leader has other records at offsets that were copied.
+/// A clean leader change, then an unclean one, after which the new leader has different records at offsets that were already copied.
 fn changing_leaders(_shared: &str) -> Result<()> {
     let source = brokers(2, &["unclean.leader.election.interval.ms=300"])?;
     let (first, second) = (source.address(1), source.address(2));
@@ -78,7 +78,7 @@ fn changing_leaders(_shared: &str) -> Result<()> {
     Ok(())
 }
 
-/// Records that only their leader has acknowledged are hidden while a replica stands still. Nothing seems to be written then.
+/// While a replica is paused, records that only the leader has acknowledged are invisible, so the source appears idle.
 fn behind(_shared: &str) -> Result<()> {
     let source = brokers(2, &[])?;
     let first = source.address(1);
@@ -98,12 +98,12 @@ fn behind(_shared: &str) -> Result<()> {
         waits.and(promoted)
     })?;
     ensure!(read(&ours.address, "t")? == read(&first, "t")?);
-    // One server is enough for it here, whatever it wanted there.
+    // One broker suffices for the write here, whatever the source topic required.
     write(&ours.address, "t", -1, &values("own", 1))?;
     has(&ours.address, 5)
 }
 
-/// The log begins within a batch, which is committed here a moment after it has come. Permissions are taken back, too.
+/// The log start offset is inside a batch, which is committed here shortly after it arrives. Also tests revoking permissions.
 fn trimmed(_shared: &str) -> Result<()> {
     const AUTHORIZER: &str =
         "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
@@ -134,7 +134,7 @@ fn trimmed(_shared: &str) -> Result<()> {
     is_allowed(false)
 }
 
-/// The line to a broker. It holds back one Produce request, until it is told to pass it on.
+/// A proxy to a broker that holds back one Produce request until it is released.
 struct Line {
     address: String,
     is_armed: Arc<AtomicBool>,
@@ -188,7 +188,7 @@ fn pass(
     }
 }
 
-/// What a leader has sent arrives when the next one has written the same records, and more.
+/// A leader's request arrives after its successor has written the same records and more.
 fn replaced(_shared: &str) -> Result<()> {
     let mut old = Broker::unstarted(&["offsets.topic.num.partitions=1"])?;
     let line = Line::to(&old.address)?;

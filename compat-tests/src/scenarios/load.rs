@@ -17,19 +17,19 @@ use crate::wait;
 pub const TOPIC: &str = "by-rdkafka";
 pub const PARTITIONS: i32 = 3;
 
-/// Partition and offset, what it says, and when that was acknowledged.
+/// A record's partition, offset, value and time of acknowledgement.
 type Placed = (i32, i64, Vec<u8>, Instant);
 
-/// Remembers where each record went.
+/// Records the partition and offset of each acknowledged record.
 #[derive(Default)]
 pub struct Acknowledged {
     placed: Mutex<Vec<Placed>>,
-    /// What the client gave up, and why.
+    /// The failed deliveries, with their errors.
     failed: Mutex<Vec<String>>,
 }
 
 impl Acknowledged {
-    /// For how long nothing was acknowledged, and how long after which disturbance.
+    /// Prints each gap in acknowledgements, with its time relative to the preceding fault.
     pub fn say_gaps(&self, disturbed: &[Instant]) {
         let acknowledged = self.placed.lock().expect("nobody has panicked");
         for partition in 0..PARTITIONS {
@@ -48,7 +48,7 @@ impl Acknowledged {
         }
     }
 
-    /// Each record is where it was acknowledged, and there is no other.
+    /// Checks that each record is at its acknowledged offset, and that there are no others.
     pub fn check_all_read(&self, bootstrap: &str) -> Result<()> {
         let acknowledged = self.placed.lock().expect("nobody has panicked");
         let failed = self.failed.lock().expect("nobody has panicked");
@@ -116,7 +116,7 @@ pub fn send_until(producer: &BaseProducer<Acknowledged>, stop: &AtomicBool) -> R
     Ok(producer.flush(wait::SOON)?)
 }
 
-/// Every record by where it is.
+/// Reads all records, keyed by partition and offset.
 pub fn read_all(
     bootstrap: &str,
     topic: &str,

@@ -21,7 +21,7 @@ const OPTIONS: [(&str, &str); 3] = [
     ("segment.index.bytes", "4096"),
 ];
 
-/// Of the logs that are made, each of so many steps.
+/// The seeds of the generated logs.
 const SEEDS: [u64; 3] = [1, 2, 3];
 const STEPS: usize = 90;
 
@@ -43,7 +43,7 @@ pub fn listed() -> Vec<Test> {
         .collect()
 }
 
-/// A segment of a log, by where it stands.
+/// Selects a segment by its position in the log.
 #[derive(Debug, Clone, Copy)]
 enum Which {
     Middle,
@@ -52,19 +52,19 @@ enum Which {
 
 #[derive(Debug, Clone)]
 enum Edit {
-    /// So many bytes less.
+    /// Truncates a file by this many bytes.
     Cut(Which, &'static str, u64),
     Append(Which, &'static str, Vec<u8>),
-    /// One bit in the last byte of the batch that is so many batches from the end.
+    /// Flips a bit in the last byte of the nth batch from the end.
     Flip(Which, usize),
     Replace(Which, &'static str, Vec<u8>),
     Remove(Which, &'static str),
-    /// Every file with the ending.
+    /// Deletes every file with this suffix.
     RemoveAll(&'static str),
-    /// The newest file with the ending loses its last byte.
+    /// Removes the last byte of the newest file with this suffix.
     CutNewest(&'static str),
     Create(&'static str, Vec<u8>),
-    /// Every file of a segment once more, under another ending: as a cleaner has made it to take the segment's place.
+    /// Copies a segment's files with an extra suffix, like a replacement segment that the cleaner has written.
     Twice(Which, &'static str),
 }
 
@@ -73,18 +73,18 @@ enum Edit {
 enum From {
     Clean,
     Start,
-    /// The base of the segment in the middle.
+    /// The base offset of the middle segment.
     Middle,
     End,
 }
 
 struct Case {
     name: &'static str,
-    /// Of logs that were closed, that were not, or of both.
+    /// Whether the case applies to cleanly closed logs, unclosed logs, or both.
     closed: &'static [bool],
     edits: Vec<Edit>,
     from: &'static [From],
-    /// The log's start, in parts of its length: 0 to 8, and beyond its end.
+    /// The log start offset in eighths of the log's length. Values above 8 are past the log end.
     log_start: i64,
 }
 
@@ -117,8 +117,8 @@ fn case(
 const BOTH: &[bool] = &[true, false];
 const CLOSED: &[bool] = &[true];
 const CRASHED: &[From] = &[From::Start, From::Middle, From::End];
-/// The last segment's batches are beyond the recovery point. What lies below is on disk whole, so that we do not read it
-/// again; Kafka does, as far as the segment goes, and cuts off what was promised where a bit has changed since.
+/// Recovery points that lie before the last segment's batches. Data below the recovery point is durable, so dohle does not reread it. Kafka
+/// rereads the whole segment, and truncates acknowledged data if a bit has since flipped.
 const UNSURE: &[From] = &[From::Start, From::Middle];
 
 fn cases() -> Vec<Case> {
@@ -242,7 +242,7 @@ fn cases() -> Vec<Case> {
         ),
         case(
             "no epochs",
-            // Where an index is missing, too, Kafka takes the last epoch for the only one.
+            // If an index is also missing, Kafka treats the last epoch as the only one.
             CLOSED,
             vec![RemoveAll("leader-epoch-checkpoint")],
             &[From::Start],
@@ -384,7 +384,7 @@ impl Edit {
 }
 
 fn copy(from: &Path, to: &Path) -> Result<PathBuf> {
-    // Kafka's log code knows a partition by its directory's name.
+    // Kafka's log code derives the partition from the directory name.
     let to = to.join("t-0");
     fs::create_dir_all(&to)?;
     for entry in fs::read_dir(from)? {
@@ -398,7 +398,7 @@ fn copy(from: &Path, to: &Path) -> Result<PathBuf> {
     Ok(to)
 }
 
-/// What readers of the files go by, once they are closed. Kafka leaves room behind the entries of an index.
+/// The significant contents of a closed log's files. Kafka leaves unused space after an index's entries.
 fn closed_files(dir: &Path) -> Result<BTreeMap<String, Vec<u8>>> {
     let mut found = BTreeMap::new();
     for ending in [".log", ".index", ".timeindex", ".txnindex"] {
@@ -431,8 +431,8 @@ fn base_of(path: &Path) -> Result<i64> {
         .parse()?)
 }
 
-/// What both must say. After a crash Kafka forgets what its producers did before the log's start, and finds no time behind a
-/// segment that lies before it; we do not.
+/// Keeps the lines on which both implementations must agree. After a crash, Kafka loses producer state from before the log start offset, and
+/// its timestamp lookups fail after a segment that lies below that offset. dohle has neither problem.
 fn relevant(lines: &[String], kafka: &[String], log_start: i64) -> Vec<String> {
     let number = |words: &[&str], at: usize| words[at].parse::<i64>().unwrap_or(0);
     let mut kept = Vec::new();
@@ -443,7 +443,7 @@ fn relevant(lines: &[String], kafka: &[String], log_start: i64) -> Vec<String> {
             kafka.iter().any(|line| line.starts_with(&start))
         };
         match words[0] {
-            // Kafka makes the file of a segment before anything is in it.
+            // Kafka creates a segment file before writing to it.
             "segment" if words[3] == "0" => {}
             "time" if log_start > 0 => {}
             "producer" if log_start > 0 => {
@@ -562,7 +562,7 @@ impl Judges {
     }
 }
 
-/// In memory where there is such a place: every log that is opened is synced.
+/// Uses a memory file system if there is one, because every opened log is synced.
 fn work_dir() -> Result<tempfile::TempDir> {
     let memory = Path::new("/dev/shm");
     Ok(match memory.is_dir() {
@@ -577,7 +577,7 @@ fn ours() -> OurLog {
     }
 }
 
-/// Kafka's tool prints every file of a log of ours, and finds each entry of an index where it says.
+/// Kafka's tool can dump every file of a dohle log, and verifies each index entry.
 fn dump(_shared: &str) -> Result<()> {
     let work = work_dir()?;
     let dir = work.path().join("t-0");

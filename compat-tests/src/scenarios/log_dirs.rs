@@ -59,7 +59,7 @@ pub fn listed() -> Vec<Test> {
         .collect()
 }
 
-/// A small file system of our own, for as long as this lives.
+/// A small file system that is unmounted on drop.
 pub(super) struct Mount(pub(super) PathBuf);
 
 impl Mount {
@@ -86,7 +86,7 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // What still holds it lets go of it soon.
+        // Unmount lazily, because processes may still have files open for a moment.
         let _ = Command::new("umount").arg("-l").arg(&self.0).output();
         let _ = fs::remove_dir(&self.0);
     }
@@ -103,8 +103,7 @@ fn producer(address: &str, acks: &Acks) -> Result<BaseProducer<Acks>> {
         .create_with_context(acks.clone())?)
 }
 
-/// Sends values of some size to partitions in turn until `stop` holds, which is asked now and then: it may be
-/// slower than a record.
+/// Sends sizable values to the partitions in turn until `stop` returns true. `stop` is called only occasionally, because it may be slow.
 fn load(
     producer: &BaseProducer<Acks>,
     topic: &str,
@@ -134,7 +133,7 @@ fn load(
     Ok(())
 }
 
-/// Everything acknowledged is where it was acknowledged, from an offset on, and there is no more.
+/// Checks that, starting at `from`, the partition has exactly the acknowledged records at their offsets.
 fn check(run: &mut Run<'_>, topic: &str, acks: &Acks, partition: i32, from: i64) -> Result<()> {
     let acked = acks.of(partition);
     let end = run.list_offset(topic, partition, "latest")?;
@@ -195,7 +194,7 @@ fn full_disk(_shared: &str) -> Result<()> {
         ensure!(free > 1e6, "the disk was filled up: {free} bytes are free");
         let health = broker.http_get("/health/ready")?;
         ensure!(health.contains("too full for producers"), "{health}");
-        // What comes now is refused, and waits in the producer.
+        // New records are now rejected, and stay queued in the producer.
         let mut asked = 0;
         load(&producer, &topic, 1, &mut next, || {
             asked += 1;
@@ -211,7 +210,7 @@ fn full_disk(_shared: &str) -> Result<()> {
         if round == 1 {
             broker.end(Signal::KILL)?;
             broker.launch().context("on a full disk")?;
-            // A start may find a little room. Segments would then be deleted only in the next round.
+            // A restart may free a little space, which would delay the deletion of segments until the next round.
             load(&producer, &topic, 1, &mut next, || {
                 Ok(metric(&broker, "dohle_log_dir_full", &dir)? > 0.0)
             })?;
@@ -219,7 +218,7 @@ fn full_disk(_shared: &str) -> Result<()> {
         deleted = end - 200;
         let request = json!({"topic": topic, "partition": 0, "before": deleted});
         run.driver.call("delete_records", request)?;
-        // What was refused comes by itself.
+        // The producer retries the rejected records automatically.
         producer.flush(Timeout::After(wait::SOON))?;
         acks.none_failed()?;
         wait::until("there is room again", wait::SOON, || {
@@ -312,7 +311,7 @@ fn lies_in(dir: &Path, topic: &str, partition: i32) -> bool {
     dir.join(format!("{topic}-{partition}")).is_dir()
 }
 
-/// Waits until clients are told so; -1: by nobody.
+/// Waits until the metadata shows `wanted` as the leader. -1 means no leader.
 fn led_by(address: &str, topic: &str, partition: i32, wanted: i32) -> Result<()> {
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", address)
@@ -361,7 +360,7 @@ fn goes(_shared: &str) -> Result<()> {
     ensure!(health.contains("\"offline\""), "{health}");
     led_by(&address, &topic, lost, -1)?;
     led_by(&address, &topic, 1 - lost, 1)?;
-    // The other partition goes on.
+    // The other partition keeps working.
     let before = run.list_offset(&topic, 1 - lost, "latest")?;
     let record = BaseRecord::<(), str, _>::with_opaque_to(&topic, Box::new(next))
         .partition(1 - lost)
@@ -372,7 +371,7 @@ fn goes(_shared: &str) -> Result<()> {
         run.list_offset(&topic, 1 - lost, "latest")? == before + 1,
         "it does not go on"
     );
-    // Started without it, it is not made anew.
+    // After a restart without the directory, its partition is not recreated.
     ensure!(broker.end(Signal::TERM)?.success(), "no clean stop");
     fs::write(&b, "not a directory")?;
     broker.launch()?;
@@ -391,7 +390,7 @@ fn goes(_shared: &str) -> Result<()> {
     broker.launch()?;
     led_by(&address, &topic, lost, 1)?;
     check(&mut run, &topic, &acks, lost, 0)?;
-    // Without the first directory, which holds the metadata, nothing goes on.
+    // The broker cannot run without the first directory, which holds the metadata.
     fs::rename(&a, a.with_extension("gone"))?;
     let status = wait::until("the broker stops", wait::SOON, || broker.exited())?;
     ensure!(!status.success(), "{status}");
@@ -476,14 +475,14 @@ fn moves(_shared: &str) -> Result<()> {
     Ok(())
 }
 
-/// A driver of Kafka's own client.
+/// A driver for the Java client.
 fn java(name: &str, address: &str) -> Result<Driver> {
     let mut clients = CLIENTS.iter();
     let client = clients.find(|client| client.name == "java-4.4.0");
     client.context("no Java")?.new_driver(name, address)
 }
 
-/// Where a partition lies: path, whether it is a copy, how far behind.
+/// A partition's locations, as (path, is a future replica, offset lag).
 fn places(driver: &mut Driver, topic: &str) -> Result<Vec<(String, bool, i64)>> {
     let answer = driver.call("describe_log_dirs", json!({}))?;
     let replicas = answer["replicas"].as_array().context("no replicas")?;
@@ -499,7 +498,7 @@ fn places(driver: &mut Driver, topic: &str) -> Result<Vec<(String, bool, i64)>> 
     Ok(places)
 }
 
-/// What `kafka-log-dirs` shows of a topic.
+/// The output of `kafka-log-dirs` for a topic.
 fn described(address: &str, topic: &str) -> Result<Value> {
     let args = [
         "--bootstrap-server",
@@ -514,7 +513,7 @@ fn described(address: &str, topic: &str) -> Result<Value> {
 }
 
 fn shown(_shared: &str) -> Result<()> {
-    // A first piece, and then none for a long time.
+    // The throttle allows one chunk, and then stalls the move for a long time.
     let (mut broker, [a, b]) = two(&["replica.alter.log.dirs.io.max.bytes.per.second=1000"])?;
     let address = broker.address.clone();
     let mut driver = java("java-shown", &address)?;
@@ -543,7 +542,7 @@ fn shown(_shared: &str) -> Result<()> {
             bail!("{seen:?}");
         };
         ensure!((path, to) == (&here, &there), "{seen:?}");
-        // The first piece is there.
+        // The first chunk has been copied.
         Ok((1..acks.count() as i64 - 1).contains(lag).then_some(*lag))
     })?;
     let info = driver.call("describe_replica_log_dirs", replica.clone())?;
@@ -560,7 +559,7 @@ fn shown(_shared: &str) -> Result<()> {
             "{json}"
         );
     }
-    // Back where it is: the copy goes. Then without the throttle.
+    // Moving the replica to its current directory deletes the future replica. Then repeat the move without the throttle.
     driver.call("alter_replica_log_dirs", at(&here))?;
     let seen = places(&mut driver, &topic)?;
     ensure!(
@@ -621,7 +620,7 @@ fn cordoned(_shared: &str) -> Result<()> {
     let moved = driver.call("alter_replica_log_dirs", request);
     refused(moved, "InvalidReplicaAssignment")?;
     cordon(&mut driver, "*")?;
-    // The controller is told beside.
+    // The controller is notified asynchronously.
     wait::until("no topic is made", wait::SOON, || {
         let Err(error) = create(&mut driver, 1) else {
             return Ok(None);

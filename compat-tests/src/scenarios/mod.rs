@@ -80,7 +80,7 @@ use crate::driver::Driver;
 use crate::wire::{Incoming, Outgoing};
 use crate::{corpus, manual, paths, wait};
 
-/// What a scenario of one client works with.
+/// The context of a scenario that uses one client.
 pub struct Run<'a> {
     pub client: &'static Client,
     pub driver: &'a mut Driver,
@@ -97,7 +97,7 @@ impl Run<'_> {
         Ok(topic)
     }
 
-    /// Produces, and gives where each record went.
+    /// Produces records and returns the partition and offset of each.
     pub fn produce(
         &mut self,
         topic: &str,
@@ -138,19 +138,19 @@ impl Run<'_> {
 
 type Scenario = fn(&mut Run<'_>) -> Result<()>;
 
-/// A scenario without a driver: it is told where the broker is.
+/// A scenario without a driver. It receives the broker's address.
 pub type OnBroker = fn(&str) -> Result<()>;
 
 type Boxed = Box<dyn FnOnce(&str) -> Result<()> + Send>;
 
-/// A test of the list: what it needs on this machine, and what it does against the shared broker.
+/// A test, with its requirements and the function that runs it against the shared broker.
 pub struct Test {
     pub name: String,
-    /// What it cannot run without, and lacks.
+    /// A required program that is not installed.
     pub missing: Option<String>,
-    /// What this machine does not let anybody do, and it would have to: nothing that could be installed.
+    /// A restriction of this machine that prevents the test, and that no installation can fix.
     pub forbidden: Option<String>,
-    /// Needs a broker that is ours: its process, its data, its HTTP port.
+    /// Whether the test needs access to a dohle broker's process, data or HTTP port.
     pub ours_only: bool,
     pub run: Boxed,
 }
@@ -185,7 +185,7 @@ impl Test {
     }
 }
 
-/// What takes too long for every test run.
+/// Skips a slow test unless `DOHLE_COMPAT_LONG` is set.
 fn only_when_long(mut test: Test) -> Test {
     if std::env::var_os("DOHLE_COMPAT_LONG").is_none() {
         test.forbidden = Some("takes long: DOHLE_COMPAT_LONG=1 runs it".to_owned());
@@ -287,10 +287,9 @@ fn of_client(
     test
 }
 
-/// All tests, in the order in which they are worth reading.
 pub fn listed() -> Vec<Test> {
     let mut tests = Vec::new();
-    // The longest first: it has the most to gain from what runs beside it.
+    // Start the longest test first, so that the others run in parallel with it.
     tests.push(
         Test::new(
             "corpus::a_million_lines_through_console_producer_and_a_group",
@@ -373,7 +372,7 @@ pub fn listed() -> Vec<Test> {
     tests
 }
 
-/// Waits until the partitions of a new topic, as this client sees them, are `count`.
+/// Waits until this client sees `count` partitions in a new topic.
 pub fn wait_for_partitions(run: &mut Run<'_>, topic: &str, count: usize) -> Result<()> {
     wait::until("the topic has its partitions", wait::SOON, || {
         let seen: usize =

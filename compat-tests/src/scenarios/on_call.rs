@@ -29,7 +29,7 @@ fn logs(cluster: &Cluster, text: &str) -> Result<()> {
     })
 }
 
-/// Until one of these servers has a line that begins so.
+/// Waits until the metrics of one of `nodes` have a line that starts with `line`.
 fn measures(cluster: &Cluster, nodes: &[u16], line: &str) -> Result<()> {
     wait::until(line, wait::SOON, || {
         let mut pages = nodes
@@ -41,7 +41,7 @@ fn measures(cluster: &Cluster, nodes: &[u16], line: &str) -> Result<()> {
     })
 }
 
-/// Whether `dohle health` and `dohle status` succeed on the first server.
+/// Whether `dohle health` and `dohle status` succeed on the first node.
 fn succeed(cluster: &Cluster) -> Result<[bool; 2]> {
     let http = format!("--set=http.listen={}", cluster.http(1));
     let run = |word: &str| run_dohle(&cluster.node_dir(1), &[word.to_owned(), http.clone()]);
@@ -76,7 +76,7 @@ fn trouble() -> Result<()> {
     cluster.kill(3)?;
     logs(&cluster, "broker 3 is down")?;
     logs(&cluster, "no leader for alone")?;
-    // Clients are still told of the broker that has crashed.
+    // The metadata still lists the crashed broker.
     for words in ["groups list", "transactions list", "log dirs", "explain"] {
         asker.types(words)?;
     }
@@ -103,7 +103,7 @@ fn trouble() -> Result<()> {
     is_json(&log(&cluster)?)
 }
 
-/// Every line that is whole, and each field has one type.
+/// Checks that every complete line is JSON, and that each field always has the same type.
 fn is_json(log: &str) -> Result<()> {
     let mut types = BTreeMap::new();
     for line in log

@@ -24,7 +24,7 @@ pub fn base_ms() -> i64 {
     })
 }
 
-/// Records with everything in them that `client` can say: repeated keys, nulls, empties, headers, text and noise.
+/// Records that cover everything `client` supports: repeated keys, nulls, empty values, headers, text and random bytes.
 pub fn varied(client: &Client, count: usize, partitions: i32) -> Vec<Outgoing> {
     let mut random = StdRng::seed_from_u64(count as u64);
     (0..count)
@@ -79,7 +79,7 @@ fn headers(client: &Client, index: usize) -> Vec<(String, Option<Blob>)> {
     }
 }
 
-/// What `sent` must look like when it is read back from where it was `placed`, by partition and offset.
+/// The records that a consumer must return for `sent`, by the partition and offset in `placed`.
 pub fn expected(sent: &[Outgoing], placed: &[(i32, i64)]) -> BTreeMap<(i32, i64), Incoming> {
     sent.iter()
         .zip(placed)
@@ -204,7 +204,7 @@ pub fn acks(run: &mut Run<'_>) -> Result<()> {
             "produce",
             json!({"topic": topic, "compression": "none", "acks": acks, "records": records}),
         )?;
-        // Unacknowledged records may still be on their way.
+        // Unacknowledged records may still be in flight.
         let read = run.consume(&topic, 0, index as i64 * 10, 10)?;
         let values: Vec<_> = read.iter().map(|record| record.value.clone()).collect();
         let wanted: Vec<_> = records.iter().map(|record| record.value.clone()).collect();
@@ -260,7 +260,7 @@ pub fn too_large(run: &mut Run<'_>) -> Result<()> {
 pub fn keys_together(run: &mut Run<'_>) -> Result<()> {
     let topic = run.create_topic("partitioner", 5)?;
     let mut sent = varied(run.client, 200, 5);
-    // librdkafka sees no key in an empty one and spreads those records.
+    // librdkafka treats an empty key as no key, and spreads those records across partitions.
     sent.retain(|record| record.key.as_ref().is_some_and(|key| !key.0.is_empty()));
     for record in &mut sent {
         record.partition = None;

@@ -41,7 +41,7 @@ pub fn listed() -> Vec<Test> {
     ]
 }
 
-/// Of three replicas two have to be in sync.
+/// Creates a topic with three replicas and `min.insync.replicas=2`.
 pub fn create(bootstrap: &str, name: &str, partitions: i32) -> Result<()> {
     create_with(bootstrap, name, partitions, 3)
 }
@@ -132,7 +132,7 @@ fn leader_killed(_shared: &str) -> Result<()> {
     replicas_are_equal(&cluster, "by-java", PARTITIONS)
 }
 
-/// Kills leaders, and lets them come back. When each was killed.
+/// Kills and restarts leaders. Returns the time of each kill.
 fn disturb(cluster: &Cluster) -> Result<Vec<Instant>> {
     let mut killed = Vec::new();
     std::thread::sleep(Duration::from_millis(500));
@@ -192,7 +192,7 @@ fn lagging_follower(_shared: &str) -> Result<()> {
     })
 }
 
-/// A fourth node copies everything for consumers beside it, and nothing waits for it.
+/// A fourth node replicates all data for nearby consumers, and no write waits for it.
 fn observer(_shared: &str) -> Result<()> {
     const RECORDS: usize = 300;
     let cluster = Cluster::start(3, &[])?;
@@ -224,7 +224,7 @@ fn observer(_shared: &str) -> Result<()> {
         let mut seen = 0;
         wait::until("every record came", wait::SOON, || {
             while let Some(message) = consumer.poll(Duration::from_millis(100)) {
-                // That the connection to the observer has ended is said, too.
+                // The consumer also returns errors, such as the lost connection to the observer.
                 seen += usize::from(message.is_ok());
             }
             Ok((seen >= wanted).then_some(()))
@@ -240,7 +240,7 @@ fn observer(_shared: &str) -> Result<()> {
             .find_map(|line| line.strip_prefix("dohle_topic_bytes_out_total{topic=\"observed\"} "));
         Ok(line.map_or(Ok(0.0), str::parse)?)
     };
-    // What came before the leader knew of the copy it gave out itself.
+    // The leader serves fetches itself until it knows about the observer's replica.
     wait::until("the observer is read from", wait::SOON, || {
         send(RECORDS)?;
         read(RECORDS)?;
@@ -256,7 +256,7 @@ fn observer(_shared: &str) -> Result<()> {
     read(RECORDS)
 }
 
-/// The log files of a partition say the same on every node.
+/// Checks that each partition's log files are identical on every node.
 pub fn replicas_are_equal(cluster: &Cluster, topic: &str, partitions: i32) -> Result<()> {
     for partition in 0..partitions {
         let dir = |node| -> PathBuf {

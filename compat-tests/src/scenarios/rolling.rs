@@ -43,7 +43,7 @@ fn restart(_shared: &str) -> Result<()> {
     producer.context().check_all_read(&cluster.bootstrap())
 }
 
-/// Partitions with one replica, which is all that a release before replication had, are used all the while.
+/// Uses partitions with one replica throughout, because releases before replication support no others.
 fn from_older(_shared: &str) -> Result<()> {
     let older = PathBuf::from(std::env::var_os(OLDER).context(OLDER)?);
     let cluster = Cluster::start_of(&older, 3, &[])?;
@@ -93,7 +93,7 @@ fn tiering(_shared: &str) -> Result<()> {
     })
 }
 
-/// Restarts each node once the one before is whole again. When each was.
+/// Restarts each node after the previous one has recovered. Returns the time of each restart.
 fn in_turn(cluster: &Cluster, whole: impl Fn() -> Result<()>) -> Result<Vec<Instant>> {
     let mut restarted = Vec::new();
     std::thread::sleep(Duration::from_millis(500));

@@ -32,7 +32,7 @@ pub fn listed() -> Vec<Test> {
     ]
 }
 
-/// An authority, and a server's key and certificate for this machine, as files.
+/// Writes a CA certificate, and a server key and certificate for localhost.
 pub(super) fn certificates(dir: &Path) -> Result<(PathBuf, PathBuf)> {
     certificates_for(dir, &["127.0.0.1", "localhost"])
 }
@@ -41,7 +41,7 @@ pub(super) fn certificates(dir: &Path) -> Result<(PathBuf, PathBuf)> {
 pub(crate) fn certificates_for(dir: &Path, hosts: &[&str]) -> Result<(PathBuf, PathBuf)> {
     let mut authority = CertificateParams::new(Vec::new())?;
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    // With the server's name it would pass for the server's own certificate.
+    // With the same name as the server, the CA would be mistaken for the server's certificate.
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, "an authority");
     authority.distinguished_name = name;
@@ -70,10 +70,10 @@ fn clients() -> Result<()> {
         "sasl.enabled.mechanisms=SCRAM-SHA-256,SCRAM-SHA-512,PLAIN",
         "listener.name.sasl_ssl.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required user_carol=\"carols\";",
         "scram.first.users=SCRAM-SHA-512=[name=admin,password=admins]",
-        // Who logs in like this has to do it again while it works.
+        // Clients that use this mechanism must re-authenticate during the test.
         "listener.name.sasl_ssl.scram-sha-512.connections.max.reauth.ms=3000",
         "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-        // Who comes by the listener without a login is the operator.
+        // The test administers the broker through the unauthenticated listener.
         "super.users=User:admin;User:ANONYMOUS",
     ])?;
     let plain = ["--bootstrap-server", broker.address.as_str()];
@@ -98,7 +98,7 @@ fn clients() -> Result<()> {
         let principal = format!("User:{user}");
         let allow = ["--add", "--allow-principal", &principal];
         let open = ["--topic", "open-", "--resource-pattern-type", "prefixed"];
-        // Whatever it reads, librdkafka looks for its group's coordinator, and kafkajs has a group that is deleted then.
+        // librdkafka always looks up its group's coordinator, and kafkajs uses a temporary group that is then deleted.
         for what in [
             [&["--producer"], &open[..]].concat(),
             [&["--operation", "Read"], &open[..]].concat(),
@@ -134,7 +134,7 @@ fn clients() -> Result<()> {
         "{listed}"
     );
     old_librdkafka(&secured, &ca)?;
-    // These two have their own SASL, as those of the four languages.
+    // These two clients also have their own SASL implementations.
     let clients = LANGUAGES.into_iter().chain(["python-kafka", "go-sarama"]);
     each(clients.map(|name| (name, ())).collect(), |name, ()| {
         let client = CLIENTS.iter().find(|client| client.name == name);
@@ -193,10 +193,10 @@ fn one_client(client: &Client, address: &str, ca: &Path) -> Result<()> {
             json!({"topic": open, "partition": 0, "offset": 0, "count": 1, "timeout_ms": 20_000});
         let read: Vec<Value> = user.get("consume", from, "records")?;
         ensure!(read.len() == 1, "{how}: {read:?}");
-        // Of authorization, or that it is not authorized.
+        // Matches both "authorization" and "not authorized".
         refused(user.call("produce", produce(&closed)), "authoriz")?;
     }
-    // librdkafka tells it to its log alone, as do the others, whose drivers end.
+    // librdkafka reports the error only in its log. So do the other clients listed, whose drivers exit.
     let told = match client.name {
         "python-confluent" | "node-kafkajs" | "python-kafka" | "go-sarama" => "",
         _ => "authentication",
@@ -213,13 +213,13 @@ fn one_client(client: &Client, address: &str, ca: &Path) -> Result<()> {
             told,
         )
     })?;
-    // Its first login has ended meanwhile.
+    // Wait until the first session has expired.
     thread::sleep(Duration::from_millis(3000).saturating_sub(began.elapsed()));
     admin.call("list_topics", json!({}))?;
     Ok(())
 }
 
-/// In whatever case and words a client has it.
+/// Checks that the call failed with an error that contains `told`, ignoring case.
 pub(super) fn refused(outcome: Result<Value>, told: &str) -> Result<()> {
     let error = format!("{:#}", outcome.err().context("it was let through")?);
     ensure!(error.to_lowercase().contains(told), "{error}");

@@ -28,7 +28,7 @@ fn named(name: &str) -> Result<CertificateParams> {
     Ok(params)
 }
 
-/// With its certificate in `<name>.pem`.
+/// Creates a CA and writes its certificate to `<name>.pem`.
 fn authority(dir: &Path, name: &str) -> Result<Issuer<'static, KeyPair>> {
     let mut params = named(name)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -38,7 +38,7 @@ fn authority(dir: &Path, name: &str) -> Result<Issuer<'static, KeyPair>> {
     Ok(Issuer::new(params, key))
 }
 
-/// Key and certificate in one file.
+/// Writes a key and its certificate to one file.
 fn store(dir: &Path, name: &str, by: &Issuer<'static, KeyPair>) -> Result<String> {
     store_until(2090, dir, name, by)
 }

@@ -39,7 +39,7 @@ pub fn listed() -> Vec<Test> {
 struct Authority(Issuer<'static, KeyPair>);
 
 impl Authority {
-    /// With its own certificate in a file.
+    /// Creates a CA and writes its certificate to `published`.
     fn new(published: &Path) -> Result<Self> {
         let mut authority = CertificateParams::new(Vec::new())?;
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -51,7 +51,7 @@ impl Authority {
         Ok(Self(Issuer::new(authority, key)))
     }
 
-    /// A key store of a server of this name, whose certificate ends with a year.
+    /// Writes a key store for `host`, with a certificate that expires in the year `until`.
     fn store(&self, path: PathBuf, host: &str, until: i32) -> Result<PathBuf> {
         let mut server = CertificateParams::new(vec![host.to_owned()])?;
         server.not_before = date_time_ymd(2020, 1, 1);
@@ -63,7 +63,7 @@ impl Authority {
     }
 }
 
-/// The same with each client, at the same time.
+/// Runs `check` for all clients concurrently.
 pub(super) fn each<T: Send>(
     clients: Vec<(&'static str, T)>,
     check: impl Fn(&str, &mut T) -> Result<()> + Sync,
@@ -96,7 +96,7 @@ fn certificates() -> Result<()> {
             "listener.name.sasl_ssl.ssl.keystore.location={}",
             good.display()
         ),
-        // Else a broker takes no certificate of another host.
+        // Otherwise the broker rejects a new certificate for a different host.
         "ssl.allow.san.changes=true",
         "sasl.enabled.mechanisms=SCRAM-SHA-256",
         "scram.first.users=SCRAM-SHA-256=[name=alice,password=alices]",
@@ -122,7 +122,7 @@ fn certificates() -> Result<()> {
     let all = || LANGUAGES.map(|name| (name, ())).to_vec();
     each(all(), |name, ()| log_in(name).map(drop))?;
     let mut inside = client("java-4.4.0", &secured, "SCRAM-SHA-256 alice alices", &ca)?;
-    // By the address that it was given, and then by the one that it was told.
+    // The client connects first to the bootstrap address, and then to the advertised one.
     for _ in 0..3 {
         list_topics(&mut inside)?;
     }
@@ -136,7 +136,7 @@ fn certificates() -> Result<()> {
             Ok(log_in("go-franz").is_err().then_some(()))
         })?;
         let outcome = each(all(), |name, ()| {
-            // librdkafka and kafkajs tell it to their log alone.
+            // librdkafka and kafkajs report the error only in their logs.
             let told = match name {
                 "java-4.4.0" => "ssl handshake failed",
                 "go-franz" => "certificate",
@@ -145,7 +145,7 @@ fn certificates() -> Result<()> {
             refused(log_in(name), told)
         });
         outcome.with_context(|| store.display().to_string())?;
-        // Who is in has seen the certificate that there was.
+        // Existing connections are unaffected by the new certificate.
         list_topics(&mut inside)?;
     }
     show(&good)?;
@@ -198,14 +198,14 @@ fn users() -> Result<()> {
     let drivers = LANGUAGES.map(|name| Ok((name, log_in(name, "old")?)));
     let drivers = drivers.into_iter().collect::<Result<Vec<_>>>()?;
     let drivers = each(drivers, |_, driver| produce(driver).map(drop))?;
-    // An ACL that is gone is gone for who is in, too.
+    // Deleting an ACL also affects existing connections.
     acl(&["--remove", "--force"])?;
     let drivers = each(drivers, |_, driver| {
         refused(produce(driver), "authorization")
     })?;
     acl(&["--add"])?;
     let drivers = each(drivers, |_, driver| produce(driver).map(drop))?;
-    // A password is asked for again when a login has ended.
+    // The password is checked again when a session expires.
     let user = [
         "--alter",
         "--entity-type",

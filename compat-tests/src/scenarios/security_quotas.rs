@@ -61,7 +61,7 @@ fn quotas() -> Result<()> {
         !described.contains("connection_creation_rate"),
         "{described}"
     );
-    // 900 kB at 50 kB a second, ten seconds of which may come at once.
+    // 900 kB at 50 kB/s, with a burst of up to ten seconds' worth.
     let client = &CLIENTS[0];
     let mut driver = client.new_driver(&paths::unique("throttled"), address)?;
     let topic = paths::unique("throttled");

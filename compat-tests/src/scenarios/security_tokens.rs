@@ -54,7 +54,7 @@ fn delegation_tokens() -> Result<()> {
         "sasl.enabled.mechanisms=SCRAM-SHA-256",
         "scram.first.users=SCRAM-SHA-256=[name=alice,password=alices];SCRAM-SHA-256=[name=bob,password=bobs]",
         "delegation.token.secret.key=of-this-cluster",
-        // Who is in when a token is ended is out when this is over.
+        // Connections that use an expired token are closed after this time.
         "connections.max.reauth.ms=4000",
         AUTHORIZER,
         "super.users=User:alice",
@@ -90,14 +90,14 @@ fn delegation_tokens() -> Result<()> {
         columns.next().context("no id")?,
         columns.next().context("no hmac")?,
     );
-    // Who renews it sees it, and makes it last.
+    // A renewer can describe and renew the token.
     let described = run(&bob, &["--describe", "--owner-principal", "User:alice"])?;
     ensure!(described.contains(id), "{described}");
     run(
         &bob,
         &["--renew", "--renew-time-period", "-1", "--hmac", hmac],
     )?;
-    // In Alice's name.
+    // The token authenticates as Alice.
     let how = format!("SCRAM-SHA-256+TOKEN {id} {hmac}");
     let mut inside = client("go-franz", &secured, &how, &ca)?;
     let topic = paths::unique("by-token");
@@ -125,7 +125,7 @@ fn delegation_tokens() -> Result<()> {
     Ok(())
 }
 
-/// Who makes tokens: its key, and the file that it is published in.
+/// A token issuer, with its key and the file that publishes the key.
 struct Authority {
     pair: EcdsaKeyPair,
     random: SystemRandom,
@@ -196,7 +196,7 @@ fn json_web_tokens() -> Result<()> {
         authority.token("alice", "others", 600)?,
         authority.token("alice", "kafka", -60)?,
     ];
-    // Each has its own way to hear that it stays outside.
+    // Each client reports the rejection differently.
     let strangers = bearing(stranger.token("alice", "kafka", 600)?);
     each(all(), |name, ()| {
         let outside = client(name, &secured, &strangers, &ca);
@@ -211,7 +211,7 @@ fn json_web_tokens() -> Result<()> {
         let mut outside = client("go-franz", &secured, &bearing(token), &ca)?;
         refused(list_topics(&mut outside), "")?;
     }
-    // Whose token has ended is out.
+    // A client whose token has expired is rejected.
     let short = bearing(authority.token("alice", "kafka", 8)?);
     let mut inside = client("go-franz", &secured, &short, &ca)?;
     list_topics(&mut inside)?;

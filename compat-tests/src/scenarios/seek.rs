@@ -22,7 +22,7 @@ pub fn offset_and_timestamp(run: &mut Run<'_>) -> Result<()> {
         let codec = run.client.codecs[index % run.client.codecs.len()];
         run.produce(&topic, codec, batch)?;
     }
-    // Into the middle of batches, at their edges, and to the last record.
+    // Seek to the middle of a batch, to batch boundaries, and to the last record.
     for offset in [0, 37, 40, 99] {
         let count = 100 - usize::try_from(offset)?;
         let read = run.consume(&topic, 0, offset, count)?;

@@ -21,7 +21,7 @@ use crate::driver::Driver;
 use crate::wire::{Incoming, Outgoing};
 use crate::{paths, tools, wait};
 
-/// Half of the 30 seconds for which a member has a record: it had it for a while before it was heard of here.
+/// Half of the 30-second record lock. The margin allows for the delay before the test learns of a delivery.
 const SURELY_HELD: Duration = Duration::from_secs(15);
 
 pub fn listed() -> Vec<Test> {
@@ -112,12 +112,12 @@ fn by_tools() -> Result<()> {
 
 type Place = (i32, i64);
 
-/// Who was given what, and what became of it.
+/// The deliveries of records to members, and their outcomes.
 #[derive(Default)]
 struct History {
     held: BTreeMap<Place, (String, Instant)>,
     accepted: BTreeSet<Place>,
-    /// Records that were given out more than once.
+    /// Records that were delivered more than once.
     again: BTreeSet<Place>,
     faults: Vec<String>,
 }
@@ -143,7 +143,7 @@ impl History {
         }
     }
 
-    /// It is about to give back all that it has, or to die.
+    /// Called before a member releases all its records or is killed.
     fn let_go(&mut self, member: &str) -> Vec<Place> {
         let held = self.held.iter().filter(|(_, (holder, _))| holder == member);
         let places: Vec<Place> = held.map(|(place, _)| *place).collect();
@@ -195,7 +195,7 @@ fn a_member_is_killed(run: &mut Run<'_>) -> Result<()> {
     let group = paths::unique("share-group");
     match run.client.has(Feature::Java) {
         true => configure(run.driver, &group)?,
-        // The others set no options of groups.
+        // Other clients cannot set group configs.
         false => {
             let java = CLIENTS.iter().find(|client| client.has(Feature::Java));
             let java = java.context("no client in Java")?;
@@ -265,7 +265,7 @@ fn a_member_is_killed(run: &mut Run<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A record that is released again and again comes back later each time, and ends among the dead letters.
+/// A repeatedly released record is redelivered after a growing delay, and finally goes to the dead-letter topic.
 fn what_fails_rests_and_is_buried(run: &mut Run<'_>) -> Result<()> {
     const REST_MS: u64 = 400;
     let (topic, group) = (run.create_topic("jobs", 1)?, paths::unique("share-group"));
@@ -309,7 +309,7 @@ fn what_fails_rests_and_is_buried(run: &mut Run<'_>) -> Result<()> {
 
 const PARTITIONS: i32 = 6;
 
-/// What the members of the long test have in common.
+/// State shared by the members in the long test.
 struct Shared<'a> {
     client: &'static Client,
     address: &'a str,
@@ -329,7 +329,7 @@ impl Shared<'_> {
         self.is_done.load(Ordering::Relaxed)
     }
 
-    /// Until it dies, by an error or by chance.
+    /// Runs a member until it fails or is randomly chosen to be killed.
     fn live(&self, driver: &mut Driver, id: &str, random: &mut StdRng) -> Result<()> {
         open(driver, id, &self.group, &self.topic)?;
         while !self.is_done() {

@@ -23,11 +23,11 @@ const RECORDS: usize = 100_000;
 const PARTITIONS: i32 = 4;
 const MEMBERS: u64 = 3;
 const BROKER_KILLS: usize = 6;
-/// A member hears of a record within this time after the broker has given it out.
+/// A member receives a record within this time after the broker delivers it.
 const HEARD_WITHIN: Duration = Duration::from_secs(3);
-/// Half of the 30 seconds for which a member has a record.
+/// Half of the 30-second record lock.
 const SURELY_HELD: Duration = Duration::from_secs(15);
-/// Leaders move by kills alone, and the partitions of a member that was killed soon go to others.
+/// Only kills move leaders, and a killed member's partitions are reassigned quickly.
 const OPTIONS: [&str; 8] = [
     "auto.leader.rebalance.enable=false",
     "auto.rebalance.enable=false",
@@ -53,7 +53,7 @@ pub fn listed() -> Vec<Test> {
 
 type Place = (i32, i64);
 
-/// What members say of a record. One in a thousand is rejected, and another one fails each time.
+/// The acknowledgement type for a record. One in a thousand is rejected, and another one always fails.
 fn word((_, offset): Place) -> &'static str {
     match offset % 1000 {
         333 => "REJECT",
@@ -65,11 +65,11 @@ fn word((_, offset): Place) -> &'static str {
 #[derive(Default)]
 struct History {
     held: BTreeMap<Place, (String, Instant)>,
-    /// A member has worked on them and said so, whether or not the answer came.
+    /// Records that a member has processed and acknowledged, whether or not it got a response.
     worked: BTreeSet<Place>,
-    /// The broker has confirmed that they are accepted.
+    /// Records whose acceptance the broker has confirmed.
     confirmed: BTreeMap<Place, Instant>,
-    /// Their holder was killed, and nobody has got them since.
+    /// Records whose holder was killed, and that have not been redelivered yet.
     orphans: BTreeSet<Place>,
     adopted: usize,
     last_broker_kill: Option<Instant>,
@@ -85,7 +85,7 @@ impl History {
                 let fault = format!("{member} got {place:?}, which was accepted");
                 self.faults.push(fault);
             }
-            // Locks end with their leader.
+            // Record locks do not survive a leader change.
             let killed = self.last_broker_kill;
             let holds = |since: Instant| {
                 since.elapsed() < SURELY_HELD && killed.is_none_or(|at| at + HEARD_WITHIN < since)
@@ -122,7 +122,7 @@ impl Group {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Until it is to be killed, with records in its hands.
+    /// Runs a member until it is due to be killed, while it still holds records.
     fn live(&self, driver: &mut Driver, member: &str, random: &mut StdRng) -> Result<()> {
         let open = json!({"member": member, "group": "g", "topics": ["jobs"], "max_records": 100});
         driver.call("share_open", open)?;
@@ -134,12 +134,12 @@ impl Group {
                 continue;
             }
             self.history().deliver(member, &places);
-            // The others fetch meanwhile.
+            // Let the other members fetch.
             thread::sleep(Duration::from_millis(random.random_range(0..200)));
             let mut history = self.history();
             history.let_go(member);
             if random.random_range(0..100) == 0 {
-                // A new leader may have given them out already.
+                // A new leader may already have redelivered the records.
                 let is_orphan = |place: &Place| {
                     !history.worked.contains(place) && !history.held.contains_key(place)
                 };
@@ -164,7 +164,7 @@ impl Group {
         Ok(())
     }
 
-    /// A member whose client gives up is started again, as an application would be.
+    /// Restarts the member when its client fails, as an application would be restarted.
     fn work(&self, worker: u64) -> Result<()> {
         let mut random = StdRng::seed_from_u64(worker);
         for life in (0..).take_while(|_| !self.is_done.load(Ordering::Relaxed)) {
@@ -180,7 +180,7 @@ impl Group {
         Ok(())
     }
 
-    /// Each broker in turn, at even steps of the work. Then until the group has nothing left.
+    /// Kills each broker in turn, evenly spaced over the workload. Then waits until the group has finished.
     fn kill_brokers(&self, cluster: &Cluster) -> Result<()> {
         for kill in 1..=BROKER_KILLS {
             let due = RECORDS * kill / (BROKER_KILLS + 1);
@@ -202,7 +202,7 @@ impl Group {
     }
 }
 
-/// Asked while the members still run.
+/// Describes the group's state. Call it while the members are still running.
 fn how_it_stands(cluster: &Cluster) -> String {
     let ask = |api, version, request: Value| {
         let at = cluster.address(spoken::coordinator(&cluster.address(1), 0, "g")?);
@@ -226,7 +226,7 @@ fn how_it_stands(cluster: &Cluster) -> String {
     told.join("\n")
 }
 
-/// By its lag: as in Kafka, a start offset is stored before the acknowledgements that come with it count.
+/// Checks the lag rather than the start offset. As in Kafka, a start offset is stored before the accompanying acknowledgements take effect.
 fn has_finished(cluster: &Cluster) -> Result<bool> {
     let at = cluster.address(spoken::coordinator(&cluster.address(1), 0, "g")?);
     let request = json!({"groups": [{"group_id": "g", "topics": null}]});
@@ -235,7 +235,7 @@ fn has_finished(cluster: &Cluster) -> Result<bool> {
     Ok(partitions.filter(|one| one["lag"] == 0).count() == PARTITIONS as usize)
 }
 
-/// Each with its reason.
+/// The records in the dead-letter topic, each with its reason.
 fn dead_letters(asker: &Asker) -> Result<BTreeMap<Place, String>> {
     let lines = asker.types("consume dlq.jobs --json")?;
     let letter = |line: &str| {

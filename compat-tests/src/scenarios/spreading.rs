@@ -34,7 +34,7 @@ pub fn listed() -> Vec<Test> {
     ]
 }
 
-/// `__transaction_state` is made by the first transaction, with one copy where there is one node.
+/// The first transaction creates `__transaction_state`, with one replica in a single-node cluster.
 fn coordinators_grow(_shared: &str) -> Result<()> {
     let cluster = Cluster::start(1, &["transaction.state.log.num.partitions=4"])?;
     cluster.wait_until_whole()?;
@@ -79,7 +79,7 @@ fn min_isr(bootstrap: &str) -> Result<String> {
     set.value.clone().context("no value")
 }
 
-/// `dohle` with a command and its words, asked of the first node.
+/// Runs a `dohle` command against the first node.
 fn dohle(cluster: &Cluster, words: &[&str]) -> Result<String> {
     let http = format!("http.listen={}", cluster.http(1));
     let words = [words, &["--set", &http]].concat();
@@ -91,7 +91,7 @@ fn dohle(cluster: &Cluster, words: &[&str]) -> Result<String> {
     Ok(said)
 }
 
-/// Replicas of each node, the first one's first, once nothing moves and nothing is to come.
+/// Waits until no moves are running or planned, and returns each node's replica count in node order.
 fn settled(cluster: &Cluster) -> Result<Vec<u32>> {
     let look = || {
         let said = dohle(cluster, &["balance"])?;
@@ -155,7 +155,7 @@ fn move_about(cluster: &Cluster) -> Result<()> {
         .context("there is room")?;
     let why = "replicas of node 4 cannot be moved, because every other node already has a replica or accepts no new ones: ";
     ensure!(format!("{refused:#}").contains(why), "{refused:#}");
-    // It is used again, so that the fourth may go.
+    // Put node 2 back into use, so that the fourth node can be removed.
     dohle(cluster, &["drain", "2", "--cancel"])?;
     dohle(cluster, &["drain", "4"])?;
     Ok(())

@@ -43,14 +43,14 @@ pub fn listed() -> Vec<Test> {
     tests
 }
 
-/// Nobody is fenced for being slow, and nobody moves leaders or replicas: only what a scenario does happens.
+/// Disables automatic rebalancing and the fencing of slow brokers, so that only the scenario causes changes.
 const CALM: [&str; 3] = [
     "auto.rebalance.enable=false",
     "auto.leader.rebalance.enable=false",
     "broker.session.timeout.ms=30000",
 ];
 
-/// Brokers with a controller of its own, so that any of them may be paused or killed without an election.
+/// Starts brokers with a dedicated controller, so that any broker can be paused or killed without a controller election.
 pub(super) fn brokers(count: u16, options: &[&str]) -> Result<Cluster> {
     let all: Vec<&str> = CALM.iter().chain(options).copied().collect();
     Cluster::start_apart((count, 1), &all)
@@ -72,7 +72,7 @@ fn folders_of_others(_shared: &str) -> Result<()> {
         fs::write(file, "precious")?;
     }
     broker.launch()?;
-    // What is dohle's own goes meanwhile.
+    // Deleting a topic removes dohle's own log, but none of the other files.
     create(&broker.address, "t", &[1], &[])?;
     write(&broker.address, "t", -1, &values("v", 1))?;
     spoken::delete(&broker.address, "t")?;
@@ -98,7 +98,7 @@ fn topic_made_again(_shared: &str) -> Result<()> {
     let topics = json!([{"name": "t", "partitions": [{"offset": 40}]}]);
     let request = json!({"topics": topics, "timeout_ms": 30_000});
     settled(&at, "DeleteRecords", 2, &request)?;
-    // Every checkpoint has the old topic now.
+    // Every checkpoint now lists the old topic.
     broker.end(Signal::TERM)?;
     broker.launch()?;
     spoken::delete(&at, "t")?;
@@ -117,7 +117,7 @@ fn cut_records(_shared: &str) -> Result<()> {
     let (first, second) = (cluster.address(1), cluster.address(2));
     create(&first, "t", &[1, 2], &[])?;
     write(&first, "t", -1, &values("both", 20))?;
-    // It gets the first of these at most: with the fetch that it has sent.
+    // The paused follower gets at most the first of these records, through its pending fetch.
     cluster.signal(2, Signal::STOP)?;
     write(&first, "t", 1, &values("lost", 20))?;
     cluster.kill(1)?;
@@ -148,7 +148,7 @@ fn durable_acks_switched_on(_shared: &str) -> Result<()> {
     create(&first, "t", &[1, 2], &options)?;
     let written = values("v", 20);
     write(&first, "t", -1, &written)?;
-    // With its power: what was in memory only is gone.
+    // Simulate a power failure, which loses all unflushed data.
     cluster.kill(2)?;
     File::create(cluster.data_dir(2).join("t-0/00000000000000000000.log"))?;
     shown(&other, "t", |t| t.in_sync == 1)?;
@@ -165,7 +165,7 @@ fn durable_acks_switched_on(_shared: &str) -> Result<()> {
     Ok(())
 }
 
-/// Too soon for a checkpoint to know of the records.
+/// The crash happens before any checkpoint covers the records.
 fn damaged_after_crash(_shared: &str) -> Result<()> {
     let cluster = brokers(3, &["replica.high.watermark.checkpoint.interval.ms=600000"])?;
     let first = cluster.address(1);
@@ -179,7 +179,7 @@ fn damaged_after_crash(_shared: &str) -> Result<()> {
     all_have(&cluster, "t", &written)
 }
 
-/// Once all three are in sync, and another one than the first has taken over.
+/// Checks the records once all three replicas are in sync and a node other than the first leads.
 fn all_have(cluster: &Cluster, topic: &str, written: &[String]) -> Result<()> {
     let is_whole = |t: &spoken::Shown| t.in_sync == 3 && t.leader.is_some_and(|node| node != 1);
     let leader = shown(&cluster.address(2), topic, is_whole)?.leader;
@@ -190,7 +190,7 @@ fn all_have(cluster: &Cluster, topic: &str, written: &[String]) -> Result<()> {
     })
 }
 
-/// The others have stopped before it, so that only an unclean election lets them lead.
+/// The other replicas stopped first, so they can lead only through an unclean election.
 fn last_one_damaged(_shared: &str) -> Result<()> {
     let cluster = brokers(3, &[])?;
     let first = cluster.address(1);
@@ -270,7 +270,7 @@ fn one_stays_away(_shared: &str) -> Result<()> {
     for (topic, _) in topics {
         shown(&cluster.address(1), topic, |t| t.in_sync == 3)?;
     }
-    // Nobody outlives another for long enough to go on alone.
+    // Pause all nodes first, so that none outlives the others long enough to continue alone.
     (1..=3).try_for_each(|node| cluster.signal(node, Signal::STOP))?;
     cluster.kill_all()?;
     cluster.tell(&["restart", "1", "2"])?;
@@ -295,7 +295,7 @@ fn unclean_election(_shared: &str) -> Result<()> {
     shown(&second, "t", |t| t.leader == Some(2)).map(drop)
 }
 
-/// It has left the ISR before it closes its logs, which may take long.
+/// A stopping follower leaves the ISR before it closes its logs, which can be slow.
 fn follower_stops(_shared: &str) -> Result<()> {
     let cluster = brokers(2, &[])?;
     let first = cluster.address(1);
@@ -312,7 +312,7 @@ fn follower_stops(_shared: &str) -> Result<()> {
     shown(&first, "t", |t| t.in_sync == 1).map(drop)
 }
 
-/// A producer that is sent away writes again what is there.
+/// If a pending request failed, the producer's retry would duplicate its records.
 fn follower_exchanged(_shared: &str) -> Result<()> {
     let cluster = brokers(3, &[])?;
     let at = cluster.address(1);
@@ -331,7 +331,7 @@ fn follower_exchanged(_shared: &str) -> Result<()> {
     let produce = || -> Result<i64> {
         let mut line = spoken::line(&at)?;
         let request = spoken::produce("t", -1, &values("v", 1));
-        // One always waits for the replicas.
+        // Keep one request waiting for the replicas at all times.
         line.send("Produce", 9, &request)?;
         let mut sent = 1;
         while !is_done.load(Ordering::Relaxed) {
@@ -362,7 +362,7 @@ fn paused_coordinator(_shared: &str) -> Result<()> {
     pause_the_coordinator(&brokers(3, &IMPATIENT)?)
 }
 
-/// The controller has the new timeout, and the brokers hold their leases by the old one.
+/// The controller uses the new timeout while the brokers' leases still use the old one.
 fn timeout_lowered(_shared: &str) -> Result<()> {
     let cluster = brokers(3, &IMPATIENT)?;
     let path = cluster.node_dir(4).join("dohle.toml");
@@ -401,7 +401,7 @@ fn pause_the_coordinator(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Its time is over while its coordinator cannot write.
+/// A transaction times out while its coordinator cannot write.
 fn late_abort(_shared: &str) -> Result<()> {
     const TIMEOUT: Duration = Duration::from_secs(25);
     let options = [

@@ -29,7 +29,7 @@ pub fn listed() -> Vec<Test> {
 
 const FIRST_SEGMENT: &str = "t-0/00000000000000000000.log";
 
-/// It has the topic `t` with ten records.
+/// Starts a source cluster whose topic `t` has ten records.
 fn source() -> Result<Broker> {
     let source = Broker::start(&["offsets.topic.num.partitions=1"])?;
     create(&source.address, "t", &[1], &[])?;
@@ -37,12 +37,12 @@ fn source() -> Result<Broker> {
     Ok(source)
 }
 
-/// `dohle link`, told to the first node.
+/// Runs `dohle link` against the first node.
 fn link(cluster: &Cluster, words: &[&str]) -> Result<()> {
     link_at(cluster, 1, words).map(drop)
 }
 
-/// What it says.
+/// Runs `dohle link` against `node` and returns the output.
 pub(super) fn link_at(cluster: &Cluster, node: u16, words: &[&str]) -> Result<String> {
     let words = ["link"]
         .iter()
@@ -54,7 +54,7 @@ pub(super) fn link_at(cluster: &Cluster, node: u16, words: &[&str]) -> Result<St
     Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
 }
 
-/// Three brokers that all have `t`.
+/// Three brokers that all have a replica of `t`.
 fn linked_cluster(source: &Broker) -> Result<Cluster> {
     let cluster = brokers(3, &["default.replication.factor=3"])?;
     link(&cluster, &["create", "old", "--from", &source.address])?;
@@ -71,7 +71,7 @@ fn linked_broker(source: &Broker) -> Result<Broker> {
     Ok(ours)
 }
 
-/// Waits until these nodes have the bytes that the source has.
+/// Waits until the logs on `nodes` are identical to the source's.
 fn all_have(cluster: &Cluster, nodes: &[u16], source: &Broker) -> Result<()> {
     let wanted = fs::read(source.data_dir().join(FIRST_SEGMENT))?;
     nodes.iter().try_for_each(|node| {
@@ -82,7 +82,7 @@ fn all_have(cluster: &Cluster, nodes: &[u16], source: &Broker) -> Result<()> {
     })
 }
 
-/// Its leader begins another epoch.
+/// Restarts the source, which starts a new leader epoch.
 fn restart(source: &mut Broker) -> Result<()> {
     let before = shown(&source.address, "t", |_| true)?.epoch;
     source.end(Signal::TERM)?;
@@ -90,7 +90,7 @@ fn restart(source: &mut Broker) -> Result<()> {
     shown(&source.address, "t", |t| t.epoch > before).map(drop)
 }
 
-/// A follower has records of an epoch that the next leader has none of. It is in sync, and may be the one to lead after that.
+/// A follower has records from an epoch of which the next leader has none. The follower is in sync, and may become the leader after that.
 fn led_from_behind(_shared: &str) -> Result<()> {
     let mut source = source()?;
     let cluster = linked_cluster(&source)?;
@@ -99,7 +99,7 @@ fn led_from_behind(_shared: &str) -> Result<()> {
         return Err(anyhow!("{replicas:?}"));
     };
     cluster.signal(behind, Signal::STOP)?;
-    // The fetch that it has sent is answered by then.
+    // Wait for the response to the follower's pending fetch.
     thread::sleep(Duration::from_secs(1));
     restart(&mut source)?;
     let committed = fs::read(source.data_dir().join(FIRST_SEGMENT))?;
@@ -121,7 +121,7 @@ fn led_from_behind(_shared: &str) -> Result<()> {
     Ok(())
 }
 
-/// The node has records that were written here, at offsets and in an epoch that the source has others of.
+/// The node has locally written records, at offsets and in an epoch for which the source has different records.
 fn copied_anew(_shared: &str) -> Result<()> {
     let mut source = source()?;
     let cluster = linked_cluster(&source)?;

@@ -31,14 +31,14 @@ const ONE_PARTITION_EACH: [&str; 2] = [
     "share.coordinator.state.topic.num.partitions=1",
 ];
 
-/// Has the group `g` begin, or go on, at an offset of `t`.
+/// Sets the start offset of the share group `g` in `t`.
 fn set_to(coordinator: &str, offset: i64) -> Result<()> {
     let topics = json!([{"topic_name": "t", "partitions": [{"start_offset": offset}]}]);
     let request = json!({"group_id": "g", "topics": topics});
     settled(coordinator, "AlterShareGroupOffsets", 0, &request).map(drop)
 }
 
-/// A session with the leader of `t`. The group's coordinator knows nothing of it, as of a member that it has put out.
+/// A share session with the leader of `t`. The group coordinator does not know the member, as if it had been removed.
 struct Member {
     id: &'static str,
     topic_id: Value,
@@ -73,7 +73,7 @@ impl Member {
         Ok(self.line.send("ShareFetch", 1, &request)?)
     }
 
-    /// The offsets that it was given.
+    /// Reads the next response and returns the acquired offsets.
     fn got(&mut self) -> Result<Vec<i64>> {
         let answer = self.line.receive()?;
         let given = each(&answer["responses"][0]["partitions"][0]["acquired_records"]);
@@ -82,7 +82,7 @@ impl Member {
         Ok(given.collect())
     }
 
-    /// Waits until there are some, and accepts them.
+    /// Waits for records and accepts them.
     fn work(&mut self, records: usize) -> Result<Vec<i64>> {
         let got = wait::until("a member gets records", wait::SOON, || {
             self.ask_for(records)?;
@@ -135,7 +135,7 @@ fn anew(_shared: &str) -> Result<()> {
     let got = Member::at(at, "b")?.work(100).context("made again")?;
     ensure!(got.iter().copied().eq(0..10), "made again: {got:?}");
 
-    // A group that is the same loses nothing by a new member.
+    // A new member does not make an unchanged group lose its state.
     write(at, "t", -1, &values("v", 2))?;
     hangs.ask_for(1)?;
     ensure!(hangs.got()? == [10], "the next record");
@@ -144,7 +144,7 @@ fn anew(_shared: &str) -> Result<()> {
     Ok(())
 }
 
-/// Should the leader's last snapshot be lost, its log has to have the one before.
+/// The log must keep the previous snapshot, in case the leader's latest one is lost.
 fn pruned(_shared: &str) -> Result<()> {
     let [offsets, states] = ONE_PARTITION_EACH;
     let often = "share.coordinator.state.topic.prune.interval.ms=50";
@@ -164,7 +164,7 @@ fn pruned(_shared: &str) -> Result<()> {
     let request = json!({"group_id": "g", "topics": topics});
     let mut line = spoken::line(&at)?;
     line.send("InitializeShareGroupState", 0, &request)?;
-    // Time for many attempts.
+    // Leave time for many attempts.
     thread::sleep(Duration::from_secs(1));
     let start = spoken::start(&at, STATES)?;
     ensure!(start < committed, "all below {start} is deleted");

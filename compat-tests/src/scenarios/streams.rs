@@ -25,13 +25,13 @@ use crate::{paths, prepare, wait};
 const OLDER: &str = "4.3.1";
 const NEWER: &str = "4.4.0";
 const LIVES: usize = 3;
-/// What each life is given: lines of two words, and pairs that are to be joined.
+/// The input for each run of the application: lines of two words, and pairs to join.
 const LINES: usize = 300;
 const PAIRS: usize = 100;
-/// A first life makes the topics of its stores, on a busy machine.
+/// Enough time for the first run to create the topics of its state stores on a busy machine.
 const LIVED: Duration = Duration::from_secs(90);
 
-/// Who is killed is soon missed.
+/// Short timeouts, so that a killed member is detected quickly.
 const CLASSIC: [&str; 2] = ["session.timeout.ms=1500", "heartbeat.interval.ms=300"];
 const STREAMS_GROUP: [&str; 4] = [
     "group.streams.session.timeout.ms=4000",
@@ -39,7 +39,7 @@ const STREAMS_GROUP: [&str; 4] = [
     "group.streams.initial.rebalance.delay.ms=0",
     "group.streams.num.standby.replicas=1",
 ];
-/// Of the topics that an application in a streams group reads.
+/// The partition count of the input topics in the streams group tests.
 const PARTITIONS: i32 = 2;
 
 fn send(driver: &mut Driver, topic: &str, records: Vec<(Option<String>, String)>) -> Result<()> {
@@ -95,7 +95,7 @@ fn check_counts(counts: &[(String, String)]) -> Result<()> {
     Ok(())
 }
 
-/// Each pair is there once. `left` came in the life before `right`.
+/// Checks that each pair appears once. Its `left` value was sent one run before its `right` value.
 fn check_joined(joined: &[(String, String)]) -> Result<()> {
     let mut pairs: BTreeMap<&str, &str> = BTreeMap::new();
     for (key, value) in joined {
@@ -118,7 +118,7 @@ fn live(driver: &mut Driver, life: usize) -> Result<()> {
     if life > 0 {
         send(driver, "right", side("r", life - 1))?;
     }
-    // The last life sees it through, the others end somewhere in the middle of their lines.
+    // The last run processes all its input. Earlier runs are killed partway through.
     let is_last = life + 1 == LIVES;
     let counted = 2 * life * LINES + if is_last { 2 * LINES } else { LINES / 2 };
     check_counts(&read(driver, "counts", counted)?)?;
@@ -184,7 +184,7 @@ fn start(dir: &Path, address: &str, state: &Path, options: &[&str]) -> Result<Ru
     Ok(Running(command.spawn()?))
 }
 
-/// Gives the application more lines, in all partitions, and may wait until it has counted all words that were `sent` so far.
+/// Sends more lines to all partitions. With `is_awaited`, waits until the application has counted all words sent so far.
 fn count_on(driver: &mut Driver, sent: &mut usize, is_awaited: bool) -> Result<()> {
     for partition in 0..PARTITIONS {
         let lines = (0..LINES).map(|line| (None, format!("all w{}", line % 10)));

@@ -45,7 +45,7 @@ pub fn listed() -> Vec<Test> {
         .collect()
 }
 
-/// The arguments of a tool, with where the broker is.
+/// Prepends `--bootstrap-server` to a tool's arguments.
 pub(super) fn at<'a>(address: &'a str, args: &[&'a str]) -> Vec<&'a str> {
     [&["--bootstrap-server", address], args].concat()
 }
@@ -64,7 +64,7 @@ pub(super) fn create(address: &str, what: &str, partitions: &str) -> Result<Stri
     Ok(topic)
 }
 
-/// Lines of `key:value` through the console producer.
+/// Sends `key:value` lines with the console producer.
 pub(super) fn produce(address: &str, topic: &str, lines: &str) -> Result<()> {
     let keyed = [
         "--topic",

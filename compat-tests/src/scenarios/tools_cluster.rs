@@ -149,7 +149,7 @@ fn elect(address: &str) -> Result<()> {
     Ok(())
 }
 
-/// One broker's own value, and that of all.
+/// Sets a per-broker config and a cluster-wide default.
 fn configure(address: &str) -> Result<()> {
     let tool = |args: &[&str]| {
         let entity = ["--entity-type", "brokers"];
@@ -192,7 +192,7 @@ fn configure(address: &str) -> Result<()> {
 }
 
 fn without_node_2(address: &str) -> Result<()> {
-    // Of `two` partition 1 is on nodes 1 and 2, of `one` the only one on node 2.
+    // Partition 1 of `two` is on nodes 1 and 2. The only partition of `one` is on node 2.
     let entity = ["--entity-type", "topics", "--entity-name", "two"];
     let min_isr = |value: &str| {
         let config = format!("min.insync.replicas={value}");
@@ -217,7 +217,7 @@ fn without_node_2(address: &str) -> Result<()> {
     Ok(())
 }
 
-/// It goes on for ever: its second report is enough.
+/// The tool never exits, so stop it after its second report.
 fn verify_replicas(address: &str) -> Result<()> {
     let args = ["--broker-list", address, "--topics-include", "two"];
     let args = [&args[..], &["--report-interval-ms", "500"]].concat();

@@ -91,7 +91,7 @@ pub(super) fn broker_configs(address: &str) -> Result<()> {
     Ok(())
 }
 
-/// The id of the only broker, from what kafka-log-dirs says.
+/// The id of the only broker, according to `kafka-log-dirs`.
 fn broker_id(address: &str) -> Result<String> {
     let out = ok(LOG_DIRS, &at(address, &["--describe"]), "")?;
     let json: Value = serde_json::from_str(
@@ -145,10 +145,10 @@ pub(super) fn broker_loggers(address: &str) -> Result<()> {
     Ok(())
 }
 
-/// Of a feature that no other scenario looks at.
+/// A feature that no other scenario depends on.
 const FEATURE: &str = "eligible.leader.replicas.version";
 
-/// Of the feature that `features` takes back and forth, as a broker has it.
+/// A broker's level of the feature that the `features` scenario changes.
 pub(super) fn feature_level(address: &str) -> Result<String> {
     let told = ok(FEATURES, &at(address, &["describe"]), "")?;
     let line = told.lines().find(|line| line.contains(FEATURE));

@@ -13,7 +13,7 @@ use super::tools::{at, consume, create, produce};
 use crate::tools::{CONSUMER_GROUPS, ok, run};
 use crate::{paths, wait};
 
-/// A member that stays while a tool looks at its group.
+/// A member that stays in its group while a tool inspects the group.
 struct Staying {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,

@@ -16,9 +16,9 @@ use crate::tools::{CONFIGS, PRODUCER_PERF, REASSIGN_PARTITIONS, TOPICS, ok, run}
 use crate::wait;
 use crate::workers::{Protocol, Workers, feed};
 
-/// Of the topic, in records of 1,000 bytes.
+/// The size of the topic, in records of 1,000 bytes.
 const RECORDS: usize = 16_000;
-/// Bytes a second that may be copied.
+/// The replication throttle, in bytes per second.
 const THROTTLE: u64 = 1_000_000;
 
 pub fn listed() -> Vec<Test> {
@@ -58,7 +58,7 @@ fn throttled(_shared: &str) -> Result<()> {
         "Successfully started partition reassignment for big-0",
     )?;
 
-    // While it goes on: what is in sync is not held back, though its topic is throttled.
+    // During the reassignment, in-sync replicas are not throttled, although their topic is.
     produce(&address, 100)?;
     let told = ok(REASSIGN_PARTITIONS, &at(&address, &["--list"]), "")?;
     says(&told, "big-0: replicas: 1,3,2. adding: 3. removing: 2.")?;
@@ -75,7 +75,7 @@ fn throttled(_shared: &str) -> Result<()> {
         let copied = fetched(&cluster, 3)?;
         Ok((copied > 3 * THROTTLE).then_some(copied))
     })?;
-    // A fetch of a megabyte may come at the end of the time that it is counted in.
+    // Allow for a 1 MB fetch at the end of the quota window.
     let most = (began.elapsed() + Duration::from_secs(2)).as_secs_f64() * THROTTLE as f64;
     ensure!(copied as f64 <= most, "{copied} bytes, at most {most}");
 
@@ -92,7 +92,7 @@ fn throttled(_shared: &str) -> Result<()> {
     let told = ok(REASSIGN_PARTITIONS, &at(&address, &["--list"]), "")?;
     says(&told, "No partition reassignments found.")?;
 
-    // Again, and then elsewhere and faster, on its way.
+    // Start another reassignment, then change its target and raise its throttle while it runs.
     tool.ok("--execute", &to_3, &with)?;
     let faster = ["--additional", "--throttle", "500000000"];
     let told = tool.ok("--execute", &to_2, &faster)?;
@@ -118,7 +118,7 @@ fn throttled(_shared: &str) -> Result<()> {
     Ok(())
 }
 
-/// Two partitions with one copy each get three, while a producer writes with `acks=all` and a group reads.
+/// Two partitions grow from one replica to three, while a producer writes with `acks=all` and a group reads.
 fn grown(_shared: &str) -> Result<()> {
     const RECORDS: usize = 30_000;
     let cluster = Cluster::start(3, &["auto.rebalance.enable=false"])?;

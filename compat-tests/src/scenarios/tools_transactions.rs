@@ -43,7 +43,7 @@ pub(super) fn transactions(address: &str) -> Result<()> {
     let hanging = tool(&[&["find-hanging"][..], &of_topic].concat())?;
     ensure!(!hanging.contains(&topic), "{hanging}");
 
-    // One is ended where it is open, the other by its coordinator.
+    // Abort one transaction at its partition, and the other through its coordinator.
     tool(&[&["abort", "--start-offset", "0"][..], &of_topic].concat())?;
     let producers = tool(&[&["describe-producers"][..], &of_topic].concat())?;
     ensure!(producers.contains("None"), "{producers}");

@@ -39,7 +39,7 @@ impl Producer<'_> {
             .map(drop)
     }
 
-    /// Commits how far a group has got, with the transaction.
+    /// Adds a group's offset to the transaction.
     pub(super) fn offset(&mut self, group: &str, topic: &str, offset: i64) -> Result<()> {
         let offsets = [(topic, 0, offset)];
         self.call("txn_offsets", json!({"group": group, "offsets": offsets}))
@@ -79,7 +79,7 @@ pub(super) fn read(
     values.collect()
 }
 
-/// What is committed is read and nothing else, offsets come with it, and an elder is fenced.
+/// Only committed records are read, offsets commit with their transaction, and an older producer is fenced.
 fn commit_abort_and_fence(run: &mut Run<'_>) -> Result<()> {
     let topic = run.create_topic("transactions", 1)?;
     let (id, group) = (paths::unique("id"), paths::unique("in-transaction"));
@@ -101,7 +101,7 @@ fn commit_abort_and_fence(run: &mut Run<'_>) -> Result<()> {
     let committed = read(run.driver, &topic, true, 3)?;
     ensure!(committed == ["a1", "a2", "c1"], "committed: {committed:?}");
 
-    // The next one with its id aborts what it has open, and it is heard no more.
+    // A new producer with the same transactional id aborts the open transaction and fences the old producer.
     let mut elder = Producer {
         driver: run.driver,
         name: "elder",
@@ -136,7 +136,7 @@ fn commit_abort_and_fence(run: &mut Run<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The broker is killed between all the steps of transactions; each is there as a whole, or not at all.
+/// Transactions stay atomic when the broker is killed between any two steps.
 fn killed_in_the_middle(client: &'static Client) -> Result<()> {
     let mut broker = Broker::start(&[])?;
     let mut driver = client.new_driver("transactions", &broker.address)?;
@@ -149,7 +149,7 @@ fn killed_in_the_middle(client: &'static Client) -> Result<()> {
     };
     producer.open()?;
     let (mut all, mut committed) = (Vec::new(), Vec::new());
-    // Killed after: nothing, the first records, the last, the end of the transaction.
+    // The four kill points: at the start, after the first records, after the last records, and after the transaction ends.
     for round in 0..8 {
         let (killed_after, commit) = (round / 2, round % 2 == 0);
         let values = [format!("{round}-first"), format!("{round}-last")];

@@ -9,7 +9,7 @@ use super::transactions::{Producer, read};
 use crate::client::{CLIENTS, Client};
 use crate::ensemble::{Cluster, Nodes as _};
 
-/// One coordinator for all transactions, and one for all groups, so that it is known whom to kill.
+/// One coordinator for all transactions and one for all groups, so that the test knows which node to kill.
 pub const TRANSACTIONS_ON_THREE: [&str; 5] = [
     "transaction.state.log.replication.factor=3",
     "transaction.state.log.min.isr=2",
@@ -18,15 +18,15 @@ pub const TRANSACTIONS_ON_THREE: [&str; 5] = [
     "group.min.session.timeout.ms=500",
 ];
 
-/// Who leads the first partition of a topic.
+/// The leader of a topic's first partition.
 pub fn leader(bootstrap: &str, topic: &str) -> Result<u16> {
     let first = partitions(bootstrap, topic)?.into_iter().next();
     let (leader, _) = first.context("no partition")?;
     u16::try_from(leader).context("no leader")
 }
 
-/// The node that leads the output stands still, so that the markers cannot be written; then the coordinator, whose decision
-/// is stored, is killed. The next one writes them.
+/// The output's leader is paused, so that the markers cannot be written. Then the coordinator is killed after it has stored its decision. The
+/// next coordinator must write the markers.
 fn decided_and_killed(client: &'static Client) -> Result<()> {
     let cluster = Cluster::start(3, &TRANSACTIONS_ON_THREE)?;
     cluster.wait_until_whole()?;
@@ -40,7 +40,7 @@ fn decided_and_killed(client: &'static Client) -> Result<()> {
     producer.open()?;
     wait_until_in_sync(&cluster, "__transaction_state")?;
     let coordinator = leader(&bootstrap, "__transaction_state")?;
-    // Topics with one replica each, until one is not the coordinator's.
+    // Create single-replica topics until one is placed on a node other than the coordinator.
     let mut all = (0..3).map(|number| format!("out-{number}"));
     let (topic, holder) = loop {
         let topic = all.next().context("the coordinator leads everything")?;
@@ -59,7 +59,7 @@ fn decided_and_killed(client: &'static Client) -> Result<()> {
     ended?;
     let found = read(&mut driver, &topic, true, 1)?;
     ensure!(found == ["committed"], "{found:?}");
-    // And it goes on with the next one, which the old coordinator hears of when it is back.
+    // The producer continues with the next transaction, which the old coordinator learns about after its restart.
     cluster.restart(coordinator)?;
     let mut producer = Producer {
         driver: &mut driver,

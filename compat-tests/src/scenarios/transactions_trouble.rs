@@ -43,7 +43,7 @@ fn transact(
         let record = BaseRecord::to(topic).partition(0).key(key).payload(*value);
         producer.send(record).map_err(|(error, _)| error)?;
     }
-    // What is not sent yet would not be aborted, but forgotten.
+    // Flush first, because an abort would discard unsent records instead of writing them.
     producer.flush(wait::SOON)?;
     match commit {
         true => Ok(producer.commit_transaction(wait::SOON)?),
@@ -51,7 +51,7 @@ fn transact(
     }
 }
 
-/// Committed records by offset, up to the end as the client is told it.
+/// Reads the committed records by offset, up to the end offset that the client sees.
 fn read_to_the_end(address: &str, topic: &str) -> Result<BTreeMap<i64, Vec<u8>>> {
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", address)
@@ -125,7 +125,7 @@ fn only_record_refused(_shared: &str) -> Result<()> {
         "{refused:#}"
     );
     producer.abort_transaction(wait::SOON)?;
-    // librdkafka counts what was refused as sent, is told so, and takes another epoch at the next abort.
+    // librdkafka counts the rejected batch as sent, gets an error for that, and bumps its epoch at the next abort.
     wait::until("the next one is committed", wait::SOON, || {
         let next = transact(&producer, "t", "k", &[b"next"], true);
         if next.is_err() {
@@ -139,7 +139,7 @@ fn only_record_refused(_shared: &str) -> Result<()> {
     Ok(())
 }
 
-/// The last thing in the log is the marker of a transaction, and compaction takes that, too.
+/// The log ends with a transaction marker, and compaction removes that too.
 fn end_compacted(_shared: &str) -> Result<()> {
     let broker = broker(
         &[
@@ -154,14 +154,14 @@ fn end_compacted(_shared: &str) -> Result<()> {
     let producer = producer(&broker.address, "changelog")?;
     for number in 0..30 {
         if number == 29 {
-            // What is before it is in an older segment, which may be compacted.
+            // Let the segment roll, so that the earlier records can be compacted.
             std::thread::sleep(Duration::from_millis(400));
         }
         let value = number.to_string();
         transact(&producer, "t", "k", &[value.as_bytes()], number % 3 != 2)?;
         std::thread::sleep(Duration::from_millis(30));
     }
-    // The 28th is the last that was committed, at 56.
+    // Transaction 28 is the last committed one. Its record is at offset 56.
     let last = BTreeMap::from([(56, b"28".to_vec())]);
     wait::until("one record is left", wait::SOON, || {
         let read = read_to_the_end(&broker.address, "t")?;
@@ -171,7 +171,7 @@ fn end_compacted(_shared: &str) -> Result<()> {
         );
         Ok((read == last).then_some(()))
     })?;
-    // Markers go a while after their data.
+    // Markers are removed some time after their data.
     std::thread::sleep(Duration::from_secs(1));
     ensure!(read_to_the_end(&broker.address, "t")? == last, "it changed");
     Ok(())

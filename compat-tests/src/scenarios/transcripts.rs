@@ -51,7 +51,7 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("transcripts")
 }
 
-/// A command, and what was answered, line by line.
+/// A command and the lines of its output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Exchange {
     command: String,
@@ -78,7 +78,7 @@ fn parse(text: &str) -> Vec<Exchange> {
     exchanges
 }
 
-/// In the order of their names: later ones build on what earlier ones have made.
+/// The transcripts, sorted by name. Later ones depend on the state that earlier ones create.
 fn transcripts() -> Result<Vec<PathBuf>> {
     let files = fs::read_dir(folder())?.map(|entry| Ok(entry?.path()));
     let mut files: Vec<PathBuf> = files.collect::<Result<_>>()?;
@@ -93,7 +93,7 @@ const AUTHORIZER: [&str; 2] = [
     "super.users=User:ANONYMOUS",
 ];
 
-/// What is typed at.
+/// The cluster that the commands run against.
 enum Servers {
     Ours(Cluster),
     Apache(ApacheKafka),
@@ -108,7 +108,7 @@ impl Servers {
         Cluster::start(3, &options.concat()).map(Self::Ours)
     }
 
-    /// The address of each, and its data.
+    /// Each node's address and data directory.
     fn all(&self) -> Vec<(String, PathBuf)> {
         match self {
             Self::Ours(cluster) => {
@@ -121,7 +121,7 @@ impl Servers {
         }
     }
 
-    /// Apache Kafka is one server, and takes a moment to show what was changed.
+    /// Adapts a command for Apache Kafka, which runs as a single broker and shows changes with a delay.
     fn fitted(&self, command: &str) -> String {
         match self {
             Self::Ours(_) => command.to_owned(),
@@ -130,7 +130,7 @@ impl Servers {
     }
 }
 
-/// Somebody who types, with the tools of one side before all other programs.
+/// A shell with either dohle's or Kafka's tools first on its `PATH`.
 struct Terminal {
     servers: Servers,
     dir: tempfile::TempDir,
@@ -182,7 +182,7 @@ impl Terminal {
             .collect()
     }
 
-    /// `$S` is a server, and `$LOGS` its data.
+    /// Runs a command, with `$S` set to a broker's address and `$LOGS` to its data directory.
     fn types(&self, command: &str) -> Result<Exchange> {
         let (address, data) = self.servers.all().swap_remove(0);
         let ended = Command::new("sh")
@@ -202,7 +202,7 @@ impl Terminal {
         let mut errors = errors
             .filter(|line| !line.is_empty())
             .map(|line| format!("! {line}"));
-        // Of a failure the first line says why; help and traces follow.
+        // After a failure, keep only the first line, which has the cause. The rest is usage text and stack traces.
         match status {
             0 => answer.extend(errors),
             _ => answer.extend(errors.next()),
@@ -216,7 +216,7 @@ impl Terminal {
         })
     }
 
-    /// Without what is another at each time: ports, folders, ids and clocks.
+    /// Replaces the values that vary between runs: ports, directories, ids and times.
     fn settled(&self, text: &str) -> String {
         static CHANGING: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
             let changing = [
@@ -241,7 +241,7 @@ impl Terminal {
             text = pattern.replace_all(&text, *with).into_owned();
         }
         if matches!(self.servers, Servers::Apache(_)) {
-            // A record that Java's producer is slow to add takes a byte more, and this broker lists mechanisms in any order.
+            // A record takes one more byte if the Java producer is slow to append it, and this broker lists mechanisms in arbitrary order.
             text = text
                 .replace("size: 86 ", "size: 85 ")
                 .replace("\"size\":86,", "\"size\":85,");
@@ -255,7 +255,7 @@ impl Terminal {
     }
 }
 
-/// What Java says behind an error, and its client's advertisement.
+/// Removes Java stack traces and the client's notices.
 fn without_traces(text: &str) -> Vec<String> {
     static NOISE: LazyLock<Regex> = LazyLock::new(|| {
         Regex::new(r"^(\s+at |Caused by: |\s+\.\.\. \d+ more|\s+Suppressed: |[a-z]+(\.\w+)+(Exception|Error)\b|.*kafka\.apache\.org/documentation)").unwrap()
@@ -270,7 +270,7 @@ fn without_traces(text: &str) -> Vec<String> {
     lines
 }
 
-/// The same for the same: a set of Java has no order, and neither have the rows of most tools.
+/// Normalizes the output for comparison. Java sets and the rows of most tools have no defined order.
 fn comparable(exchange: &Exchange) -> Vec<String> {
     static SET: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\[([^\[\]]*)\]").unwrap());
     let line = |line: &String| {
@@ -339,7 +339,7 @@ fn compare() -> Result<()> {
 
 fn on_apache_kafka() -> Result<()> {
     let mut commands = recorded()?;
-    // Kafka's tools wait a minute for a broker that is not there.
+    // Kafka's tools wait for a minute if a broker does not exist.
     let needs_others = ["move.json", "--broker-id 2"];
     commands.retain(|known| !needs_others.iter().any(|part| known.command.contains(part)));
     let kafka = || ApacheKafka::start(&AUTHORIZER).map(Servers::Apache);

@@ -17,22 +17,22 @@ use serde::Serialize;
 
 pub type Port = usize;
 
-/// What waits for a slow or long link; more than that is dropped, as by a router's queue.
+/// The queue limit of a link with low bandwidth or high latency. Further frames are dropped, as in a router.
 const LINK_QUEUE_BYTES: usize = 512 * 1024;
 
 /// How a link treats frames. The default delivers at once.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Policy {
     pub cut: bool,
-    /// Chances are of each frame, from 0 to 1.
+    /// Probabilities are per frame, from 0 to 1.
     pub loss: f64,
-    /// Losses that come together.
+    /// Bursts of consecutive losses.
     pub burst: Burst,
     pub delay: Duration,
-    /// At most; added to the delay.
+    /// The maximum random time added to the delay.
     pub jitter: Duration,
     pub duplicate: f64,
-    /// To go without the delay, before others that have waited longer.
+    /// The probability that a frame skips the delay and overtakes earlier frames.
     pub overtake: f64,
     pub bytes_per_second: Option<u32>,
 }
@@ -40,7 +40,7 @@ pub struct Policy {
 /// In a burst every frame is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Burst {
-    /// The chance that a frame begins one, and that it ends the one before it.
+    /// The probability per frame that a burst begins. `end` is the probability that it ends.
     pub begin: f64,
     pub end: f64,
 }
@@ -68,19 +68,19 @@ pub struct Counts {
     pub lost: u64,
     pub duplicated: u64,
     pub overtaking: u64,
-    /// For the queue was full, or the policy changed.
+    /// Frames dropped because the queue was full or the policy changed.
     pub dropped: u64,
 }
 
 #[derive(Debug, Default)]
 struct Link {
     policy: Policy,
-    /// Frames of policies before this one are lost.
+    /// Frames queued in an earlier generation are dropped.
     generation: u64,
     in_burst: bool,
-    /// When the last bit of what was let in so far has left.
+    /// When the link finishes transmitting the frames accepted so far.
     busy_until: Duration,
-    /// No frame arrives before this one.
+    /// The earliest arrival time of the next frame, which preserves order.
     last_due: Duration,
     queued_bytes: usize,
 }
@@ -97,7 +97,7 @@ pub struct Frame {
 pub struct Fabric {
     ports: usize,
     links: Vec<Link>,
-    /// By when they are due, then in the order in which they came.
+    /// Ordered by due time, then by sequence number.
     order: BinaryHeap<Reverse<(Duration, u64)>>,
     frames: BTreeMap<u64, Frame>,
     next: u64,
@@ -127,7 +127,7 @@ impl Fabric {
         self.ports
     }
 
-    /// For frames that come or are due from now on.
+    /// Sets a link's policy for frames that are sent or become due from now on.
     pub fn set(&mut self, from: Port, to: Port, policy: Policy) {
         let link = &mut self.links[from * self.ports + to];
         if link.policy != policy {
@@ -139,7 +139,7 @@ impl Fabric {
         }
     }
 
-    /// A frame that `from` sends.
+    /// Accepts a frame from the port `from`.
     pub fn offer(&mut self, now: Duration, from: Port, bytes: &[u8]) {
         let to = (0..self.ports).find(|port| bytes.starts_with(&hardware_address(*port)));
         let Some(to) = to.filter(|to| *to != from) else {
@@ -247,7 +247,7 @@ mod tests {
         frames.map(|frame| (frame.to, frame.bytes[6])).collect()
     }
 
-    /// A thousand frames, a millisecond apart, from 0 to 1: when each that arrives does.
+    /// Sends 1,000 frames from port 0 to port 1, a millisecond apart, and returns their arrival times.
     fn thousand(policy: Policy, seed: u64) -> (Vec<(u64, u8)>, Counts) {
         let mut fabric = Fabric::new(2, seed);
         fabric.set(0, 1, policy);
@@ -272,7 +272,7 @@ mod tests {
         fabric.offer(ms(5), 2, &to(1, 8));
         assert_eq!(fabric.next_due(), Some(ms(5)));
         assert_eq!(arrived(&mut fabric, ms(5)), [(2, 7), (1, 8)]);
-        // To itself, to nobody, to all, and too short for an address.
+        // Addressed to the sender, to an unknown port, to all ports, and too short to have an address.
         for bytes in [to(0, 1), to(3, 1), vec![0xff; 7], vec![2, 0xd0]] {
             fabric.offer(ms(6), 0, &bytes);
         }
@@ -342,7 +342,7 @@ mod tests {
         let (all, counts) = thousand(policy, 3);
         assert_eq!(all.len(), 1000);
         assert!((150..250).contains(&counts.overtaking), "{counts:?}");
-        // One that has waited for 20 ms comes behind the one of the moment before.
+        // A frame delayed by 20 ms arrives after an undelayed frame that was sent 19 ms later.
         let behind = |pair: &[(u64, u8)]| pair[0].1 == pair[1].1.wrapping_add(19);
         assert!(all.windows(2).any(behind));
     }
@@ -372,7 +372,7 @@ mod tests {
             ..Policy::default()
         };
         let (all, counts) = thousand(policy, 3);
-        // A sixth of the time, ten at a time.
+        // About a sixth of the frames are lost, in bursts of ten.
         assert!((80..300).contains(&counts.lost), "{counts:?}");
         let gaps = all.windows(2).filter(|pair| pair[1].0 - pair[0].0 > 1);
         assert!((8..40).contains(&gaps.count()));

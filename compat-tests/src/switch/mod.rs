@@ -22,9 +22,9 @@ use fabric::Fabric;
 
 /// Larger than a frame of an interface without offloading.
 const FRAME_BYTES: usize = 2048;
-/// Of one port before the others have their turn.
+/// The number of frames read from one port before moving to the next.
 const FRAMES_AT_ONCE: usize = 64;
-/// How soon the thread notices that it is to end.
+/// How often the thread checks whether to stop.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 pub struct Switch {
@@ -39,7 +39,7 @@ struct Shared {
 }
 
 impl Switch {
-    /// Each device is the port of its place.
+    /// A device's index in `taps` is its port number.
     pub fn start(mut taps: Vec<Tap>, seed: u64) -> io::Result<Self> {
         for tap in &mut taps {
             tap.set_nonblocking(true)?;
@@ -62,7 +62,7 @@ impl Switch {
         })
     }
 
-    /// All at the same moment.
+    /// Applies all the policies atomically.
     pub fn set(&self, links: &[(Port, Port, Policy)]) {
         let mut fabric = lock(&self.shared.fabric);
         for (from, to, policy) in links {
@@ -70,7 +70,7 @@ impl Switch {
         }
     }
 
-    /// Every link delivers at once.
+    /// Resets every link to immediate delivery.
     pub fn heal(&self) {
         let mut fabric = lock(&self.shared.fabric);
         for from in 0..fabric.ports() {
@@ -84,7 +84,7 @@ impl Switch {
         lock(&self.shared.fabric).counts
     }
 
-    /// Why nothing is delivered any more.
+    /// The error that stopped the switch, if any.
     pub fn failure(&self) -> Option<String> {
         lock(&self.shared.failure).clone()
     }
@@ -113,7 +113,7 @@ impl Shared {
                 receive(&mut fabric, port, &taps[port], started)?;
             }
             while let Some(frame) = fabric.take_due(started.elapsed()) {
-                // One that is not up, or whose queue is full, loses the frame, as a cable would.
+                // If the interface is down or its queue is full, the frame is lost, as on a real network.
                 let _ = taps[frame.to].send(&frame.bytes);
             }
         }
