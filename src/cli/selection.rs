@@ -49,7 +49,7 @@ const DESTRUCTIVE: &[&str] = &[
     "users set",
 ];
 
-/// What a command works with.
+/// The kind of target that a command acts on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Any Kafka cluster, as a client.

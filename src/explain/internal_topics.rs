@@ -10,7 +10,7 @@ pub const TAG: i32 = 9461;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingReplicas {
     pub topic: String,
-    /// Of the partition with the fewest.
+    /// The lowest replica count of any partition.
     pub replicas: usize,
     pub wanted: usize,
     pub is_rebalancing_enabled: bool,

@@ -289,7 +289,7 @@ impl DamageWorld {
         !self.scrub(at) && has_all && state.isr.contains(&NodeId(node.id))
     }
 
-    /// What the repair thread does for one replica.
+    /// Performs the repair thread's work for one replica.
     fn review(&mut self, at: usize) {
         let Some(partition) = self.partition(at) else {
             return;

@@ -190,7 +190,7 @@ impl HealthWorld {
         Some(DiskHealth { speed, level, room })
     }
 
-    /// What the balancer does every second.
+    /// Runs the balancer's once-per-second check.
     fn reroute(&mut self) {
         let cluster = &mut self.world.cluster;
         if !disk_health::reroute(&cluster.image, &SETTINGS).is_empty() {

@@ -80,7 +80,7 @@ pub(crate) struct SimNode {
     pub(super) tracked: Offset,
     /// The leader that it is connected to, and how often that had died by then.
     pub(super) connection: Option<(NodeId, u64)>,
-    /// It runs a release that does not know durable offsets.
+    /// Whether the node runs a release without durable offsets.
     pub(super) is_old_release: bool,
     /// The last metadata version that the node has applied.
     pub(crate) applied: usize,

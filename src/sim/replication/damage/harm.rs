@@ -1,4 +1,4 @@
-//! What happens to a file.
+//! The kinds of damage that the simulation inflicts on a file.
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
