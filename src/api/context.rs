@@ -19,12 +19,12 @@ use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::quota::QuotaKey;
 use dohle_security::{Operation, Principal, ResourceType};
 
-/// Requests of one connection that wait and have not had their effects yet: nothing behind them may start, whatever
-/// their API says of its own.
+/// Counts a connection's requests that are waiting and have not taken effect yet. No later request may start meanwhile, whatever overlap their
+/// API allows.
 #[derive(Debug, Clone, Default)]
 pub struct Unsettled(Arc<AtomicUsize>);
 
-/// While this lives, its request is unsettled.
+/// Marks a request as unsettled until dropped.
 #[derive(Debug)]
 pub struct StaysUnsettled(Unsettled);
 
@@ -45,25 +45,25 @@ impl Drop for StaysUnsettled {
     }
 }
 
-/// Lives as long as its request.
+/// The context of one request.
 #[derive(Debug, Clone)]
 pub struct RequestContext {
     pub node: Arc<Node>,
-    /// The API version that both sides speak here.
+    /// The API version of the request.
     pub version: i16,
     pub correlation_id: i32,
-    /// A copy: it may outlive the frame.
+    /// Copied, because it may outlive the frame.
     pub client_id: Option<Arc<str>>,
     pub client: SocketAddr,
     pub principal: Principal,
-    /// It showed who it is, and no delegation token.
+    /// The client authenticated, and not with a delegation token.
     pub may_have_tokens: bool,
-    /// The name of the listener it came by: replies point to what is reachable there.
+    /// The listener on which the request arrived. Responses contain the endpoints of that listener.
     pub listener: Arc<str>,
     pub broker_hosts: BrokerHosts,
     pub unsettled: Unsettled,
     pub refused: RefusedBatches,
-    /// Share sessions end with it.
+    /// Closes the connection's share sessions when dropped.
     pub shares: ShareConnection,
     pub activity: Arc<Activity>,
     pub pace: Arc<Mutex<Pace>>,
@@ -86,7 +86,7 @@ impl RequestContext {
         crate::audit::denial(self, operation, (resource, name));
     }
 
-    /// The same of the cluster, refused in Kafka's words.
+    /// Authorizes an operation on the cluster. Fails with Kafka's error message.
     pub fn authorize_cluster(&self, operation: Operation) -> Result<(), ApiError> {
         if self.authorize(operation, ResourceType::Cluster, CLUSTER) {
             return Ok(());
@@ -95,7 +95,7 @@ impl RequestContext {
         Err(ApiError::new(code, "Cluster authorization failed."))
     }
 
-    /// The same where a no is no refusal: it only leaves something out, or something else is asked next.
+    /// Like `authorize`, for checks whose failure is not a denial, because it only filters a response or is followed by another check.
     pub fn may(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         if self.is_forbidden(operation, resource, name) {
             return false;
@@ -134,7 +134,7 @@ impl RequestContext {
         !is_forbidden
     }
 
-    /// Whether there is some resource of this type with which it may be done.
+    /// Whether the operation is allowed on at least one resource of this type.
     pub fn may_with_any(&self, operation: Operation, resource: ResourceType) -> bool {
         let image = self.node.metadata();
         let acls = image.security().acls();
@@ -143,7 +143,7 @@ impl RequestContext {
             .allows_any(acls, self.asker(), operation, resource)
     }
 
-    /// How long the client has to rest after it used so much, in milliseconds.
+    /// Records quota usage, and returns the throttle time in milliseconds.
     pub fn used(&self, key: QuotaKey, amount: f64) -> u64 {
         let used = Used {
             by: &self.principal,
@@ -170,7 +170,7 @@ impl RequestContext {
             .authorized_operations(acls, self.asker(), (resource, name))
     }
 
-    /// What Kafka logs and keeps of a client that names none.
+    /// Empty for a client without an id, as Kafka logs and stores it.
     pub fn client_id(&self) -> &str {
         self.client_id.as_deref().unwrap_or("")
     }

@@ -37,11 +37,11 @@ pub use records::flush_report::apply_flush_report;
 pub use records::refused_batches::RefusedBatches;
 pub use response::{FileRange, Response, ResponsePart};
 
-/// A request being served. `Ok(None)` is a request that wants no reply (`acks=0`).
+/// A request in progress. `Ok(None)` means that it needs no response (`acks=0`).
 pub type ServedRequest =
     Pin<Box<dyn Future<Output = Result<Option<Response>, RequestError>> + Send>>;
 
-/// Why a connection is closed instead of answered.
+/// An error that closes the connection without a response.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
     #[error("{0}")]
@@ -52,14 +52,14 @@ pub enum RequestError {
         version: i16,
         reason: String,
     },
-    /// A bug here: a reply that its version cannot carry.
+    /// A bug in dohle: the response cannot be encoded in this version.
     #[error("the {api} v{version} response cannot be encoded: {reason}")]
     Encode {
         api: &'static str,
         version: i16,
         reason: String,
     },
-    /// `acks=0` wants no reply: closing the connection is the only word there is.
+    /// An `acks=0` request has no response, so closing the connection is the only way to report an error.
     #[error("a produce request with acks=0 failed: {0}")]
     UnansweredProduce(ErrorCode),
     #[error("API key {key} is not supported")]
@@ -68,28 +68,26 @@ pub enum RequestError {
     UnsupportedVersion { api: &'static str, version: i16 },
 }
 
-/// Which requests of a connection may start while one of this API waits, for replicas and the disk. Kafka lets none.
+/// Which requests of a connection may start while a request of this API waits for replicas or the disk. Kafka allows none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Overlap {
     /// No request may start, so the next one sees the effects of this one.
     Nothing,
-    /// Others of the API: by the time one waits it has its place behind those before it, and it is decided there,
-    /// with what they did.
+    /// Other requests of the same API. By the time a request waits, it is queued after the earlier ones, and is decided with their effects applied.
     Alike,
-    /// All: its effects are there before it waits.
+    /// Any request, because this one takes effect before it waits.
     Anything,
 }
 
-/// A row of the table.
+/// An entry in the table of APIs.
 pub struct Api {
     pub key: i16,
     pub name: &'static str,
     pub min_version: i16,
     pub max_version: i16,
-    /// What `ApiVersions` says: lower than what is served only for Produce, where an old librdkafka
-    /// looks for version 0.
+    /// The minimum version in `ApiVersions`. It is below the supported minimum only for Produce, because old librdkafka releases look for version 0.
     pub advertised_min_version: i16,
-    /// The body passes the guard before it is decoded.
+    /// The body is validated by the guard before it is decoded.
     guarded: bool,
     pub overlap: Overlap,
     serve: fn(RequestContext, Bytes) -> ServedRequest,
@@ -132,14 +130,14 @@ macro_rules! row {
             },
         }
     };
-    // The file makes its own frame of a body that has passed the guard.
+    // The handler takes a body that has passed the guard, and encodes its own response frame.
     ($key:literal, $name:ident, $min:literal, $max:literal, $handle:path, guarded bytes) => {
         Api {
             guarded: true,
             ..row!($key, $name, $min, $max, $handle, bytes)
         }
     };
-    // The file reads its own bytes, too.
+    // The handler also validates the raw bytes itself.
     ($key:literal, $name:ident, $min:literal, $max:literal, $handle:path, bytes) => {
         row!($key, $name, $min, $max, $handle, bytes, $min, Nothing)
     };
@@ -162,7 +160,7 @@ macro_rules! row {
 
 macro_rules! apis {
     ($($key:literal $name:ident $min:literal..=$max:literal $area:ident::$module:ident: $($kind:ident)+;)*) => {
-        /// Every API served, by key.
+        /// All supported APIs, ordered by key.
         pub static APIS: &[Api] = &[
             $(row!($key, $name, $min, $max, $area::$module::handle, $($kind)+),)*
         ];
@@ -251,15 +249,14 @@ apis! {
     94 UnregisterController 0..=0 cluster::unregister_controller: message;
 }
 
-/// The row of an API key, or `None` when it is not served.
+/// Returns `None` if the API is not supported.
 pub fn find(key: i16) -> Option<&'static Api> {
     APIS.iter().find(|api| api.key == key)
 }
 
-/// Starts a request. The key and version are the client's word, the body has not been looked at.
-///
-/// Kafka, too, closes the connection of a client that asks for what `ApiVersions` does not list;
-/// only an `ApiVersions` from the future is answered, in its oldest form (KIP-35).
+/// Starts a request. The key and version come from the client, and the body is not validated yet. Like Kafka, dohle closes the connection of a
+/// client that uses an API or version that `ApiVersions` does not list. Only an `ApiVersions` request with a newer version gets a response, in
+/// version 0 (KIP-35).
 pub fn start(
     key: i16,
     ctx: RequestContext,
@@ -279,14 +276,14 @@ pub fn start(
             version,
         });
     }
-    // Produce and Fetch are read by hand, with the same care.
+    // Produce and Fetch have handwritten decoders that make the same checks.
     if api.guarded {
         guard::check(&schema.request, version, &body)?;
     }
     Ok((api, long_requests::serve(api, ctx, body)))
 }
 
-/// A request that its connection answers itself, checked as any other; what it may not be closes the connection.
+/// Validates and decodes a request that the connection handles itself. An invalid request closes the connection.
 pub fn read<M: Decodable>(
     key: i16,
     version: i16,
@@ -305,7 +302,7 @@ pub fn read<M: Decodable>(
     Ok((api, decode(api.name, version, body)?))
 }
 
-/// The whole frame of its answer.
+/// Encodes the complete response frame for such a request.
 pub fn answer<M: Encodable>(
     api: &'static Api,
     version: i16,
@@ -315,7 +312,7 @@ pub fn answer<M: Encodable>(
     encode(api.name, api.key, version, correlation_id, response).map(Response::from)
 }
 
-/// What an answer needs to know of its request.
+/// The request details that are needed to encode a response.
 struct Asked {
     api: &'static str,
     key: i16,
@@ -335,7 +332,7 @@ impl Asked {
         }
     }
 
-    /// The whole frame; its errors are counted.
+    /// Encodes the complete frame, and counts its error codes.
     fn reply<M: Encodable>(&self, response: &M) -> Result<Option<Response>, RequestError> {
         let frame = encode(
             self.api,
@@ -378,7 +375,7 @@ fn encode<M: Encodable>(
         })
 }
 
-/// Counts the error codes of a reply, wherever in it they stand: the schema table knows.
+/// Counts the error codes anywhere in a response, using the schema table to find them.
 fn count_errors(metrics: &Metrics, key: i16, version: i16, frame: &Bytes) {
     let Some(schema) = schema::api(key) else {
         return;

@@ -12,7 +12,7 @@ use super::{Api, RequestContext, ServedRequest};
 use dohle_runtime::long_work;
 use dohle_security::quota::QuotaKey;
 
-/// From how many bytes of its body on a request may take long.
+/// The body size from which a request of this API may be slow.
 fn long_from(api: &str) -> usize {
     match api {
         "ListGroups"
@@ -28,11 +28,11 @@ fn long_from(api: &str) -> usize {
         | "ListPartitionReassignments"
         | "ListConfigResources"
         | "ElectLeaders" => 0,
-        // Each name is answered with kilobytes.
+        // Each name in the request produces kilobytes of response.
         "DescribeConfigs" | "CreateTopics" | "OffsetFetch" | "DescribeProducers" => 1024,
         // A partition takes only four bytes.
         "AddPartitionsToTxn" => 4 * 1024,
-        // Records do not queue behind anybody's list, and changes of options overlap with their like.
+        // Record traffic must not queue behind large listings, and config changes overlap with each other.
         "Produce"
         | "Fetch"
         | "ShareFetch"
@@ -52,7 +52,7 @@ pub(crate) fn serve(api: &Api, ctx: RequestContext, body: Bytes) -> ServedReques
     let paid_for = poll_fn(move |cx| {
         let began = Instant::now();
         let polled = served.as_mut().poll(cx);
-        // Of one thread's second. The connection finds out what rest follows from it.
+        // A percentage of one thread-second. The connection derives the throttle time from it.
         let percent = began.elapsed().as_secs_f64() * 100.0;
         payer.used(QuotaKey::RequestPercentage, percent);
         polled
@@ -73,7 +73,7 @@ mod tests {
     use crate::{Response, find};
     use dohle_base::config::BrokerConfig;
 
-    /// Is answered only if another task can run while it keeps its thread.
+    /// Responds only if another task can run while this one blocks its thread.
     fn keeps_its_thread(_: RequestContext, _: Bytes) -> ServedRequest {
         Box::pin(async {
             let (served, heard) = channel();

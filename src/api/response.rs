@@ -6,17 +6,16 @@ use bytes::Bytes;
 
 use dohle_base::disk::storage::File;
 
-/// A range of a log file. The file stays readable when its name is gone.
+/// A range of a log file. It stays readable after the file is unlinked.
 #[derive(Debug, Clone)]
 pub struct FileRange {
     pub file: Arc<dyn File>,
     pub position: u64,
     pub len: usize,
-    /// It may have to come from the disk first.
+    /// The range may not be in the page cache.
     pub maybe_cold: bool,
 }
 
-/// A piece of a reply.
 #[derive(Debug, Clone)]
 pub enum ResponsePart {
     Bytes(Bytes),
@@ -36,13 +35,13 @@ impl ResponsePart {
     }
 }
 
-/// One reply, from its four bytes of length to its end.
+/// A complete response frame, including its four-byte length prefix.
 #[derive(Debug, Default)]
 pub struct Response {
     pub parts: Vec<ResponsePart>,
-    /// The client went beyond a quota: nothing more is heard of it for so long.
+    /// The throttle time of a client that exceeded a quota. No request is read from it for this long.
     pub rest_ms: u64,
-    /// A replica has fetched, and no consumer.
+    /// The response is for a replica, not a consumer.
     pub to_follower: bool,
 }
 
@@ -55,7 +54,7 @@ impl Response {
         }
     }
 
-    /// In bytes, the length in front included.
+    /// The size in bytes, including the length prefix.
     pub fn len(&self) -> usize {
         self.parts.iter().map(ResponsePart::len).sum()
     }

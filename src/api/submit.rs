@@ -10,7 +10,7 @@ use dohle_controller::command::{ApiError, Command, Paid, Reply};
 use dohle_security::quota::QuotaKey;
 use dohle_security::token_bucket::Payer;
 
-/// The controller's reply, for at most the time that the client gave; if it gave none, for as long as there is a leader.
+/// Waits for the controller's reply until the client's timeout or, without one, as long as there is a leader.
 pub(crate) async fn submit(
     ctx: &RequestContext,
     command: Command,
@@ -22,12 +22,12 @@ pub(crate) async fn submit(
     let submitted = ctx.node.submit(command);
     match tokio::time::timeout(Duration::from_millis(timeout_ms), submitted).await {
         Ok(reply) => Ok(reply?),
-        // It may still come to pass.
+        // The command may still take effect.
         Err(_) => Err(ErrorCode::RequestTimedOut.into()),
     }
 }
 
-/// A change of partitions, to be taken from the quota of who asks for it where there is one (KIP-599).
+/// Wraps a partition change so that it is charged to the client's quota, if there is one (KIP-599).
 pub(crate) fn paid(ctx: &RequestContext, command: Command, is_refused: bool) -> Command {
     let image = ctx.node.metadata();
     let (user, client_id) = (ctx.principal.name(), ctx.client_id());
@@ -46,7 +46,7 @@ pub(crate) fn paid(ctx: &RequestContext, command: Command, is_refused: bool) -> 
     })
 }
 
-/// What became of the change itself, and how long the client has to wait, in milliseconds.
+/// Splits a reply into the result of the change and the throttle time in milliseconds.
 pub(crate) fn received(reply: Reply) -> (Reply, i32) {
     match reply {
         Reply::Paid(paid) => {
@@ -57,8 +57,7 @@ pub(crate) fn received(reply: Reply) -> (Reply, i32) {
     }
 }
 
-/// Such a change for at most the time that the client gave. Since version `refused_since` a client understands that it is
-/// refused.
+/// Submits a quota-charged change with the client's timeout. From version `refused_since`, the client understands a rejection for exceeding the quota.
 pub(crate) async fn submit_paid(
     ctx: &RequestContext,
     command: Command,
@@ -75,10 +74,10 @@ pub(crate) async fn submit_paid(
     }
 }
 
-/// Topics that one line names.
+/// The most topics that one log line lists.
 const NAMED: usize = 20;
 
-/// A line of the log for topics that somebody has created or deleted. Everybody who misses one wants to know who it was.
+/// Logs who created or deleted topics, which is the first question when a topic is missing.
 pub(crate) fn tell_of_topics(ctx: &RequestContext, what: &str, topics: &[String]) {
     let Some(named) = topics
         .get(..topics.len().min(NAMED))
@@ -94,12 +93,12 @@ pub(crate) fn tell_of_topics(ctx: &RequestContext, what: &str, topics: &[String]
     dohle_base::info!(principal = %ctx.principal, client = %ctx.client, "{what}: {named}{more}");
 }
 
-/// A reply of another command's kind: a bug, told as Kafka tells of one.
+/// The error for a reply of the wrong type. That is a bug, and is reported as Kafka reports bugs.
 pub(crate) fn unexpected() -> ApiError {
     ErrorCode::UnknownServerError.into()
 }
 
-/// A message as the wire takes it.
+/// The error's message, in its wire type.
 pub(crate) fn message(error: ApiError) -> Option<StrBytes> {
     error.message.map(StrBytes::from_string)
 }

@@ -32,7 +32,7 @@ pub async fn node(config: BrokerConfig) -> Arc<Node> {
     dohle_runtime::testing::node_with(config, metrics).await
 }
 
-/// One partition, with the broker's options.
+/// Creates a topic with one partition and the broker's defaults.
 pub async fn make_topic(node: &Arc<Node>, name: &str) {
     let made = Command::CreateTopics(CreateTopics {
         topics: vec![CreatableTopic::with_defaults(name)],
@@ -64,7 +64,7 @@ pub fn context(node: &Arc<Node>, version: i16) -> RequestContext {
     }
 }
 
-/// A reply that its version cannot carry is a bug that only a client would find.
+/// A response that cannot be encoded in its version is a bug that otherwise only a client would find.
 pub fn check_encodes(response: &impl Encodable, version: i16) {
     let mut bytes = BytesMut::new();
     response.encode(&mut bytes, version).unwrap();

@@ -7,7 +7,7 @@ use dohle_protocol::messages::StrBytes;
 use dohle_security::acl::{AclFilter, PatternFilter, Permission};
 use dohle_security::{Operation, ResourceType};
 
-/// In filters: whatever it is.
+/// In a filter, matches any value.
 const ANY: i8 = 1;
 
 /// The fields of a filter on the wire.
@@ -21,11 +21,11 @@ pub(crate) struct FilterCodes<'a> {
     pub(crate) permission: i8,
 }
 
-/// Why there is no filter, in Kafka's words.
+/// Kafka's error message for an invalid filter.
 pub(crate) const UNKNOWN_PATTERN: &str = "Unknown patternFilter.";
 const UNKNOWN_ENTRY: &str = "Unknown entryFilter.";
 
-/// `None`: a code that nobody knows.
+/// Returns `None` for an unknown code.
 fn choice<T>(code: i8, known: impl Fn(i8) -> Option<T>) -> Option<Option<T>> {
     if code == ANY {
         return Some(None);
@@ -52,7 +52,7 @@ impl FilterCodes<'_> {
     }
 }
 
-/// Who may not do this with the cluster hears that, and who asks where nobody is asked hears that.
+/// Checks the permission on the cluster, and then fails with SECURITY_DISABLED if there is no authorizer.
 pub(crate) fn check(
     ctx: &RequestContext,
     operation: Operation,

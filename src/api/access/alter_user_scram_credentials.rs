@@ -46,7 +46,7 @@ fn changes(request: &AlterUserScramCredentialsRequest) -> Vec<ScramChange> {
         credential: None,
     });
     let upsertions = request.upsertions.iter().map(|upsertion| {
-        // One that is unknown is refused all the same.
+        // The fallback is irrelevant: an unknown mechanism is still rejected.
         let mechanism = ScramMechanism::from_code(upsertion.mechanism);
         let mechanism = mechanism.unwrap_or(ScramMechanism::Sha256);
         ScramChange {
@@ -75,7 +75,7 @@ async fn alter(ctx: &RequestContext, changes: Vec<ScramChange>) -> Vec<Outcome> 
     }
 }
 
-/// The same for every user.
+/// Returns the same error for every user.
 fn all(changes: &[ScramChange], error: &ApiError) -> Vec<Outcome> {
     let mut users: Vec<&String> = changes.iter().map(|change| &change.user).collect();
     users.sort();

@@ -53,7 +53,7 @@ async fn create(ctx: &RequestContext, acls: Vec<Acl>) -> Vec<Result<(), ApiError
     }
 }
 
-/// A range of addresses that is none.
+/// The error message for an invalid CIDR range.
 fn bad_range(host: &str) -> String {
     let most = if host.contains(':') { 128 } else { 32 };
     let bits = host

@@ -85,7 +85,7 @@ fn may_shed_groups(ctx: &RequestContext, owner: &str) -> bool {
         || strict.allows(acls, user, Operation::CreateTokens, resource)
 }
 
-/// With its password.
+/// Also returns the token's password.
 async fn create(
     ctx: &RequestContext,
     wanted: Wanted,

@@ -29,7 +29,7 @@ pub(crate) async fn handle(
             let acls = image.security().acls().matching(&filter);
             response.with_resources(by_resource(acls.into_iter()))
         }
-        // Nothing is of a kind that nobody knows.
+        // An unknown pattern type matches no ACL.
         Err(error) if error.message.as_deref() == Some(UNKNOWN_PATTERN) => response,
         Err(error) => response
             .with_error_code(error.error.code())

@@ -48,7 +48,7 @@ pub(crate) async fn handle(
     response.with_tokens(tokens.collect())
 }
 
-/// Who asked for a token sees it, and does not renew it.
+/// A token's requester can see it, even without being a renewer.
 fn is_for(token: &DelegationToken, user: &TokenUser) -> bool {
     token.is_renewed_by(user) || token.requester == *user
 }

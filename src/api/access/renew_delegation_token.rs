@@ -28,7 +28,7 @@ pub(crate) async fn handle(
     }
 }
 
-/// Kafka's word for no time, where it does not leave it at 0.
+/// The expiry in an error response. Kafka returns -1 for one error, and leaves it at 0 for the others.
 pub(crate) fn without_token(error: ErrorCode) -> i64 {
     match error {
         ErrorCode::DelegationTokenRequestNotAllowed => -1,
@@ -56,7 +56,7 @@ async fn renew(
     set_expiry(ctx, &token, now_ms.saturating_add(period_ms)).await
 }
 
-/// The token of this password.
+/// Finds the token with this password.
 pub fn find(ctx: &RequestContext, shown: &[u8]) -> Result<DelegationToken, ApiError> {
     if !ctx.may_have_tokens {
         return Err(ErrorCode::DelegationTokenRequestNotAllowed.into());
@@ -70,7 +70,7 @@ pub fn find(ctx: &RequestContext, shown: &[u8]) -> Result<DelegationToken, ApiEr
     Ok((**found.ok_or(ErrorCode::DelegationTokenNotFound)?).clone())
 }
 
-/// When it ends then: not after its last day.
+/// Returns the new expiry, which is capped at the token's maximum lifetime.
 pub(crate) async fn set_expiry(
     ctx: &RequestContext,
     token: &DelegationToken,

@@ -51,7 +51,7 @@ async fn add(ctx: &RequestContext, request: AddRaftVoterRequest) -> Result<(), A
     within(request.timeout_ms, ctx.node.add_voter(voter)).await
 }
 
-/// An id that is not given is any cluster's.
+/// A missing id matches any cluster.
 pub(crate) fn check_cluster(ctx: &RequestContext, given: Option<&str>) -> Result<(), ApiError> {
     let image = ctx.node.metadata();
     let ours = image.cluster_id();
@@ -64,7 +64,7 @@ pub(crate) fn check_cluster(ctx: &RequestContext, given: Option<&str>) -> Result
     }
 }
 
-/// A voter has an id and a disk.
+/// A voter needs a node id and a directory id.
 pub(crate) fn check_voter(what: &str, id: i32, directory: Uuid) -> Result<(), ApiError> {
     if id < 0 || directory.is_nil() {
         let why = format!("{what} voter request didn't include a valid voter");
@@ -73,7 +73,7 @@ pub(crate) fn check_voter(what: &str, id: i32, directory: Uuid) -> Result<(), Ap
     Ok(())
 }
 
-/// For at most the time that the client gave.
+/// Applies the client's timeout.
 pub(crate) async fn within(
     timeout_ms: i32,
     changed: impl Future<Output = Result<(), ApiError>>,

@@ -13,7 +13,6 @@ use dohle_protocol::messages::api_versions_response::{
 };
 use dohle_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse, StrBytes};
 
-/// This API's own key.
 pub(crate) const KEY: i16 = 18;
 
 pub(crate) async fn handle(
@@ -31,7 +30,7 @@ pub(crate) async fn handle(
         ctx.activity.speaks(format!("{name} {version}"));
         dohle_base::debug!(client = %ctx.client, name, version, "client reported its software name and version");
     }
-    // Whom the client means to reach is said in full or not at all.
+    // The client must give both the cluster id and the node id, or neither.
     if request.cluster_id.is_some() != (request.node_id != -1) {
         return refuse(ErrorCode::InvalidRequest);
     }
@@ -49,7 +48,7 @@ pub(crate) async fn handle(
         api_keys: apis.map(advertised).collect(),
         supported_features: dohle_controller::features::supported()
             .into_iter()
-            // Old clients cannot read a lowest level of 0.
+            // Old clients cannot handle a minimum level of 0.
             .filter(|feature| ctx.version >= 4 || feature.min > 0)
             .map(|feature| SupportedFeatureKey {
                 name: StrBytes::from_string(feature.name),
@@ -72,7 +71,7 @@ pub(crate) async fn handle(
     }
 }
 
-/// The client speaks a version that is not known here.
+/// Responds to a request with an unsupported version.
 pub(crate) async fn answer_newer(ctx: RequestContext) -> Result<Option<Response>, RequestError> {
     let response = refuse(ErrorCode::UnsupportedVersion);
     let frame = encode_response(ctx.correlation_id, 0, &response, 0).map_err(|error| {

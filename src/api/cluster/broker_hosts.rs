@@ -21,23 +21,23 @@ pub struct ConnectionEndpoint<'a> {
     /// The listener's name.
     pub listener: &'a str,
     pub client: IpAddr,
-    /// This broker's address, as the client has reached it.
+    /// The local address to which the client connected.
     pub here: IpAddr,
 }
 
-/// Holds for a connection's life.
+/// Which broker hosts a client is given. Fixed for the lifetime of a connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum BrokerHosts {
     #[default]
     Registered,
-    /// The same for every broker.
+    /// The same host for every broker.
     Published(Arc<str>),
-    /// One broker's is known better than by its registration.
+    /// For one broker, the address that the client reached overrides the registered host.
     Reached(NodeId, IpAddr),
 }
 
 impl BrokerHosts {
-    /// `networks` is asked only where it matters.
+    /// `networks` is called only if needed.
     pub fn told(
         config: &BrokerConfig,
         meeting: ConnectionEndpoint<'_>,
@@ -65,7 +65,7 @@ impl BrokerHosts {
     }
 }
 
-/// Where clients of a listener are told to connect to: as advertised, else as listened on.
+/// The address that a listener's clients are given: the advertised one, or else the bound one.
 pub fn told<'a>(config: &'a BrokerConfig, listener: &str) -> Option<&'a Listener> {
     let mut told = config.advertised_listeners.iter().chain(&config.listeners);
     told.find(|told| told.name == listener)
@@ -81,7 +81,7 @@ mod tests {
 
     type Options<'a> = &'a [(&'a str, &'a str)];
 
-    /// What a client that stands there is told of brokers 1 and 2.
+    /// The hosts of brokers 1 and 2 that a client at this address is given.
     fn told(options: Options<'_>, client: &str) -> String {
         let mut config = BrokerConfig::default();
         config

@@ -9,7 +9,7 @@ use dohle_controller::command::ApiError;
 use dohle_controller::records::SecurityProtocol;
 use dohle_security::Operation;
 
-/// The name of its listener. Those of the options are in upper case.
+/// The listener name of the controller port. It cannot clash with configured names, which are uppercase.
 pub const NAME: &str = "controller";
 
 const SERVED: [&str; 22] = [
@@ -41,17 +41,17 @@ pub(crate) fn is_reached_by(ctx: &RequestContext) -> bool {
     &*ctx.listener == NAME
 }
 
-/// Whether an API is served where the client has come in.
+/// Whether the API is served on the client's listener.
 pub(crate) fn serves(ctx: &RequestContext, api: &crate::Api) -> bool {
     if !is_reached_by(ctx) {
         return true;
     }
-    // Who is kept out gets as far as the reason.
+    // A client that is denied access can still get the response that explains why.
     let tells_why = ["ApiVersions", "DescribeCluster"].contains(&api.name);
     tells_why || (SERVED.contains(&api.name) && !keeps_out(ctx))
 }
 
-/// Whether a tool may find the controllers here. Kafka's controllers ask for the same permission.
+/// Whether a tool may discover the controllers here. Kafka's controllers require the same permission.
 pub(crate) fn admit(ctx: &RequestContext) -> Result<(), ApiError> {
     if !keeps_out(ctx) {
         return ctx.authorize_cluster(Operation::Alter);
@@ -64,10 +64,10 @@ fn keeps_out(ctx: &RequestContext) -> bool {
     is_closed(&ctx.node.config(), &ctx.node.metadata())
 }
 
-/// Everybody is anonymous at this port. Where logins alone protect the cluster, that would be a way around them.
+/// All clients on this port are anonymous. If authentication alone protects the cluster, the port would bypass it.
 fn is_closed(config: &BrokerConfig, image: &MetadataImage) -> bool {
     use SecurityProtocol::Plaintext;
-    // A controller on a server of its own has only the brokers' word, which does not say whether they ask for certificates.
+    // A dedicated controller has only the brokers' registrations, which do not show whether they require client certificates.
     let mut endpoints = image.brokers().flat_map(|broker| &broker.endpoints);
     let has_logins = match config.listeners.is_empty() {
         true => endpoints.any(|endpoint| endpoint.security_protocol != Plaintext),

@@ -95,7 +95,8 @@ fn refusal(version: i16, endpoint_type: i8, at_controller: bool) -> Option<(Erro
     }
 }
 
-/// A voter that has moved is where `ensemble.voters` has it. One that began alone has no address in the log: it is where the tool has reached it.
+/// `ensemble.voters` overrides the logged address of a voter that has moved. A voter that started alone has no address in the log, and gets the
+/// one at which the tool reached it.
 fn placed(voters: &Voters, config: &BrokerConfig, hosts: &BrokerHosts) -> Voters {
     let own = || {
         let host = match hosts {
@@ -115,7 +116,7 @@ fn placed(voters: &Voters, config: &BrokerConfig, hosts: &BrokerHosts) -> Voters
     Voters::new(placed)
 }
 
-/// The voters at their own ports, and the first wanted one among them as the controller. Any of them passes requests on to the leader.
+/// The voters with their ensemble ports, and as the controller the first voter in `wanted`. Any voter forwards requests to the leader.
 fn voters(voters: &Voters, wanted: [NodeId; 2]) -> (BrokerId, Vec<DescribeClusterBroker>) {
     let controller = wanted.into_iter().find(|id| voters.contains(*id));
     let shown = voters.iter().map(|(id, voter)| {

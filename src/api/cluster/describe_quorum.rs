@@ -20,9 +20,9 @@ use dohle_controller::command::ApiError;
 use dohle_runtime::ensemble::zab_peer::{Quorum, QuorumMember};
 use dohle_security::Operation;
 
-/// KRaft's own topic: its name stays forbidden, so that nothing takes it for one.
+/// KRaft's metadata topic. The name stays reserved, so that no topic is mistaken for it.
 pub(crate) const METADATA_TOPIC: &str = "__cluster_metadata";
-/// Under which the tools look for a voter's address.
+/// The listener name under which tools look up a voter's address.
 pub(crate) const LISTENER: &str = "CONTROLLER";
 
 pub(crate) async fn handle(
@@ -50,7 +50,7 @@ fn refuse(version: i16, error: ApiError) -> DescribeQuorumResponse {
     }
 }
 
-/// Without what the version cannot say and the codec does not drop by itself.
+/// Clears the fields that this version lacks and that the codec does not drop by itself.
 fn in_version(version: i16, mut response: DescribeQuorumResponse) -> DescribeQuorumResponse {
     if version >= 2 {
         return response;
@@ -72,7 +72,7 @@ fn in_version(version: i16, mut response: DescribeQuorumResponse) -> DescribeQuo
     response
 }
 
-/// And for nothing else.
+/// Whether the request names the metadata partition and nothing else.
 fn asks_for_metadata(request: &DescribeQuorumRequest) -> bool {
     let [topic] = request.topics.as_slice() else {
         return false;
@@ -83,7 +83,7 @@ fn asks_for_metadata(request: &DescribeQuorumRequest) -> bool {
     topic.topic_name.as_str() == METADATA_TOPIC && partition.partition_index == 0
 }
 
-/// There is one such partition.
+/// Rejects a request for anything but the single metadata partition.
 fn unknown(request: &DescribeQuorumRequest) -> DescribeQuorumResponse {
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|partition| {
@@ -141,7 +141,7 @@ fn replica(quorum: &Quorum, member: &QuorumMember, now: TimestampMs) -> ReplicaS
         .with_replica_id(BrokerId(member.node.0))
         .with_replica_directory_id(member.directory)
         .with_log_end_offset(member.durable.map_or(-1, offset))
-        // As Kafka has it: a leader fetches from nobody.
+        // As in Kafka, the leader has no fetch timestamp.
         .with_last_fetch_timestamp(heard.filter(|_| !leads).unwrap_or(-1))
         .with_last_caught_up_timestamp(caught_up.unwrap_or(-1))
 }

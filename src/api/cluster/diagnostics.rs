@@ -20,7 +20,7 @@ use dohle_runtime::storage::repairs::status::damaged_replicas;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
-/// The tagged fields of the reply.
+/// Returns the tagged fields of the response.
 pub fn answer(ctx: &RequestContext, asked: &BTreeMap<i32, Bytes>) -> BTreeMap<i32, Bytes> {
     let question = asked
         .get(&TAG)

@@ -14,7 +14,7 @@ use dohle_base::types::TopicId;
 use dohle_runtime::clients::client_metrics::Client;
 use dohle_runtime::monotonic_clock;
 
-/// zstd, lz4, gzip, snappy: a client takes the first that it has.
+/// zstd, lz4, gzip, snappy. A client uses the first that it supports.
 const COMPRESSION_TYPES: [i8; 4] = [4, 3, 1, 2];
 
 pub(crate) async fn handle(
@@ -43,7 +43,7 @@ pub(crate) async fn handle(
     }
 }
 
-/// Who asks, by the parameters that subscriptions match.
+/// The client's properties, keyed by the parameters that subscriptions match on.
 pub(crate) fn client(ctx: &RequestContext, id: Uuid) -> Client {
     let software = ctx.activity.software();
     let (name, version) = software.split_once(' ').unwrap_or(("unknown", "unknown"));

@@ -21,7 +21,7 @@ pub(crate) async fn handle(
 }
 
 fn push(ctx: &RequestContext, request: &PushTelemetryRequest) -> Result<(), ErrorCode> {
-    // Kafka keeps these two for itself.
+    // Kafka reserves these two ids.
     if request.client_instance_id.as_u128() <= 1 {
         return Err(ErrorCode::InvalidRequest);
     }

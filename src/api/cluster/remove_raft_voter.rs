@@ -11,7 +11,7 @@ use dohle_controller::command::ApiError;
 use dohle_runtime::ensemble::zab_peer::RemoveVoter;
 use dohle_security::Operation;
 
-/// The request has no time of its own.
+/// The request has no timeout field.
 const TIMEOUT_MS: i32 = 30_000;
 
 pub(crate) async fn handle(

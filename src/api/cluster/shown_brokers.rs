@@ -13,7 +13,7 @@ use dohle_base::types::NodeId;
 use dohle_controller::image::{BrokerRegistration, MetadataImage};
 use dohle_controller::records::BrokerEndpoint;
 
-/// Those that can be reached by a listener; fenced ones, too, if asked for.
+/// The brokers that have this listener, including fenced ones if `fenced` is set.
 pub(crate) fn shown<'a>(
     image: &'a MetadataImage,
     listener: &'a str,
@@ -25,14 +25,14 @@ pub(crate) fn shown<'a>(
     brokers.filter_map(|broker| Some((broker, broker.endpoint(listener)?)))
 }
 
-/// Whom clients of this listener send to what is for the controller.
+/// The broker to which clients of this listener send controller requests.
 pub(crate) fn controller(ctx: &RequestContext, image: &MetadataImage) -> BrokerId {
     let is_lost = |id| ctx.node.has_lost(id);
     let wanted = [ctx.node.controller_id(), ctx.node.id];
     BrokerId(choose(image, &ctx.listener, wanted, is_lost).0)
 }
 
-/// The first wanted one that is alive, or else any.
+/// The first live broker in `wanted`, or else any live broker.
 fn choose(
     image: &MetadataImage,
     listener: &str,
@@ -54,7 +54,7 @@ mod tests {
     fn the_controller_is_a_broker_that_the_client_is_told_of() {
         let mut image = cluster_of(&[(1, None), (2, None), (3, None), (4, None)]);
         fence(&mut image, 3);
-        // The ensemble's leader, the broker that is asked, who was lost a moment ago, and who is named.
+        // Columns: the ensemble's leader, the broker that gets the request, the node that was just lost, and the expected controller.
         let table = [
             ("the leader's own", 2, 1, 0, 2),
             ("nobody leads", -1, 2, 0, 2),

@@ -10,7 +10,7 @@ use dohle_base::types::NodeId;
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_security::Operation;
 
-/// The request has no time of its own.
+/// The request has no timeout field.
 const TIMEOUT_MS: i32 = 30_000;
 
 pub(crate) async fn handle(

@@ -47,7 +47,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_has_lost_its_vote_can_be_unregistered() {
-        // The ensemble of this node has node 1 alone.
+        // This node's ensemble consists of node 1 only.
         let mut config = BrokerConfig::default();
         let named = "1@localhost:1,2@localhost:2";
         let set = config.set_static("ensemble.voters", named, Origin::CommandLine);

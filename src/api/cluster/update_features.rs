@@ -46,7 +46,7 @@ async fn update(ctx: &RequestContext, request: UpdateFeaturesRequest) -> Result<
     }
 }
 
-/// Of an update that went through.
+/// The per-feature results of a successful update.
 fn results(ctx: &RequestContext, names: Vec<StrBytes>) -> Vec<UpdatableFeatureResult> {
     if ctx.version > 1 {
         return Vec::new();
@@ -54,7 +54,7 @@ fn results(ctx: &RequestContext, names: Vec<StrBytes>) -> Vec<UpdatableFeatureRe
     let result = |name| {
         UpdatableFeatureResult::default()
             .with_feature(name)
-            // What Kafka says of no error.
+            // Kafka's message for success.
             .with_error_message(Some(StrBytes::from_static_str("NONE")))
     };
     names.into_iter().map(result).collect()

@@ -12,7 +12,7 @@ use dohle_controller::command::{AlterConfigOp, ApiError, OpType};
 /// In Kafka's order.
 const LEVELS: [&str; 6] = ["DEBUG", "ERROR", "FATAL", "INFO", "TRACE", "WARN"];
 
-/// All of it or, when one operation is refused, nothing.
+/// Applies all operations, or none if any is rejected.
 pub(crate) fn alter(
     ctx: &RequestContext,
     name: &str,
@@ -102,7 +102,7 @@ fn apply(levels: &LogLevels, op: &AlterConfigOp) {
     }
 }
 
-/// Logger and level.
+/// Returns the level of each logger.
 pub(crate) fn describe(
     ctx: &RequestContext,
     name: &str,
@@ -119,7 +119,7 @@ pub(crate) fn describe(
     }
 }
 
-/// Kafka's tool takes no colons in a key, and only loggers that are listed. So each has a name with dots, too.
+/// Lists each logger under a dotted name as well, because Kafka's tool accepts no colons in a key, and only listed loggers.
 fn both_ways(levels: &LogLevels) -> BTreeMap<String, &'static str> {
     let loggers = levels.loggers().into_iter();
     let named = loggers.flat_map(|(name, level)| [(name.replace("::", "."), level), (name, level)]);

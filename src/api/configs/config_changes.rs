@@ -15,7 +15,7 @@ use dohle_controller::records::ConfigResourceType;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
-/// A resource after this node has looked at it.
+/// A resource after local validation.
 pub(crate) enum Prepared<T> {
     /// The controller is not needed.
     Answered(Result<(), ApiError>),
@@ -31,7 +31,7 @@ impl<T> From<Result<T, ApiError>> for Prepared<T> {
     }
 }
 
-/// The changes for the controller, and everything else as far as it is known.
+/// Returns the changes for the controller, and each resource's outcome if it is already known.
 pub(crate) fn split<T>(prepared: Vec<Prepared<T>>) -> (Vec<T>, Vec<Option<Result<(), ApiError>>>) {
     let mut changes = Vec::new();
     let known = prepared.into_iter().map(|prepared| match prepared {
@@ -64,7 +64,7 @@ pub(crate) fn join(
         .collect()
 }
 
-/// What comes more than once.
+/// The items that occur more than once.
 pub(crate) fn repeated<T: Ord + Copy>(items: impl Iterator<Item = T>) -> BTreeSet<T> {
     let mut seen = BTreeSet::new();
     items.filter(|item| !seen.insert(*item)).collect()
@@ -93,7 +93,7 @@ pub(crate) fn repeated_resource() -> ApiError {
     )
 }
 
-/// The kinds whose configs are metadata.
+/// The resource types whose configs are stored in the metadata.
 pub(crate) fn kind(code: i8) -> Result<ConfigResourceType, ApiError> {
     ConfigResourceType::from_code(code).ok_or_else(|| {
         ApiError::new(
@@ -134,14 +134,14 @@ pub(crate) fn check_authorized(
     if ctx.authorize(operation, resource, name) {
         return Ok(());
     }
-    // Who may not change a broker is told no more than that.
+    // A client that may not alter a broker gets no error message.
     if resource == ResourceType::Cluster && operation == Operation::AlterConfigs {
         return Err(denied.into());
     }
     Err(ApiError::new(denied, why))
 }
 
-/// A broker checks its own configs; the empty name stands for all brokers.
+/// A broker validates its own configs. The empty name means all brokers.
 pub(crate) fn check_broker(
     ctx: &RequestContext,
     name: &str,
@@ -161,8 +161,8 @@ pub(crate) fn check_broker(
     checked.map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error.to_string()))
 }
 
-/// Tools that name a controller send it the changes of every node. What changes is tried with this node's options, but only that node can try its
-/// listeners and directories.
+/// Tools that connect to a controller send it the changes for every node. Changed values are validated against this node's config, but only the
+/// target node can validate its listeners and directories.
 fn check_for_other(
     config: &BrokerConfig,
     name: &str,
@@ -233,7 +233,7 @@ mod tests {
         let joined = join(known.clone(), Err(error("away")));
         assert_eq!(joined[0], Err(error("away")));
         assert_eq!(joined[2], Err(error("away")));
-        // The controller gave fewer outcomes than it was asked for.
+        // The controller returned fewer outcomes than there were changes.
         assert_eq!(join(known, Ok(vec![Ok(())]))[2], Err(unexpected()));
     }
 

@@ -17,7 +17,7 @@ use dohle_security::authorizer::CLUSTER;
 use dohle_security::quota::{EntityName, Limit, QuotaEntity, QuotaKey};
 use dohle_security::{Operation, ResourceType};
 
-/// Whatever the name is.
+/// Matches any name.
 const ANY_NAME: i8 = 2;
 
 pub(crate) async fn handle(
@@ -45,7 +45,7 @@ pub(crate) async fn handle(
     }
 }
 
-/// Types and names, the default having none.
+/// The entity's types and names. A default entity has no name.
 fn parts(entity: &QuotaEntity) -> impl Iterator<Item = (&'static str, Option<&str>)> {
     let parts = [
         ("user", &entity.user),
@@ -88,7 +88,7 @@ fn entry((entity, limits): (&QuotaEntity, &BTreeMap<QuotaKey, Limit>)) -> EntryD
         .with_values(values.collect())
 }
 
-/// In Kafka's words, and in the order in which it looks.
+/// Uses Kafka's messages and order of checks.
 fn check_filter(components: &[ComponentData]) -> Result<(), ApiError> {
     let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidRequest, why));
     let mut seen: Vec<&str> = Vec::new();

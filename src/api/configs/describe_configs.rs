@@ -117,8 +117,8 @@ fn describe(
     }
 }
 
-/// What was set of options that only Kafka has: kept and shown, without effect. What Kafka does not have either is
-/// some plug-in's, and may be a secret.
+/// Adds overrides of options that only Kafka has. They are stored and shown, but have no effect. An option that Kafka lacks too belongs to a
+/// plugin, and may be a secret.
 fn add_unknown(entries: &mut Vec<ConfigEntry>, overrides: &ConfigOverrides, source: ConfigSource) {
     for (name, value) in overrides {
         if entries.iter().any(|entry| entry.name == name.as_str()) {
@@ -126,7 +126,7 @@ fn add_unknown(entries: &mut Vec<ConfigEntry>, overrides: &ConfigOverrides, sour
         }
         let own = option_of_listener(name).map(|spec| spec.config_type);
         let is_known = kafka_only(name).is_some();
-        // Nothing tells which of them are secrets but their names.
+        // Only their names indicate which are secrets.
         let has_secret = ["password", "jaas.config", "secret", "certificate", ".key"]
             .iter()
             .any(|secret| name.contains(secret));
@@ -198,7 +198,7 @@ fn subscription(overrides: &ConfigOverrides) -> Vec<ConfigEntry> {
     entries.collect()
 }
 
-/// What was asked for, as far as the version can say it. A secret is told by nobody.
+/// The requested entries, as far as the version can express them. Sensitive values are never returned.
 fn shown(
     entries: Vec<ConfigEntry>,
     resource: &DescribeConfigsResource,
@@ -213,7 +213,7 @@ fn shown(
     let entries = entries.map(|entry| {
         let secret = entry.is_sensitive;
         let value = |value: Option<String>| value.filter(|_| !secret).map(text);
-        // Kafka tells neither type nor meaning of a logger.
+        // Kafka returns neither a type nor documentation for a logger.
         let is_logger = entry.source == ConfigSource::DynamicBrokerLogger;
         let config_type = if is_logger {
             UNKNOWN_TYPE

@@ -79,8 +79,7 @@ fn prepare(
             return Ok(Prepared::Answered(Ok(())));
         }
         ConfigResourceType::Broker => {
-            // Without the changes before it that are still under way, as in Kafka, whose brokers apply what they have
-            // answered already.
+            // Earlier changes that are still in flight are not included. Kafka's brokers also apply only changes that have completed.
             let image = ctx.node.metadata();
             check_lists(&ops)?;
             let before = image.configs(kind, name);
@@ -95,7 +94,7 @@ fn prepare(
     }))
 }
 
-/// Only a list can be added to.
+/// APPEND and SUBTRACT are valid only for lists.
 fn check_lists(ops: &[AlterConfigOp]) -> Result<(), ApiError> {
     let adds = |op: &&AlterConfigOp| matches!(op.op, OpType::Append | OpType::Subtract);
     let is_list = |name: &str| OptionsTables.is_list(ConfigResourceType::Broker, name);

@@ -31,7 +31,7 @@ pub(crate) async fn handle(
     }
 }
 
-/// `None` when the version does not know one of them.
+/// Returns `None` if the version does not support one of the types.
 fn kinds(version: i16, codes: &[i8]) -> Option<Vec<ConfigResourceType>> {
     let known: &[ConfigResourceType] = match version {
         0 => &[ConfigResourceType::ClientMetrics],
@@ -53,7 +53,7 @@ fn list(
     kinds: &[ConfigResourceType],
 ) -> Vec<ConfigResource> {
     let mut resources = Vec::new();
-    // Kafka's order of kinds; each kind once.
+    // Each type once, in Kafka's order.
     let order = [
         ConfigResourceType::Group,
         ConfigResourceType::ClientMetrics,

@@ -41,14 +41,14 @@ pub(crate) async fn handle(
     answer(reply)
 }
 
-/// Whether groups of this kind are served at all.
+/// Whether the consumer group protocol is enabled.
 pub(crate) fn is_enabled(ctx: &RequestContext) -> bool {
     let config = ctx.node.config();
     let mut protocols = config.group_coordinator_rebalance_protocols.iter();
     ctx.node.metadata().feature(GROUP_VERSION) > 0 && protocols.any(|name| name == "consumer")
 }
 
-/// An error without words of its own has none in Kafka's answer either.
+/// An error without a specific message has none in Kafka's response either.
 fn plain(error: ErrorCode) -> Refusal {
     Refusal::new(error, "")
 }
@@ -81,7 +81,7 @@ fn check(ctx: &RequestContext, request: &ConsumerGroupHeartbeatRequest) -> Resul
     }
 }
 
-/// What a request must say, in the words and the order of Kafka.
+/// Validates the required fields, with Kafka's messages and order of checks.
 fn check_fields(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Result<(), Refusal> {
     let refused = |why: &str| Err(Refusal::new(ErrorCode::InvalidRequest, why));
     let is_blank = |text: Option<&str>| text.is_some_and(|text| text.trim().is_empty());

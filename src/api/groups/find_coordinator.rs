@@ -22,7 +22,7 @@ const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 const SHARE: i8 = 2;
 
-/// Where a coordinator is: as the client's listener reaches it.
+/// A coordinator's endpoint on the client's listener.
 #[derive(Debug, Clone)]
 struct Found {
     node_id: i32,
@@ -30,7 +30,7 @@ struct Found {
     port: i32,
 }
 
-/// Kafka's words for a request that makes no sense to it.
+/// Kafka's message for a malformed request.
 const MALFORMED: &str = "This most likely occurs because of a request being malformed by the client library or the message was sent to an incompatible broker. See the broker logs for more details.";
 
 pub(crate) async fn handle(
@@ -67,7 +67,7 @@ async fn find(ctx: &RequestContext, key_type: i8, key: &str) -> Result<Found, Ap
             ))
         }
         GROUP => {
-            // A full disk is not told to transactional producers so: they would give up at once.
+            // Only group clients get the error for a full disk. Transactional producers would treat it as fatal.
             ctx.node.make_internal_topic(CONSUMER_OFFSETS).await?;
             let index = ctx.node.groups.partition_of(key);
             Ok(find_leader(ctx, CONSUMER_OFFSETS, index)?)
@@ -78,7 +78,7 @@ async fn find(ctx: &RequestContext, key_type: i8, key: &str) -> Result<Found, Ap
             let index = ctx.node.transactions.partition_of(key);
             Ok(find_leader(ctx, TRANSACTION_STATE, index)?)
         }
-        // Older versions do not know the kind.
+        // Older versions do not have this key type.
         SHARE if ctx.version < 6 || !is_share_key(key) => {
             Err(ApiError::new(ErrorCode::InvalidRequest, MALFORMED))
         }
@@ -95,7 +95,7 @@ async fn find(ctx: &RequestContext, key_type: i8, key: &str) -> Result<Found, Ap
     }
 }
 
-/// `group:topic id:partition`, where the group may have colons, too.
+/// The format is `group:topic id:partition`. The group may itself contain colons.
 fn is_share_key(key: &str) -> bool {
     let mut parts = key.rsplitn(3, ':');
     let partition = parts.next().and_then(|text| text.parse::<i32>().ok());
@@ -133,7 +133,7 @@ fn answer_key(key: &str, found: Result<Found, ApiError>) -> Coordinator {
                 .with_port(-1)
                 .with_error_code(error.error.code());
             match error.error {
-                // As Kafka, which says no more than the code here.
+                // Kafka returns only the error code here.
                 ErrorCode::GroupAuthorizationFailed
                 | ErrorCode::TransactionalIdAuthorizationFailed => coordinator,
                 _ if error.message.as_deref() == Some(MALFORMED) => coordinator,

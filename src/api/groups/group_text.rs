@@ -37,12 +37,12 @@ pub(crate) fn group_id(text: &str) -> GroupId {
     GroupId(wire(text))
 }
 
-/// As Java prints the address of a connection, which is what is kept of a member's host.
+/// A member's host is stored in the format in which Java prints a connection's address.
 pub(crate) fn client_host(address: IpAddr) -> Arc<str> {
     format!("/{address}").into()
 }
 
-/// Whether the group may be asked for at all, and is one.
+/// Checks the permission on the group, and that its id is valid.
 pub(crate) fn check_group(
     ctx: &RequestContext,
     operation: Operation,

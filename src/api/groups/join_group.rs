@@ -48,7 +48,7 @@ pub(crate) async fn handle(ctx: RequestContext, request: JoinGroupRequest) -> Jo
     answer(&reply, ctx.version)
 }
 
-/// All but what the request does not tell.
+/// Converts the request. Fields that it does not contain are left for the caller.
 fn translate(request: &JoinGroupRequest, version: i16) -> JoinGroup {
     JoinGroup {
         group_id: shared(&request.group_id),
@@ -89,7 +89,7 @@ fn answer(reply: &JoinGroupReply, version: i16) -> JoinGroupResponse {
         .with_generation_id(reply.generation)
         .with_protocol_type(wire_option(reply.protocol_type.as_ref()).filter(|_| version >= 7))
         .with_protocol_name(match version {
-            // Before, there was no null: the empty name stood for it.
+            // Earlier versions use the empty name instead of null.
             ..=6 => Some(protocol_name.unwrap_or_default()),
             _ => protocol_name.filter(|name| !name.is_empty()),
         })

@@ -14,7 +14,7 @@ use dohle_security::{Operation, ResourceType};
 
 pub(crate) async fn handle(ctx: RequestContext, request: ListGroupsRequest) -> ListGroupsResponse {
     let filter = ListGroups {
-        // As Kafka: of states the blanks around do not count.
+        // As in Kafka, whitespace around states is ignored.
         states: request
             .states_filter
             .iter()
@@ -44,7 +44,7 @@ fn answer(group: &ListedGroup, version: i16) -> WireGroup {
         answered.group_state = wire(group.state);
     }
     if version >= 5 {
-        // As Kafka writes it; filters take any case.
+        // Kafka's spelling. Filters are case-insensitive.
         answered.group_type = wire(group.group_type);
     }
     answered

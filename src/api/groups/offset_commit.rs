@@ -64,7 +64,7 @@ pub(crate) async fn handle(
     answers.into_response()
 }
 
-/// What of a topic may go to the group; what may not is answered.
+/// Returns the part of a topic that goes to the coordinator, and records errors for the rest.
 pub(crate) fn check(
     ctx: &RequestContext,
     image: &MetadataImage,
@@ -119,15 +119,14 @@ fn translate(partition: &OffsetCommitRequestPartition) -> OffsetCommitPartition 
     }
 }
 
-/// Partitions of a topic with what became of them.
+/// The result for each partition of a topic.
 pub(crate) type Answered = Vec<(i32, ErrorCode)>;
 
-/// The reply in the making. As Kafka orders it: first what was refused here, then what the group says, the
-/// partitions of a topic together.
+/// Builds the response in Kafka's order: local rejections first, then the coordinator's results, with each topic's partitions together.
 #[derive(Debug)]
 pub(crate) struct Answers {
     by_id: bool,
-    /// By name or by id, the other of them empty.
+    /// Keyed by either name or id. The other is empty.
     topics: IndexMap<(StrBytes, Uuid), Answered>,
 }
 
@@ -139,7 +138,6 @@ impl Answers {
         }
     }
 
-    /// The answered partitions of a topic.
     fn of(&mut self, name: &StrBytes, id: Uuid) -> &mut Answered {
         let key = match self.by_id {
             true => (StrBytes::default(), id),
@@ -161,7 +159,7 @@ impl Answers {
         }
     }
 
-    /// Each topic by its name or its id, the other of them empty.
+    /// Each topic has either a name or an id. The other is empty.
     pub(crate) fn into_topics(self) -> impl Iterator<Item = (StrBytes, Uuid, Answered)> {
         let topics = self.topics.into_iter();
         topics.map(|((name, id), partitions)| (name, id, partitions))

@@ -44,10 +44,10 @@ pub(crate) async fn handle(
     }
 }
 
-/// The answered partitions of each topic, once a topic.
+/// The partition results, with one entry per topic.
 type Answers = IndexMap<Arc<str>, Vec<(i32, ErrorCode)>>;
 
-/// What of a topic may go to the group; what may not is answered.
+/// Returns the partitions that go to the coordinator, and records errors for the rest.
 fn check(
     ctx: &RequestContext,
     topic: &OffsetDeleteRequestTopic,
@@ -75,8 +75,7 @@ fn merge(answers: &mut Answers, topic: Arc<str>, partitions: Vec<(i32, ErrorCode
     answers.entry(topic).or_default().extend(partitions);
 }
 
-/// As Kafka orders it: first what was refused here, then what the group says. The group's error is the whole
-/// answer.
+/// Uses Kafka's order: local rejections first, then the coordinator's results. A group-level error replaces the whole response.
 fn answer(refused: Answers, reply: OffsetDeleteReply) -> OffsetDeleteResponse {
     if reply.error.is_error() {
         return OffsetDeleteResponse::default().with_error_code(reply.error.code());

@@ -27,7 +27,7 @@ use dohle_security::{Operation, ResourceType};
 #[derive(Debug)]
 struct AskedGroup {
     group_id: Arc<str>,
-    /// From version 9 on: the member that asks, and its epoch.
+    /// From version 9: the requesting member and its epoch.
     member: Option<(Arc<str>, i32)>,
     topics: Option<Vec<OffsetFetchTopic>>,
 }
@@ -74,7 +74,7 @@ fn asked(request: &OffsetFetchRequest, version: i16) -> Vec<AskedGroup> {
     }]
 }
 
-/// Nobody, unless the request says who.
+/// `None` unless the request identifies a member.
 fn asking_member(group: &OffsetFetchRequestGroup) -> Option<(Arc<str>, i32)> {
     let member_id = group.member_id.as_ref();
     let is_nobody = member_id.is_none() && group.member_epoch < 0;
@@ -92,7 +92,7 @@ async fn fetch(ctx: &RequestContext, group: AskedGroup, require_stable: bool) ->
     } else {
         OffsetFetchReply::failed(group.group_id, ErrorCode::GroupAuthorizationFailed)
     };
-    // Version 1 has no place for a group's error but its partitions.
+    // Version 1 can report a group-level error only on the partitions.
     if let Some(topics) = asked_topics
         && reply.error.is_error()
     {
@@ -148,7 +148,7 @@ async fn fetch_allowed(
     }
 }
 
-/// The topic with the name its id stands for, or what is wrong with it.
+/// Resolves the topic's id to its name, and authorizes it.
 fn check(
     ctx: &RequestContext,
     image: &MetadataImage,
@@ -167,7 +167,7 @@ fn check(
     }
 }
 
-/// Of everything a group has, what this client may see and its version can name.
+/// Keeps only the topics that this client may see and its version can identify.
 fn only_visible(ctx: &RequestContext, reply: &mut OffsetFetchReply) {
     let image = ctx.node.metadata();
     reply.topics.retain_mut(|topic| {

@@ -25,7 +25,7 @@ use dohle_protocol::messages::{
 };
 use dohle_security::{Operation, ResourceType};
 
-/// What became of the wish for a description.
+/// The status codes of a requested topology description.
 const NOT_STORED: i8 = 1;
 const AVAILABLE: i8 = 3;
 

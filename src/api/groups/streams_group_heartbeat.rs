@@ -30,11 +30,11 @@ use dohle_protocol::messages::{
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
-/// A heartbeat waits so long for its topics to be made. They may still be made after that.
+/// How long a heartbeat waits for its topics to be created. Creation may still complete later.
 const CREATES_WITHIN_MS: i32 = 1_000;
-/// The controller makes no more partitions at once: the next heartbeat asks for the rest.
+/// The controller's limit on partitions per command. The next heartbeat requests the rest.
 const PARTITIONS_AT_ONCE: i64 = 10_000;
-/// Failures that a status names.
+/// The most failures that a status lists.
 const NAMED: usize = 3;
 
 pub(crate) async fn handle(
@@ -81,7 +81,7 @@ fn check_topics(ctx: &RequestContext, topology: &Topology) -> Result<(), Refusal
     let those = |is_wrong: fn(&str) -> bool| {
         let names = topics.iter().map(|name| &**name);
         let names: Vec<&str> = names.filter(|name| is_wrong(name)).take(NAMED).collect();
-        // A name that is none may be of any length, and a message may not.
+        // An invalid name can have any length, but a message cannot.
         let shown = names.join(",").chars().take(1_000).collect::<String>();
         (!names.is_empty()).then_some(shown)
     };
@@ -270,7 +270,7 @@ fn offsets(list: &[asked::TaskOffset]) -> Result<TaskOffsets, Refusal> {
     Ok(offsets)
 }
 
-/// Makes the topics, or says what stands in the way.
+/// Creates the missing topics, or returns the reason why they cannot be created.
 async fn create(ctx: &RequestContext, missing: &[InternalTopic]) -> Option<String> {
     if missing.is_empty() {
         return None;
@@ -316,7 +316,7 @@ async fn create(ctx: &RequestContext, missing: &[InternalTopic]) -> Option<Strin
                 crate::audit::topic_creation(ctx, "StreamsGroupHeartbeat", name);
                 made.push(format!("{name} (partitions: {})", topic.partitions));
             }
-            // Another member was faster.
+            // Another member created it first.
             Err(error) if error.error == ErrorCode::TopicAlreadyExists => {}
             Err(error) => {
                 let why = error.message.unwrap_or_else(|| error.error.to_string());

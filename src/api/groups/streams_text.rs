@@ -11,7 +11,7 @@ use dohle_group::streams::command::plain;
 use dohle_protocol::messages::{StrBytes, TopicName};
 use dohle_security::{Operation, ResourceType};
 
-/// Whether streams groups are served, and the client may do this with that one.
+/// Checks that streams groups are enabled, and that the client may perform the operation on this group.
 pub(crate) fn check_group(
     ctx: &RequestContext,
     operation: Operation,
@@ -37,7 +37,7 @@ pub(crate) fn invalid(why: impl Into<String>) -> Refusal {
     Refusal::new(ErrorCode::InvalidRequest, why)
 }
 
-/// Refuses the first field, by its name, that is there and blank.
+/// Rejects the first field that is present but blank, and names it in the error.
 pub(crate) fn check_filled(fields: &[(&str, Option<&str>)]) -> Result<(), Refusal> {
     let mut fields = fields.iter();
     match fields.find(|(_, text)| text.is_some_and(|text| text.trim().is_empty())) {
@@ -46,7 +46,7 @@ pub(crate) fn check_filled(fields: &[(&str, Option<&str>)]) -> Result<(), Refusa
     }
 }
 
-/// An error without words of its own has none in Kafka's answer either.
+/// An error without a specific message has none in Kafka's response either.
 pub(crate) fn message(refusal: &Refusal) -> Option<StrBytes> {
     (!refusal.message.is_empty()).then(|| wire(&refusal.message))
 }

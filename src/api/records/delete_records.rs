@@ -28,9 +28,9 @@ use dohle_runtime::replicas::partition::Partition;
 use dohle_runtime::replicas::remote_log::change_tier;
 use dohle_security::{Operation, ResourceType};
 
-/// In a request: up to the high watermark.
+/// In a request: delete up to the high watermark.
 const HIGH_WATERMARK: i64 = -1;
-/// In a reply: unknown.
+/// In a response: the low watermark is unknown.
 const INVALID_LOW_WATERMARK: i64 = -1;
 /// The time that the controller gets for a tiered partition, however short the request's timeout is.
 const MIN_CONTROLLER_WAIT: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ pub(crate) async fn handle(
     let within = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
     let deadline = Instant::now() + within;
     let minimum = Instant::now() + MIN_CONTROLLER_WAIT;
-    // All are deleted before one is waited for.
+    // Delete from all partitions before waiting for any.
     let mut deleted = Vec::new();
     for topic in request.topics {
         let allowed = may_delete(&ctx, &topic.name);
@@ -113,7 +113,7 @@ async fn move_tier(
     Ok((partition, start))
 }
 
-/// Blocks on the disk, on a thread for that. Requests that come meanwhile are written down together.
+/// Checkpoints the log start offsets on a blocking thread. Requests that arrive meanwhile share a write.
 async fn write_down(ctx: &RequestContext, moved: impl Iterator<Item = &Arc<Partition>>) {
     let dirs: BTreeSet<PathBuf> = moved.map(|log| log.dir().path().to_owned()).collect();
     if dirs.is_empty() {
@@ -125,11 +125,11 @@ async fn write_down(ctx: &RequestContext, moved: impl Iterator<Item = &Arc<Parti
             partitions.checkpoint_dir(CheckpointKind::LogStartOffset, dir);
         }
     });
-    // What cannot be written is in the log, and tried again with the next checkpoint.
+    // A failed write is logged, and retried with the next checkpoint.
     let _ = written.await;
 }
 
-/// The low watermark, once every replica that is there has deleted as much.
+/// Returns the low watermark once every live replica has deleted the records too.
 async fn everywhere(
     ctx: &RequestContext,
     (partition, start): Deleted,
@@ -165,7 +165,7 @@ fn delete(
     if is_internal(topic) {
         return Err(ErrorCode::InvalidTopicException);
     }
-    // Compacted only: nothing may be cut off, or the latest value of a key would be.
+    // A compact-only topic must not lose records, because one could be the latest value of its key.
     let policy = partition.config().cleanup_policy;
     if (policy.compact && !policy.delete) || !partition.may_delete_records() {
         return Err(ErrorCode::PolicyViolation);

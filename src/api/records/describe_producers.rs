@@ -14,7 +14,7 @@ use dohle_controller::topics::validate_name;
 use dohle_protocol::messages::StrBytes;
 use dohle_security::{Operation, ResourceType};
 
-/// A code and what is said with it.
+/// An error code and its message.
 type Refusal = (ErrorCode, Option<StrBytes>);
 
 pub(crate) async fn handle(

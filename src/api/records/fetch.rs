@@ -45,9 +45,9 @@ use dohle_security::{Operation, ResourceType};
 
 const NAME: &str = "Fetch";
 const READ_COMMITTED: i8 = 1;
-/// Since this version topics are named by id.
+/// The first version that identifies topics by id.
 const BY_ID_SINCE: i16 = 13;
-/// Since this version consumers may read from any replica (KIP-392).
+/// The first version in which consumers may fetch from any replica (KIP-392).
 const FROM_FOLLOWERS_SINCE: i16 = 11;
 
 impl HasLength for FileRange {
@@ -56,10 +56,10 @@ impl HasLength for FileRange {
     }
 }
 
-/// What the reply will do about a session.
+/// How the response treats the fetch session.
 enum Session {
     None,
-    /// Make one of what was answered.
+    /// Create a session from this response.
     Open,
     Continue(Box<FetchSession>),
 }
@@ -167,7 +167,7 @@ fn params<'a>(ctx: &'a RequestContext, request: &FetchRequest) -> FetchParams<'a
     }
 }
 
-/// Within what the fetch allows: never longer than its `max_wait`, never less than its `min_bytes`.
+/// Paces a fetch within its own limits: never longer than `max_wait`, and never smaller than `min_bytes`.
 async fn keep_pace(ctx: &RequestContext, params: &mut FetchParams<'_>) {
     let Some(paced) = ctx.pace.lock().on_fetch(monotonic_clock()) else {
         return;
@@ -194,7 +194,7 @@ fn sent(targets: &[FetchTarget], results: &[FetchResult]) -> Sent {
     sent
 }
 
-/// By their offsets; none where the slice ends within a batch.
+/// Counts records by their offsets. Returns 0 if the slice ends inside a batch.
 fn records_in(slice: &FetchedSlice, target: &FetchTarget) -> u64 {
     let first = target.request.fetch_offset.max(slice.first_offset);
     let records = slice.next_offset.map_or(0, |next| next.0 - first.0);
@@ -209,7 +209,7 @@ fn topic_key(ctx: &RequestContext, name: &str, id: TopicId) -> FetchTopic {
     }
 }
 
-/// Any epoch below 0 is none, as in Kafka.
+/// As in Kafka, any negative epoch means unknown.
 fn known(epoch: LeaderEpoch) -> LeaderEpoch {
     epoch.max(LeaderEpoch::UNKNOWN)
 }
@@ -246,7 +246,7 @@ fn session_request(ctx: &RequestContext, request: &FetchRequest) -> SessionReque
     }
 }
 
-/// A session on its way through one fetch: however that ends, the cache gets it back.
+/// Holds a session during one fetch, and returns it to the cache however the fetch ends.
 struct InSession<'a> {
     ctx: &'a RequestContext,
     session: Session,
@@ -265,7 +265,7 @@ impl<'a> InSession<'a> {
     ) -> FetchResponse<FileRange> {
         let mut answered = Vec::new();
         let mut response = empty_response();
-        // Followers are no clients.
+        // Follower traffic does not count as client traffic.
         let reader = (!kind.from_follower).then(|| Arc::clone(&self.ctx.activity));
         for (target, result) in targets.iter().zip(results) {
             if let Some(reader) = &reader {
@@ -273,7 +273,7 @@ impl<'a> InSession<'a> {
             }
             let mut partition = partition_response(target, result);
             if self.ctx.version <= 5 && partition.error == ErrorCode::KafkaStorageError {
-                // What such a client knows of it (KIP-112).
+                // Older clients know only this error code (KIP-112).
                 partition.error = ErrorCode::NotLeaderOrFollower;
             }
             let state = FetchedState {
@@ -329,7 +329,7 @@ impl<'a> InSession<'a> {
             };
             if let Some((leader, endpoint)) = self.ctx.current_leader(name, id, partition.index) {
                 partition.current_leader = Some(leader);
-                // A follower knows where its leader is.
+                // A follower already knows its leader's endpoint.
                 if !kind.from_follower
                     && endpoints
                         .iter()
@@ -383,7 +383,7 @@ fn partition_response(
         Err(code) => {
             let mut failed = FetchPartitionResponse::failed(index, code);
             if target.partition.is_ok() {
-                // The partition refused, or went while the fetch waited.
+                // The partition rejected the read, or was removed while the fetch waited.
                 failed.aborted_transactions = None;
             }
             return failed;
@@ -417,7 +417,7 @@ fn partition_response(
     }
 }
 
-/// What a slice for a consumer adds to its topic's counters, and to what he has read.
+/// Adds a consumer's slice to the topic's counters and the client's activity.
 fn count_out(target: &FetchTarget, result: &FetchResult, reader: &Activity) {
     let (Ok(partition), Ok(outcome)) = (&target.partition, result) else {
         return;
@@ -444,7 +444,7 @@ fn empty_response() -> FetchResponse<FileRange> {
     }
 }
 
-/// The fetch as a whole is refused.
+/// A response that rejects the whole fetch.
 fn failed(code: ErrorCode) -> FetchResponse<FileRange> {
     FetchResponse {
         error: code,

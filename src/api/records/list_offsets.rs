@@ -30,11 +30,11 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
-/// Who asks, where a consumer does.
+/// The replica id of a consumer.
 const CONSUMER: i32 = -1;
 const READ_COMMITTED: i8 = 1;
 
-/// A timestamp of the request's own, the offset found and its leader epoch; all -1 when there is none.
+/// The timestamp, offset and leader epoch that were found. All are -1 if there is no match.
 type Found = (TimestampMs, Offset, LeaderEpoch);
 
 const NOT_FOUND: Found = (TimestampMs::NONE, Offset(-1), LeaderEpoch::UNKNOWN);
@@ -58,7 +58,7 @@ pub(crate) async fn handle(
         false => Certain::default(),
     };
     let mut response = if partitions().any(|asked| is_searched_for(asked.timestamp)) {
-        // A search reads from the disk, and may read much.
+        // A search may read a lot from disk.
         let (ctx, request) = (ctx.clone(), request.clone());
         let searched = tokio::task::spawn_blocking(move || answer_all(&ctx, &request, &certain));
         // The task is cancelled only when the process exits.
@@ -112,7 +112,7 @@ fn answer_all(
     }
 }
 
-/// How far the asker may see.
+/// Determines the offset up to which the client may see.
 #[derive(Debug, Clone, Copy)]
 struct Bound {
     for_consumer: bool,
@@ -140,7 +140,7 @@ fn answer(
 ) -> ListOffsetsPartitionResponse {
     let (code, (timestamp, offset, epoch)) = match found {
         Ok(found) => (ErrorCode::None, found),
-        // The code came with version 5.
+        // This error code was added in version 5.
         Err(ErrorCode::OffsetNotAvailable) if version < 5 => {
             (ErrorCode::LeaderNotAvailable, NOT_FOUND)
         }
@@ -151,13 +151,13 @@ fn answer(
         error_code: code.code(),
         timestamp: timestamp.0,
         offset: offset.0,
-        // The field came with version 4; the codec refuses to leave out one that is set.
+        // The field was added in version 4, and the codec refuses to omit a field that is set.
         leader_epoch: if version >= 4 { epoch.0 } else { -1 },
         ..Default::default()
     }
 }
 
-/// The version from which each special timestamp may be asked for.
+/// Whether this version supports the special timestamp.
 fn is_understood(timestamp: i64, version: i16) -> bool {
     let since = match timestamp {
         0.. | LATEST | EARLIEST => 1,
@@ -188,7 +188,7 @@ fn find(
     }
     let epoch = LeaderEpoch(asked.current_leader_epoch);
     let certain = match bound.for_consumer && is_beginning(asked.timestamp) {
-        // If another leader has deleted more, it says so to whoever reads there.
+        // If a newer leader has deleted more, the client finds out when it fetches there.
         true => partition.leader_epoch().ok(),
         false => certain,
     };
@@ -211,16 +211,16 @@ fn is_beginning(timestamp: i64) -> bool {
     matches!(timestamp, EARLIEST | EARLIEST_LOCAL)
 }
 
-/// Whether records have to be looked at.
+/// Whether the lookup has to read records.
 fn is_searched_for(timestamp: i64) -> bool {
     timestamp >= 0 || timestamp == MAX_TIMESTAMP
 }
 
-/// How far a log may be read.
+/// The readable end of a log.
 #[derive(Debug, Clone, Copy)]
 struct Readable {
     end: Offset,
-    /// KIP-207: the new leader does not know yet how far the last one had told consumers to read.
+    /// KIP-207: the new leader does not know yet which high watermark the previous leader exposed to consumers.
     may_go_back: bool,
 }
 
@@ -244,7 +244,7 @@ impl Readable {
     }
 }
 
-/// Blocks on the disk, and holds the partition only to learn where to look.
+/// Blocks on disk I/O, but locks the partition only to determine where to search.
 fn search(
     partition: &Partition,
     asked: &ListOffsetsPartition,
@@ -274,7 +274,7 @@ fn search(
             Ok(_) if readable.may_go_back => return Err(ErrorCode::OffsetNotAvailable),
             Ok(_) => return Ok(NOT_FOUND),
             Err(error) => {
-                // Another leader may have had the log cut meanwhile.
+                // The log may have been truncated for a new leader meanwhile.
                 partition.with_certain_log(epoch, certain, |_| ())?;
                 if !partition.look_for_damage() {
                     dohle_base::error!(%partition, %error, "offset lookup by timestamp failed");

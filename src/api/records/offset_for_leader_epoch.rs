@@ -19,7 +19,7 @@ pub(crate) async fn handle(
     ctx: RequestContext,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
-    // Replicas ask for everything that they follow.
+    // A replica may query any partition that it follows.
     let is_replica = ctx.may(Operation::ClusterAction, ResourceType::Cluster, CLUSTER);
     let certain = match request.replica_id.0 < 0 {
         true => {

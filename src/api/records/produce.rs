@@ -42,14 +42,14 @@ use dohle_security::{Operation, ResourceType};
 
 const NAME: &str = "Produce";
 const ACKS_ALL: i16 = -1;
-/// The client id by which Kafka, too, knows who may write to internal topics.
+/// The client id that may write to internal topics, as in Kafka.
 const ADMIN_CLIENT: &str = "__admin_client";
-/// How soon a client's shorter timeout is looked at again while this node's disk writes.
+/// The minimum interval for rechecking a client's timeout while the local flush is pending.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 /// How often a refused request checks whether the handover is complete.
 const HANDOVER_POLL: Duration = Duration::from_millis(2);
 
-/// What a request has to wait for.
+/// The work that a request still waits for.
 #[derive(Default)]
 struct Pending {
     committing: Vec<Waiting>,
@@ -58,14 +58,14 @@ struct Pending {
     verdicts: Verdicts,
 }
 
-/// A partition whose reply waits for its records to be committed.
+/// A partition whose response waits for its records to be committed.
 struct Waiting {
     topic: usize,
     partition: usize,
     commit: Uncommitted,
 }
 
-/// Records that are appended, and on their way to where `acks=all` has them.
+/// Records that are appended, but not yet committed as `acks=all` requires.
 struct Uncommitted {
     partition: Arc<Partition>,
     end: Offset,
@@ -73,12 +73,12 @@ struct Uncommitted {
 }
 
 impl Uncommitted {
-    /// `timeout` is what the replicas have.
+    /// `timeout` applies only to the wait for other replicas.
     async fn outcome(mut self, mut deadline: Instant, timeout: Duration) -> CommitOutcome {
         loop {
             match tokio::time::timeout_at(deadline, &mut self.outcome).await {
                 Ok(Ok(outcome)) => return outcome,
-                // The partition is gone without a word: it was closed.
+                // The sender was dropped because the partition was closed.
                 Ok(Err(_)) => return Err(ErrorCode::NotLeaderOrFollower),
                 Err(_) if self.partition.waits_for_replicas(self.end) => {
                     return Err(ErrorCode::RequestTimedOut);
@@ -104,7 +104,7 @@ pub(crate) async fn handle(
     if !validated.is_empty() {
         pending.verdicts = Box::pin(schema_validation::check(&ctx, validated)).await;
     }
-    // Each may have to make or open its files.
+    // Each partition may have to create or open its files.
     let partitions = request
         .topics
         .iter()
@@ -121,7 +121,7 @@ pub(crate) async fn handle(
     response.throttle_time_ms = i32::try_from(rest_ms).unwrap_or(i32::MAX);
     if acks == 0 {
         return match first_error(&response) {
-            // An answer without bytes: all that there is to it is the rest.
+            // An empty response, which only carries the throttle time.
             None if rest_ms > 0 => Ok(Some(Response {
                 parts: Vec::new(),
                 rest_ms,
@@ -222,7 +222,7 @@ fn append_all(
                 })
                 .collect();
             ProduceTopicResponse {
-                // A copy: a slice would keep the whole frame while the reply waits for the disk.
+                // Copy the name, because a slice would keep the whole frame in memory during the flush.
                 name: StrBytes::from_string(topic_name.to_string()),
                 topic_id,
                 partitions,
@@ -235,7 +235,7 @@ fn append_all(
     }
 }
 
-/// Why nothing of a request is looked at any further.
+/// An error that rejects the whole request.
 struct Refusal {
     code: ErrorCode,
     message: Option<String>,
@@ -250,10 +250,10 @@ impl From<ErrorCode> for Refusal {
     }
 }
 
-/// Kafka's words for transactional batches of two producers in one request.
+/// Kafka's message for transactional batches from several producers in one request.
 const SEVERAL_PRODUCERS: &str = "Transactional records contained more than one producer ID";
 
-/// What is wrong with the request as a whole: one batch whose frame cannot be believed spoils all of them, as in Kafka.
+/// Checks the request as a whole. As in Kafka, one batch with invalid framing fails all batches.
 fn refuse_whole(ctx: &RequestContext, request: &ProduceRequest) -> Option<Refusal> {
     let partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
     let all_records = || {
@@ -288,7 +288,7 @@ fn refuse_whole(ctx: &RequestContext, request: &ProduceRequest) -> Option<Refusa
             }
         }
     }
-    // The codec is asked for where zstd may not be used.
+    // The codec is inspected only in versions that forbid zstd.
     let unknown = |records| {
         let found = single_batch(records, ctx.version);
         matches!(found, Err(BatchError::UnknownCompression(_)))
@@ -296,7 +296,7 @@ fn refuse_whole(ctx: &RequestContext, request: &ProduceRequest) -> Option<Refusa
     (ctx.version < 7 && all_records().any(unknown)).then_some(ErrorCode::UnknownServerError.into())
 }
 
-/// Kafka's words for a batch whose end is not known.
+/// Kafka's message for a batch with invalid framing.
 fn frame_message(error: &BatchError) -> Option<String> {
     match error {
         BatchError::TooSmall(size) => Some(format!(
@@ -307,7 +307,7 @@ fn frame_message(error: &BatchError) -> Option<String> {
     }
 }
 
-/// The name of a topic that may be written, whichever way the request names it.
+/// Resolves the topic by name or id, and authorizes the write.
 fn topic_name(ctx: &RequestContext, topic: &ProduceTopic) -> Result<Arc<str>, ErrorCode> {
     let name = if ctx.version >= 13 {
         let image = ctx.node.metadata();
@@ -323,7 +323,7 @@ fn topic_name(ctx: &RequestContext, topic: &ProduceTopic) -> Result<Arc<str>, Er
     }
 }
 
-/// What is answered for now, and for which commit that waits.
+/// Returns the provisional response, and records the commit that it waits for.
 fn answer_of(
     appended: Result<AppendedPartition, ProducePartitionResponse>,
     (topic, partition): (usize, usize),
@@ -343,10 +343,10 @@ fn answer_of(
     }
 }
 
-/// What became of a partition's records in the first moment.
+/// The immediate result for a partition's records.
 enum Appending {
     Appended(AppendedPartition),
-    /// They may begin a transaction: its coordinator is asked first.
+    /// The records may start a transaction, which must first be verified with its coordinator.
     Postponed(Unverified, Bytes),
 }
 
@@ -370,7 +370,7 @@ fn append(
     ctx.activity.wrote(&partition.topic, records.len());
     crate::audit::topic_access(ctx, Operation::Write, &partition.topic);
     if dohle_controller::topics::is_internal(topic) && ctx.client_id() != ADMIN_CLIENT {
-        // Only coordinators write there, and who repairs what they have written.
+        // Only coordinators, and tools that repair their records, may write to this topic.
         return Err(failed(ErrorCode::InvalidTopicException));
     }
     if let Some(rejection) =
@@ -387,7 +387,7 @@ fn append(
     append_now(&partition, (&*records, summary), acks, now).map(Appending::Appended)
 }
 
-/// Asks the coordinator of a transaction for the partitions that it may begin in, and appends what may be.
+/// Verifies the postponed partitions with the transaction coordinator, and appends to those that pass.
 async fn append_postponed(
     ctx: &RequestContext,
     (transactional_id, acks): (&str, i16),
@@ -529,7 +529,7 @@ async fn redirect(ctx: &RequestContext, response: &mut ProduceResponse, deadline
     tell_leaders(ctx, response);
 }
 
-/// A client that asked the wrong broker is told the right one (KIP-951).
+/// Adds the current leader for a client that sent the request to the wrong broker (KIP-951).
 fn tell_leaders(ctx: &RequestContext, response: &mut ProduceResponse) {
     if ctx.version < 10 {
         return;
@@ -558,7 +558,7 @@ fn add_endpoint(endpoints: &mut Vec<NodeEndpoint>, endpoint: NodeEndpoint) {
 }
 
 impl RequestContext {
-    /// Who leads a partition, and where that broker is reached from this listener.
+    /// A partition's leader, and its endpoint on this listener.
     pub(crate) fn current_leader(
         &self,
         name: &str,

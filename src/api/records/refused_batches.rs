@@ -18,12 +18,12 @@ use dohle_base::types::{PartitionId, ProducerEpoch, ProducerId, TopicId};
 use dohle_protocol::record_batch::{BatchHeader, increment_sequence};
 use dohle_runtime::monotonic_clock;
 
-/// What was on its way has come after so long.
+/// Batches that were already in flight arrive within this time.
 const ON_ITS_WAY_MS: i64 = 1_000;
-/// Of so many partitions: with more at once, the rest is judged as Kafka judges.
+/// The most partitions that are tracked. Batches for further ones are handled as in Kafka.
 const MOST: usize = 1000;
 
-/// A partition in the words of a request, that need not be one.
+/// A partition as a request names it. It may not exist.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Target {
     pub(crate) topic: String,
@@ -31,7 +31,7 @@ pub struct Target {
     pub(crate) index: PartitionId,
 }
 
-/// An idempotent producer's batch, by its numbers.
+/// The producer and sequence range of an idempotent batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sequenced {
     producer: (ProducerId, ProducerEpoch),
@@ -54,16 +54,16 @@ impl Sequenced {
 struct Refused {
     batch: Sequenced,
     error: ErrorCode,
-    /// Until then it counts.
+    /// When the entry expires.
     until: Tick,
 }
 
-/// The last of each partition.
+/// The last rejected batch of each partition.
 #[derive(Debug, Clone, Default)]
 pub struct RefusedBatches(Arc<Mutex<HashMap<Target, Refused>>>);
 
 impl RefusedBatches {
-    /// The error of the batch right before this one, if that was the last word on the partition.
+    /// The error of the batch immediately before this one, if that was the partition's most recent result.
     pub(crate) fn error_before(
         &self,
         target: impl FnOnce() -> Target,

@@ -18,12 +18,12 @@ use dohle_protocol::record_batch::{BatchHeader, is_transactional};
 use dohle_protocol::record_summary::RecordSummary;
 use dohle_runtime::coordinators::txn_partitions::{TransactionWriter, Unverified};
 
-/// From this version on partitions join a transaction by being written to.
+/// The first version in which a write adds its partition to the transaction implicitly.
 const JOINS_SINCE: i16 = 12;
-/// From this version on clients know TRANSACTION_ABORTABLE.
+/// The first version in which clients understand TRANSACTION_ABORTABLE.
 pub(super) const KNOWS_ABORTABLE_SINCE: i16 = 11;
 
-/// A batch that waits for the coordinator's word, and its place in the reply.
+/// A batch that waits for verification by the coordinator, and its position in the response.
 #[derive(Debug)]
 pub(crate) struct Postponed {
     pub(crate) place: (usize, usize),
@@ -33,7 +33,7 @@ pub(crate) struct Postponed {
     pub(crate) summary: Option<RecordSummary>,
 }
 
-/// What a log has to know of a batch that may begin a transaction; `None` for every other batch.
+/// Describes a batch that may start a transaction. Returns `None` for any other batch.
 pub(crate) fn new_transaction(batch: &[u8], version: i16) -> Option<NewTransaction> {
     if !is_transactional(batch) {
         return None;
@@ -47,7 +47,7 @@ pub(crate) fn new_transaction(batch: &[u8], version: i16) -> Option<NewTransacti
     })
 }
 
-/// Whether transactional batches are of more than one producer: no transaction has them all.
+/// Whether the transactional batches come from several producers, and so cannot belong to one transaction.
 pub(crate) fn is_of_several<'a>(batches: impl Iterator<Item = &'a [u8]>) -> bool {
     let mut producers = batches.filter_map(producer_of);
     let first = producers.next();
@@ -59,7 +59,7 @@ fn producer_of(batch: &[u8]) -> Option<(ProducerId, ProducerEpoch)> {
     Some((new.producer_id, new.epoch))
 }
 
-/// Asks for all of them; what each partition is answered where it may not be written.
+/// Verifies all postponed partitions. Returns an error response for each that must not be written to.
 pub(crate) async fn verify(
     ctx: &RequestContext,
     transactional_id: &str,
@@ -87,7 +87,7 @@ pub(crate) async fn verify(
     answers.collect()
 }
 
-/// A coordinator's error in words that producers know.
+/// Maps a coordinator error to one that producers understand.
 fn refused(index: PartitionId, error: ErrorCode, version: i16) -> ProducePartitionResponse {
     const NOT_ADDED: &str = "Partition was not added to the transaction";
     let (error, message) = match error {

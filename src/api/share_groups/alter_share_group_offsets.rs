@@ -50,7 +50,7 @@ async fn alter(
             topics.insert(shared(&topic.topic_name), there);
         }
     }
-    // Nothing begins for what is not there.
+    // Do not initialize anything if none of the partitions exist.
     let made = match topics.is_empty() {
         true => BTreeMap::new(),
         false => make(ctx, &group, topics).await?,

@@ -30,7 +30,7 @@ use dohle_security::{Operation, ResourceType};
 
 type Answered = Result<Vec<DescribeShareGroupOffsetsResponseTopic>, ErrorCode>;
 
-/// What is asked of each topic.
+/// The requested partitions of each topic.
 type Asked = BTreeMap<TopicId, (Arc<str>, Vec<i32>)>;
 
 pub(crate) async fn handle(
@@ -89,7 +89,7 @@ async fn describe(
     Ok(found)
 }
 
-/// Those that are there and may be seen; the others are answered at once.
+/// Returns the topics that exist and are authorized. The others get their result immediately.
 fn named(
     ctx: &RequestContext,
     topics: &[DescribeShareGroupOffsetsRequestTopic],

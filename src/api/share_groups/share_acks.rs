@@ -18,14 +18,14 @@ use dohle_group::share::partition::{AcknowledgeType, Acknowledgement};
 use dohle_group::share::session::Place;
 use dohle_security::{Operation, ResourceType};
 
-/// The length of an id as Kafka writes them.
+/// The length of the ids that Kafka generates.
 const LONGEST_MEMBER_ID: usize = 36;
 const RENEW: i8 = 4;
 
-/// As it came: offsets, and a type for all of them or for each.
+/// As sent by the client: an offset range, with either one type for all offsets or one per offset.
 pub(crate) type Batch = (i64, i64, Vec<i8>);
 
-/// What became of the words on a partition.
+/// The result of the acknowledgements for one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Acknowledged {
     pub(crate) error: ErrorCode,
@@ -43,17 +43,17 @@ impl From<ErrorCode> for Acknowledged {
 pub(crate) struct AckSender<'a> {
     pub(crate) group: &'a Arc<str>,
     pub(crate) member: &'a Arc<str>,
-    /// The request says that it has words that ask for more time.
+    /// The request declares that it contains lock renewals.
     pub(crate) renews: bool,
 }
 
-/// Whether share groups are served: by all servers of the cluster, since any of them may be the next to coordinate one.
+/// Share groups need support on all nodes, since any of them may become a group's next coordinator.
 pub(crate) fn is_enabled(ctx: &RequestContext) -> bool {
     let image = ctx.node.metadata();
     image.feature(SHARE_VERSION) > 0 && image.serves_share_groups()
 }
 
-/// Who may speak for a group at all.
+/// Checks the permission on the group, and validates the group and member ids.
 pub(crate) fn check(
     ctx: &RequestContext,
     group: Option<&StrBytes>,
@@ -75,13 +75,13 @@ pub(crate) fn is_member_id(id: &str) -> bool {
     !id.is_empty() && id.encode_utf16().count() <= LONGEST_MEMBER_ID
 }
 
-/// How long a member has its records.
+/// The duration of an acquisition lock.
 pub(crate) fn lock_ms(ctx: &RequestContext, group: &str) -> i32 {
     let lock_ms = ctx.node.share_options(group).limits.lock_ms;
     i32::try_from(lock_ms).unwrap_or(i32::MAX)
 }
 
-/// Whether a client may read a partition that there is.
+/// Checks that the partition exists and the client may read it.
 pub(crate) fn may_read(ctx: &RequestContext, (id, index): Place) -> Result<(), ErrorCode> {
     let image = ctx.node.metadata();
     let topic = image.topic_by_id(id).ok_or(ErrorCode::UnknownTopicId)?;
@@ -95,7 +95,7 @@ pub(crate) fn may_read(ctx: &RequestContext, (id, index): Place) -> Result<(), E
         .ok_or(ErrorCode::UnknownTopicOrPartition)
 }
 
-/// Each partition is taken or refused by itself; the answer comes when all is stored.
+/// Each partition is accepted or rejected independently. Returns once everything is stored.
 pub(crate) async fn acknowledge(
     ctx: &RequestContext,
     speaker: &AckSender<'_>,
@@ -123,7 +123,7 @@ async fn acknowledge_one(
     let (topic, index): (TopicId, i32) = place;
     let key = ShareKey::new(speaker.group, topic, index);
     let Some(share) = ctx.node.shares.known(&key) else {
-        // Whoever leads it now does not know the member either, but the client finds it.
+        // A new leader does not know the member either, but this error makes the client find it.
         let led = ctx.node.partition_by_id(topic, PartitionId(index));
         let led = led.and_then(|partition| partition.reign());
         return led
@@ -142,7 +142,7 @@ async fn acknowledge_one(
     }
 }
 
-/// What a request must say.
+/// Validates and converts the acknowledgement batches.
 fn words(speaker: &AckSender<'_>, batches: &[Batch]) -> Result<Vec<Acknowledgement>, ErrorCode> {
     let mut behind = -1;
     let words = batches.iter().map(|(first, last, types)| {

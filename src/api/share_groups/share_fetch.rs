@@ -117,7 +117,7 @@ async fn serve(
         member: &key.member,
         renews: request.is_renew_ack,
     };
-    // What is given back now may be what the member gets next.
+    // Acknowledge first, because released records may be the next ones that the member gets.
     let acknowledged = acknowledge(ctx, &speaker, said.words).await;
     let answers = match epoch {
         FINAL_EPOCH => {
@@ -163,7 +163,7 @@ async fn open_or_go_on(
             .lock()
             .open(key.clone(), places, connection, limit);
         if opened.is_err() {
-            // Who is turned away comes back at once.
+            // Delay the error, because a rejected client retries immediately.
             let wait = Duration::from_millis(u64::try_from(max_wait_ms).unwrap_or(0));
             let _ = tokio::time::timeout(wait, ctx.node.waits_given_up()).await;
         } else {
@@ -181,7 +181,7 @@ async fn open_or_go_on(
         let assigned = ctx.node.share_assignment(key).await;
         let mut sessions = shares.sessions.lock();
         for place in in_doubt {
-            // Where nobody can be asked: a member that waits for ever would be worse.
+            // If the coordinator is unreachable, assume that the partition is assigned. A member that waits forever would be worse.
             if assigned.as_ref().is_none_or(|all| all.contains(&place)) {
                 sessions.add(key, place);
             } else {
@@ -232,7 +232,7 @@ async fn fetch(ctx: &RequestContext, key: &SessionKey, request: &ShareFetchReque
     answers
 }
 
-/// What a member gets adds to its topic's counters, and to what its client has read.
+/// Adds the fetched records to the topic's counters and the client's activity.
 fn count_out(ctx: &RequestContext, (topic, index): Place, fetched: &Fetched) {
     let Ok(partition) = ctx.node.partition_by_id(topic, PartitionId(index)) else {
         return;

@@ -52,7 +52,7 @@ pub(crate) async fn handle(
     answer(reply)
 }
 
-/// An error without words of its own has none in Kafka's answer either.
+/// An error without a specific message has none in Kafka's response either.
 fn plain(error: ErrorCode) -> Refusal {
     Refusal::new(error, "")
 }

@@ -10,10 +10,10 @@ use dohle_base::types::TopicId;
 use dohle_group::share::coordinator::{Asked, Refused, Reply, Request, ShareKey};
 use dohle_security::Operation;
 
-/// Topics with what is asked of each of their partitions.
+/// The request for each partition, by topic.
 pub(crate) type Topics = Vec<(TopicId, Vec<(i32, Asked)>)>;
 
-/// The same with the answers, in their order.
+/// Returns the reply for each partition, in the same order.
 pub(crate) async fn ask(
     ctx: &RequestContext,
     group: &str,
@@ -25,7 +25,7 @@ pub(crate) async fn ask(
         message: None,
     });
     let refused = &refused;
-    // As in Kafka nobody hears of a request that is for nothing.
+    // As in Kafka, an empty request gets an empty response.
     let is_empty = group.is_empty() || topics.iter().any(|(_, partitions)| partitions.is_empty());
     if refused.is_none() && is_empty {
         return Vec::new();
@@ -49,7 +49,7 @@ pub(crate) async fn ask(
     join_all(topics).await
 }
 
-/// Code and words of a refusal, or those of none.
+/// The error code and message of a reply, or NONE on success.
 pub(crate) fn error_of<T>(reply: &Result<T, Refused>) -> (i16, Option<&'static str>) {
     match reply {
         Ok(_) => (ErrorCode::None.code(), None),

@@ -50,7 +50,7 @@ fn written(partition: &PartitionData) -> Write {
     let batches = partition.state_batches.iter().map(|batch| StateBatch {
         first: batch.first_offset,
         last: batch.last_offset,
-        // Records in a state that is not stored here are delivered again.
+        // Records in a state that dohle does not store are redelivered.
         state: DeliveryState::from_code(batch.delivery_state).unwrap_or(DeliveryState::Available),
         deliveries: batch.delivery_count,
     });

@@ -60,7 +60,7 @@ async fn create(ctx: RequestContext, request: CreateTopicsRequest) -> CreateTopi
     response
 }
 
-/// Name, code and message of each.
+/// Formats the name, code and message of each outcome.
 fn outcomes<'a>(
     outcomes: impl Iterator<Item = (&'a str, i16, Option<&'a StrBytes>)>,
 ) -> Vec<String> {
@@ -120,7 +120,7 @@ async fn topics_are_created_in_every_version() {
             assert_eq!(retention.value.as_deref(), Some("1234"));
             assert_eq!(retention.config_source, 1);
         }
-        // The reply came after the partitions.
+        // The partitions exist by the time the response arrives.
         assert!(node.partition_by_name(&name, PartitionId(1)).is_ok());
     }
 }
@@ -210,7 +210,7 @@ async fn configs(ctx: RequestContext, kind: i8, name: &str) -> DescribeConfigsRe
     response.results.remove(0)
 }
 
-/// Value and source of one key.
+/// The value and source of one config key.
 async fn config(ctx: RequestContext, kind: i8, name: &str, key: &str) -> Option<(String, i8)> {
     let result = configs(ctx, kind, name).await;
     assert_eq!(result.error_code, 0, "{:?}", result.error_message);
@@ -448,7 +448,7 @@ async fn what_cannot_be_described_is_refused_for_itself() {
         };
         assert_eq!(told, expected);
     }
-    // The broker itself, under its own name, in every version.
+    // Describe the broker itself, by its own id, in every version.
     for version in 1..=4 {
         let shown = config(context(&node, version), BROKER, "1", "num.partitions").await;
         assert_eq!(shown, Some(("1".to_owned(), 5)));
@@ -499,7 +499,7 @@ async fn the_cluster_and_its_resources_are_listed_in_every_version() {
             (response.brokers.len(), response.brokers[0].port),
             (1, 9092)
         );
-        // Controllers are asked for since version 1.
+        // Controllers can be requested from version 1.
         for (endpoint_type, is_known) in [(2, true), (3, false)] {
             if version == 0 && is_known {
                 continue;
@@ -542,7 +542,7 @@ async fn features_are_changed_in_every_version() {
         assert_eq!((response.error_code, response.error_message), (0, None));
         assert_eq!(response.results.len(), usize::from(version == 1));
         assert_eq!(node.metadata().feature("share.version"), 1);
-        // The upgrade type of version 0 is the only one that it cannot say.
+        // Version 0 has no upgrade type field, so only the default can be used.
         assert_eq!(ask(0, 2, 1).await.error_code, 0);
         assert_eq!(node.metadata().feature("share.version"), 2);
     }
@@ -565,7 +565,7 @@ async fn features_are_changed_in_every_version() {
     assert_eq!(share.map(|feature| feature.max_version_level), Some(2));
 }
 
-/// Only where compaction alone decides nothing may be cut off.
+/// DeleteRecords is rejected only if the cleanup policy is `compact` alone.
 #[tokio::test]
 async fn records_are_deleted_but_where_they_are_only_compacted() {
     use kafka_protocol::messages::delete_records_request as delete;
@@ -597,7 +597,7 @@ async fn records_are_deleted_but_where_they_are_only_compacted() {
     }
 }
 
-/// Where the log starts is on disk before the reply: a server that is killed right after it does not show them again.
+/// The log start offset is durable before the response, so the records do not reappear if the broker is killed right after it.
 #[tokio::test]
 async fn deleted_records_are_gone_for_good_when_it_is_said() {
     use std::path::Path;

@@ -18,7 +18,7 @@ use dohle_runtime::clock::testing::SIMULATED;
 
 const VERSION: i16 = 11;
 
-/// How long the reply to a fetch of one mebibyte is, at a time.
+/// The size of the response to a 1 MiB fetch at simulated time `at`.
 async fn fetched(ctx: &RequestContext, at: u64, min_bytes: i32) -> usize {
     SIMULATED.set(Some(Tick(at)));
     let partition = FetchPartition::default().with_partition_max_bytes(1 << 20);

@@ -47,7 +47,7 @@ const LIMIT: Duration = Duration::from_secs(4);
 fn thread_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
     let fields = stat.rsplit_once(')').unwrap().1.split_whitespace();
-    // In the program and in the kernel, in hundredths of a second.
+    // User and system time, in hundredths of a second.
     let ticks = fields
         .skip(11)
         .take(2)

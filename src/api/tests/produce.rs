@@ -27,7 +27,7 @@ fn keyed_batch(key: &str, value: &str) -> Vec<u8> {
     batch.build()
 }
 
-/// To the topic `t`, acknowledged by all.
+/// Produces to topic `t` with `acks=all`.
 async fn produce(node: &Arc<Node>, timeout_ms: i32) -> i16 {
     produce_as(node, None, ("t", -1), timeout_ms).await
 }
@@ -42,7 +42,7 @@ async fn produce_as(
         client_id: client.map(Into::into),
         ..context(node, VERSION)
     };
-    // Internal topics are compacted: their records have keys.
+    // Internal topics are compacted, so their records need keys.
     let records = keyed_batch("key", "value");
     produce_records(ctx, (topic, acks), timeout_ms, records).await
 }
@@ -68,7 +68,7 @@ pub(crate) async fn produce_records(
     let [ResponsePart::Bytes(bytes)] = parts.as_slice() else {
         panic!("{parts:?}");
     };
-    // Length, correlation id, no tagged fields.
+    // Skip the length, the correlation id and the empty tagged fields.
     let response = ProduceResponse::decode(&mut bytes.slice(9..), VERSION).unwrap();
     response.responses[0].partition_responses[0].error_code
 }
@@ -80,7 +80,7 @@ async fn the_time_that_the_own_disk_takes_is_not_the_replicas() {
     for timeout_ms in [0, 5] {
         let produced = produce(&node, timeout_ms);
         tokio::pin!(produced);
-        // Nobody flushes yet.
+        // No flusher is running yet.
         let soon = tokio::time::timeout(Duration::from_millis(50), &mut produced).await;
         assert!(soon.is_err(), "{timeout_ms} ms");
         let flusher = Arc::clone(&node.partitions.log_dirs().places()[0].flusher);
@@ -107,7 +107,7 @@ async fn internal_topics_are_written_by_who_repairs_them() {
     }
 }
 
-/// The topic comes to be when the first of three batches is already refused.
+/// The topic is created after the first of three batches has been rejected.
 #[tokio::test]
 async fn what_follows_a_refused_batch_does_not_go_before_it() {
     let node = node(BrokerConfig::default()).await;
@@ -127,6 +127,6 @@ async fn what_follows_a_refused_batch_does_not_go_before_it() {
     for sequence in 0..3 {
         assert_eq!(send(sequence).await, ErrorCode::None, "{sequence}");
     }
-    // Nothing was refused before this one.
+    // This batch does not follow a rejected one.
     assert_eq!(send(4).await, ErrorCode::OutOfOrderSequenceNumber);
 }

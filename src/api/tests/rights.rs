@@ -46,12 +46,12 @@ enum Asks {
     Rebalance,
 }
 
-/// The codes of the answer: of the whole, and of its parts.
+/// The error codes of the response, both top-level and nested.
 async fn codes(ctx: RequestContext, asks: Asks) -> Vec<i16> {
     let id = ctx.node.metadata().topic_id("t").unwrap().0;
     match asks {
         Asks::Heartbeat => {
-            // It is refused for its epoch when all rights are there.
+            // With all permissions, the request is rejected for its epoch.
             let request = m::ShareGroupHeartbeatRequest::default()
                 .with_group_id(group())
                 .with_member_id(text("m"))
@@ -109,7 +109,7 @@ async fn codes(ctx: RequestContext, asks: Asks) -> Vec<i16> {
     }
 }
 
-/// Silence is the refusal.
+/// A denied question gets no answer, which is mapped to `silence`.
 fn told(ctx: &RequestContext, question: &Question, silence: ErrorCode) -> Vec<i16> {
     let asked = [(TAG, serde_json::to_vec(question).unwrap().into())].into();
     let is_silent = diagnostics::answer(ctx, &asked).is_empty();
@@ -231,7 +231,7 @@ async fn each_request_needs_the_right_that_kafka_asks_for() {
         _ => ErrorCode::ClusterAuthorizationFailed.code(),
     };
     for (asks, needs) in table {
-        // One user for each right that is denied, and one who has just these.
+        // One user per denied permission, and one with exactly the required permissions.
         for denied in needs.iter().map(Some).chain([None]) {
             let user = format!("{asks:?} {denied:?}");
             let allowed = match denied {

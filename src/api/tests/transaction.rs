@@ -58,7 +58,7 @@ fn append(partition: &Arc<Partition>, records: &[u8]) {
         .unwrap();
 }
 
-/// 0 plain, 1 and 2 in an aborted transaction (3), 4 in one that is open, 5 plain.
+/// Offsets: 0 plain; 1 and 2 in a transaction that the marker at 3 aborts; 4 in an open transaction; 5 plain.
 async fn with_transactions(node: &Arc<Node>) -> Arc<Partition> {
     let partition = topic(node, "t", false).await;
     append(&partition, &batch(10, 1, 1));
@@ -70,7 +70,7 @@ async fn with_transactions(node: &Arc<Node>) -> Arc<Partition> {
     partition
 }
 
-/// What a fetch of one partition is answered, and the bytes of its records.
+/// The response to a fetch of one partition, including its records.
 async fn fetched(node: &Arc<Node>, version: i16, isolation: i8, offset: i64) -> PartitionData {
     fetched_of(node, version, isolation, (0, offset)).await
 }
@@ -114,7 +114,7 @@ async fn fetched_of(
             }
         }
     }
-    // Length, correlation id and, where the header is flexible, no tagged fields.
+    // Skip the length, the correlation id and, in a flexible header, the empty tagged fields.
     let header = if version >= 12 { 9 } else { 8 };
     let mut body = Bytes::from(bytes).slice(header..);
     let mut response = FetchResponse::decode(&mut body, version).unwrap();
@@ -146,7 +146,7 @@ async fn a_fetch_tells_of_aborted_transactions_who_asks_for_what_is_committed() 
     }
 }
 
-/// As Kafka: null where the partition refuses, empty where it was not asked.
+/// As in Kafka, the list is null if the partition rejects the read, and empty if it was never read.
 #[tokio::test]
 async fn a_partition_that_is_not_read_tells_of_no_transactions_in_two_ways() {
     let node = node(BrokerConfig::default()).await;
@@ -171,7 +171,7 @@ async fn a_partition_that_is_not_read_tells_of_no_transactions_in_two_ways() {
 async fn a_late_transaction_is_seen_where_it_is_led() {
     let node = node(BrokerConfig::default()).await;
     let partition = with_transactions(&node).await;
-    // The open one wrote at 50.
+    // The open transaction wrote at timestamp 50.
     let late = |now| partition.has_late_transaction(TimestampMs(now), 1000);
     assert!(!late(50 + 1000 + 300_000));
     assert!(late(50 + 1000 + 300_001));
@@ -216,7 +216,7 @@ async fn offsets_are_listed_as_far_as_the_asker_may_read() {
     let node = node(BrokerConfig::default()).await;
     let partition = with_transactions(&node).await;
     let table = [
-        // Asker, timestamp, what is found: its timestamp and offset.
+        // Columns: the requester, the timestamp, and the expected timestamp and offset.
         (ALL, -1, (-1, 6)),
         (COMMITTED, -1, (-1, 4)),
         (REPLICA, -1, (-1, 6)),
@@ -334,7 +334,7 @@ async fn records_are_deleted_up_to_the_high_watermark_whatever_is_open() {
         };
         assert_eq!(found, wanted, "{before}");
     }
-    // What is left of the open transaction begins where the log begins.
+    // The rest of the open transaction starts at the log start offset.
     assert_eq!(offset(&node, 11, (-1, 1), -1).await, Ok((-1, 6)));
     let (_, producers) = described(&node, "t", 0).await;
     assert_eq!(producers[1].current_txn_start_offset, 4);

@@ -178,7 +178,7 @@ async fn a_partition_joins_by_being_written_to_and_each_transaction_has_its_epoc
         };
         over(&node, wanted).await;
         assert_eq!(stable(&node), (before + 3, before + 3));
-        // KAFKA-14402: what was late must not begin a transaction that nobody ends.
+        // KAFKA-14402: a late batch must not start a transaction that never ends.
         let late = produce(&node, 12, me, 2).await;
         assert_eq!(late, ErrorCode::InvalidProducerEpoch);
         me = next;
@@ -213,17 +213,17 @@ async fn an_older_client_adds_its_partitions_and_they_are_verified() {
     assert_eq!(produce(&node, 9, me, 1).await, ErrorCode::InvalidTxnState);
 }
 
-/// Its records were refused, or it never had any: nothing is held back, and the next one goes on.
+/// Whether its records were rejected or it had none, it blocks no consumer, and the next transaction proceeds.
 #[tokio::test]
 async fn a_transaction_without_a_record_ends_like_any_other() {
     let node = ready().await;
     let me = init(&node).await;
-    // Out of sequence: the partition has joined, and has nothing.
+    // Out of sequence, so the partition is added to the transaction but gets no records.
     let refused = produce(&node, 12, me, 5).await;
     assert_eq!(refused, ErrorCode::OutOfOrderSequenceNumber);
     let me = end(&node, 5, me, true).await.unwrap();
     over(&node, "CompleteCommit").await;
-    // The marker alone.
+    // The log contains only the marker.
     assert_eq!(stable(&node), (1, 1));
     let me = end(&node, 5, me, false).await.unwrap();
     over(&node, "CompleteAbort").await;
@@ -231,7 +231,7 @@ async fn a_transaction_without_a_record_ends_like_any_other() {
     assert_eq!(stable(&node), (1, 2));
 }
 
-/// Whoever reads what is committed waits for the crashed one no longer than its transaction may take.
+/// `read_committed` consumers wait for the crashed producer no longer than its transaction timeout.
 #[tokio::test]
 async fn an_application_that_crashed_and_came_back_under_another_id_holds_nobody_back() {
     let node = ready().await;

@@ -17,7 +17,7 @@ use dohle_runtime::long_work;
 use dohle_runtime::topic_lists::{ListKey, ListedTopic, TopicList};
 use dohle_security::{Operation, ResourceType};
 
-/// `rest` is the answer without topics.
+/// `rest` is the response without its topics.
 pub async fn answer(
     ctx: &RequestContext,
     rest: &MetadataResponse,
@@ -34,7 +34,7 @@ pub async fn answer(
     if ctx.node.authorizer.is_on() {
         let (asker, all) = (ctx.clone(), Arc::clone(&list));
         let seen = long_work::run(async move { seen_by(&asker, &all) }).await;
-        // `None`: all of it.
+        // `None` means that the client may see all topics.
         list = seen.map_or(list, Arc::new);
     }
     for code in list.topics.iter().flat_map(|topic| &topic.errors) {
@@ -87,7 +87,7 @@ fn make(ctx: &RequestContext, image: &MetadataImage) -> TopicList {
     }
 }
 
-/// What a client may see, unless that is all.
+/// The topics that the client may see, or `None` if it may see all.
 fn seen_by(ctx: &RequestContext, all: &TopicList) -> Option<TopicList> {
     let may = |topic: &ListedTopic| ctx.may(Operation::Describe, ResourceType::Topic, &topic.name);
     let seen: Vec<bool> = all.topics.iter().map(may).collect();
@@ -114,7 +114,7 @@ fn seen_by(ctx: &RequestContext, all: &TopicList) -> Option<TopicList> {
     })
 }
 
-/// Puts the topics into the frame of an answer without any. `None`: it is no such frame.
+/// Inserts the topics into a response frame that has none. Returns `None` if the frame is not of that form.
 fn put_in(version: i16, frame: Bytes, list: &TopicList) -> Option<Response> {
     let schema = schema::api(KEY)?;
     let header = match schema.response_header_version(version) {
@@ -128,7 +128,7 @@ fn put_in(version: i16, frame: Bytes, list: &TopicList) -> Option<Response> {
     let mut head = frame.get(..place)?.to_vec();
     head.length(Some(list.topics.len()), flexible).ok()?;
     let tail = frame.slice(place + none.len()..);
-    // The length in front does not count itself.
+    // The length prefix excludes itself.
     let length = head.len() - 4 + list.bytes.len() + tail.len();
     let length = i32::try_from(length).ok()?.to_be_bytes();
     head.get_mut(..4)?.copy_from_slice(&length);
@@ -165,7 +165,7 @@ mod tests {
         for round in 0..3 {
             for version in 0..=13 {
                 let ctx = context(&node, version);
-                // Version 0 could not say null.
+                // Version 0 has no null list.
                 let all = MetadataRequest::default().with_topics((version == 0).then(Vec::new));
                 let image = node.metadata();
                 let topics = image.topics().map(|topic| describe(&ctx, &image, topic));

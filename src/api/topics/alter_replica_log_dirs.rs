@@ -26,7 +26,7 @@ pub(crate) async fn handle(
     request: AlterReplicaLogDirsRequest,
 ) -> AlterReplicaLogDirsResponse {
     let allowed = ctx.authorize(Operation::Alter, ResourceType::Cluster, CLUSTER);
-    // Asked for twice, the last word counts.
+    // If a partition is listed twice, the last entry wins.
     let mut wanted: BTreeMap<TopicPartition, PathBuf> = BTreeMap::new();
     for dir in &request.dirs {
         for topic in &dir.topics {

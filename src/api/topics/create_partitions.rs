@@ -17,7 +17,7 @@ use dohle_controller::command::{
 };
 use dohle_security::{Operation, ResourceType};
 
-/// Who made too many is refused since then (KIP-599); older clients wait instead.
+/// From this version, a client over its quota is rejected (KIP-599). Older clients are throttled instead.
 const REFUSED_SINCE: i16 = 3;
 
 pub(crate) async fn handle(

@@ -26,7 +26,7 @@ use dohle_controller::command::{
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
-/// Older clients wait instead.
+/// From this version, a client over its quota is rejected. Older clients are throttled instead.
 const REFUSED_SINCE: i16 = 6;
 
 pub(crate) async fn handle(
@@ -56,7 +56,7 @@ pub(crate) async fn handle(
             Some(refusal) => Err(refusal),
             None => created.next().unwrap_or_else(|| Err(unexpected())),
         };
-        // A name that came twice is answered once.
+        // A duplicate name gets only one result.
         if answered.insert(topic.name.as_str()) {
             if let Ok(created) = &outcome {
                 let (partitions, replicas) = (created.num_partitions, created.replication_factor);
@@ -77,7 +77,7 @@ pub(crate) async fn handle(
     response
 }
 
-/// Names that are there more than once.
+/// The names that occur more than once.
 pub(crate) fn duplicates<'a>(names: impl Iterator<Item = &'a str>) -> BTreeSet<&'a str> {
     let mut seen = BTreeSet::new();
     names.filter(|name| !seen.insert(*name)).collect()
@@ -181,7 +181,7 @@ fn success(
         .with_configs(Some(configs(config, topic)))
 }
 
-/// Every option of the topic, by name, as it applies from now on.
+/// All effective configs of the topic, sorted by name.
 fn configs(config: &BrokerConfig, topic: &RequestedTopic) -> Vec<CreatableTopicConfigs> {
     let overrides: ConfigOverrides = topic
         .configs
@@ -193,7 +193,7 @@ fn configs(config: &BrokerConfig, topic: &RequestedTopic) -> Vec<CreatableTopicC
     entries
         .into_iter()
         .map(|entry| {
-            // As it was sent; what it is read as is for DescribeConfigs.
+            // Return the value as it was sent. DescribeConfigs returns the parsed value.
             let sent = overrides.get(&entry.name).map(ToString::to_string);
             let value = sent.or(entry.value).filter(|_| !entry.is_sensitive);
             CreatableTopicConfigs::default()

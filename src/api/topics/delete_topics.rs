@@ -29,8 +29,7 @@ enum Named {
     Neither,
 }
 
-/// What is said of one topic: its name and id as far as they may be told, and the outcome. A topic
-/// that is still to be deleted has no error yet.
+/// The result for one topic, with its name and id as far as the client may see them. A topic that is still to be deleted has no error yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Verdict {
     name: Option<String>,
@@ -38,7 +37,7 @@ struct Verdict {
     outcome: Result<(), ApiError>,
 }
 
-/// Older clients wait instead.
+/// From this version, a client over its quota is rejected. Older clients are throttled instead.
 const REFUSED_SINCE: i16 = 5;
 
 pub(crate) async fn handle(
@@ -64,7 +63,7 @@ pub(crate) async fn handle(
                 let verdicts = judge(&image, asked, allows);
                 delete(&ctx, verdicts, request.timeout_ms).await
             }
-            // Whether they exist is not known here.
+            // This node cannot tell whether the topics exist.
             None => (asked.into_iter().map(timed_out).collect(), 0),
         }
     } else {
@@ -138,7 +137,7 @@ impl Named {
     }
 }
 
-/// What can be said without the controller.
+/// The checks that do not need the controller.
 fn judge(
     image: &MetadataImage,
     asked: Vec<Named>,
@@ -148,7 +147,7 @@ fn judge(
     for named in &asked {
         *counts.entry(named.clone()).or_default() += 1;
     }
-    // An id that is asked for by itself, or by the name of its topic.
+    // Count each topic id, whether it was given directly or by name.
     let mut ids: BTreeMap<TopicId, usize> = BTreeMap::new();
     let distinct = counts.keys().filter_map(|named| match named {
         Named::Id(id) => Some(*id),
@@ -175,7 +174,7 @@ fn judge(
             Named::Name(name) => judge_name(image, name, &ids, &allows),
             Named::Id(id) => judge_id(image, id, &ids, &allows),
         });
-        // A topic that is asked for in two ways is refused once.
+        // A topic that is given by both name and id gets only one error.
         let last = verdicts.last().filter(|last| last.outcome.is_err());
         let id = last.map_or(TopicId::ZERO, |last| last.id);
         if ids.get(&id).is_some_and(|count| *count > 1) && !refused.insert(id) {
@@ -286,8 +285,7 @@ fn unknown_id() -> ApiError {
     )
 }
 
-/// Deletes what has no error; the controller has the last word.
-/// With how long the client has to wait, in milliseconds.
+/// Deletes the topics that have no error yet, which the controller may still reject. Also returns the throttle time in milliseconds.
 async fn delete(
     ctx: &RequestContext,
     mut verdicts: Vec<Verdict>,

@@ -64,7 +64,7 @@ pub(crate) async fn handle(
             .push(DescribeLogDirsPartition {
                 partition_index: partition.index.0,
                 partition_size: i64::try_from(offsets.size_bytes).unwrap_or(i64::MAX),
-                // How far the log is behind its high watermark: a leader never is.
+                // How far the log end is behind the high watermark. Always 0 on a leader.
                 offset_lag: (offsets.high_watermark.0 - offsets.log_end.0).max(0),
                 ..Default::default()
             });
@@ -86,7 +86,7 @@ pub(crate) async fn handle(
     }
 }
 
-/// `None`: everything.
+/// `None` means all partitions.
 fn asked(request: &DescribeLogDirsRequest) -> Option<BTreeMap<String, BTreeSet<i32>>> {
     let topics = request.topics.as_ref()?;
     let mut asked: BTreeMap<String, BTreeSet<i32>> = BTreeMap::new();
@@ -105,7 +105,7 @@ fn describe(
     let path = dir.path();
     let log_dir = StrBytes::from_string(path.display().to_string());
     let Ok(space) = ctx.node.partitions.logs().space(path) else {
-        // It is offline, if not before then now.
+        // The directory is offline, at the latest after this error.
         return DescribeLogDirsResult {
             error_code: ErrorCode::KafkaStorageError.code(),
             log_dir,

@@ -43,7 +43,7 @@ pub(crate) async fn handle(
         .as_ref()
         .map(|(topic, _)| topic.clone())
         .unwrap_or_default();
-    // Of all topics no more are looked at than the page takes.
+    // When listing all topics, visit only as many as fit on the page.
     let every = image
         .topics_from(&from)
         .take_while(|_| all)
@@ -92,8 +92,7 @@ pub(crate) async fn handle(
 
 type PageStart = (BTreeSet<String>, Option<(String, usize)>);
 
-/// The named topics from the cursor on, and the partition to begin with; `None` for a request that
-/// contradicts itself.
+/// The named topics from the cursor onward, and the first partition. Returns `None` for an inconsistent request.
 fn page_start(request: &DescribeTopicPartitionsRequest) -> Option<PageStart> {
     let cursor_topic = request
         .cursor

@@ -56,7 +56,7 @@ async fn elect(
     }
 }
 
-/// Topic by topic, as they were asked for. Of all topics even those are named of which no partition needed anything.
+/// Results are in request order. A request for all topics also lists those in which no partition needed an election.
 fn answer(
     ctx: &RequestContext,
     request: &ElectLeadersRequest,
@@ -108,7 +108,7 @@ fn partition_result(elected: ElectedPartition) -> PartitionResult {
     }
 }
 
-/// The same to every partition that was named. The first version has nothing else to say it with.
+/// Returns the error for every named partition, because version 0 has no top-level error code.
 fn refuse(version: i16, request: &ElectLeadersRequest, error: &ApiError) -> ElectLeadersResponse {
     let topics = request.topic_partitions.iter().flatten().map(|topic| {
         let partitions = topic.partitions.iter().map(|partition| {

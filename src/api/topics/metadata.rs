@@ -30,17 +30,17 @@ use dohle_runtime::long_work;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
-/// What the wire says when authorized operations were not asked for.
+/// The wire value when authorized operations were not requested.
 const OPERATIONS_NOT_ASKED: i32 = i32::MIN;
 
 pub(crate) const KEY: i16 = 3;
-/// So many partitions are described beside the connections.
+/// From this many partitions, the response is built off the threads that serve connections.
 const MANY_PARTITIONS: usize = 500;
 
 /// Why topics could not be created.
 type Refusals = BTreeMap<String, ErrorCode>;
 
-/// What a request wants to see.
+/// The topics that a request asks for.
 enum Wanted {
     All,
     Names(BTreeSet<String>),
@@ -80,7 +80,7 @@ pub(crate) async fn handle(
     long_work::run(async move { answer() }).await
 }
 
-/// Metadata that has what is wanted, if anybody knows of it, and what could not be created.
+/// Returns metadata that includes the requested topics if any node knows them, and the errors of automatic topic creation.
 async fn prepare(
     ctx: &RequestContext,
     request: &MetadataRequest,
@@ -192,7 +192,7 @@ fn wanted(ctx: &RequestContext, request: &MetadataRequest) -> Result<Wanted, Err
     let Some(topics) = &request.topics else {
         return Ok(Wanted::All);
     };
-    // Version 0 could not say null: empty was everything.
+    // Version 0 has no null list, so an empty one means all topics.
     if topics.is_empty() && ctx.version == 0 {
         return Ok(Wanted::All);
     }
@@ -216,7 +216,7 @@ fn wanted(ctx: &RequestContext, request: &MetadataRequest) -> Result<Wanted, Err
         .ok_or(ErrorCode::InvalidRequest)
 }
 
-/// The whole request is wrong: each of its topics is told so.
+/// Rejects the whole request, with the error on each of its topics.
 fn refuse(ctx: &RequestContext, request: &MetadataRequest, code: ErrorCode) -> MetadataResponse {
     let mut response = with_brokers(ctx);
     if ctx.version >= 13 {
@@ -243,7 +243,7 @@ fn refuse(ctx: &RequestContext, request: &MetadataRequest, code: ErrorCode) -> M
     response
 }
 
-/// An answer without topics.
+/// A response without topics.
 pub(crate) fn with_brokers(ctx: &RequestContext) -> MetadataResponse {
     let image = ctx.node.metadata();
     let known = shown(&image, &ctx.listener, true);
@@ -264,7 +264,7 @@ pub(crate) fn with_brokers(ctx: &RequestContext) -> MetadataResponse {
         .with_cluster_authorized_operations(OPERATIONS_NOT_ASKED)
 }
 
-/// Creates what is missing and may be created; why, where it could not be.
+/// Creates the missing topics that may be created. Returns the errors for those that were not.
 async fn create_missing(ctx: &RequestContext, names: &BTreeSet<String>, allowed: bool) -> Refusals {
     let mut refused = Refusals::new();
     if !allowed || !ctx.node.config().auto_create_topics_enable {
@@ -309,9 +309,9 @@ async fn create_missing(ctx: &RequestContext, names: &BTreeSet<String>, allowed:
                         crate::audit::topic_creation(ctx, "Metadata", &name);
                         made.push(name);
                     }
-                    // Somebody else was faster.
+                    // Another request created it first.
                     Err(error) if error.error == ErrorCode::TopicAlreadyExists => {}
-                    // Its client asks again until it may have one more.
+                    // The client retries on this error until its quota allows another topic.
                     Err(error) if error.error == ErrorCode::ThrottlingQuotaExceeded => {
                         refused.insert(name, ErrorCode::UnknownTopicOrPartition);
                     }
@@ -361,7 +361,7 @@ fn by_id(ctx: &RequestContext, image: &MetadataImage, id: TopicId) -> MetadataRe
         Some(topic) if ctx.authorize(Operation::Describe, ResourceType::Topic, &topic.name) => {
             describe(ctx, image, topic)
         }
-        // An id gives nothing away.
+        // Returning the id reveals nothing.
         Some(_) => empty_topic(ErrorCode::TopicAuthorizationFailed, None, id),
     }
 }
@@ -418,7 +418,7 @@ fn describe_partition(
     partition
 }
 
-/// Version 0 had no way to say that a replica is away but to leave it out, with an error.
+/// Version 0 can indicate an offline replica only by omitting it and returning an error.
 fn only_reachable(
     ctx: &RequestContext,
     image: &MetadataImage,

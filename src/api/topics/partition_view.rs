@@ -37,7 +37,7 @@ pub(crate) fn offline_replicas(
         .collect()
 }
 
-/// The leader, or why no client can find it.
+/// The leader, or the reason why clients cannot reach it.
 pub(crate) fn leader(
     ctx: &RequestContext,
     image: &MetadataImage,

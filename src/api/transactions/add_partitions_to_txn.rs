@@ -26,7 +26,7 @@ use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 use dohle_txn::command::{AddPartitions, Answer, Request};
 
-/// From this version on requests come from brokers.
+/// From this version, requests come from brokers.
 const BETWEEN_BROKERS: i16 = 4;
 
 pub(crate) async fn handle(
@@ -99,7 +99,7 @@ fn all(partitions: &BTreeSet<TopicPartition>, error: ErrorCode) -> Errors {
         .collect()
 }
 
-/// Whether all of them may be added; what else is wrong with each.
+/// Checks that all partitions may be added. Otherwise returns an error for each.
 fn check(
     ctx: &RequestContext,
     transaction: &AddPartitionsToTxnTransaction,
@@ -125,7 +125,7 @@ fn check(
         } else {
             match image.partition(topic, partition.partition) {
                 None => ErrorCode::UnknownTopicOrPartition,
-                // Nobody could end the transaction before the topic is promoted: clients ask again.
+                // The transaction could not be ended until the topic is promoted. Clients retry on this error.
                 Some(state) if state.is_mirrored() => ErrorCode::ConcurrentTransactions,
                 // The client aborts and asks for a new epoch, which comes with a new id.
                 Some(_) if is_client && must_abort(&image, topic, producer) => {

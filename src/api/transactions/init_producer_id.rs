@@ -61,7 +61,7 @@ async fn init(
     }
 }
 
-/// Who may write to any topic may do so idempotently (KIP-679).
+/// A client that may write to any topic may also write idempotently (KIP-679).
 fn may_write_idempotently(ctx: &RequestContext) -> bool {
     ctx.may_with_any(Operation::Write, ResourceType::Topic)
         || ctx.authorize(Operation::IdempotentWrite, ResourceType::Cluster, CLUSTER)

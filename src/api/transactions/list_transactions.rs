@@ -50,7 +50,7 @@ struct Filter {
     producer_ids: BTreeSet<i64>,
     /// `None`: any.
     states: Option<BTreeSet<&'static str>>,
-    /// The transaction began before this.
+    /// Matches transactions that began before this time.
     started_before: Option<i64>,
     id: Option<Regex>,
 }
@@ -93,7 +93,7 @@ impl Filter {
     }
 }
 
-/// Names of no state at all; two that Kafka knows are never seen.
+/// The names that are not transaction states. Two of Kafka's states are valid but never occur here.
 fn unknown_states(asked: &[StrBytes]) -> Vec<StrBytes> {
     let is_known = |name: &str| {
         matches!(name, "Dead" | "PrepareEpochFence")
@@ -153,7 +153,7 @@ mod tests {
             found(&any.clone().with_state_filters(vec![text("x")])),
             [0i64; 0]
         );
-        // Longer than, not as long as.
+        // The duration filter is exclusive.
         assert_eq!(found(&any.clone().with_duration_filter(100)), [1]);
         let ids = |pattern| {
             any.clone()

@@ -28,9 +28,9 @@ use dohle_protocol::record_batch::NO_SEQUENCE;
 use dohle_runtime::coordinators::txn_partitions::{TransactionWriter, Unverified};
 use dohle_security::{Operation, ResourceType};
 
-/// From this version on the group's partition joins the transaction by being written to.
+/// From this version, the commit adds the group's partition to the transaction implicitly.
 const JOINS_SINCE: i16 = 5;
-/// From this version on clients know TRANSACTION_ABORTABLE.
+/// From this version, clients understand TRANSACTION_ABORTABLE.
 const KNOWS_ABORTABLE_SINCE: i16 = 4;
 const TOPIC_IDS_SINCE: i16 = 6;
 
@@ -93,7 +93,7 @@ fn may_commit(ctx: &RequestContext, request: &TxnOffsetCommitRequest) -> Result<
     }
 }
 
-/// The same topic in the words of an OffsetCommit.
+/// Converts the topic to its OffsetCommit form.
 fn as_commit(topic: &TxnOffsetCommitRequestTopic) -> OffsetCommitRequestTopic {
     let partitions = topic.partitions.iter();
     let partitions = partitions.map(|partition| OffsetCommitRequestPartition {
@@ -111,7 +111,7 @@ fn as_commit(topic: &TxnOffsetCommitRequestTopic) -> OffsetCommitRequestTopic {
     }
 }
 
-/// Sees to it that the partition that the group's offsets are in is part of the transaction.
+/// Ensures that the group's partition of `__consumer_offsets` is part of the transaction.
 async fn join(ctx: &RequestContext, request: &TxnOffsetCommitRequest) -> Result<(), ErrorCode> {
     let index = ctx.node.groups.partition_of(&request.group_id);
     let partition = ctx.node.partitions.by_name(CONSUMER_OFFSETS, index);
@@ -149,7 +149,7 @@ fn respond(answers: Answers, version: i16) -> TxnOffsetCommitResponse {
     let topics = answers.into_topics().map(|(name, topic_id, partitions)| {
         let partitions = partitions.into_iter().map(|(index, error)| {
             let error = match error {
-                // Producers of before 2.3 may fail at the other.
+                // Producers older than 2.3 may fail on COORDINATOR_LOAD_IN_PROGRESS.
                 ErrorCode::CoordinatorLoadInProgress if version < 2 => {
                     ErrorCode::CoordinatorNotAvailable
                 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dohle_base::error::ErrorCode;
 
-/// A transactional id as a coordinator keeps it: a copy, which does not pin the request.
+/// Copies the transactional id for the coordinator, so that it does not keep the request's buffer alive.
 pub(crate) fn transactional_id(text: &str) -> Result<Arc<str>, ErrorCode> {
     match text {
         "" => Err(ErrorCode::InvalidRequest),
@@ -12,7 +12,7 @@ pub(crate) fn transactional_id(text: &str) -> Result<Arc<str>, ErrorCode> {
     }
 }
 
-/// PRODUCER_FENCED came with version `known_since` of an API; before that it was INVALID_PRODUCER_EPOCH.
+/// PRODUCER_FENCED was added in version `known_since` of an API. Earlier versions get INVALID_PRODUCER_EPOCH.
 pub(crate) fn fenced_before(known_since: i16, version: i16, error: ErrorCode) -> ErrorCode {
     match error {
         ErrorCode::ProducerFenced if version < known_since => ErrorCode::InvalidProducerEpoch,
