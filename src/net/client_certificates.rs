@@ -13,7 +13,7 @@ use dohle_security::certification_path::{CertificateRejection, Trusted};
 #[derive(Debug)]
 pub(crate) struct ClientCertificates {
     trusted: Trusted,
-    /// By which clients choose what they show.
+    /// The CA names from which clients choose their certificate.
     names: Vec<DistinguishedName>,
     is_mandatory: bool,
 }
@@ -37,7 +37,7 @@ impl ClientCertificates {
         })
     }
 
-    /// Why a client that shows these is not let in; its own certificate is the first.
+    /// Validates a client's certificate `own`, with the rest of its chain in `above`.
     pub(crate) fn check(
         &self,
         own: &CertificateDer<'_>,

@@ -36,18 +36,17 @@ use dohle_security::Principal;
 use dohle_security::quota::QuotaKey;
 
 const API_VERSIONS: i16 = 18;
-/// The room a quiet connection keeps for what comes next.
+/// The read buffer size of an idle connection.
 const IDLE_BUFFER_BYTES: usize = 4 * 1024;
-/// What that grows to while what comes fills it, for a client that sends many small requests at once. It falls again
-/// with the first reads that do not.
+/// The buffer grows to this size while reads fill it, for clients that send many small requests at once. It shrinks as soon as reads stop filling it.
 const BUSY_BUFFER_BYTES: usize = 16 * 1024;
-/// How much is read ahead while a request holds up the next.
+/// The read-ahead limit while a request blocks the next one.
 const READ_AHEAD_BYTES: usize = 64 * 1024;
-/// How long a reply may stand still once the broker stops.
+/// How long a response may stall during shutdown.
 const UNREAD_AT_SHUTDOWN: Duration = Duration::from_millis(500);
 /// How long a producer has to read its last response before the broker closes the socket.
 const PRODUCER_LINGER: Duration = Duration::from_secs(1);
-/// A long frame's room grows by so much as its bytes come: a claimed length reserves nothing.
+/// The buffer of a large frame grows in steps of this size as its bytes arrive. A declared length reserves no memory.
 const GROWTH_BYTES: usize = 1024 * 1024;
 
 /// Why a connection ended.
@@ -69,7 +68,7 @@ pub enum Closed {
     Socket(#[from] io::Error),
     #[error("cannot read log data for a response: {0}")]
     Disk(io::Error),
-    /// `sent` says what the bytes look like, where they look like anything.
+    /// `sent` names the protocol that the bytes resemble, if any.
     #[error("a request size of {len} bytes is {problem}{}", .sent.map(|s| format!(" (the data looks like {s})")).unwrap_or_default())]
     Frame {
         len: i32,
@@ -105,7 +104,7 @@ impl Closed {
         }
     }
 
-    /// What the log says of who could not log in.
+    /// The details of a failed login, for the log.
     pub(crate) fn kept_out(&self) -> Option<&FailedLogin> {
         match self {
             Closed::Login(kept_out) => Some(kept_out),
@@ -113,7 +112,7 @@ impl Closed {
         }
     }
 
-    /// Whether the broker could not answer as it should: a disk that fails, or a bug.
+    /// Whether the broker was at fault, because of a disk failure or a bug.
     pub(crate) fn is_own_fault(&self) -> bool {
         matches!(
             self,
@@ -121,7 +120,7 @@ impl Closed {
         )
     }
 
-    /// Whether the client sent what it should not have.
+    /// Whether the client sent invalid input.
     pub(crate) fn is_bad_input(&self) -> bool {
         matches!(
             self,
@@ -134,7 +133,7 @@ impl Closed {
     }
 }
 
-/// Limits that hold for the connection's life.
+/// Limits that are fixed for the connection's lifetime.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
     pub(crate) request_bytes: i32,
@@ -165,13 +164,13 @@ pub(crate) struct Connection {
     limits: Limits,
     inbox: BytesMut,
     outbox: Outbox,
-    /// How much is read at once, if no more is known to come.
+    /// The read size, unless more data is known to be coming.
     room: usize,
     pipeline: Pipeline,
     unsettled: Unsettled,
     refused_batches: RefusedBatches,
     shares: ShareConnection,
-    /// What came last is no request: nothing behind it is looked at.
+    /// The last frame was invalid, so nothing after it is processed.
     refused: Option<Closed>,
     last_client_id: Option<Arc<str>>,
     activity: Arc<Activity>,
@@ -179,7 +178,7 @@ pub(crate) struct Connection {
     login: Login,
     /// A login by certificate is audited only once it is clear that the client is no node: a node first presents its certificate too.
     has_unaudited_certificate: bool,
-    /// The client went beyond a quota: until then nothing more of it is started.
+    /// The client exceeded a quota. None of its requests start before this time.
     rests_until: Option<Instant>,
     last_produce_response: Option<Instant>,
 }
@@ -228,8 +227,7 @@ impl Connection {
         }
     }
 
-    /// Serves until something ends it. `shutdown` turns true once: what is in flight is answered,
-    /// nothing new is started.
+    /// Serves the connection until it closes. Once `shutdown` becomes true, in-flight requests get their responses and no new ones start.
     pub(crate) async fn serve(mut self, mut shutdown: watch::Receiver<bool>) -> Closed {
         let (Ok(closed) | Err(closed)) = self.run(&mut shutdown).await;
         self.audit_certificate();
@@ -289,7 +287,7 @@ impl Connection {
                 self.start_what_is_here().await;
             }
             if let Err(closed) = self.take_finished() {
-                // What was asked before is answered.
+                // Send the responses to earlier requests first.
                 while !self.outbox.is_empty() {
                     self.send(shutdown).await?;
                 }
@@ -301,7 +299,7 @@ impl Connection {
             }
             let goes_on = !stopping && ending.is_none() && self.refused.is_none();
             if goes_on && self.may_start() && self.holds_whole_frame() {
-                // Requests without a reply have made room for it, and nothing more may come.
+                // Requests without a response have made room for the next one, and no more data may arrive to wake this task.
                 tokio::task::consume_budget().await;
                 continue;
             }
@@ -340,7 +338,7 @@ impl Connection {
                     if self.pipeline.is_empty() && deadline <= Instant::now() {
                         return Err(Closed::Idle);
                     }
-                    // A request that waits is not idleness: look again soon after.
+                    // A connection with a waiting request is not idle, so check again soon.
                     let soonest = Instant::now() + Duration::from_secs(1);
                     idle.as_mut().reset(deadline.max(soonest).into());
                 }
@@ -356,10 +354,10 @@ impl Connection {
         }
     }
 
-    /// A client that does not read holds up no shutdown.
+    /// A client that does not read cannot delay shutdown.
     async fn send(&mut self, shutdown: &mut watch::Receiver<bool>) -> Result<(), Closed> {
         let unread = async {
-            // The sender gone means the same.
+            // A dropped sender also means shutdown.
             let _ = shutdown.wait_for(|stopping| *stopping).await;
             tokio::time::sleep(UNREAD_AT_SHUTDOWN).await;
         };
@@ -370,7 +368,7 @@ impl Connection {
         }
     }
 
-    /// What can be sent without waiting for the disk once more.
+    /// Sends as much as possible with at most one wait for the disk.
     async fn send_some(&mut self) -> Result<(), Closed> {
         let prepared = self.outbox.prepare(&self.node.cold_reads).await;
         prepared.map_err(Closed::Disk)?;
@@ -380,8 +378,7 @@ impl Connection {
         Ok(())
     }
 
-    /// The client has closed its side. What it sent whole is still carried out (`acks=0` wants no
-    /// more than that); nobody is there to be answered.
+    /// The client has closed its side. Its complete requests are still executed, which is all that `acks=0` needs, but get no responses.
     async fn finish_after_client_closed(&mut self) -> Result<Closed, Closed> {
         self.rests_until = None;
         loop {
@@ -399,7 +396,7 @@ impl Connection {
         }
     }
 
-    /// Whether what comes next may start, as far as it is here.
+    /// Whether the next request may start, judging by the bytes received so far.
     fn may_start(&self) -> bool {
         if self.rests_until.is_some() {
             return false;
@@ -420,7 +417,7 @@ impl Connection {
         }
     }
 
-    /// Whether it was here.
+    /// Returns whether a complete frame was available.
     async fn start_next(&mut self) -> Result<bool, Closed> {
         let Some(frame) = self.next_frame()? else {
             return Ok(false);
@@ -489,8 +486,7 @@ impl Connection {
         }
     }
 
-    /// Moves finished replies to the outbox, up to the first request that is not finished. An error is that of the
-    /// request behind them.
+    /// Moves finished responses to the outbox, up to the first unfinished request. An error belongs to the request after them.
     fn take_finished(&mut self) -> Result<(), Closed> {
         while let Some(outcome) = self.pipeline.pop() {
             let done = outcome?;
@@ -526,13 +522,13 @@ impl Connection {
         Ok(())
     }
 
-    /// How long the client has to rest for the time that its requests take of the threads, in milliseconds.
+    /// Charges thread time to the client's request quota. Returns the throttle time in milliseconds.
     fn used_time(&self, busy: Duration) -> u64 {
         let used = Used {
             by: &self.principal,
             client_id: self.last_client_id.as_deref().unwrap_or(""),
             key: QuotaKey::RequestPercentage,
-            // Of one thread's second.
+            // A percentage of one thread-second.
             amount: busy.as_secs_f64() * 100.0,
         };
         let image = self.node.metadata();
@@ -549,7 +545,7 @@ impl Connection {
         self.inbox.first_chunk().map(|len| i32::from_be_bytes(*len))
     }
 
-    /// The next whole frame, without its length, if it is here.
+    /// The next complete frame, if any, without its length prefix.
     fn next_frame(&mut self) -> Result<Option<Bytes>, Closed> {
         let Some(len) = self.frame_len() else {
             return Ok(None);
@@ -574,7 +570,7 @@ impl Connection {
         Ok(Some(self.inbox.split_to(len).freeze()))
     }
 
-    /// Makes room for what is coming; false while enough is read ahead of a request that waits.
+    /// Reserves buffer space for the next read. Returns false while the read-ahead behind a waiting request is full.
     fn prepare_to_read(&mut self) -> bool {
         if !self.may_start() && self.inbox.len() >= READ_AHEAD_BYTES {
             return false;
@@ -594,7 +590,7 @@ impl Connection {
         true
     }
 
-    /// After something was read.
+    /// Adjusts the read size after a read.
     fn adapt_room(&mut self) {
         let small_ones = self.inbox.len() == self.inbox.capacity() && self.holds_whole_frame();
         self.room = if small_ones {

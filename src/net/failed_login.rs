@@ -11,7 +11,7 @@ pub struct FailedLogin {
     pub(crate) detail: Option<String>,
     pub(crate) user: Option<String>,
     pub(crate) mechanism: Option<String>,
-    /// The name in the client's certificate, as `ssl.principal.mapping.rules` are given it.
+    /// The subject of the client's certificate, in the form that `ssl.principal.mapping.rules` receives.
     pub(crate) certificate: Option<String>,
 }
 
@@ -24,7 +24,7 @@ impl FailedLogin {
     }
 }
 
-/// Names who it was, as far as that is known.
+/// Identifies the client as far as possible.
 impl fmt::Display for FailedLogin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.user, &self.certificate) {

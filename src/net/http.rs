@@ -51,21 +51,21 @@ use dohle_runtime::storage::repairs::status::repairable_replicas;
 use dohle_security::Operation;
 use dohle_security::http_login::Shown;
 
-/// Longer than an election takes, and shorter than `dohle drain` waits for an answer.
+/// Longer than an election takes, and shorter than the timeout of `dohle drain`.
 const CHANGED_WITHIN: Duration = Duration::from_secs(4);
 
-/// What the pages show.
+/// The state that the HTTP routes serve.
 #[derive(Clone)]
 pub struct HttpState {
     pub metrics: Arc<Metrics>,
     pub readiness: Arc<Readiness>,
     pub log_levels: Arc<LogLevels>,
-    /// From when this node is part of one.
+    /// Set once this node is part of an ensemble.
     pub ensemble: Arc<OnceLock<MetadataHandle>>,
-    /// What this node's file says of `auto.rebalance.enable`.
+    /// The value of `auto.rebalance.enable` in this node's config file.
     pub spreads: bool,
     pub access: Arc<Access>,
-    /// From when it serves clients.
+    /// Set once the node serves clients.
     pub node: Arc<OnceLock<Arc<Node>>>,
 }
 
@@ -137,7 +137,7 @@ pub async fn serve_routes(
         .with_state(state)
         .into_make_service_with_connect_info::<Peer>();
     let stopping = async move {
-        // The sender gone means the same.
+        // A dropped sender also means shutdown.
         let _ = shutdown.wait_for(|stopping| *stopping).await;
     };
     match tls {
@@ -155,11 +155,11 @@ pub async fn serve_routes(
     }
 }
 
-/// Where a request comes from.
+/// The origin of a request.
 #[derive(Debug, Clone, Copy)]
 pub struct Peer {
     pub from: SocketAddr,
-    /// These pages ask for a certificate, and it has shown none.
+    /// The HTTP listener requires a client certificate, and the client presented none.
     pub(crate) lacks_certificate: bool,
 }
 
@@ -226,7 +226,7 @@ async fn check_access(
             request.extensions_mut().insert(caller);
             let change = request.uri().clone();
             let response = next.run(request).await;
-            // Of what is no request there is no change.
+            // A malformed request changes nothing.
             if !response.status().is_client_error() {
                 dohle_base::info!(client = %from, user, %change, "HTTP admin request");
             }
@@ -509,12 +509,12 @@ mod tests {
     }
 
     impl Served {
-        /// The status, the whole head, and the body.
+        /// Returns the status, the headers and the body.
         async fn ask(&self, method: &str, path: &str) -> (u16, String, String) {
             self.ask_with(method, path, "").await
         }
 
-        /// With further lines in the request's head.
+        /// Like `ask`, with additional request headers.
         async fn ask_with(&self, method: &str, path: &str, more: &str) -> (u16, String, String) {
             let mut stream = TcpStream::connect(self.address).await.unwrap();
             let request =

@@ -45,30 +45,30 @@ use dohle_security::sasl::{Mechanism, check_bearer};
 use dohle_security::scram::ScramMechanism;
 use dohle_security::{Authorizer, Operation, Principal, ResourceType, is_same};
 
-/// Where a node writes what its owner's commands show; made anew at each start.
+/// The file with the token that the data owner's commands present. It is regenerated at each start.
 const OWNERS_TOKEN: &str = "http.token";
 
-/// Below the first log directory, where nobody else reads.
+/// The file is under the first log directory, where no other user can read it.
 pub fn path_of_owners_token(first_log_dir: &Path) -> PathBuf {
     first_log_dir.join(ZAB_DIR).join(OWNERS_TOKEN)
 }
 
-/// Who can log in here, and what they may do to the cluster.
+/// Authenticates and authorizes HTTP users.
 pub trait Users: Send + Sync {
-    /// Takes its time: passwords are expensive to look at.
+    /// Slow, because password verification is expensive.
     fn know(&self, user: &str, password: &str) -> bool;
-    /// Whether a password is ever enough.
+    /// Whether a password alone is ever sufficient.
     fn take_passwords(&self) -> bool {
         true
     }
-    /// Whether clients of the cluster's brokers are asked who they are, as far as other nodes know.
+    /// Whether the cluster's brokers authenticate their clients, as far as other nodes can tell.
     fn are_asked(&self) -> bool;
     fn allow(&self, principal: &Principal, from: IpAddr, operation: Operation) -> bool;
-    /// Whether somebody may do something to a topic.
+    /// Whether the requester may perform the operation on a topic.
     fn allow_topic(&self, _: Requester<'_>, _: Operation, _topic: &str) -> bool {
         false
     }
-    /// The same of whatever there is.
+    /// Like `allow_topic`, for any resource type.
     fn allow_on(
         &self,
         asker: Requester<'_>,
@@ -86,7 +86,7 @@ pub trait Users: Send + Sync {
     fn allow_describing_all(&self, _: Requester<'_>) -> bool {
         false
     }
-    /// Whether a listener of this node asks its clients who they are.
+    /// Whether a listener of this node authenticates its clients.
     fn are_asked_here(&self) -> bool {
         true
     }
@@ -97,12 +97,12 @@ pub trait Users: Send + Sync {
     }
 }
 
-/// Who looks at pages that show what clients are shown.
+/// The user of routes that show the same data as Kafka clients can see.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Visitor {
-    /// Nobody is asked who he is.
+    /// No authentication is required.
     Anybody,
-    /// Of the data, or who has `http.token`.
+    /// The owner of the data directory, or a holder of `http.token`.
     Owner,
     User(Principal),
 }
@@ -113,7 +113,7 @@ struct Known {
 }
 
 pub struct Access {
-    /// Of lines about who was refused.
+    /// Limits log messages about rejected requests.
     pub refusals: Repeated,
     /// The node's audit log. It starts here because HTTP is served before the `Node` exists.
     #[doc(hidden)]
@@ -125,32 +125,32 @@ pub struct Access {
     /// `None` if single sign-on is disabled.
     pub(crate) registration: Option<Arc<Registration>>,
     token: Option<Password>,
-    /// How long who showed something wrong waits to hear it.
+    /// The delay before responding to wrong credentials.
     failure_delay: Duration,
-    /// Whether users are asked who they are.
+    /// Whether users must authenticate.
     is_guarded: bool,
-    /// It goes by what the brokers ask then, and has no password to compare one with.
+    /// A node without client listeners follows what the brokers require, and has no passwords to check against.
     has_no_clients: bool,
     is_tls: bool,
-    /// Whether other machines reach a listener.
+    /// Whether other machines can reach a listener.
     is_reached: bool,
-    /// From when the node has its metadata.
+    /// Set once the node has its metadata.
     known: OnceLock<Known>,
-    /// A flood of passwords takes no more than one core.
+    /// Limits a flood of password checks to one core.
     at_once: Arc<Semaphore>,
 }
 
 /// Why a request may not change anything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refused {
-    /// It has none to show on these pages, and no token.
+    /// The client has neither the certificate that the HTTP listener requires nor a token.
     NeedsCertificate,
     ShowsNothing,
-    /// Users are not asked for, or cannot be from where this comes, and so no login will do.
+    /// User logins are disabled, or impossible from this client's address, so only a token is accepted.
     NeedsToken,
     WrongToken,
     WrongPassword,
-    /// Every listener that takes a password asks for a certificate, too.
+    /// Every listener that accepts a password also requires a certificate.
     PasswordAlone,
     InTheClear,
     MayNot,
@@ -178,7 +178,7 @@ impl Access {
         }
     }
 
-    /// From here on users can log in, and the owner of the data has a token of its own.
+    /// Enables user logins, and writes the data owner's token.
     pub fn begin(&self, first_log_dir: &Path, users: Arc<dyn Users>) -> io::Result<()> {
         let token: [u8; 32] = rand::random();
         let owners_token: String = token.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -186,7 +186,7 @@ impl Access {
             &path_of_owners_token(first_log_dir),
             owners_token.as_bytes(),
         )?;
-        // A node begins once.
+        // This is called only once per node.
         let _ = self.known.set(Known {
             owners_token,
             users,
@@ -247,7 +247,7 @@ impl Access {
         }
     }
 
-    /// The same of who wants to write what a client could. Where `http.token` is set, nothing is changed for a stranger.
+    /// Like `visitor`, for writes that a Kafka client could make. If `http.token` is set, anonymous users cannot change anything.
     pub async fn writer(&self, shown: Shown, from: IpAddr) -> Result<Visitor, Refused> {
         match self.visitor(shown.clone(), from).await? {
             Visitor::Anybody if self.token.is_some() => self.log_in(shown, from, false).await,
@@ -269,13 +269,13 @@ impl Access {
     /// Checks `Authorization::ClusterData`.
     pub(crate) async fn check_data(&self, shown: Shown, from: IpAddr) -> Result<Visitor, Refused> {
         match self.is_open() {
-            // There is no authorizer: every user may.
+            // Without an authorizer, every user is allowed.
             true => self.visitor(shown, from).await,
             false => self.authorize(shown, from, Operation::Alter).await,
         }
     }
 
-    /// Whether a user may do this by the cluster's ACLs.
+    /// Whether the cluster's ACLs allow the operation.
     pub fn allows(
         &self,
         asker: Requester<'_>,
@@ -308,7 +308,7 @@ impl Access {
         Some(identity.principal)
     }
 
-    /// `knows_users`: a login is as good as a token.
+    /// With `knows_users`, a user login is accepted in place of a token.
     async fn log_in(
         &self,
         shown: Shown,
@@ -341,7 +341,7 @@ impl Access {
             shown if self.is_token(&shown) => return Ok(Visitor::Owner),
             Shown::Basic { user, password } if takes_logins => (user, password),
             Shown::Basic { .. } if knows_users => return Err(Refused::InTheClear),
-            // Who is asked for a password sends it before it can hear that it should not have.
+            // Do not prompt for a password: the client would send it before learning that this is unsafe.
             _ if !takes_logins => return Err(Refused::NeedsToken),
             Shown::Bearer(token) => {
                 let user = self.oauth_user(&token).ok_or(Refused::WrongToken)?;
@@ -358,7 +358,7 @@ impl Access {
                 false if users.take_passwords() => Err(Refused::WrongPassword),
                 false => Err(Refused::PasswordAlone),
             };
-            // Not before, though whoever asked has gone.
+            // Hold the permit until the check ends, even if the client has disconnected.
             drop(place);
             knows
         });
@@ -387,12 +387,12 @@ impl Access {
         self.token.is_some() && !self.is_guarded
     }
 
-    /// Whether everybody may change something.
+    /// Whether anyone may make changes without authenticating.
     pub fn is_open(&self) -> bool {
         self.token.is_none() && !self.is_guarded
     }
 
-    /// Whether it is one that lets its bearer do everything here.
+    /// Whether the credentials are a token that grants full access.
     pub(crate) fn is_token(&self, shown: &Shown) -> bool {
         let Shown::Bearer(shown) = shown else {
             return false;
@@ -404,11 +404,11 @@ impl Access {
     }
 }
 
-/// Whether clients have to say who they are, and these pages ask nobody.
+/// Whether Kafka clients must authenticate, while the HTTP listener requires no certificate.
 fn lets_in_more_than_listeners(config: &BrokerConfig) -> bool {
     let needs = |asks: ClientAuth| asks == ClientAuth::Required;
     let ask = config.http_tls && needs(config.for_listener(PAGES, None).ssl_client_auth);
-    // With that option these pages asked for a certificate in earlier releases, whatever the listeners are.
+    // In earlier releases, this option made the HTTP listener require a certificate, regardless of the Kafka listeners.
     let asked = config.http_tls && needs(config.ssl_client_auth);
     !ask && (asked || config.knows_its_clients())
 }
@@ -419,15 +419,15 @@ fn is_of_this_machine(listener: &Listener) -> bool {
     host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
 }
 
-/// Those of a running node.
+/// The users of a running node.
 pub struct NodeUsers {
     pub authorizer: Authorizer,
     pub metadata: MetadataHandle,
     pub listeners: Arc<ArcSwap<Secured>>,
 }
 
-/// Those of listeners that ask for no more than these pages do: where a certificate is needed beside a password, the password alone lets
-/// nobody in here either.
+/// The SASL configs of the listeners that require no more than the HTTP listener does. If a listener requires a certificate as well as a
+/// password, the password alone is not accepted here either.
 fn logins(listeners: &Secured) -> impl Iterator<Item = &Sasl> {
     let mut pages = listeners.iter().filter(|(name, _)| name == PAGES);
     let is_certified = pages.any(|(_, security)| security.needs_certificate());
@@ -437,7 +437,7 @@ fn logins(listeners: &Secured) -> impl Iterator<Item = &Sasl> {
 }
 
 impl Users for NodeUsers {
-    /// By the password that one of the listeners takes.
+    /// Accepts a password that one of the listeners would accept.
     fn know(&self, user: &str, password: &str) -> bool {
         let image = self.metadata.image();
         let listeners = self.listeners.load();
@@ -466,7 +466,7 @@ impl Users for NodeUsers {
         logins(&self.listeners.load()).next().is_some()
     }
 
-    /// Of `SSL` nobody else knows whether it asks for a certificate. Where there are ACLs, brokers have an authorizer.
+    /// Other nodes cannot tell whether an `SSL` listener requires a certificate. If there are ACLs, the brokers have an authorizer.
     fn are_asked(&self) -> bool {
         let image = self.metadata.image();
         let mut endpoints = image.brokers().flat_map(|broker| &broker.endpoints);
@@ -611,7 +611,7 @@ mod tests {
     use dohle_base::config::{Origin, SecurityProtocol};
     use dohle_security::acl::{Acl, Permission};
 
-    /// Alice may change the cluster, bob only its options. Nobody else is asked anything by its brokers, or everybody.
+    /// Alice may alter the cluster, and Bob only its configs. The brokers authenticate either all clients or none.
     struct Two {
         are_asked: bool,
     }
@@ -715,7 +715,7 @@ mod tests {
 
     #[tokio::test]
     async fn links_are_open_to_whom_the_console_is() {
-        /// Clients are asked here, or by the brokers alone.
+        /// Whether clients authenticate at this node, or only at the brokers.
         struct Asked(bool, bool);
         impl Users for Asked {
             fn know(&self, _: &str, _: &str) -> bool {
@@ -835,7 +835,7 @@ mod tests {
                 Err(Refused::InTheClear),
             ),
             (tls, login("alice", "p"), THERE, Ok(())),
-            // Nobody is asked to send a password in the clear.
+            // No client is prompted to send a password in plaintext.
             (guarded, Shown::Nothing, THERE, Err(Refused::NeedsToken)),
             (guarded, bearer("x"), THERE, Err(Refused::NeedsToken)),
             (tls, Shown::Nothing, THERE, Err(Refused::ShowsNothing)),
@@ -894,7 +894,7 @@ mod tests {
         assert_eq!(found(&["in", "out", "http"]), 2);
     }
 
-    /// Of a broker whose listeners take no password without a certificate.
+    /// The users of a broker whose listeners accept a password only together with a certificate.
     struct Certified;
 
     impl Users for Certified {
@@ -923,7 +923,7 @@ mod tests {
         assert_eq!(told.await, Err(Refused::PasswordAlone));
     }
 
-    /// Everybody has an account. Only a super user may do something.
+    /// Every user has an account, but only a super user has permissions.
     struct SuperUsers;
 
     impl Users for SuperUsers {
@@ -967,7 +967,7 @@ mod tests {
         assert_eq!(told, Err(Refused::TooSoon));
     }
 
-    /// Looks at a password for as long as the test wants.
+    /// Blocks a password check until the test releases it.
     struct Slow {
         begun: std::sync::mpsc::Sender<()>,
         end: Mutex<std::sync::mpsc::Receiver<()>>,

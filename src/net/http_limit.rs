@@ -15,7 +15,7 @@ use dohle_base::disk::open_files::process_limit;
 pub(crate) struct Limited<L> {
     listener: L,
     most: usize,
-    /// The oldest first. One that is dropped ends its connection.
+    /// Oldest first. Dropping a sender closes its connection.
     open: VecDeque<oneshot::Sender<()>>,
 }
 
@@ -38,7 +38,7 @@ impl<L: Listener> Listener for Limited<L> {
         self.open.retain(|one| !one.is_closed());
         if self.open.len() >= self.most {
             self.open.pop_front();
-            // It ends before the next one comes.
+            // Let the evicted connection close before the next one is accepted.
             tokio::task::yield_now().await;
         }
         let (keeps, place) = oneshot::channel();
@@ -63,7 +63,7 @@ pub(crate) struct Admitted<S> {
 }
 
 impl<S: Unpin> Admitted<S> {
-    /// The stream, while it has its place.
+    /// Returns the stream, unless the connection has been evicted.
     fn kept(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
         self.place
             .take_if(|place| Pin::new(place).poll(cx).is_ready());

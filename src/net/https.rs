@@ -17,7 +17,7 @@ use crate::login_audit;
 use dohle_audit_events::{Actor, Via};
 use dohle_runtime::clients::audit::Audit;
 
-/// Handshakes beside each other. Whoever comes then waits in the socket's backlog.
+/// The limit on concurrent handshakes. Further clients wait in the socket's backlog.
 const AT_ONCE: usize = 64;
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -41,7 +41,7 @@ impl HttpsListener {
     }
 }
 
-/// One that is slow holds up nobody.
+/// A slow handshake does not block others.
 async fn shake_hands(
     socket: TcpListener,
     security: Arc<ListenerSecurity>,
@@ -61,7 +61,7 @@ async fn shake_hands(
         let (security, shaken, audit) = (Arc::clone(&security), shaken.clone(), audit.clone());
         tokio::spawn(async move {
             match security.shake_hands(stream, false).await {
-                // The pages are gone when nobody takes it.
+                // If the receiver is gone, the HTTP server has stopped.
                 Ok((stream, _)) => {
                     let (_, session) = stream.get_ref();
                     let has_certificate = session.peer_certificates().is_some();

@@ -15,8 +15,8 @@ use dohle_base::config::{BrokerConfig, PAGES};
 use dohle_runtime::peers::broker_connection::client_tls;
 use dohle_security::certificate;
 
-/// A connection to the pages that these options describe, for a request that nobody else may read: the node has to show a certificate
-/// that is believed. Who asks for one is shown that of the node's own key store, where there is one.
+/// Connects to the configured HTTP listener for a confidential request, so the node must present a trusted certificate. If it requests a client
+/// certificate, this presents the one in the node's own key store, if any.
 pub fn dial(config: &BrokerConfig, stream: TcpStream) -> io::Result<Dialled> {
     shake_hands_with(
         config,
@@ -26,14 +26,14 @@ pub fn dial(config: &BrokerConfig, stream: TcpStream) -> io::Result<Dialled> {
     )
 }
 
-/// The same for a request that has no secret in it. On this machine it goes to whoever is there, as it would without TLS: a node shows the
-/// certificate that it began with for as long as the key store has nothing better.
+/// Like `dial`, for a request without secrets. On the local machine, any certificate is accepted, which is no worse than plaintext: a node
+/// keeps presenting its old certificate until the key store has a usable new one.
 pub fn dial_to_read(config: &BrokerConfig, stream: TcpStream) -> io::Result<Dialled> {
     let known = known_elsewhere(config, &stream)?;
     shake_hands_with(config, stream, known, own_key(config).ok())
 }
 
-/// As `dial_to_read` does it, but who asks for a certificate is shown none.
+/// Like `dial_to_read`, but presents no client certificate.
 pub fn dial_without_key(config: &BrokerConfig, stream: TcpStream) -> io::Result<Dialled> {
     let known = known_elsewhere(config, &stream)?;
     shake_hands_with(config, stream, known, None)
@@ -69,14 +69,14 @@ fn shake_hands_with(
     Ok(StreamOwned::new(connection, stream))
 }
 
-/// Of the node's key store, as it is on disk now.
+/// Loads the key from the node's key store as it is on disk now.
 fn own_key(config: &BrokerConfig) -> Result<Arc<CertifiedKey>, TlsError> {
     let keys = ServerKeys::of(&config.for_listener(PAGES, None))?;
     let suites = [CipherSuite::TLS13_AES_128_GCM_SHA256];
     Ok(keys.shown_to(&certificate::schemes(), &suites))
 }
 
-/// That the pages are dialled by.
+/// The host name at which the HTTP listener is dialed.
 fn host(config: &BrokerConfig) -> &str {
     let host = config.http_listen.rsplit_once(':');
     match host.map_or("", |(host, _)| host.trim_matches(['[', ']'])) {
@@ -85,7 +85,7 @@ fn host(config: &BrokerConfig) -> &str {
     }
 }
 
-/// Which node is believed to be the one that is asked: it shows the certificate of the key store, or one of a server that is believed.
+/// Verifies the node, which must present either the key store's certificate or a server certificate from a trusted CA.
 #[derive(Debug)]
 struct Known {
     own: Option<CertificateDer<'static>>,
@@ -136,7 +136,7 @@ mod tests {
 
     use super::*;
 
-    /// An authority in PEM, and what it has signed for `host`.
+    /// A CA in PEM, and a certificate that it has signed for `host`.
     fn signed(host: &str, usage: ExtendedKeyUsagePurpose) -> (String, CertificateDer<'static>) {
         let mut above = CertificateParams::new(Vec::new()).unwrap();
         above.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -208,7 +208,7 @@ mod tests {
         );
     }
 
-    /// The key store on disk is no longer the one that the node has, or cannot be read.
+    /// The key store on disk differs from the one that the node has loaded, or is unreadable.
     #[test]
     fn a_probe_hears_a_node_whose_key_store_is_bad() {
         let key = KeyPair::generate().unwrap();

@@ -17,13 +17,13 @@ use rustls::{CipherSuite, KeyLog, ServerConfig};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-/// How much one key may send. Java asks for a new one after twice as much, and nobody answers that here.
+/// The most bytes sent with one key. Java requests a key update after twice as many, which is not supported here.
 pub(crate) const MOST_BYTES: u64 = 1 << 36;
 
-/// The kernel does not speak TLS: asked once, as asking may start a search for its module.
+/// The kernel has no TLS support. This is cached, because probing may trigger a search for the module.
 static IS_MISSING: AtomicBool = AtomicBool::new(false);
 
-/// What rustls tells of the key that it would send with.
+/// Captures the traffic secret with which rustls would send.
 #[derive(Default)]
 struct Secret(Mutex<Vec<u8>>);
 
@@ -45,11 +45,11 @@ impl KeyLog for Secret {
     }
 }
 
-/// A socket that is ready for the kernel's TLS, before its handshake.
+/// A socket that is prepared for kernel TLS, before its handshake.
 pub(crate) struct Offer(Arc<Secret>);
 
 impl Offer {
-    /// `None` where the kernel has none. Until the key is there the socket sends what it is given.
+    /// Returns `None` if kernel TLS is unavailable. Until the key is set, the socket sends data unchanged.
     pub(crate) fn new(socket: &TcpStream) -> Option<Self> {
         if IS_MISSING.load(Ordering::Relaxed) {
             return None;
@@ -57,7 +57,7 @@ impl Offer {
         match setsockopt(socket, TcpUlp::default(), b"tls") {
             Ok(()) => Some(Self(Arc::default())),
             Err(error) => {
-                // Another error is this socket's own.
+                // Other errors are specific to this socket.
                 if matches!(error, Errno::ENOENT | Errno::ENOPROTOOPT | Errno::EPERM) {
                     IS_MISSING.store(true, Ordering::Relaxed);
                 }
@@ -66,7 +66,7 @@ impl Offer {
         }
     }
 
-    /// For the handshake of this socket.
+    /// The TLS config for this socket's handshake.
     pub(crate) fn config(&self, of_all: &ServerConfig) -> ServerConfig {
         let mut config = of_all.clone();
         config.key_log = Arc::clone(&self.0) as Arc<dyn KeyLog>;
@@ -74,7 +74,7 @@ impl Offer {
         config
     }
 
-    /// Whether the kernel encrypts from now on. If not, rustls still can.
+    /// Returns whether the kernel now encrypts. If not, rustls still can.
     pub(crate) fn take_over(self, stream: &TlsStream<TcpStream>) -> bool {
         let (socket, session) = stream.get_ref();
         let suite = session.negotiated_cipher_suite();
@@ -107,7 +107,7 @@ fn expand<const N: usize>(secret: &Prk, label: &str) -> Option<[u8; N]> {
     Some(out)
 }
 
-/// What the kernel wants to know. `None` where there is no secret, or a suite that it does not have.
+/// The key material for the kernel. `None` if there is no secret, or the kernel does not support the suite.
 fn sending_key(suite: CipherSuite, secret: &[u8]) -> Option<TlsCryptoInfo> {
     if secret.is_empty() {
         return None;
@@ -154,7 +154,7 @@ fn sending_key(suite: CipherSuite, secret: &[u8]) -> Option<TlsCryptoInfo> {
     })
 }
 
-/// The kernel takes the first four bytes of a nonce for salt.
+/// The kernel uses the first four bytes of the nonce as the salt.
 fn split(iv: [u8; 12]) -> Option<([u8; 4], [u8; 8])> {
     Some((*iv.first_chunk()?, *iv.last_chunk()?))
 }

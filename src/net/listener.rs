@@ -28,27 +28,27 @@ use dohle_runtime::{Node, monotonic_clock};
 use dohle_security::quota::Meter;
 use dohle_security::{Principal, peer_login};
 
-/// How long accepting rests when the process has run out of descriptors or memory.
+/// The pause in accepting when the process runs out of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const LOOK_UP_WITHIN: Duration = Duration::from_secs(1);
 
-/// With more connections than this, who comes too often is turned away at once instead of after a while.
+/// Above this many connections, a client that exceeds its connection rate is disconnected immediately instead of after a delay.
 const TURNED_AWAY_SLOWLY: usize = 5000;
 
-/// How many connections there are, in all and by address; shared by every listener.
+/// The connection counts, in total and by address. Shared by all listeners.
 #[derive(Debug)]
 pub struct ConnectionCounts {
     files: FileShares,
     total: AtomicUsize,
     by_ip: Mutex<HashMap<IpAddr, usize>>,
     overrides: ArcSwap<Overrides>,
-    /// Of lines about clients that send what they should not.
+    /// Limits log messages about invalid client input.
     bad_input: Repeated,
     refused: Repeated,
     not_accepted: LogLimit,
 }
 
-/// What a connection was one too many for.
+/// The limit that a connection exceeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Exceeded {
     limit: &'static str,
@@ -62,7 +62,7 @@ struct Overrides {
     by_ip: HashMap<IpAddr, i32>,
 }
 
-/// A place among the connections, given back when dropped.
+/// A connection's slot, which is released on drop.
 struct Admission {
     counts: Arc<ConnectionCounts>,
     of_listener: Arc<AtomicUsize>,
@@ -92,12 +92,12 @@ impl ConnectionCounts {
         self.total.load(Ordering::Relaxed)
     }
 
-    /// Looks hosts up when the option names others than before.
+    /// Resolves the hosts if the option has changed.
     async fn know_hosts(&self, of_hosts: &BTreeMap<String, i32>) {
         if self.overrides.load().of_hosts == *of_hosts {
             return;
         }
-        // At the same time: nobody is let in meanwhile.
+        // Resolve concurrently, because no connection is accepted meanwhile.
         let looks: Vec<_> = of_hosts
             .iter()
             .map(|(host, limit)| (host, limit, tokio::spawn(addresses(host.clone()))))
@@ -115,7 +115,7 @@ impl ConnectionCounts {
             .store(Arc::new(Overrides { of_hosts, by_ip }));
     }
 
-    /// With the listener, and how many it has already.
+    /// Takes the listener's name and its count of open connections.
     fn admit(
         self: &Arc<Self>,
         ip: IpAddr,
@@ -171,7 +171,7 @@ impl Drop for Admission {
 
 /// One listener: accepts until shutdown, then waits for its connections to finish.
 pub struct Listener {
-    /// As `listeners` names it.
+    /// The name in `listeners`.
     pub name: Arc<str>,
     pub socket: Entrance,
     pub node: Arc<Node>,
@@ -180,10 +180,10 @@ pub struct Listener {
     pub own: OwnConnections,
 }
 
-/// Where the clients of a listener come from.
+/// The source of a listener's connections.
 pub enum Entrance {
     Own(TcpListener),
-    /// The ensemble's port, which hands over who speaks Kafka's protocol.
+    /// The ensemble's port, which passes on connections that use the Kafka protocol.
     Ensemble(Box<MetadataHandle>),
 }
 
@@ -194,7 +194,7 @@ impl Entrance {
             Self::Ensemble(metadata) => metadata,
         };
         while let Some(stream) = metadata.next_tool().await {
-            // One without an address has gone meanwhile.
+            // A socket without a peer address has already disconnected.
             if let Ok(peer) = stream.peer_addr() {
                 return Ok((TcpStream::from_std(stream)?, peer));
             }
@@ -203,7 +203,7 @@ impl Entrance {
     }
 }
 
-/// Those of one listener, for limits of its own.
+/// The connections of one listener, for its own limits.
 #[derive(Debug, Default)]
 pub struct OwnConnections {
     open: Arc<AtomicUsize>,
@@ -211,8 +211,7 @@ pub struct OwnConnections {
 }
 
 impl Listener {
-    /// Returns when `shutdown` has turned true and every connection has ended, or been ended
-    /// after `drain`.
+    /// Returns once `shutdown` is true and all connections have closed. Any that remain after `drain` are aborted.
     pub async fn run(self, mut shutdown: watch::Receiver<bool>, drain: Duration) {
         let mut connections = JoinSet::new();
         let metrics = &self.node.metrics;
@@ -226,7 +225,7 @@ impl Listener {
                         let config = self.node.config();
                         let overrides = &config.max_connections_per_ip_overrides;
                         self.counts.know_hosts(overrides).await;
-                        // Whoever comes next waits in the socket's backlog.
+                        // Further clients wait in the socket's backlog.
                         let wait_ms = self.count(1.0);
                         if wait_ms > 0 {
                             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
@@ -255,8 +254,8 @@ impl Listener {
         }
     }
 
-    /// New connections, or one less that was none, held against what the server takes in a second, where this listener counts, and
-    /// against what the listener does: how long the next one waits, in milliseconds.
+    /// Counts new connections, or -1 for a rejected one, against this listener's rate limit and, unless it is exempt, the broker's. Returns the
+    /// delay before the next connection, in milliseconds.
     fn count(&self, connections: f64) -> u64 {
         let config = self.node.config();
         let now = monotonic_clock();
@@ -285,7 +284,7 @@ impl Listener {
         shutdown: &watch::Receiver<bool>,
         connections: &mut JoinSet<()>,
     ) {
-        // An IPv4 client of a socket for both kinds is what it says it is.
+        // Convert the IPv4-mapped addresses of a dual-stack socket to plain IPv4.
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
         let config = self.node.config();
         let now = monotonic_clock();
@@ -296,7 +295,7 @@ impl Listener {
                 .connection_refused("connection_creation_rate");
             self.count(-1.0);
             if connections.len() < TURNED_AWAY_SLOWLY {
-                // Closed at once it would come back at once.
+                // Delay the close, or the client would reconnect immediately.
                 connections.spawn(async move {
                     tokio::time::sleep(Duration::from_millis(wait_ms)).await;
                     drop(stream);
@@ -317,7 +316,7 @@ impl Listener {
         };
         let segments = self.counts.files.segments_beside(self.counts.total());
         self.node.partitions.logs().limit_open_files(segments);
-        // Replies are sent whole: waiting to fill packets only adds latency.
+        // Responses are sent whole, so waiting to fill packets only adds latency.
         if let Err(error) = stream.set_nodelay(true) {
             dohle_base::debug!(client = %peer, %error, "cannot set TCP_NODELAY");
         }
@@ -326,11 +325,11 @@ impl Listener {
         let meeting = ConnectionEndpoint {
             listener: &self.name,
             client: peer.ip(),
-            // Where the kernel cannot say, the client has gone.
+            // The local address is unavailable only if the client has disconnected.
             here: here.unwrap_or(peer.ip()),
         };
         let broker_hosts = match BrokerHosts::told(&config, meeting, Networks::now) {
-            // Nobody registers this port.
+            // This port is not part of any broker registration.
             BrokerHosts::Registered if matches!(self.socket, Entrance::Ensemble(_)) => {
                 BrokerHosts::Reached(self.node.id, meeting.here)
             }
@@ -361,7 +360,7 @@ impl Listener {
     }
 }
 
-/// The TLS handshake, where there is one, and whom it shows.
+/// Performs the TLS handshake, if any, and determines the client's principal.
 async fn enter(
     stream: TcpStream,
     peer: SocketAddr,

@@ -36,10 +36,10 @@ use dohle_security::{Principal, certificate, subject};
 const RULES: &str = "ssl.principal.mapping.rules";
 const JAAS: &str = "sasl.jaas.config";
 
-/// Why a listener cannot be had as its options say.
+/// Why a listener cannot be set up as configured.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenerSecurityError {
-    /// By the name that the option has where it is set.
+    /// `option` is the name under which the option is set.
     #[error("{option}: {why}")]
     Option { option: String, why: String },
     #[error("cannot start a thread: {0}")]
@@ -49,7 +49,7 @@ pub enum ListenerSecurityError {
 /// Listeners by their names.
 pub type Secured = Vec<(String, Arc<ListenerSecurity>)>;
 
-/// How clients log in.
+/// A listener's SASL configuration.
 #[derive(Debug)]
 pub struct Sasl {
     /// All mechanisms in `sasl.enabled.mechanisms`.
@@ -57,15 +57,15 @@ pub struct Sasl {
     /// The enabled mechanisms other than GSSAPI.
     pub(crate) mechanisms: Vec<Mechanism>,
     kerberos: Option<Kerberos>,
-    /// As the options have them now.
+    /// Updated when the config changes.
     pub(crate) plain_users: ArcSwap<PlainUsers>,
-    /// Who judges the tokens of OAUTHBEARER, where that is enabled.
+    /// Validates OAUTHBEARER tokens, if that mechanism is enabled.
     pub bearers: Option<Arc<Authority>>,
     pub(crate) max_receive_size: i32,
     pub(crate) may_double_nonce: bool,
-    /// How long who failed waits to hear it.
+    /// The delay before responding to a failed login.
     pub(crate) failure_delay: Duration,
-    /// How long a login holds, by mechanism.
+    /// The session lifetime, by mechanism.
     pub(crate) max_reauth: Vec<(SaslMechanism, Duration)>,
 }
 
@@ -75,11 +75,11 @@ pub struct ListenerSecurity {
     pub sasl: Option<Sasl>,
     mapping: PrincipalMapping,
     pub(crate) login_within: Duration,
-    /// Whose old clients the log has heard of.
+    /// The addresses whose old clients have already been logged.
     old_clients: Mutex<BTreeSet<IpAddr>>,
 }
 
-/// A listener, and one of its mechanisms: whose options they are.
+/// The listener and mechanism for which options are resolved.
 #[derive(Clone, Copy)]
 struct Of<'a> {
     config: &'a BrokerConfig,
@@ -92,7 +92,7 @@ impl Of<'_> {
         self.config.for_listener(self.listener, self.mechanism)
     }
 
-    /// What is wrong with an option that holds here. One that is set nowhere does not say for which listener it is missing.
+    /// An error about an option in this scope. If the option is unset, its name does not show the listener, so the message adds it.
     fn fault(&self, option: &str, why: impl Display) -> ListenerSecurityError {
         let name = self
             .config
@@ -111,7 +111,7 @@ impl Of<'_> {
     }
 }
 
-/// By the name that its option has for a listener.
+/// Converts a TLS error, using the option's name for this listener.
 pub fn named(config: &BrokerConfig, listener: &str, error: TlsError) -> ListenerSecurityError {
     let mechanism = None;
     let of = Of {
@@ -127,7 +127,6 @@ fn millis(ms: impl TryInto<u64>) -> Duration {
 }
 
 impl ListenerSecurity {
-    /// Of the listener of this name.
     pub fn new(config: &BrokerConfig, name: &str) -> Result<Self, ListenerSecurityError> {
         let protocol = config.listener_security_protocol_map.get(name);
         Self::speaking(
@@ -149,7 +148,7 @@ impl ListenerSecurity {
         }
     }
 
-    /// Whatever the listener of this name is said to speak.
+    /// Uses `protocol` instead of the listener's configured protocol.
     pub fn speaking(
         config: &BrokerConfig,
         name: &str,
@@ -183,8 +182,7 @@ impl ListenerSecurity {
         })
     }
 
-    /// Whether a listener may go on with options that are set while it is there: a key store in the place of another one is of
-    /// the same server.
+    /// Checks that a running listener can switch to a changed config. A replacement key store must identify the same server.
     pub fn check_change(
         served: &Secured,
         wanted: &BrokerConfig,
@@ -200,7 +198,7 @@ impl ListenerSecurity {
         checked.map_err(|error| named(wanted, name, error))
     }
 
-    /// Everything that keeps a listener from being had as its options say.
+    /// All errors that prevent a listener from being set up as configured.
     pub fn faults(
         config: &BrokerConfig,
         name: &str,
@@ -225,8 +223,8 @@ impl ListenerSecurity {
         faults
     }
 
-    /// On the thread for that, and not for longer than a login may take. With it whether the kernel encrypts what is
-    /// sent from now on, which it does only where it may.
+    /// Runs the handshake on the handshake thread, within the login timeout. Also returns whether the kernel now encrypts outgoing data, which
+    /// requires `kernel_may`.
     pub(crate) async fn shake_hands(
         self: &Arc<Self>,
         stream: TcpStream,
@@ -250,18 +248,18 @@ impl ListenerSecurity {
         thread.run(handshake).await
     }
 
-    /// Whether nobody gets in without a certificate.
+    /// Whether a client certificate is required.
     pub(crate) fn needs_certificate(&self) -> bool {
         let tls = self.tls.as_ref();
         tls.is_some_and(|(tls, _)| tls.needs_certificate())
     }
 
-    /// What clients are shown, where there is TLS.
+    /// The key and certificate presented to clients, if the listener uses TLS.
     pub fn key(&self) -> Option<Arc<SingleCertAndKey>> {
         self.tls.as_ref().map(|(tls, _)| tls.key())
     }
 
-    /// Whether other users may log in by PLAIN from now on. What cannot be read leaves those before.
+    /// Reloads the PLAIN users, and returns whether they changed. On error, the previous users remain.
     pub fn refresh_users(
         &self,
         config: &BrokerConfig,
@@ -302,7 +300,7 @@ impl ListenerSecurity {
         }
     }
 
-    /// Whether the options name other mechanisms than clients log in by until the listener is opened again.
+    /// Whether the configured mechanisms differ from the active ones, which stay until the listener is reopened.
     pub fn has_other_mechanisms(&self, config: &BrokerConfig, name: &str) -> bool {
         let wanted = config.for_listener(name, None).sasl_enabled_mechanisms;
         let wanted = wanted.iter().map(|name| SaslMechanism::named(name));
@@ -310,14 +308,14 @@ impl ListenerSecurity {
         self.sasl.as_ref().is_some_and(has)
     }
 
-    /// Whether the log has not been told yet of old clients at this address.
+    /// Whether old clients at this address have not been logged yet.
     pub(crate) fn is_first_old_client(&self, from: IpAddr) -> bool {
         const REMEMBERED: usize = 1000;
         let mut known = self.old_clients.lock();
         known.len() < REMEMBERED && known.insert(from)
     }
 
-    /// Of the name in the client's certificate, if it showed one. Who is to log in is somebody by that alone.
+    /// The principal from the client's certificate, if it presented one. A client that must use SASL gets its identity only from that login.
     pub fn principal(&self, stream: &TlsStream<TcpStream>) -> Result<Principal, Closed> {
         let (_, session) = stream.get_ref();
         let certificates = session.peer_certificates();
@@ -346,12 +344,12 @@ impl ListenerSecurity {
     }
 }
 
-/// Who signs certificates that clients of a listener may show.
+/// The CAs that a listener trusts for client certificates.
 pub fn signers_of_clients(config: &BrokerConfig, listener: &str) -> Vec<CertificateDer<'static>> {
     let options = config.for_listener(listener, None);
     match options.ssl_client_auth {
         ClientAuth::None => Vec::new(),
-        // What cannot be read is a fault.
+        // An unreadable trust store is reported as a fault elsewhere.
         _ => authorities(&options).ok().flatten().unwrap_or_default(),
     }
 }
@@ -410,7 +408,7 @@ fn authority(of: Of<'_>) -> Result<Authority, ListenerSecurityError> {
         .map_err(|(option, why)| of.fault(option, why))
 }
 
-/// Of each mechanism by itself: what is wrong with one hides nothing of another.
+/// Checks each mechanism separately, so that one error does not hide another.
 fn faults_of_logins(of: Of<'_>, options: &BrokerOptions) -> Vec<ListenerSecurityError> {
     let enabled = &options.sasl_enabled_mechanisms;
     let alone = enabled.iter().map(|mechanism| BrokerOptions {
@@ -520,7 +518,7 @@ mod tests {
                 config.set_static(option, value, Origin::File).unwrap();
             }
             let mut security = ListenerSecurity::speaking(&config, "IN", protocol).unwrap();
-            // As behind a handshake.
+            // Simulate the state after a TLS handshake.
             security.protocol = match protocol {
                 SecurityProtocol::Plaintext => SecurityProtocol::Ssl,
                 _ => SecurityProtocol::SaslSsl,

@@ -41,19 +41,19 @@ const API_VERSIONS: i16 = 18;
 const SASL_AUTHENTICATE: i16 = 36;
 
 enum Stage {
-    /// Who is here need not log in.
+    /// The listener requires no login.
     Open,
     Outside,
     Tokens(Tokens),
     Inside(Inside),
 }
 
-/// A login under way.
+/// A login in progress.
 struct Tokens {
     exchange: Exchange,
-    /// They come in SaslAuthenticate.
+    /// The tokens arrive in SaslAuthenticate requests.
     framed: bool,
-    /// Who was logged in before, and how.
+    /// The previous login, during re-authentication.
     again: Option<Inside>,
 }
 
@@ -63,25 +63,25 @@ struct Inside {
     is: Principal,
     /// The name in the ticket, before it was mapped to a user name.
     kerberos_principal: Option<String>,
-    /// It showed a delegation token.
+    /// The client authenticated with a delegation token.
     by_token: bool,
     until: Option<Instant>,
-    /// The client knows that a login may end.
+    /// The client supports session expiry.
     may_renew: bool,
 }
 
 pub(crate) struct Login {
     security: Arc<ListenerSecurity>,
     stage: Stage,
-    /// What the client calls itself.
+    /// The client's software name.
     software: Option<String>,
-    /// What only the two ends of its TLS session know.
+    /// The channel binding, which only the two ends of the TLS session know.
     binding: Vec<u8>,
 }
 
 /// The outcome of handling a frame.
 pub(crate) enum FrameOutcome {
-    /// It is a request like any other.
+    /// An ordinary request.
     Request(Bytes),
     Answered(Answered),
 }
@@ -90,9 +90,9 @@ pub(crate) struct Answered {
     pub(crate) api: &'static Api,
     pub(crate) version: i16,
     pub(crate) served: ServedRequest,
-    /// Whom the connection speaks for from here on.
+    /// The connection's principal from now on.
     pub(crate) is: Option<Principal>,
-    /// The connection ends behind the answer.
+    /// The connection closes after the response.
     pub(crate) refused: Option<Closed>,
 }
 
@@ -192,14 +192,14 @@ impl Login {
         }
     }
 
-    /// How long a frame may be, where that is less than usual.
+    /// The frame size limit, if it is lower than usual.
     pub(crate) fn limit(&self) -> Option<i32> {
         let is_outside = self.is_outside();
         let sasl = self.security.sasl.as_ref().filter(|_| is_outside);
         sasl.map(|sasl| sasl.max_receive_size)
     }
 
-    /// By when it has to be over, counted from the beginning of the connection.
+    /// The deadline for the login, measured from the start of the connection.
     pub(crate) fn due(&self) -> Option<Duration> {
         self.is_outside().then_some(self.security.login_within)
     }
@@ -231,7 +231,7 @@ impl Login {
         }
     }
 
-    /// Whether the client may have delegation tokens made: it has shown who it is, and by more than another such token.
+    /// Whether the client may create delegation tokens. It must have authenticated, and not with such a token.
     pub(crate) fn may_have_tokens(&self, is: &Principal) -> bool {
         match &self.stage {
             Stage::Inside(inside) => !inside.by_token && self.security.protocol.has_sasl(),
@@ -240,7 +240,7 @@ impl Login {
         }
     }
 
-    /// With what the client has said of itself so far.
+    /// Builds the login failure, with what the client has claimed so far.
     pub(crate) fn kept_out(&self, why: &'static str) -> Closed {
         let (mechanism, user) = match &self.stage {
             Stage::Open | Stage::Outside => (None, None),
@@ -261,7 +261,7 @@ impl Login {
         }))
     }
 
-    /// Looks at a frame before anybody else does.
+    /// Intercepts each frame before it is handled as a request.
     pub(crate) fn hear(
         &mut self,
         node: &Node,
@@ -332,7 +332,7 @@ impl Login {
             name => SaslMechanism::named(name).filter(|wanted| enabled.contains(wanted)),
         };
         if wanted.is_none() && matches!(self.stage, Stage::Open) {
-            // Nobody logs in here: its API says so.
+            // This listener has no SASL. The API's handler returns the error.
             return Ok(FrameOutcome::Request(frame));
         }
         let names = enabled
@@ -430,7 +430,7 @@ impl Login {
         Ok(stepped)
     }
 
-    /// The client is in; for how long, as it is told.
+    /// Completes the login. Returns the session lifetime to report to the client.
     fn enter(&mut self, is: &Identity, may_renew: bool) -> Duration {
         let Stage::Tokens(tokens) = &self.stage else {
             return Duration::ZERO;
@@ -512,7 +512,7 @@ impl Login {
         }))
     }
 
-    /// Kafka's words for whom it tells nothing.
+    /// Kafka's generic failure message, which reveals no details.
     fn told(&self) -> String {
         let (word, mechanism) = match &self.stage {
             Stage::Tokens(tokens) => (
@@ -529,7 +529,7 @@ impl Login {
         )
     }
 
-    /// Of an old client: no header, and no word for a failure.
+    /// Handles a token from an old client, which uses no request header and cannot receive an error.
     fn on_bare_token(
         &mut self,
         node: &Node,

@@ -340,7 +340,7 @@ mod tests {
         publish(&[("good", "AAAA")]);
         assert!(authority.refresh().unwrap());
         assert!(!believed("stolen") && believed("good"));
-        // Another key by the same name.
+        // A different key with the same id.
         publish(&[("good", "BBBB")]);
         assert!(authority.refresh().unwrap());
         publish(&[]);

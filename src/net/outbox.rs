@@ -18,11 +18,10 @@ use dohle_runtime::storage::cold_reads::ColdReads;
 /// cost less than a `send`, a `sendfile` and another `send`.
 const COPIED_RANGE_BYTES: usize = 16 * 1024;
 
-/// At most so much of a file is sent in one call, so that a reader of gigabytes lets others run; and read in at
-/// once, if it must be.
+/// The most bytes of a file sent per call, so that a reader of gigabytes lets other tasks run. Also the unit in which cold data is read into the cache.
 const PIECE_BYTES: usize = 1024 * 1024;
 
-/// How far ahead of a reader of old records: enough that the disk is busy while the reader is.
+/// The read-ahead for a reader of old records. It is enough to keep the disk busy while the reader is.
 const AHEAD_PIECES: u64 = 4;
 
 #[derive(Debug)]
@@ -31,11 +30,11 @@ pub(crate) enum Part {
     File(Sending),
 }
 
-/// A range on its way.
+/// A file range that is being sent.
 #[derive(Debug)]
 pub(crate) struct Sending {
     range: FileRange,
-    /// Everything before is in memory, as far as that is known.
+    /// Data before this position is believed to be in the page cache.
     ready_to: u64,
 }
 
@@ -132,7 +131,7 @@ impl Sending {
         Ok(len)
     }
 
-    /// The bytes, if it is a short range and they are in memory.
+    /// Copies the range if it is short and cached.
     fn copy_at_once(&self) -> io::Result<Option<Bytes>> {
         if !self.is_to_be_copied() {
             return Ok(None);
@@ -149,7 +148,7 @@ impl Sending {
     }
 }
 
-/// What waits to be sent.
+/// The data that is waiting to be sent.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pub(crate) parts: VecDeque<Part>,
@@ -160,7 +159,7 @@ impl Outbox {
         self.parts.is_empty()
     }
 
-    /// Short file ranges are read here, if they are in memory: what fails is the disk, not the socket.
+    /// Copies short file ranges that are cached. An error therefore comes from the disk, not the socket.
     pub(crate) fn push(&mut self, parts: Vec<ResponsePart>) -> io::Result<()> {
         for part in parts {
             let part = match part {
@@ -179,7 +178,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// Whether what comes first can be sent as it is.
+    /// Whether the first part can be sent without preparation.
     pub(crate) fn can_send(&self) -> bool {
         match self.parts.front() {
             None => false,
@@ -188,7 +187,7 @@ impl Outbox {
         }
     }
 
-    /// Waits until something can be sent without waiting for the disk. An error is the disk's.
+    /// Waits until something can be sent without blocking on the disk. Errors are disk errors.
     pub(crate) async fn prepare(&mut self, cold: &ColdReads) -> io::Result<()> {
         let Some(Part::File(sending)) = self.parts.front_mut() else {
             return Ok(());

@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 use dohle_api::{Api, Overlap, RequestError, Response, ServedRequest};
 use dohle_base::metrics::Stages;
 
-/// Requests that wait beside their like are together no longer than this, and one of them.
+/// The size limit of overlapping requests of one API, which one request may exceed.
 const ALIKE_BYTES: usize = 1024 * 1024;
 
 pub(crate) struct Pipeline {
     in_flight: VecDeque<InFlight>,
     most: usize,
-    /// Whether it is counted how long requests keep a thread.
+    /// Whether the thread time of requests is measured.
     measures: bool,
 }
 
@@ -27,9 +27,9 @@ struct InFlight {
     version: i16,
     len: usize,
     started: Instant,
-    /// After its first poll.
+    /// The elapsed time after the first poll.
     first_polled: Duration,
-    /// When it was finished, perhaps long before its answer's turn.
+    /// The elapsed time when the request finished, possibly long before its response can be sent.
     finished: Duration,
     busy: Option<Duration>,
     state: State,
@@ -40,14 +40,14 @@ enum State {
     Finished(Result<Option<Response>, RequestError>),
 }
 
-/// A request that was carried out, and its reply, if it wants one.
+/// A completed request, and its response if it has one.
 #[derive(Debug)]
 pub(crate) struct Answered {
     pub(crate) api: &'static Api,
     pub(crate) version: i16,
     pub(crate) took: Duration,
     pub(crate) stages: Stages,
-    /// How long a thread had to do with it, where that is counted.
+    /// The thread time used, if it is measured.
     pub(crate) busy: Option<Duration>,
     pub(crate) response: Option<Response>,
 }
@@ -61,7 +61,7 @@ impl Pipeline {
         }
     }
 
-    /// Of requests that start from now on.
+    /// Applies to requests that start from now on.
     pub(crate) fn measure(&mut self, measures: bool) {
         self.measures = measures;
     }
@@ -87,7 +87,7 @@ impl Pipeline {
             })
     }
 
-    /// Polls the request once: here its effects take their place among its connection's.
+    /// Polls the request once, which orders its effects relative to the connection's other requests.
     pub(crate) async fn start(
         &mut self,
         api: &'static Api,
@@ -117,8 +117,7 @@ impl Pipeline {
         self.in_flight.push_back(in_flight);
     }
 
-    /// Waits for the oldest, of which there is to be one. Those behind it that need no more waiting are finished with it: one write of the socket
-    /// has the replies of all.
+    /// Waits for the oldest request, which must exist. Later requests that are ready finish too, so that one socket write sends all their responses.
     pub(crate) async fn finish(&mut self) {
         poll_fn(|cx| {
             let mut outcome = Poll::Pending;
@@ -133,7 +132,7 @@ impl Pipeline {
         .await;
     }
 
-    /// The oldest, if it is finished. After an error there is nothing more.
+    /// Removes the oldest request if it is finished. No request follows an error.
     pub(crate) fn pop(&mut self) -> Option<Result<Answered, RequestError>> {
         let is_finished = |one: &mut InFlight| matches!(one.state, State::Finished(_));
         let done = self.in_flight.pop_front_if(is_finished)?;
@@ -158,7 +157,7 @@ impl Pipeline {
 }
 
 impl InFlight {
-    /// Whether it is finished.
+    /// Returns whether the request is finished.
     fn poll(&mut self, cx: &mut Context<'_>) -> bool {
         if let State::Waiting(served) = &mut self.state {
             let began = self.busy.map(|_| Instant::now());

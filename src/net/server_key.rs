@@ -24,21 +24,21 @@ const STORE: &str = "ssl.keystore.location";
 
 #[derive(Debug, Clone)]
 struct ServerKey {
-    /// What the store calls it.
+    /// The key's name in the store.
     alias: String,
     key: Arc<CertifiedKey>,
-    /// From when to when its certificate is valid, in seconds since 1970. It ends with the authority in between, too.
+    /// The certificate's validity period, in seconds since the Unix epoch. It ends earlier if the intermediate CA expires first.
     valid: (i64, i64),
-    /// That authority, where it ends first.
+    /// The intermediate CA, if it expires first.
     ends_with: Option<String>,
 }
 
-/// Those that are shown: one of each kind, the first one to whoever does not care.
+/// The keys that are presented, one per key type. `first` is for clients without a preference.
 #[derive(Debug)]
 pub(crate) struct ServerKeys {
     first: ServerKey,
     others: Vec<ServerKey>,
-    /// What whoever runs the server should know of how they were chosen.
+    /// Notes for the operator on how the keys were chosen.
     pub(crate) notes: Vec<String>,
 }
 
@@ -76,7 +76,7 @@ impl ServerKey {
             }
         })?;
         let ends = |of: &X509Certificate<'_>| of.validity().not_after.timestamp();
-        // Clients have a root themselves, perhaps a newer one.
+        // Ignore roots. Clients have their own copy, which may be newer.
         let is_between = |one: &&X509Certificate<'_>| {
             one.subject() == known.issuer() && one.subject() != one.issuer()
         };
@@ -94,7 +94,7 @@ impl ServerKey {
         })
     }
 
-    /// In words, when that has happened.
+    /// The message for an expired certificate.
     fn ended(&self) -> String {
         match &self.ends_with {
             Some(signer) => format!("the certificate of the intermediate CA {signer} has expired"),
@@ -139,7 +139,7 @@ impl ServerKeys {
         Self::choose(keys, &why).ok_or_else(|| error(STORE, why.join("; ")))
     }
 
-    /// The first of each kind.
+    /// Chooses the first key of each type.
     fn choose(all: Vec<ServerKey>, unusable: &[String]) -> Option<Self> {
         let mut shown: Vec<ServerKey> = Vec::new();
         for key in &all {
@@ -179,17 +179,17 @@ impl ServerKeys {
         })
     }
 
-    /// For whoever is not asked what it wants to see.
+    /// The default key, for when the peer's preference is unknown.
     pub(crate) fn first(&self) -> Arc<CertifiedKey> {
         Arc::clone(&self.first.key)
     }
 
-    /// The same, as a client shows it.
+    /// The default key, for use as a client certificate.
     pub(crate) fn as_client(&self) -> Arc<SingleCertAndKey> {
         Arc::new(SingleCertAndKey::from(self.first()))
     }
 
-    /// The first of the kind that a client names first.
+    /// The key of the type that the client lists first.
     pub(crate) fn shown_to(
         &self,
         schemes: &[SignatureScheme],
@@ -214,13 +214,13 @@ impl ServerKeys {
         self.all().map(|key| Arc::clone(&key.key)).collect()
     }
 
-    /// This server's own certificate of each.
+    /// The leaf certificate of each key.
     pub(crate) fn certificates(&self) -> Vec<CertificateDer<'static>> {
         let own = self.all().filter_map(|key| key.key.cert.first().cloned());
         own.collect()
     }
 
-    /// Whether these can take the place of others. Names do not count where clients refuse those that were there.
+    /// Checks that these keys can replace `before`. Names are not compared if clients already reject the old keys.
     pub(crate) fn check_after(
         &self,
         before: &Self,
@@ -235,7 +235,7 @@ impl ServerKeys {
         self.check_names(before, options)
     }
 
-    /// Whether an authority between the certificate and the root is missing that was shown before: clients do not have it.
+    /// Fails if an intermediate CA that was presented before is now missing, because clients do not have it.
     fn check_chain(&self, before: &Self) -> Result<(), TlsError> {
         let shown = |keys: &Self| -> Vec<CertificateDer<'static>> {
             let above = keys.all().flat_map(|key| key.key.cert.iter().skip(1));
@@ -258,7 +258,7 @@ impl ServerKeys {
         Ok(())
     }
 
-    /// Whether clients that look for the names of the keys before find them in these.
+    /// Checks that clients that expect the old keys' names find them in the new keys.
     fn check_names(&self, before: &Self, options: &BrokerOptions) -> Result<(), TlsError> {
         let before = before.certificates();
         let before: Vec<_> = before.iter().filter_map(certificate::parse).collect();
@@ -286,7 +286,7 @@ impl ServerKeys {
         Ok(())
     }
 
-    /// What clients refuse at `now` replaces nothing that they take.
+    /// A certificate that clients reject at `now` must not replace one that they accept.
     fn check_times(&self, before: &Self, now: i64) -> Result<(), TlsError> {
         let is_valid = |key: &ServerKey| (key.valid.0..=key.valid.1).contains(&now);
         for own in self.all().filter(|own| !is_valid(own)) {
@@ -302,13 +302,13 @@ impl ServerKeys {
         Ok(())
     }
 
-    /// From when on all of them are valid, in seconds since 1970.
+    /// When all certificates become valid, in seconds since the Unix epoch.
     pub(crate) fn begins(&self) -> i64 {
         let begins = self.all().map(|key| key.valid.0);
         begins.max().unwrap_or(i64::MIN)
     }
 
-    /// When the first of their certificates ends, in seconds since 1970.
+    /// The earliest certificate expiry, in seconds since the Unix epoch.
     pub(crate) fn expires(&self) -> i64 {
         let ends = self.all().map(|key| key.valid.1);
         ends.min().unwrap_or(i64::MAX)
@@ -325,7 +325,7 @@ fn kind(scheme: SignatureScheme) -> SignatureAlgorithm {
     }
 }
 
-/// Whether a key of this kind can be shown with one of these: in TLS 1.2 they name it.
+/// Whether a key of this type works with any of these suites. TLS 1.2 suites specify the key type.
 fn suits(kind: SignatureAlgorithm, suites: &[CipherSuite]) -> bool {
     let wanted = match kind {
         SignatureAlgorithm::RSA => "_RSA_",

@@ -6,10 +6,10 @@ use bytes::BytesMut;
 use dohle_api::{Api, Response, ResponsePart};
 use dohle_protocol::{guard, schema};
 
-/// CreateTopics, DeleteTopics and CreatePartitions: their own answers may say that the client has to wait.
+/// CreateTopics, DeleteTopics and CreatePartitions, whose responses may already contain a throttle time.
 const PAID: [i16; 3] = [19, 20, 37];
 
-/// The client waits for `ms`, and for what its answer says already.
+/// Throttles the client for `ms`, or for the time already in its response if that is longer.
 pub(crate) fn throttle(api: &Api, version: i16, response: &mut Response, ms: u64) {
     if ms == 0 && !PAID.contains(&api.key) {
         return;
@@ -18,7 +18,7 @@ pub(crate) fn throttle(api: &Api, version: i16, response: &mut Response, ms: u64
     response.rest_ms = response.rest_ms.max(told);
 }
 
-/// What the answer says then; `None` where it has no room for it.
+/// Updates the response's throttle time and returns it. Returns `None` if the response has no such field.
 fn tell(api: &Api, version: i16, response: &mut Response, ms: u64) -> Option<u64> {
     let ResponsePart::Bytes(first) = response.parts.first_mut()? else {
         return None;
@@ -49,7 +49,7 @@ mod tests {
     use kafka_protocol::messages::{CreateTopicsResponse, MetadataResponse, ProduceResponse};
     use kafka_protocol::protocol::Encodable;
 
-    /// What is told and how long it rests, of an answer that said `before`.
+    /// Returns the response bytes and the throttle time after throttling `answer` by `ms`.
     fn told<M: Encodable>(key: i16, version: i16, answer: &M, ms: u64) -> (Vec<u8>, u64) {
         let api = api::find(key).unwrap();
         let mut response = api::answer(api, version, 7, answer).unwrap();
@@ -68,10 +68,10 @@ mod tests {
             let answer = MetadataResponse::default();
             assert_eq!(told(3, version, &answer, 500), (expected, 500), "{version}");
         }
-        // Behind what it answers, and with nothing to change.
+        // The field follows the results here, and its longer value is kept.
         let answer = ProduceResponse::default().with_throttle_time_ms(700);
         assert_eq!(told(0, 9, &answer, 500), (told(0, 9, &answer, 0).0, 700));
-        // An old one has no word for it.
+        // Old versions have no throttle time field.
         assert_eq!(told(3, 0, &MetadataResponse::default(), 500).1, 500);
     }
 

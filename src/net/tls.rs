@@ -30,7 +30,7 @@ use dohle_base::config::{BrokerOptions, ClientAuth, Password};
 use dohle_security::certification_path::CertificateRejection;
 use dohle_security::{certificate, subject};
 
-/// Why there is no TLS; the option, and one line.
+/// A TLS configuration error: the option, and a one-line reason.
 #[derive(Debug, thiserror::Error)]
 #[error("{option}: {why}")]
 pub struct TlsError {
@@ -45,19 +45,19 @@ pub(crate) fn error(option: &'static str, why: impl ToString) -> TlsError {
     }
 }
 
-/// What tells that a file has changed.
+/// A file's modification time and size, to detect changes.
 type Stamp = Option<(SystemTime, u64)>;
 
-/// What a listener's TLS was made of.
+/// The inputs from which a listener's TLS config was built.
 struct Made {
     options: BrokerOptions,
     stamps: [Stamp; 2],
-    /// When they are worth another look although nothing has changed, in seconds since 1970: a certificate that came too early is
-    /// valid then, or the one has ended that stayed.
+    /// When to reload the files even if they are unchanged, in seconds since the Unix epoch. By then, a new certificate has become valid, or
+    /// the one still in use has expired.
     again_at: Option<i64>,
 }
 
-/// What clients are served with.
+/// The active TLS config.
 struct Served {
     config: Arc<ServerConfig>,
     keys: Arc<ServerKeys>,
@@ -88,22 +88,22 @@ impl Tls {
         })
     }
 
-    /// When the certificate that clients see ends, in seconds since 1970.
+    /// The expiry of the certificate that clients see, in seconds since the Unix epoch.
     pub fn expires(&self) -> i64 {
         self.served.load().keys.expires()
     }
 
-    /// Whether nobody gets in without a certificate.
+    /// Whether a client certificate is required.
     pub(crate) fn needs_certificate(&self) -> bool {
         self.served.load().needs_certificate
     }
 
-    /// The server's own key, with its certificates, as other servers are shown it.
+    /// The listener's key and chain, for use as a client certificate toward other brokers.
     pub(crate) fn key(&self) -> Arc<SingleCertAndKey> {
         Arc::clone(&self.served.load().as_client)
     }
 
-    /// The certificates of this server's own that clients are shown.
+    /// The leaf certificates that are presented to clients.
     pub(crate) fn certificates(&self) -> Vec<CertificateDer<'static>> {
         self.served.load().keys.certificates()
     }
@@ -113,15 +113,16 @@ impl Tls {
         about_key_store(&self.served.load().keys.notes)
     }
 
-    /// Whether a key store can take the place of the one that clients see now.
+    /// Checks that a key store can replace the current one.
     pub(crate) fn check_next(&self, options: &BrokerOptions) -> Result<(), TlsError> {
         let now = UnixTime::now().as_secs().cast_signed();
         let next = ServerKeys::of(options)?;
         next.check_after(&self.served.load().keys, options, now)
     }
 
-    /// Whether there are new certificates, or files that have them. What cannot be used, or would keep clients away that come now,
-    /// leaves what there is. It is not tried again until it changes, is valid, or nothing better is left.
+    /// Reloads the certificates if the config or the files have changed, and returns whether it did. A certificate that is unusable, or that
+    /// clients would reject now, leaves the current one in place. It is retried only when it changes or becomes valid, or the current one
+    /// expires.
     pub fn refresh(&self, options: BrokerOptions) -> Result<bool, TlsError> {
         let stamps = stamps(&options);
         let now = UnixTime::now().as_secs().cast_signed();
@@ -149,7 +150,7 @@ impl Tls {
         Ok(is_written || before.keys.certificates() != self.certificates())
     }
 
-    /// With it whether the kernel encrypts what is sent from now on, which it does only where it may.
+    /// Also returns whether the kernel now encrypts outgoing data, which requires `kernel_may`.
     pub(crate) async fn accept(
         &self,
         tcp: TcpStream,
@@ -203,18 +204,18 @@ fn about_key_store(notes: &[String]) -> Vec<String> {
 }
 
 tokio::task_local! {
-    /// What is wrong with the certificate that the client of this handshake has shown: it is told one word of that.
+    /// Why the client's certificate was rejected in this handshake. The client only gets a TLS alert.
     static REFUSED: Cell<Option<String>>;
 }
 
-/// A client's certificate is not taken in the handshake that this is called in.
+/// Records that the current handshake has rejected the client's certificate.
 pub(crate) fn note_refused(shown: &CertificateDer<'_>, why: CertificateRejection) {
     let shown = certificate::parse(shown);
     let told = |name: Option<String>| failed_login::shown(name.as_deref().unwrap_or("unnamed"));
     let issuer = shown.as_ref().map(|shown| shown.issuer().as_raw());
     let name = shown.as_ref().map(|shown| shown.subject().as_raw());
     let name = told(name.and_then(subject::name));
-    // A client that leaves an authority out that is between looks like a stranger otherwise.
+    // Name the issuer. Otherwise, a client that omits an intermediate CA looks like one from an unknown CA.
     let why = match why {
         CertificateRejection::Unknown => format!(
             "{why}; its issuer is {}",
@@ -222,12 +223,12 @@ pub(crate) fn note_refused(shown: &CertificateDer<'_>, why: CertificateRejection
         ),
         why => why.to_string(),
     };
-    // Other brokers are asked outside of a handshake whether they would get in.
+    // There is no handshake when checking whether other brokers would be accepted.
     let _ = REFUSED
         .try_with(|refused| refused.set(Some(format!("rejected certificate ({name}): {why}"))));
 }
 
-/// Why a handshake failed, in plain words where there are some.
+/// Rewrites a handshake error in plain words, if it is a known one.
 pub(crate) fn explained(error: io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     let why = match cause {
@@ -251,7 +252,7 @@ fn stamps(options: &BrokerOptions) -> [Stamp; 2] {
     })
 }
 
-/// What is set to something.
+/// The text of an option that is set and not empty.
 pub(crate) fn text(password: &Option<Password>) -> Option<&str> {
     let text = password.as_ref().map(Password::text);
     text.filter(|text| !text.is_empty())
@@ -270,7 +271,7 @@ pub(crate) fn read(
 const KEY_STORE: &str = "ssl.keystore.location";
 pub(crate) const TRUST_STORE: &str = "ssl.truststore.location";
 
-/// Those that the trust store names, where there is one.
+/// The CAs in the trust store, if there is one.
 pub(crate) fn authorities(
     options: &BrokerOptions,
 ) -> Result<Option<Vec<CertificateDer<'static>>>, TlsError> {
@@ -289,7 +290,7 @@ pub(crate) fn authorities(
     Ok(Some(contents.trusted))
 }
 
-/// Those that the trust store leads to, and some more.
+/// Trusts the CAs in the trust store, plus `more`.
 fn client_certificates(
     options: &BrokerOptions,
     visitors: ListenerUsers,
@@ -307,7 +308,7 @@ fn client_certificates(
         return Err(error(TRUST_STORE, why));
     }
     trusted.extend(more);
-    // Who has none to show on the pages is told so by them (`http`), or has a token.
+    // An HTTP client without a certificate either has a token, or gets its error from `http`.
     let is_mandatory =
         options.ssl_client_auth == ClientAuth::Required && visitors != ListenerUsers::Probes;
     let takes_weak = options.ssl_weak_certificates_allowed;
@@ -315,7 +316,7 @@ fn client_certificates(
     known.map_err(|why| error(TRUST_STORE, why))
 }
 
-/// Those that Java has, and no longer speaks unless it is made to: files name them beside newer ones.
+/// Versions that Java knows but disables by default. Config files list them alongside newer ones.
 const OLD_VERSIONS: [&str; 4] = ["SSLv2Hello", "SSLv3", "TLSv1", "TLSv1.1"];
 
 pub(crate) fn versions(
@@ -340,11 +341,11 @@ pub(crate) fn versions(
     }
 }
 
-/// With the suites that the options name.
+/// A provider with the configured cipher suites.
 pub(crate) fn provider(options: &BrokerOptions) -> Result<CryptoProvider, TlsError> {
     let mut provider = rustls::crypto::ring::default_provider();
     let wanted = &options.ssl_cipher_suites;
-    // Java has no names of their own for those of TLS 1.3.
+    // Java's names for TLS 1.3 suites have no special prefix.
     let name =
         |suite: &SupportedCipherSuite| format!("{:?}", suite.suite()).replace("TLS13_", "TLS_");
     let known = provider
@@ -374,7 +375,7 @@ pub(crate) enum ListenerUsers {
     /// There are none yet.
     PerhapsBrokers,
     Clients,
-    /// Of the pages: `dohle health` among them, which shows the key that it is to see there.
+    /// HTTP clients. They include `dohle health`, which presents the listener's own key.
     Probes,
 }
 
@@ -410,9 +411,9 @@ fn served(options: &BrokerOptions, visitors: ListenerUsers) -> Result<Served, Tl
     })
 }
 
-/// The authority that clients are not shown, and may not have: one between this server's certificate and the root is easily left out.
+/// Warns about an issuer that is not sent to clients, which may not have it. An intermediate CA is easily left out of the chain.
 fn missing_authority(options: &BrokerOptions, keys: &ServerKeys) -> Option<String> {
-    // What cannot be read is a fault where it is needed.
+    // If the trust store is needed, a read error is reported elsewhere.
     let trusted = authorities(options).ok().flatten()?;
     let key = keys.first();
     let own = certificate::parse(key.cert.first()?)?;
@@ -428,7 +429,7 @@ fn missing_authority(options: &BrokerOptions, keys: &ServerKeys) -> Option<Strin
     })
 }
 
-/// Why another broker that shows the certificate of its own listener, which is like this one's, would not be let in.
+/// Why another broker would be rejected if it presented a listener certificate like this one.
 fn refused_broker(believed: &ClientCertificates, keys: &ServerKeys) -> Option<String> {
     let key = keys.first();
     let (own, above) = key.cert.split_first()?;
@@ -438,7 +439,7 @@ fn refused_broker(believed: &ClientCertificates, keys: &ServerKeys) -> Option<St
     ))
 }
 
-/// What is wrong with each of these options: no fault hides another one.
+/// Checks each option separately, so that one error does not hide another.
 pub(crate) fn faults(options: &BrokerOptions, visitors: ListenerUsers) -> Vec<TlsError> {
     let asks = options.ssl_client_auth != ClientAuth::None;
     let parts = [
@@ -465,7 +466,7 @@ impl HandshakeThread {
         Ok(Self(Some(builder.enable_all().build()?)))
     }
 
-    /// Carried out there, waited for here.
+    /// Runs the handshake on that thread, and waits for it.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         handshake: impl Future<Output = io::Result<T>> + Send + 'static,

@@ -173,7 +173,7 @@ fn send_some(stream: &TcpStream, outbox: &mut Outbox) -> io::Result<usize> {
         return Ok(sent);
     }
     let slices = slices(outbox);
-    // More follows at once: let the kernel fill the packet.
+    // More data follows immediately, so let the kernel fill the packet.
     let mut flags = SendFlags::NOSIGNAL;
     if slices.len() < outbox.parts.len() {
         flags |= SendFlags::MORE;
@@ -200,7 +200,7 @@ fn send_file(stream: &TcpStream, sending: &mut Sending) -> io::Result<usize> {
     let sent = rustix::fs::sendfile(stream, fd, Some(&mut position), sending.ready_len())
         .map_err(io::Error::from)
         .inspect_err(|error| {
-            // A socket has other errors.
+            // EIO comes from the file, since sockets return other errors.
             if error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) {
                 range.file.read_failed(error);
             }

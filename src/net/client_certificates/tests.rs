@@ -13,10 +13,10 @@ use super::*;
 
 static RECORDED: &[u8] = include_bytes!("../../../conformance/golden/certificates-4.4.0.tsv.gz");
 
-/// In December 2026, when it was recorded.
+/// December 2026, when the cases were recorded.
 const NOW: u64 = 1_797_995_000;
 
-/// What is decided otherwise on purpose, and why.
+/// The cases in which dohle deliberately differs, with the reason.
 const OTHERWISE: &[(&str, &str)] = &[
     (
         "signed by EdDSA with Ed448",
@@ -146,7 +146,7 @@ fn an_extension_that_comes_twice_is_refused() {
     }
 }
 
-/// A client may show what it likes: that costs no more than a few signatures.
+/// Whatever a client presents, checking it costs at most a few signature verifications.
 #[test]
 fn bytes_that_are_no_certificate_believe_nobody() {
     let cases = cases();

@@ -16,7 +16,7 @@ use dohle_api::testing::node;
 use dohle_base::config::BrokerConfig;
 use dohle_runtime::peers::broker_connection::client_tls;
 
-/// Both ends, after a handshake that leaves nothing to be read.
+/// Both ends of a TLS connection, with no handshake data left to read.
 async fn tls() -> (client::TlsStream<TcpStream>, TlsStream<TcpStream>) {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let CertifiedKey { cert, signing_key } =
@@ -41,7 +41,7 @@ async fn tls() -> (client::TlsStream<TcpStream>, TlsStream<TcpStream>) {
     tokio::try_join!(connector.connect(name, socket), acceptor.accept(accepted)).unwrap()
 }
 
-/// ApiVersions 0.
+/// An ApiVersions v0 request.
 fn asked(correlation_id: u8) -> [u8; 14] {
     [
         0,
@@ -68,7 +68,7 @@ async fn once_the_kernels_key_has_sent_its_share_the_connection_ends_behind_an_a
     let entry = (Principal::anonymous(), Login::new(security, Vec::new()));
     let (mut client, server) = tls().await;
     let peer = server.get_ref().0.peer_addr().unwrap();
-    // No kernel encrypts this one: what it sends can be read as it is.
+    // The kernel does not really encrypt this connection, so its output can be read as plaintext.
     let transport = Transport::encrypted(server, Some(1000), peer);
     let limits = Limits {
         request_bytes: 1000,

@@ -11,7 +11,7 @@ fn hash(text: &str) -> i32 {
     })
 }
 
-/// Places in `names`, in the order of a `HashMap` that they were put into one after the other.
+/// The indexes of `names` in the iteration order of a `HashMap` into which they were inserted in sequence.
 pub(super) fn hash_map(names: &[&str]) -> Vec<usize> {
     let mut capacity = 16;
     while names.len() > capacity / 4 * 3 {
@@ -26,8 +26,7 @@ pub(super) fn hash_map(names: &[&str]) -> Vec<usize> {
     places
 }
 
-/// The same of a `Hashtable`: it goes from its end to its beginning, in each bucket from the newest to the oldest, and turns the
-/// buckets around when it grows.
+/// The same for a `Hashtable`. It iterates from the last bucket to the first, and within a bucket from newest to oldest. Growing reverses each bucket.
 pub(super) fn hashtable(names: &[&str]) -> Vec<usize> {
     let put = |table: &mut Vec<Vec<usize>>, at: usize| {
         let hash = names.get(at).map_or(0, |name| hash(name)) & i32::MAX;

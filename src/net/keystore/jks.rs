@@ -8,7 +8,7 @@ use dohle_security::der::Reader;
 
 pub(super) const MAGIC: [u8; 4] = [0xfe, 0xed, 0xfe, 0xed];
 
-/// Without a password nobody looks whether it is whole, as in Java: `cacerts` is read so.
+/// As in Java, integrity is not checked without a password. `cacerts` is read this way.
 pub(super) fn read(bytes: &[u8], passwords: Passwords<'_>) -> Result<Contents, String> {
     const DIGEST: usize = 20;
     let (content, digest) = bytes
@@ -28,7 +28,7 @@ pub(super) fn read(bytes: &[u8], passwords: Passwords<'_>) -> Result<Contents, S
     for _ in 0..reader.number(4)? {
         let kind = reader.number(4)?;
         let alias = String::from_utf8_lossy(reader.field(2)?).into_owned();
-        // When it was made.
+        // Skip the creation time.
         reader.take(8)?;
         if kind == 2 {
             contents.trusted.push(certificate(&mut reader, version)?);
@@ -61,10 +61,10 @@ fn certificate(reader: &mut Reader<'_>, version: usize) -> Result<CertificateDer
     Ok(CertificateDer::from(reader.field(4)?.to_vec()))
 }
 
-/// Salt, key and digest; the key is hidden behind a chain of digests that begins with the password and the salt.
+/// The layout is salt, key, digest. The key is masked with a chain of digests that starts from the password and the salt.
 fn unlock(encrypted: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, String> {
     let mut outer = Reader(Reader(encrypted).der()?);
-    // Which way it is hidden in; there is one.
+    // Skip the algorithm identifier, since there is only one algorithm.
     outer.der()?;
     let mut protected = Reader(outer.der()?);
     let salt = protected.take(20)?;

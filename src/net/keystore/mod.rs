@@ -14,27 +14,27 @@ pub(crate) use pem::read as read_pem;
 
 type Chain = Vec<CertificateDer<'static>>;
 
-/// What a store holds.
+/// The contents of a key store or trust store.
 #[derive(Debug, Default)]
 pub(crate) struct Contents {
-    /// In the order in which Java hands them over.
+    /// In the order in which Java returns them.
     keys: Vec<KeyEntry>,
-    /// Whom it believes. As with Java the first certificate of a key is among them.
+    /// The trusted certificates. As in Java, they include the first certificate of each key.
     pub(crate) trusted: Chain,
 }
 
 #[derive(Debug)]
 pub(crate) struct KeyEntry {
-    /// What the store calls it; nothing where there is one alone.
+    /// The entry's name in the store. Empty in a format with only one key.
     pub(crate) alias: String,
-    /// Or why it cannot be unlocked.
+    /// The key, or why it cannot be decrypted.
     pub(crate) key: Result<PrivateKeyDer<'static>, String>,
-    /// The certificates that go with it, its own first.
+    /// The key's certificate chain, leaf first.
     pub(crate) chain: Chain,
 }
 
 impl Contents {
-    /// In the order in which a broker of Apache Kafka's looks through them. Aliases are in small letters, as in Java.
+    /// Returns the keys in the order in which an Apache Kafka broker searches them. Aliases are lowercase, as in Java.
     pub(crate) fn into_keys(mut self) -> Vec<KeyEntry> {
         for entry in &mut self.keys {
             entry.alias = entry.alias.to_lowercase();
@@ -47,10 +47,10 @@ impl Contents {
     }
 }
 
-/// What unlocks a store, and what its key.
+/// The passwords of a store and of its key.
 #[derive(Clone, Copy)]
 pub(crate) struct Passwords<'a> {
-    /// `None`: nobody was told, so that what is open can be read.
+    /// `None` if no password is configured. Only the unencrypted parts can then be read.
     pub(crate) store: Option<&'a str>,
     pub(crate) key: &'a str,
 }
@@ -75,14 +75,14 @@ fn pkcs8_key(der: &[u8]) -> PrivateKeyDer<'static> {
     PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(der.to_vec()))
 }
 
-/// A PKCS#12 store whose digest nobody can check, who has no password, without it.
+/// Removes the MAC from a PKCS#12 store, because it cannot be verified without a password.
 fn without_digest(pkcs12: &[u8]) -> Option<Vec<u8>> {
     let mut outer = Reader(Reader(pkcs12).der().ok()?);
     let (version, content) = (outer.element().ok()?, outer.element().ok()?);
     Some(element(0x30, &[version, content].concat()))
 }
 
-/// Whether it begins with the version that all such stores have.
+/// Whether the data starts with the version field of every PKCS#12 store.
 fn is_pkcs12(bytes: &[u8]) -> bool {
     let version = || Reader(Reader(bytes).der().ok()?).element().ok();
     version() == Some(&[0x02, 0x01, 0x03][..])
@@ -108,7 +108,7 @@ fn read_pkcs12(bytes: &[u8], password: &str) -> Result<Contents, String> {
     let own = keys.iter().filter_map(|key| key.chain.first().cloned());
     let mut trusted: Chain = marked.map(|bag| der(&bag.cert)).chain(own).collect();
     if trusted.is_empty() {
-        // openssl marks nobody as trusted. Where there is no key either, that is what they are there for.
+        // OpenSSL marks no certificates as trusted. In a store without a key, that must be their purpose.
         trusted = bags.certs.iter().map(|bag| der(&bag.cert)).collect();
     }
     Ok(Contents { keys, trusted })
@@ -118,8 +118,8 @@ fn der(certificate: &Certificate) -> CertificateDer<'static> {
     CertificateDer::from(certificate.as_der().to_vec())
 }
 
-/// The certificate that goes with a key, and what leads up from it. Keys that Java stored in the same millisecond have the same id, and then
-/// the name tells them apart. A key that is alone may have none: the first certificate is its own.
+/// A key's certificate and its issuers. Keys that Java stored in the same millisecond have the same id, and are distinguished by name. A sole
+/// key may have no id, and then uses the first certificate.
 fn chain_of(key: &PrivateKeyBag, bags: &Pkcs12Archive) -> Chain {
     let id = key.local_key_id.as_ref().map(AsRef::as_ref);
     let has_id = |bag: &&CertificateBag| id.is_some() && bag.local_key_id.as_deref() == id;

@@ -13,7 +13,7 @@ use sha1::Sha1;
 use super::{Chain, Contents, KeyEntry, pkcs8_key};
 use dohle_security::der::Reader;
 
-/// Certificates are both: those of a key, where there is one, and trusted.
+/// The certificates serve both as the chain of the key, if there is one, and as trusted certificates.
 pub(crate) fn read(bytes: &[u8], password: &str) -> Result<Contents, String> {
     let sections = sections(&String::from_utf8_lossy(bytes))?;
     let pem = sections.concat();
@@ -30,9 +30,8 @@ pub(crate) fn read(bytes: &[u8], password: &str) -> Result<Contents, String> {
     })
 }
 
-/// Each as PEM wants it. Kafka takes one in a single line, too, as the continued lines of a properties file make it.
-///
-/// An error has nothing of a key in it.
+/// Normalizes each section to standard PEM. Kafka also accepts a section on a single line, which results from continuation lines in a
+/// properties file. Errors never contain key material.
 fn sections(pem: &str) -> Result<Vec<String>, String> {
     let mut sections = Vec::new();
     let mut rest = pem;
@@ -89,12 +88,12 @@ fn key(sections: &[String], password: &str) -> Result<Option<PrivateKeyDer<'stat
     }
 }
 
-/// What begins the numbers of these ways: `PBE-SHA1-3DES` and others of openssl's `-v1`, which are all that Kafka opens on Java 17.
+/// The OID prefix of `PBE-SHA1-3DES` and OpenSSL's other `-v1` algorithms, which are the only ones that Kafka supports on Java 17.
 const PKCS12_WAYS: &[u8] = &[
     0x06, 0x0a, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x0c, 0x01,
 ];
 
-/// `None`: it is locked in another way, or with another password.
+/// Returns `None` if the key uses another algorithm or password.
 fn unlock_as_pkcs12(encrypted: &[u8], password: &str) -> Option<Vec<u8>> {
     let mut outer = Reader(Reader(encrypted).der().ok()?);
     let mut way = Reader(outer.der().ok()?);
@@ -115,7 +114,7 @@ fn unlock_as_pkcs12(encrypted: &[u8], password: &str) -> Option<Vec<u8>> {
     }
 }
 
-/// What a file may make a start wait for.
+/// Limits how long a key file can delay startup.
 const MOST_ROUNDS: i32 = 10_000_000;
 
 struct Locked<'a> {

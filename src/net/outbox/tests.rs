@@ -58,7 +58,7 @@ async fn one_connection_waits_for_the_disk_and_another_sends() {
     tokio::task::yield_now().await;
     disk.wait_for_waiting(1);
 
-    // Bytes that were just written are sent at once, and so is what is in memory although nobody promised it.
+    // Recently written bytes are sent immediately, and so is cached data that was not known to be cached.
     let hot = file_of(&disk, Path::new("/g"), 100);
     for maybe_cold in [false, true] {
         let mut sends = Outbox::default();
@@ -92,13 +92,13 @@ async fn a_long_range_is_made_ready_piece_by_piece_and_the_next_ones_ahead() {
         assert_eq!(sending.ready_len(), 0);
         sending.prepare(&cold).await;
         assert_eq!(sending.ready_len(), PIECE_BYTES);
-        // Also behind the range, where its reader will go on.
+        // Read-ahead extends past the range, where the reader will continue.
         let ahead = sent + PIECE;
         while !is_cached(&*file, ahead, AHEAD_PIECES * PIECE) {
             std::thread::yield_now();
         }
         assert!(!is_cached(&*file, ahead + AHEAD_PIECES * PIECE, 1));
-        // A socket takes what it takes.
+        // A socket may accept only part of the data.
         for _ in 0..4 {
             sent += PIECE / 4;
             sending.sent_up_to(sent);
@@ -118,7 +118,7 @@ fn a_range_known_to_be_in_memory_is_never_looked_at() {
     assert_eq!(Sending::new(whole).ready_len(), PIECE_BYTES);
 }
 
-/// On a real disk, whose page cache is emptied: what comes out is right, whatever was cached.
+/// Uses a real disk with an emptied page cache. The output must be correct, whatever was cached.
 #[tokio::test(flavor = "current_thread")]
 async fn a_real_file_that_was_forgotten_is_read_in() {
     let dir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
@@ -135,7 +135,7 @@ async fn a_real_file_that_was_forgotten_is_read_in() {
         rustix::io::ReadWriteFlags::NOWAIT,
     );
     if looked != Err(rustix::io::Errno::AGAIN) {
-        // A file system that does not forget, or cannot say.
+        // The file system does not evict pages, or cannot report whether it has.
         return;
     }
     assert!(!is_cached(&*file, 0, PIECE_BYTES as u64));

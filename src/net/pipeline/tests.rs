@@ -13,7 +13,7 @@ const NONE: [i16; 0] = [];
 
 type End = oneshot::Sender<Result<(), RequestError>>;
 
-/// A pipeline, and the ends of the requests that were started in it.
+/// A pipeline, with handles that complete its requests.
 struct Requests {
     pipeline: Pipeline,
     ends: Vec<Option<End>>,
@@ -55,7 +55,7 @@ impl Requests {
         admitted.copied().collect()
     }
 
-    /// What is finished, by the bytes of its reply.
+    /// The finished requests, identified by the bytes of their responses.
     fn answered(&mut self) -> Vec<String> {
         self.pipeline.finish().now_or_never();
         let popped = std::iter::from_fn(|| self.pipeline.pop());
@@ -142,7 +142,7 @@ fn how_many_wait_and_how_long_they_are_together_is_bounded() {
     long.end(0, Ok(()));
     assert_eq!(long.answered(), replies(&[0]));
     assert_eq!(long.admitted(), [ALTER]);
-    // A produce has its records in the log by the time it waits.
+    // A produce request has appended its records by the time it waits.
     let mut produced = Requests::of(&[]);
     produced.start(PRODUCE, ALIKE_BYTES);
     assert_eq!(produced.admitted().len(), 4);

@@ -21,7 +21,7 @@ use dohle_base::config::{BrokerConfig, Origin};
 
 static RECORDED: &[u8] = include_bytes!("../../../conformance/golden/key-stores-4.4.0.tsv.gz");
 
-/// What is taken otherwise on purpose, and why.
+/// The cases in which dohle deliberately differs, with the reason.
 const OTHERWISE: &[(&str, &str)] = &[
     ("PEM: Ed25519", "it is as good in PEM as in another store"),
     ("PEM: DSA 2048", "no client of TLS 1.3 takes it"),
@@ -45,7 +45,7 @@ const OTHERWISE: &[(&str, &str)] = &[
     ("PKCS12: of keys, no password", "the same"),
 ];
 
-/// Believes everybody.
+/// Accepts any certificate.
 #[derive(Debug)]
 struct Anybody;
 
@@ -84,7 +84,7 @@ impl ServerCertVerifier for Anybody {
     }
 }
 
-/// The digest of the certificate that a client sees who takes these suites, all where none is named.
+/// The digest of the certificate that a client with these suites receives. An empty list means all suites.
 fn shown(
     keys: &Arc<ServerKeys>,
     version: &'static SupportedProtocolVersion,
@@ -230,7 +230,7 @@ fn a_key_is_shown_that_is_named() {
     assert!(several > 3, "{several}");
 }
 
-/// Where a byte of a store is another one it is refused, or read as far as it goes.
+/// A store with a corrupt byte is either rejected, or read as far as possible.
 #[test]
 fn a_damaged_store_harms_nobody() {
     let mut text = String::new();
@@ -362,7 +362,7 @@ fn a_renewed_key_comes_with_the_authority_that_was_shown_before() {
         (keys(&between, &[&between_pem]), &whole, true),
         (keys(&between, &[]), &whole, false),
         (keys(&root, &[]), &whole, true),
-        // Clients have a root.
+        // Clients already have the root.
         (keys(&root, &[]), &by_root, true),
         (keys(&between, &[]), &by_root, true),
     ] {

@@ -9,7 +9,7 @@ use rcgen::{
 use super::*;
 use dohle_base::config::{BrokerConfig, Origin};
 
-/// An authority's certificate, and a server's with its key, in PEM.
+/// A CA certificate, and a server certificate with its key, in PEM.
 fn pem() -> (String, String, String) {
     let mut authority = CertificateParams::new(Vec::new()).unwrap();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -172,7 +172,7 @@ fn a_changed_file_is_taken_and_a_bad_one_is_not() {
     assert!(!Arc::ptr_eq(&before, &tls.served.load_full()));
 }
 
-/// Whoever is served now goes on being served.
+/// Clients that can connect now must still be able to.
 #[test]
 fn a_certificate_that_keeps_clients_away_replaces_none_that_serves_them() {
     let dir = tempfile::tempdir().unwrap();
@@ -252,7 +252,7 @@ fn a_certificate_ends_with_the_authority_between_it_and_the_root() {
     assert!(refused.contains("must come first"), "{refused}");
 }
 
-/// What other brokers would be told is said before one of them comes.
+/// The error that other brokers would get is reported before any connects.
 #[test]
 fn a_certificate_that_keeps_brokers_out_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -294,12 +294,12 @@ fn a_certificate_that_keeps_brokers_out_is_refused() {
         );
         assert_eq!(told((store, roots), ListenerUsers::PerhapsBrokers), Ok(1));
         assert_eq!(told((store, roots), ListenerUsers::Clients), Ok(0));
-        // `dohle health` shows the pages their own certificate.
+        // `dohle health` presents the HTTP listener's own certificate to it.
         assert_eq!(told((store, roots), ListenerUsers::Probes), Ok(0));
     }
 }
 
-/// Made by `keytool` where there is one: Java's own formats are what it writes.
+/// Uses `keytool`, if it is installed, because its output defines Java's formats.
 #[test]
 fn javas_stores_are_read() {
     let dir = tempfile::tempdir().unwrap();
@@ -370,7 +370,7 @@ fn an_authority_that_clients_are_not_shown_is_named() {
     assert!(note.contains("is neither in the chain nor in"), "{note}");
     assert_eq!(notes(&certificate, &[&root]), "");
     assert_eq!(notes(&format!("{certificate}{root}"), &[&elsewhere]), "");
-    // It may be of an authority that every client has.
+    // The certificate may be from a CA that every client trusts.
     assert_eq!(notes(&certificate, &[]), "");
 }
 
