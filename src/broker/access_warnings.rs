@@ -20,7 +20,7 @@ use dohle_security::acl::AclSet;
 use dohle_security::scram::ScramMechanism;
 use dohle_security::{first_users, principal_mapping, subject};
 
-/// A line for each, which begins with the option. What single options look like comes first.
+/// One line per warning, each starting with the option's name. Warnings about individual options come first.
 pub fn doubts(config: &BrokerConfig) -> Vec<String> {
     let mut doubts = config::doubts(config);
     doubts.extend(for_this_machine_alone(config));
@@ -57,14 +57,14 @@ fn listeners(config: &BrokerConfig) -> impl Iterator<Item = (&str, SecurityProto
     })
 }
 
-/// Whether a name means the machine on which it is used.
+/// Whether a host name refers to the local machine.
 fn is_here(host: &str) -> bool {
     let host = host.trim_matches(['[', ']']);
     let address = host.parse::<IpAddr>();
     host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
 }
 
-/// Whether servers on other machines would look for this one on their own.
+/// Warns if nodes on other machines would be told to reach this one at localhost.
 fn for_this_machine_alone(config: &BrokerConfig) -> Option<String> {
     let voters = &config.ensemble_voters;
     let elsewhere = |voter: &&EnsembleVoter| voter.node != config.node_id && !is_here(&voter.host);
@@ -101,7 +101,7 @@ fn for_this_machine_alone(config: &BrokerConfig) -> Option<String> {
     ))
 }
 
-/// Whether clients are sent to a host at which the default listener cannot be reached.
+/// Warns if clients are sent to a host at which the default listener is unreachable.
 fn advertised_in_vain(config: &BrokerConfig) -> Option<String> {
     let mut advertised = config.advertised_listeners.iter();
     let told = advertised.find(|told| !told.host.is_empty() && !is_here(&told.host))?;
@@ -113,7 +113,7 @@ fn advertised_in_vain(config: &BrokerConfig) -> Option<String> {
     })
 }
 
-/// Brokers that used to find each other through ZooKeeper would each found their own cluster.
+/// Brokers that used to find each other through ZooKeeper would each bootstrap their own cluster.
 fn without_zookeeper(config: &BrokerConfig) -> Option<String> {
     let mut ignored = config.without_effect().iter();
     let expects_it = ignored.any(|option| option.name == "zookeeper.connect");
@@ -124,7 +124,7 @@ fn without_zookeeper(config: &BrokerConfig) -> Option<String> {
     (expects_it && is_alone).then(|| told.to_owned())
 }
 
-/// What was to limit clients, and limits nobody.
+/// Warns about access options that have no effect without an authorizer.
 fn without_authorizer(config: &BrokerConfig) -> Option<String> {
     const RULE: &str = "allow.everyone.if.no.acl.found";
     let has_rule = config.origin(RULE).is_some() && !config.allow_everyone_if_no_acl_found;
@@ -139,7 +139,7 @@ fn without_authorizer(config: &BrokerConfig) -> Option<String> {
     ))
 }
 
-/// Those that look like the name of a certificate, and that no certificate gets here.
+/// Warns about super users that look like certificate subjects, but that no certificate maps to here.
 fn super_users_of_no_certificate(config: &BrokerConfig) -> Vec<String> {
     if config.authorizer_class_name == AuthorizerClass::None || config.listeners.is_empty() {
         return Vec::new();
@@ -181,7 +181,7 @@ fn super_users_of_no_certificate(config: &BrokerConfig) -> Vec<String> {
     config.super_users.split(';').filter_map(doubt).collect()
 }
 
-/// The same of what the cluster keeps: ACLs come by an import or a link, too, and outlast the option.
+/// The same warning for stored ACLs, which can also come from an import or a cluster link, and outlive the authorizer option.
 pub(crate) fn acls_without_authorizer(config: &BrokerConfig, acls: &AclSet) -> Option<String> {
     let is_unasked = config.authorizer_class_name == AuthorizerClass::None;
     (is_unasked && !config.listeners.is_empty() && acls.iter().next().is_some()).then(|| {
@@ -189,7 +189,7 @@ pub(crate) fn acls_without_authorizer(config: &BrokerConfig, acls: &AclSet) -> O
     })
 }
 
-/// Whether other machines may change something over HTTP without a word, where Kafka's port asks who they are.
+/// Warns if other machines can make changes over HTTP without authentication, although a Kafka listener requires it.
 fn open_pages(config: &BrokerConfig) -> Option<String> {
     let host = config.http_listen.rsplit_once(':')?.0;
     let needs_certificate =
@@ -246,8 +246,7 @@ fn exposed_metrics(config: &BrokerConfig) -> Option<String> {
     })
 }
 
-/// Whether the users that a new cluster begins with cannot log in, or there is none to make others. Of a cluster that is there the
-/// options say nothing.
+/// Warns if a new cluster's initial users cannot log in, or if no user could create others. For an existing cluster, the options do not show this.
 fn nobody_yet(config: &BrokerConfig) -> Option<String> {
     if !security::is_new(config) || config.listeners.is_empty() {
         return None;
@@ -258,7 +257,7 @@ fn nobody_yet(config: &BrokerConfig) -> Option<String> {
         .collect();
     let users = config.scram_first_users.as_ref();
     let users = users.map_or("", config::Password::text);
-    // What cannot be read is a fault.
+    // A parse error is reported as a fault instead.
     let users = first_users::parse(users, Vec::new).ok()?;
     let mut kept_out = users
         .iter()
@@ -282,7 +281,7 @@ fn nobody_yet(config: &BrokerConfig) -> Option<String> {
     )
 }
 
-/// Whether somebody may make users who comes by a listener without a login.
+/// Whether a client on a listener without SASL may be able to create users.
 fn lets_strangers_begin(config: &BrokerConfig) -> bool {
     let mut super_users = config.super_users.split(';').map(str::trim);
     let may_all = config.authorizer_class_name == AuthorizerClass::None
@@ -295,7 +294,7 @@ fn lets_strangers_begin(config: &BrokerConfig) -> bool {
     })
 }
 
-/// Where `ssl.client.auth` is not heard, since clients log in.
+/// Warns about SASL_SSL listeners, which ignore the broker-wide `ssl.client.auth`.
 fn without_certificates(config: &BrokerConfig) -> Option<String> {
     const OPTION: &str = "ssl.client.auth";
     let own = |name: &str| format!("listener.name.{}.{OPTION}", name.to_ascii_lowercase());
@@ -310,7 +309,7 @@ fn without_certificates(config: &BrokerConfig) -> Option<String> {
     ))
 }
 
-/// Whether other servers would not let this one into the ensemble, whatever they know of it.
+/// Warns if peers would reject this node's certificate, regardless of their metadata.
 fn refused_by_servers(config: &BrokerConfig) -> Option<String> {
     let why = LinkOptions::doubt(config)?;
     Some(format!(
@@ -318,7 +317,7 @@ fn refused_by_servers(config: &BrokerConfig) -> Option<String> {
     ))
 }
 
-/// Whether a client may have a certificate that lets a server join, since nobody asks whose it is.
+/// Warns if a client's certificate could be used to join the ensemble, because only its issuer is checked.
 fn one_authority_for_all(config: &BrokerConfig) -> Option<String> {
     let has_secret = config.ensemble_secret.is_some() || config.ensemble_secret_file.is_some();
     let asks = config.authorizer_class_name != AuthorizerClass::None
@@ -498,9 +497,9 @@ mod tests {
                 ],
                 &[],
             ),
-            // Everybody may do everything on either port.
+            // Both ports are open to everyone.
             (&[ANYWHERE], &[]),
-            // Some log in on one of them.
+            // One of the listeners requires authentication.
             (&[ANYWHERE, BOTH, BROKERS], &["http.listen: anyone"]),
             (
                 &["http.listen=[::]:1", BOTH, BROKERS],
@@ -562,7 +561,7 @@ mod tests {
                 "{told:?}"
             );
         }
-        // A cluster that is there has its users.
+        // An existing cluster already has its users.
         std::fs::create_dir(dir.path().join(dohle_log::ZAB_DIR)).unwrap();
         let set = [dirs, LOGIN.to_owned(), SCRAM.to_owned()];
         assert!(doubts(&config::load(None, &set).unwrap()).is_empty());

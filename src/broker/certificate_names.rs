@@ -9,14 +9,14 @@ use dohle_controller::security_image::SecurityImage;
 use dohle_security::quota::EntityName;
 use dohle_security::subject;
 
-/// More are counted.
+/// The most that are listed by name. Further ones are only counted.
 const NAMED: usize = 50;
 
 #[derive(Debug, PartialEq, Eq)]
 struct Outdated {
     user: String,
     now: String,
-    /// How many of each.
+    /// How many ACLs, quotas and `super.users` entries name the user.
     by: BTreeMap<&'static str, usize>,
 }
 

@@ -26,12 +26,12 @@ use dohle_zab_log::newest_voters;
 
 const STORE: &str = "ssl.keystore.location";
 
-/// What was found. No line says what another one says.
+/// The results of the check. No two lines report the same problem.
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// With one of these no node starts.
+    /// Problems that prevent the node from starting.
     pub faults: Vec<String>,
-    /// With these it does, and somebody will not be served.
+    /// Problems with which the node starts, but fails to serve some clients.
     pub warnings: Vec<String>,
 }
 
@@ -161,7 +161,7 @@ fn declared_topic_warnings(config: &BrokerConfig) -> Vec<String> {
     warnings
 }
 
-/// Ports that the server would take twice, and addresses that this machine does not have. It listens on none of them.
+/// Finds ports that are configured twice, and addresses that this machine does not have, without listening on them.
 fn addresses(config: &BrokerConfig, found: &mut Findings) {
     let clients = config.listeners.iter();
     let mut all: Vec<(&str, String, u16)> = clients
@@ -178,7 +178,7 @@ fn addresses(config: &BrokerConfig, found: &mut Findings) {
         let host = host.trim_matches(['[', ']']).to_owned();
         all.extend(port.parse::<u16>().ok().map(|port| (option, host, port)));
     }
-    // An ensemble.listener is compared with the others when it is read.
+    // `ensemble.listener` is compared with the other listeners when it is parsed.
     let mut voters = config.ensemble_voters.iter();
     let own =
         voters.find(|voter| voter.node == config.node_id && config.ensemble_listener.is_none());
@@ -222,7 +222,7 @@ fn directories(config: &BrokerConfig, faults: &mut Vec<String>) {
         let node = meta
             .lines()
             .find_map(|line| line.strip_prefix("node.id=")?.trim().parse::<i32>().ok());
-        // A file without a node.id is often shared, and each server adds its own with --set.
+        // A file without a node.id is often shared, and each node adds its own with --set.
         let is_known = config.origin("node.id").is_some() && dir.join(ZAB_DIR).exists();
         if let Some(node) = node.filter(|node| is_known && *node != config.node_id) {
             faults.push(format!(
@@ -233,14 +233,14 @@ fn directories(config: &BrokerConfig, faults: &mut Vec<String>) {
     }
 }
 
-/// What the disk says of them, and what the options do.
+/// Compares the voters on disk with the configured ones.
 fn voters(config: &BrokerConfig, found: &mut Findings) {
     let dir = config.log_dirs.first().map(|dir| absolute(dir));
     let Some(on_disk) = dir.and_then(|dir| newest_voters(&dir.join(ZAB_DIR))) else {
         return;
     };
     if config.ensemble_voters.is_empty() {
-        // With a listener of its own it reaches those that the disk names.
+        // With its own listener, the node can reach the voters recorded on disk.
         let has_links = LinkOptions::of(config).is_ok_and(|options| options.listener.is_some());
         let conflict = can_be_alone(NodeId(config.node_id), &on_disk).err();
         let conflict = conflict.filter(|_| !has_links);
@@ -258,7 +258,7 @@ fn add(lines: &mut Vec<String>, line: String) {
     }
 }
 
-/// All that keeps a node with these options from starting.
+/// All errors that prevent a node with this config from starting.
 pub(crate) fn faults(config: &BrokerConfig) -> Vec<BrokerError> {
     let mut faults: Vec<BrokerError> = security::faults(config)
         .into_iter()
@@ -273,7 +273,7 @@ pub(crate) fn faults(config: &BrokerConfig) -> Vec<BrokerError> {
     faults
 }
 
-/// Whether the other servers of the ensemble can be talked to as the options say, and a warning if everybody else can be, too.
+/// Validates the options for peer connections. Returns a warning if anyone could join the ensemble.
 fn links(config: &BrokerConfig) -> Result<Option<String>, LinkError> {
     let options = LinkOptions::of(config)?;
     let Some(listener) = &options.listener else {
@@ -283,7 +283,7 @@ fn links(config: &BrokerConfig) -> Result<Option<String>, LinkError> {
         "" => "0.0.0.0",
         host => host,
     };
-    // What does not resolve here may do so where the node is to run.
+    // A name that does not resolve here may resolve where the node will run.
     let addresses = (host, listener.port).to_socket_addrs();
     let addresses: Vec<SocketAddr> = addresses.into_iter().flatten().collect();
     options.check_reach(listener, &addresses)?;
@@ -295,14 +295,14 @@ fn links(config: &BrokerConfig) -> Result<Option<String>, LinkError> {
     }))
 }
 
-/// What clients will find wrong with the certificates that a listener shows them.
+/// Warns about problems that clients will find in a listener's certificates.
 fn keys(
     config: &BrokerConfig,
     listener: &str,
     told: Option<(&str, &str)>,
     warnings: &mut Vec<String>,
 ) {
-    // It is among the faults.
+    // An unreadable key store is already reported as a fault.
     let Some((certificates, notes)) = tls::inspect_key_store(&config.for_listener(listener, None))
     else {
         return;
@@ -501,7 +501,7 @@ mod tests {
             ("listeners", "SSL://localhost:9093"),
             ("ssl.keystore.key", &key.serialize_pem()),
             ("ssl.keystore.certificate.chain", &own),
-            // A fault of the listener hides none of it.
+            // An error in the listener's config hides none of the other findings.
             ("ssl.principal.mapping.rules", "RULE:(/x/"),
         ]);
         assert_eq!(found.faults.len(), 1, "{found:?}");
@@ -517,7 +517,7 @@ mod tests {
 
     #[test]
     fn a_host_that_clients_are_told_and_do_not_find_is_named() {
-        // Too long for a name, so that no other machine is asked for it.
+        // Too long for a DNS label, so that no lookup leaves this machine.
         let long = "x".repeat(64);
         for (host, is_found) in [("localhost", true), (long.as_str(), false)] {
             let told = format!("PLAINTEXT://{host}:9093");

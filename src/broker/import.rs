@@ -41,7 +41,7 @@ fn at(path: &Path) -> impl Fn(std::io::Error) -> String + '_ {
     move |error| format!("{}: {error}", path.display())
 }
 
-/// What a folder holds, by name.
+/// A directory's entries, sorted by name.
 fn entries(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(dir).map_err(at(dir))? {
@@ -56,7 +56,7 @@ fn name_of(path: &Path) -> &str {
     name.unwrap_or_default()
 }
 
-/// The same work for many logs, side by side. The first error ends it.
+/// Runs `work` on many logs in parallel, and stops at the first error.
 fn side_by_side<T: Send>(items: Vec<T>, work: impl Fn(T) -> Result<()> + Sync) -> Result<()> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from) * 2;
     let failed = std::sync::OnceLock::new();
@@ -70,7 +70,7 @@ fn side_by_side<T: Send>(items: Vec<T>, work: impl Fn(T) -> Result<()> + Sync) -
     failed.into_inner().map_or(Ok(()), Err)
 }
 
-/// What would be taken over, for whoever has to decide.
+/// The data that would be imported, for the operator to review.
 pub struct Import(KafkaDirs);
 
 impl fmt::Display for Import {
@@ -146,12 +146,12 @@ impl Import {
     }
 }
 
-/// Reads and checks all of a Kafka's log directories, and changes nothing.
+/// Reads and validates all log directories of a Kafka cluster, without changing them.
 pub fn examine(from: &[PathBuf]) -> Result<Import> {
     kafka_dirs::read(from).map(Import)
 }
 
-/// Whether a server with these options can be the first one of the new cluster.
+/// Checks that a node with this config can be the first node of the new cluster.
 pub fn check_target(config: &BrokerConfig) -> Result<()> {
     for dir in config.log_dirs.iter().filter(|dir| dir.exists()) {
         let is_unfinished = dir.join(IMPORTING).is_dir() && !dir.join(META_PROPERTIES).exists();
@@ -173,14 +173,15 @@ pub fn check_target(config: &BrokerConfig) -> Result<()> {
     }
 }
 
-/// Without what a file system has in the root of a volume.
+/// Ignores the entries that a file system keeps at the root of a volume.
 fn held(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut held = entries(dir)?;
     held.retain(|path| name_of(path) != "lost+found" && !name_of(path).starts_with('.'));
     Ok(held)
 }
 
-/// Makes the directories of these options out of them. `links`: files that nobody writes again are shared with Kafka. Blocks on the disk.
+/// Builds the configured log directories from the import. With `links`, files that are never written again are hard-linked instead of copied.
+/// Blocks on the disk.
 pub async fn import(
     config: BrokerConfig,
     (import, links): (Import, bool),
@@ -219,7 +220,7 @@ pub async fn import(
         made = adoption.write(&broker.node, &found.tiers).await;
     }
     broker.stop().await;
-    // A replica is cut when its leader has gone another way, and would cut Kafka's file with it.
+    // A replica that diverges from its leader is truncated, which would also truncate Kafka's hard-linked file.
     let links = links && config.ensemble_voters.len() <= 1;
     let taken = made
         .and_then(|()| log_adoption::take(&dirs, &found.logs, links))
@@ -228,7 +229,7 @@ pub async fn import(
         adoption.discard(directory).await;
     }
     let taken = taken?;
-    // The first one has the metadata: without it nothing starts.
+    // Finish the first directory last. It has the metadata, without which the node does not start.
     for (unfinished, dir) in dirs.iter().zip(&config.log_dirs).rev() {
         finish(unfinished, dir)?;
     }
@@ -300,10 +301,10 @@ fn allow_tiered_topics(
     Ok(())
 }
 
-/// An empty folder in a log directory that is empty, or holds what an import has left that was ended.
+/// Creates an empty staging directory in a log directory that is empty, or has only the remains of an interrupted import.
 fn begin(dir: &Path, closed: u32) -> Result<PathBuf> {
     fs::create_dir_all(dir).map_err(at(dir))?;
-    // What was closed to other users of this machine stays so.
+    // Data that other local users could not access stays inaccessible to them.
     let mode = fs::metadata(dir).map_err(at(dir))?.permissions().mode();
     if mode & closed != 0 {
         let closed = fs::Permissions::from_mode(mode & !closed);
@@ -311,7 +312,7 @@ fn begin(dir: &Path, closed: u32) -> Result<PathBuf> {
     }
     let unfinished = dir.join(IMPORTING);
     let mut left = held(dir)?;
-    // It goes last: it says whose the rest is.
+    // Delete the staging directory last, because it marks the rest as the remains of an import.
     left.sort_by_key(|path| *path == unfinished);
     for path in left {
         let removed = match path.is_dir() {
@@ -324,7 +325,7 @@ fn begin(dir: &Path, closed: u32) -> Result<PathBuf> {
     Ok(unfinished)
 }
 
-/// No server starts on the directory before `meta.properties` is there, so that comes last.
+/// `meta.properties` is moved last, because no node starts on the directory without it.
 fn finish(unfinished: &Path, dir: &Path) -> Result<()> {
     let opened = fs::File::open(dir).map_err(at(dir))?;
     let sync = || rustix::fs::syncfs(&opened).map_err(|error| at(dir)(error.into()));

@@ -51,7 +51,7 @@ pub use dohle_tiered::ownership as bucket_ownership;
 use listeners::ClientListeners;
 use security::SecurityError;
 
-/// Why a node cannot start. One line, naming the option where one is to blame.
+/// Why a node cannot start. Each message is one line, and names the responsible option if there is one.
 #[derive(Debug, thiserror::Error)]
 pub enum BrokerError {
     #[error("{key}: {address} {reason}")]
@@ -74,7 +74,7 @@ pub enum BrokerError {
     Security(#[from] SecurityError),
 }
 
-/// A listener as it came to be: its option, with the port it really has.
+/// A bound listener, with its actual port.
 #[derive(Debug, Clone)]
 pub struct BoundListener {
     pub name: String,
@@ -82,11 +82,11 @@ pub struct BoundListener {
     pub advertised: ListenerConfig,
 }
 
-/// A node that serves.
+/// A running node.
 pub struct Broker {
     pub node: Arc<Node>,
     pub listeners: Vec<BoundListener>,
-    /// Where HTTP is served, if it is.
+    /// The HTTP address, if HTTP is enabled.
     pub http: Option<SocketAddr>,
     /// The bound address of `schema.registry.listen`.
     #[doc(hidden)]
@@ -96,7 +96,7 @@ pub struct Broker {
     stop_services: Stop,
 }
 
-/// Clients of the pages that wait to be let in.
+/// The accept backlog of the HTTP listener.
 const HTTP_BACKLOG: i32 = 128;
 
 /// Binds the `host:port` of the option `key`, unless it is empty.
@@ -120,7 +120,7 @@ async fn bind_http(key: &'static str, address: &str) -> Result<Option<TcpListene
     socket.map(Some).map_err(failed)
 }
 
-/// Why an address cannot be listened on, in words that fit behind it.
+/// Explains a bind error, in words that follow the address in a sentence.
 pub fn reason(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::AddrInUse => "is in use: stop the program that is using the port, or choose another port".to_owned(),
@@ -133,7 +133,7 @@ pub fn reason(error: &std::io::Error) -> String {
     }
 }
 
-/// What would keep a node with these options from starting, as far as it is known before it is tried.
+/// Returns the first startup error that can be detected without starting the node.
 pub fn check(config: &BrokerConfig) -> Result<(), BrokerError> {
     check::faults(config).into_iter().next().map_or(Ok(()), Err)
 }
@@ -171,7 +171,7 @@ async fn open_and_start(
     let http = bind_http("http.listen", &config.http_listen).await?;
     let registry = &config.services().schema_registry_listen;
     let registry = bind_http("schema.registry.listen", registry).await?;
-    // Not earlier: a port that is taken is told in one line.
+    // Log this only now, so that a port conflict is reported in a single line.
     dohle_base::info!(
         release = env!("CARGO_PKG_VERSION"),
         node = config.node_id,
@@ -260,7 +260,7 @@ fn share_files(config: &BrokerConfig) -> FileShares {
 }
 
 impl Broker {
-    /// Resolves when the metadata or the logs cannot go on (their disk failed): the node must stop.
+    /// Resolves when the metadata or the logs cannot continue, because their disk has failed. The node must then stop.
     pub async fn failed(&self) -> String {
         let dirs = self.node.partitions.log_dirs();
         let why = tokio::select! {

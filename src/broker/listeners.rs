@@ -31,10 +31,10 @@ use dohle_runtime::ensemble::zab_peer::MetadataHandle;
 use dohle_runtime::storage::descriptor_budget::FileShares;
 use dohle_service::{Context, Service, Stop};
 
-/// How soon a listener that could not be opened is tried again: first, and at most.
+/// The initial and maximum backoff for retrying a listener that failed to open.
 const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
 
-/// A listener whose socket is taken.
+/// A listener whose socket is bound.
 pub(crate) struct Open {
     option: ListenerConfig,
     pub(crate) bound: BoundListener,
@@ -48,7 +48,7 @@ impl Open {
     }
 }
 
-/// All of them, before anything else is touched.
+/// Opens all listeners, before anything else is touched.
 pub(crate) async fn open_all(config: &BrokerConfig) -> Result<Vec<Open>, BrokerError> {
     let mut secured = Vec::new();
     for listener in &config.listeners {
@@ -125,7 +125,7 @@ fn address_error(listener: &ListenerConfig, error: &std::io::Error) -> BrokerErr
     }
 }
 
-/// What clients are told: the advertised address, else the one listened on; a port of 0 is the real one.
+/// The address given to clients: the advertised one, or else the bound one. Port 0 is replaced by the actual port.
 fn advertised(
     listener: &ListenerConfig,
     bound: SocketAddr,
@@ -139,12 +139,12 @@ fn advertised(
     told
 }
 
-/// By which host other brokers, and clients who are told nothing else, look for a listener of this one.
+/// The host at which other brokers reach this listener. Clients use it too, unless they are given another.
 pub(crate) fn registered_host(config: &BrokerConfig, listener: &str) -> String {
     if let Some(named) = told(config, listener).filter(|told| told.names_a_host()) {
         return named.host.clone();
     }
-    // In a container the host name is often one that nobody else knows.
+    // In a container, other machines often cannot resolve the host name.
     let published = config.advertised_published_host.as_ref();
     let known = published.and_then(|_| config.host_among_voters());
     known.map_or_else(hostname, str::to_owned)
@@ -171,7 +171,7 @@ fn wanted(config: &BrokerConfig) -> Vec<ListenerProtocol> {
     listeners.collect()
 }
 
-/// Which of those that are open end, by their places, and which begin.
+/// Returns the indexes of the open listeners to close, and the listeners to open.
 fn changes(
     open: &[ListenerProtocol],
     wanted: &[ListenerProtocol],
@@ -185,7 +185,7 @@ fn changes(
     )
 }
 
-/// What was opened by the file, as it has to be by what was changed while earlier processes ran: before the first client comes.
+/// Applies stored dynamic config changes to the listeners that were opened from the config file, before the first client connects.
 fn settle(open: Vec<Open>, file: &BrokerConfig, config: &BrokerConfig) -> Vec<Open> {
     if !file.differs_in_listeners(config) {
         return open;
@@ -290,11 +290,11 @@ struct Listeners {
     metadata: MetadataHandle,
     counts: Arc<ConnectionCounts>,
     running: Vec<Running>,
-    /// Those that have ended and still answer somebody, too.
+    /// Includes closed listeners that are still serving requests.
     tasks: JoinSet<()>,
-    /// Whose keys and certificates are looked after: by name, the pages among them.
+    /// The listeners whose keys and certificates are refreshed, by name. Includes the HTTP listener.
     looked_after: Arc<ArcSwap<Secured>>,
-    /// Options without effect that the log has named.
+    /// Ignored options that have already been logged.
     unheard: BTreeSet<String>,
 }
 
@@ -320,7 +320,7 @@ impl Listeners {
         listeners
     }
 
-    /// Until the node stops, and then until no connection is left. `options` says that some have changed.
+    /// Runs until the node stops and all connections are closed. `options` signals config changes.
     async fn run(mut self, mut options: watch::Receiver<()>, mut shutdown: watch::Receiver<bool>) {
         self.serve_tools(shutdown.clone());
         let in_process = dohle_net::in_process::serve(Arc::clone(&self.node), shutdown.clone());
@@ -356,7 +356,7 @@ impl Listeners {
         }
     }
 
-    /// Whether everything is as the options want it.
+    /// Returns whether the listeners now match the config.
     async fn follow_options(&mut self) -> bool {
         let config = self.node.config();
         let open: Vec<ListenerProtocol> = self.running.iter().map(|l| l.spoken.clone()).collect();
@@ -397,7 +397,7 @@ impl Listeners {
         }
     }
 
-    /// As with Kafka a listener keeps those that it was opened with. Who changes them may be locked out by the next start.
+    /// As in Kafka, a listener keeps the mechanisms with which it was opened. An operator who changes them may be locked out after the next restart.
     fn warn_of_mechanisms(&self, config: &BrokerConfig) {
         for Running {
             security, bound, ..
@@ -410,7 +410,7 @@ impl Listeners {
         }
     }
 
-    /// An earlier release may have obeyed them: a certificate that was renewed so is shown no longer.
+    /// An earlier release may have honored these options, so a certificate that was renewed through one is no longer presented.
     fn warn_of_unheard(&mut self, config: &BrokerConfig) {
         let unheard: BTreeSet<String> = config.unheard_changes().map(str::to_owned).collect();
         for option in unheard.difference(&self.unheard) {
@@ -432,7 +432,7 @@ impl Listeners {
         });
     }
 
-    /// Those that come to the ensemble's port, which hands over none if it has a secret or TLS.
+    /// Serves the tools that connect to the ensemble's port. That port passes on no connections if it has a secret or TLS.
     fn serve_tools(&mut self, stopping: watch::Receiver<bool>) {
         let (name, config) = (controller_port::NAME, self.node.config());
         match ListenerSecurity::speaking(&config, name, SecurityProtocol::Plaintext) {

@@ -18,21 +18,21 @@ use dohle_runtime::Node;
 use dohle_runtime::ensemble::zab_peer::MetadataHandle;
 use dohle_runtime::peers::broker_connection::OwnKeys;
 
-/// What the controller is told of log directories at the start.
+/// The log directory state that is reported to the controller at startup.
 pub(crate) struct Directories {
     pub(crate) online: Vec<DirectoryId>,
-    /// `None`: those that it knows of.
+    /// `None` keeps the set that the controller already has.
     pub(crate) cordoned: Option<Vec<DirectoryId>>,
-    /// The broker epoch that they were left with by a clean stop.
+    /// The broker epoch that a clean shutdown recorded in the directories.
     pub(crate) ended_cleanly: Option<Zxid>,
 }
 
-/// A controller alone keeps no partitions.
+/// A dedicated controller stores no partitions.
 pub(crate) fn is_broker(config: &BrokerConfig) -> bool {
     config.process_roles != ["controller"]
 }
 
-/// What clients are told of listeners.
+/// The advertised endpoints of the listeners.
 pub(crate) fn endpoints<'a>(
     config: &BrokerConfig,
     listeners: impl Iterator<Item = &'a BoundListener>,
@@ -83,15 +83,15 @@ pub(crate) async fn register(
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// For as long as the process runs.
+/// Keeps the registration current for as long as the process runs.
 pub(crate) async fn keep(node: Arc<Node>, shutdown: watch::Receiver<bool>) {
     let metadata = node.metadata.clone();
     let told = tell_release(metadata.clone(), Arc::clone(&node), shutdown.clone());
     tokio::join!(told, come_back(metadata, node, shutdown));
 }
 
-/// Registers again when another process has done so under this node's id. That one has ended: while it runs, this one is not
-/// let into the ensemble, and does not hear of it. The controller takes it for a restart, which is what the replicas here need.
+/// Registers again if another process has registered with this node id. That process has exited: while it runs, this one is not admitted to the
+/// ensemble and cannot see the registration. The controller treats this as a restart, which is what the local replicas need.
 async fn come_back(metadata: MetadataHandle, node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     let mut own = None;
     loop {
@@ -121,7 +121,7 @@ async fn come_back(metadata: MetadataHandle, node: Arc<Node>, mut shutdown: watc
     }
 }
 
-/// The own registration as it was last, when that of another process is in its place.
+/// Returns this process's last registration if another process's has replaced it.
 fn replaced(
     own: &mut Option<Arc<BrokerRegistration>>,
     known: Option<&Arc<BrokerRegistration>>,
@@ -135,8 +135,9 @@ fn replaced(
     own.clone()
 }
 
-/// Says what this release reads, how it answers and by which key and certificate it is known, to each new leader until the metadata has it: a controller of an
-/// older release leaves it out. Another server that does not know the key has its metadata from such a one.
+/// Reports which metadata this release can read, how it acknowledges, and its key and certificate. Repeats this to each new leader until the
+/// metadata has it, because a controller of an older release drops these fields. A node that does not know the key got its metadata from such a
+/// controller.
 async fn tell_release(
     metadata: MetadataHandle,
     node: Arc<Node>,
@@ -181,7 +182,7 @@ async fn tell_release(
     }
 }
 
-/// Nothing where the controller knows of them.
+/// Does nothing if the controller already has these endpoints.
 pub(crate) async fn tell_endpoints(
     metadata: &MetadataHandle,
     config: &BrokerConfig,

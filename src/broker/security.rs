@@ -26,13 +26,13 @@ use dohle_runtime::ensemble::zab_peer::{MetadataHandle, SubmitError};
 use dohle_runtime::peers::broker_connection::OwnKeys;
 use dohle_security::{certificate, first_users};
 
-/// How often it is looked whether all servers are of this release.
+/// How often to check whether all nodes have been upgraded.
 const LOOK_FOR_OLDER: Duration = Duration::from_secs(1);
-/// How often it is looked whether keys and certificates have changed.
+/// How often to check for changed keys and certificates.
 const REFRESH_EVERY: Duration = Duration::from_secs(5);
-/// However soon the keys for tokens are to be asked for again.
+/// The minimum interval between refreshes of token signing keys.
 const SOON: Duration = Duration::from_millis(10);
-/// A certificate that ends sooner is warned of, once a day.
+/// A certificate that expires within this time causes a daily warning.
 const EXPIRES_SOON: Duration = Duration::from_secs(14 * 24 * 3600);
 const WARN_EVERY: Duration = Duration::from_secs(24 * 3600);
 /// The key of keytab errors in `Warned`. No certificate expires at this time.
@@ -48,7 +48,7 @@ pub enum SecurityError {
     Begin(String),
 }
 
-/// Of the listeners that are there whenever one is asked for.
+/// Looks up keys in the listeners that exist at the time of each call.
 pub(crate) fn own_keys(listeners: &Arc<ArcSwap<Secured>>) -> OwnKeys {
     let listeners = Arc::clone(listeners);
     OwnKeys::new(move |name| {
@@ -58,7 +58,7 @@ pub(crate) fn own_keys(listeners: &Arc<ArcSwap<Secured>>) -> OwnKeys {
     })
 }
 
-/// Whether every listener can be had as other options say than those by which they are served.
+/// Checks that every listener could switch from its current config to `wanted`.
 pub(crate) fn check_listeners(
     served: &Secured,
     wanted: &BrokerConfig,
@@ -76,7 +76,7 @@ fn serves_https(config: &BrokerConfig) -> bool {
     config.http_tls && addresses.iter().any(|address| !address.is_empty())
 }
 
-/// Of the pages, where they are under TLS.
+/// The security config of the HTTP listener, if it uses TLS.
 pub(crate) fn pages(config: &BrokerConfig) -> Result<Option<Arc<ListenerSecurity>>, SecurityError> {
     if !serves_https(config) {
         return Ok(None);
@@ -85,7 +85,7 @@ pub(crate) fn pages(config: &BrokerConfig) -> Result<Option<Arc<ListenerSecurity
     Ok(Some(Arc::new(security)))
 }
 
-/// All that keeps listeners, pages and users from being as the options say.
+/// All errors in the security config of the listeners, the HTTP server and the initial users.
 pub(crate) fn faults(config: &BrokerConfig) -> Vec<SecurityError> {
     let listeners = config.listeners.iter().filter_map(|listener| {
         let protocol = config.listener_security_protocol_map.get(&listener.name)?;
@@ -109,13 +109,13 @@ pub(crate) fn check_single_sign_on(config: &BrokerConfig) -> Result<(), Security
     single_sign_on::check_options(config).map_err(SecurityError::from)
 }
 
-/// Whether this server has yet to hear of its cluster.
+/// Whether this node has not joined a cluster yet.
 pub(crate) fn is_new(config: &BrokerConfig) -> bool {
     let mut dirs = config.log_dirs.iter();
     !dirs.next().is_some_and(|dir| dir.join(ZAB_DIR).exists())
 }
 
-/// Of a cluster that is there they are of no meaning, right or wrong.
+/// An existing cluster ignores the initial users, whether they are valid or not.
 pub(crate) fn check_first_users(config: &BrokerConfig) -> Result<(), SecurityError> {
     let users = config.scram_first_users.as_ref();
     let users = users.filter(|_| is_new(config));
@@ -124,7 +124,7 @@ pub(crate) fn check_first_users(config: &BrokerConfig) -> Result<(), SecurityErr
     parsed.map(drop).map_err(SecurityError::FirstUsers)
 }
 
-/// As metadata names it.
+/// The listener's security protocol, as the metadata represents it.
 pub(crate) fn protocol(config: &BrokerConfig, listener: &str) -> SecurityProtocol {
     match config.listener_security_protocol_map.get(listener) {
         Some(config::SecurityProtocol::Ssl) => SecurityProtocol::Ssl,
@@ -143,7 +143,7 @@ fn random(len: usize) -> Result<Vec<u8>, SecurityError> {
     Ok(bytes)
 }
 
-/// A cluster without a key gets one, and its first users with it.
+/// Creates the cluster's key and initial users, if it has no key yet.
 pub(crate) async fn begin(
     metadata: &MetadataHandle,
     config: &BrokerConfig,
@@ -181,7 +181,7 @@ pub(crate) async fn begin(
     }
 }
 
-/// Each server of an upgraded cluster tries; the first one does it.
+/// Every node of an upgraded cluster tries this, and the first one succeeds.
 async fn begin_later(metadata: MetadataHandle, command: Command) {
     while metadata.image().security().server_key().is_none() {
         tokio::time::sleep(LOOK_FOR_OLDER).await;
@@ -198,7 +198,7 @@ async fn begin_later(metadata: MetadataHandle, command: Command) {
     }
 }
 
-/// Takes up keys and certificates that have changed, and warns of what ends soon.
+/// Reloads changed keys and certificates, and warns about those that expire soon.
 pub(crate) async fn refresh(
     node: Arc<Node>,
     listeners: Arc<ArcSwap<Secured>>,
@@ -234,12 +234,12 @@ pub(crate) async fn refresh(
     }
 }
 
-/// When the log was told last of each listener, and of which certificate of it by its end; of unsecured tokens with none.
+/// The time of the last warning, by listener and certificate expiry. The expiry is `None` for the warning about unsecured tokens.
 #[derive(Default)]
 struct Warned(BTreeMap<(String, Option<i64>), Instant>);
 
 impl Warned {
-    /// Whether the log has not been told of it for a day; it is then.
+    /// Returns true, and records the warning, if it has not been logged for a day.
     fn is_due(&mut self, listener: &str, ends: Option<i64>, now: Instant) -> bool {
         self.0
             .retain(|_, told| now.duration_since(*told) < WARN_EVERY);
@@ -250,8 +250,7 @@ impl Warned {
     }
 }
 
-/// Those that sign the tokens of OAUTHBEARER, for as long as a listener has them. Each has a task of its own: one that does not answer
-/// holds up nothing else.
+/// The issuers of OAUTHBEARER tokens, for as long as a listener uses them. Each has its own task, so an unresponsive one blocks nothing else.
 #[derive(Default)]
 struct Authorities(Vec<Weak<Authority>>);
 
@@ -310,16 +309,16 @@ fn ask_for_keys(listener: &str, bearers: &Authority, warned: &mut Warned) {
     }
 }
 
-/// What the log and the metrics call the links between servers.
+/// The name of the peer connections in logs and metrics.
 const ENSEMBLE: &str = "ensemble";
 
-/// When the certificate of this server ends that others of the ensemble see, in seconds since 1970.
+/// The expiry of this node's ensemble certificate, in seconds since the Unix epoch.
 fn ensemble_certificate_ends(path: &Option<PathBuf>) -> Option<i64> {
     let own = CertificateDer::from_pem_file(path.as_ref()?).ok()?;
     Some(certificate::parse(&own)?.validity().not_after.timestamp())
 }
 
-/// When certificates end.
+/// Reports the expiry times of certificates.
 pub(crate) struct Certificates {
     pub(crate) listeners: Arc<ArcSwap<Secured>>,
     /// `ensemble.tls.certificate.file`

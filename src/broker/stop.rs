@@ -14,7 +14,7 @@ use dohle_log::CheckpointKind;
 use dohle_runtime::replicas::partitions::Partitions;
 
 impl Broker {
-    /// A clean stop. Blocks on the disk.
+    /// Shuts down cleanly. Blocks on the disk.
     pub async fn stop(self) {
         // Checkpoints must not be written into a directory that has replaced one of this node's.
         self.node.partitions.log_dirs().fail_displaced();
@@ -87,7 +87,7 @@ pub(crate) fn join_threads(threads: Vec<std::thread::JoinHandle<()>>) {
     }
 }
 
-/// Whether there is a partition that this node and another one have in full: that one leads, or takes over.
+/// Whether this node shares the ISR of any partition with another active broker, which leads it or can take over.
 pub fn others_go_on(image: &MetadataImage, me: NodeId) -> bool {
     let partitions = image.topics().flat_map(|topic| topic.partitions());
     let mut shared = partitions.filter(|(_, state)| state.isr.contains(&me));
@@ -97,8 +97,8 @@ pub fn others_go_on(image: &MetadataImage, me: NodeId) -> bool {
     })
 }
 
-/// Every log flushed and closed, every checkpoint written, and only then the marks that say so: of each directory
-/// on its own. `epoch` is the broker's, if it was registered.
+/// Flushes and closes every log, and writes every checkpoint. Only then marks each directory as clean, independently of the others. `epoch` is
+/// the broker epoch, if the broker was registered.
 pub fn close_logs(partitions: &Partitions, epoch: Option<Zxid>) {
     let checkpoint = |kind| partitions.checkpoint(kind);
     for kind in [

@@ -17,7 +17,7 @@ use dohle_zab_log::newest_voters;
 const OPTION: &str = "ensemble.bootstrap.servers";
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// Asks until somebody answers. A server that has been there before goes on with those that it knows.
+/// Retries until a node responds. A node that has joined before continues with the voters that it knows.
 pub(crate) async fn find(mut config: BrokerConfig) -> Result<BrokerConfig, BrokerError> {
     let servers = config.ensemble_bootstrap_servers.clone();
     if servers.is_empty() || !config.ensemble_voters.is_empty() {
@@ -47,7 +47,7 @@ pub(crate) async fn find(mut config: BrokerConfig) -> Result<BrokerConfig, Broke
             dohle_base::warn!(
                 "waiting to join the cluster: no node in {OPTION} returned a usable list of voters ({refusals})"
             );
-            // Who starts servers one after the other would wait for ever.
+            // Report the start now. Otherwise, a supervisor that starts nodes one at a time would wait forever.
             supervisor::started(&format!("waiting: {refusals}"));
             told = refusals;
         }
@@ -55,7 +55,7 @@ pub(crate) async fn find(mut config: BrokerConfig) -> Result<BrokerConfig, Broke
     }
 }
 
-/// Of a process that asks and takes no part.
+/// The identity of a process that only requests the voters, and does not join.
 fn hello(config: &BrokerConfig) -> Hello {
     Hello {
         version: PROTOCOL_VERSION,
@@ -69,7 +69,7 @@ fn hello(config: &BrokerConfig) -> Hello {
     }
 }
 
-/// Makes them `ensemble.voters`. Nothing is changed if that would make this server one of them, or leave it alone.
+/// Sets `ensemble.voters`. Changes nothing if this node would be one of the voters, or would be left alone.
 fn name(config: &mut BrokerConfig, voters: &Voters) -> Result<(), String> {
     let node = NodeId(config.node_id);
     if voters.contains(node) {

@@ -31,11 +31,11 @@ pub(super) struct KafkaDirs {
     pub(super) cluster_id: String,
     pub(super) image: KraftImage,
     pub(super) access: Access,
-    /// One for each partition, in the order of the image.
+    /// One log per partition, in the order of the image.
     pub(super) logs: Vec<KafkaLog>,
     /// One for each partition of a topic with `remote.storage.enable`.
     pub(super) tiers: Vec<KafkaTier>,
-    /// Nodes that were in sync, and whose directories are not given.
+    /// In-sync nodes whose directories were not given.
     pub(super) absent: BTreeSet<i32>,
     /// Each directory, and whether it holds partitions.
     dirs: Vec<(PathBuf, bool)>,

@@ -13,31 +13,31 @@ const OFFSET_ENTRY: usize = 8;
 const TIME_ENTRY: usize = 12;
 const TRANSACTION_ENTRY: usize = 34;
 
-/// What the batches of a log have shown so far, by producer. Earlier ones may be deleted or compacted away.
+/// The transaction state per producer, from the batches seen so far. Earlier batches may have been deleted or compacted away.
 #[derive(Debug, Default)]
 pub(super) struct Transactions {
-    /// The first offset of an open one.
+    /// The first offset of each open transaction.
     open: BTreeMap<i64, i64>,
     last_marker: BTreeMap<i64, i64>,
 }
 
-/// The entries that no batch has borne out yet.
+/// The index entries that no batch has confirmed yet.
 #[derive(Debug)]
 pub(super) struct Indexes {
-    /// An offset, and a position from which it is looked for.
+    /// An offset, and the file position from which to search for it.
     offsets: VecDeque<(i64, u64)>,
     /// The greatest timestamp up to an offset.
     times: VecDeque<(i64, i64)>,
-    /// A producer, its first offset, its marker's, and the last stable offset then.
+    /// The producer id, first offset, marker offset, and last stable offset at the time of the abort.
     aborted: VecDeque<[i64; 4]>,
-    /// The greatest timestamp of all, if there is an index that has to know it.
+    /// The segment's greatest timestamp, if it has a time index that must contain it.
     last_time: Option<i64>,
     newest: i64,
     fits: bool,
 }
 
 impl Indexes {
-    /// Of the files `.index`, `.timeindex` and `.txnindex`, where they are there.
+    /// Takes the contents of the `.index`, `.timeindex` and `.txnindex` files, if they exist.
     pub(super) fn new(base: i64, [offsets, times, aborted]: [Option<Vec<u8>>; 3]) -> Self {
         let has_times = times.is_some();
         let [offsets, times, aborted] = [offsets, times, aborted].map(Option::unwrap_or_default);
@@ -69,7 +69,7 @@ impl Indexes {
         self.offsets.back().map(|last| last.1)
     }
 
-    /// The next batch. `marker` says whether it commits, if it is one.
+    /// Checks the next batch. For a transaction marker, `marker` is whether it commits.
     pub(super) fn see(
         &mut self,
         (header, position): (&BatchHeader, u64),
@@ -104,12 +104,12 @@ impl Indexes {
                 let covers = (earliest..=begun.unwrap_or(last)).contains(&from);
                 !commits && of == producer && covers && stable_then <= stable
             }
-            // The cleaner drops the entry of a transaction that has no records left.
+            // The cleaner drops the entry of a transaction that has no remaining records.
             None => commits || begun.is_none(),
         };
     }
 
-    /// After the last batch.
+    /// Whether the indexes match the batches. Call this after the last batch.
     pub(super) fn fit(&self) -> bool {
         let is_used_up =
             self.offsets.is_empty() && self.times.is_empty() && self.aborted.is_empty();
@@ -124,7 +124,7 @@ mod tests {
     use dohle_protocol::compression::Compression;
     use dohle_protocol::record_batch::BatchBuilder;
 
-    /// Batches of 100 bytes with the offsets 10, 11 and 12 and the timestamps 5, 9 and 7. The last one aborts the second.
+    /// Uses 100-byte batches with offsets 10, 11 and 12 and timestamps 5, 9 and 7. The last batch aborts the second.
     fn fit(offsets: &[(u32, u32)], times: &[(i64, u32)], aborted: &[[i64; 4]]) -> bool {
         let offsets = offsets.iter().flat_map(|(offset, at)| [*offset, *at]);
         let offsets = offsets.flat_map(u32::to_be_bytes).collect();

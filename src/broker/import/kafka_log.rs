@@ -11,9 +11,9 @@ use dohle_base::types::{TimestampMs, TopicId};
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{BatchError, BatchHeader, ensure_crc};
 
-/// Offset and length of a batch, which says how long the rest is.
+/// The size of a batch's offset and length fields. The length covers the rest of the batch.
 const OVERHEAD: usize = 12;
-/// A batch that says it is larger is damaged.
+/// A batch that claims to be larger is corrupt.
 pub(super) const LARGEST_BATCH: usize = 1 << 30;
 
 pub(super) const EPOCHS: &str = "leader-epoch-checkpoint";
@@ -31,34 +31,34 @@ pub(super) struct KafkaLog {
     pub(super) topic: String,
     pub(super) partition: i32,
     pub(super) dir: PathBuf,
-    /// `None` where it does not say.
+    /// `None` if the log has no recorded topic id.
     pub(super) id: Option<TopicId>,
-    /// Of the last leader that has written to it; -1 where nobody has.
+    /// The epoch of the last leader that wrote to the log, or -1 if none has.
     pub(super) last_epoch: i32,
     /// Each leader epoch with its first offset. The first one starts where the log does, in either tier.
     pub(super) epochs: Vec<(i32, i64)>,
-    /// What each of `CHECKPOINTS` says of it.
+    /// The log's entry in each of `CHECKPOINTS`.
     pub(super) offsets: [Option<i64>; 4],
-    /// In their order; none until it is checked.
+    /// In offset order. Empty until the log is checked.
     pub(super) segments: Vec<Segment>,
 }
 
 #[derive(Debug)]
 pub(super) struct Segment {
-    /// What the names of its files begin with.
+    /// The common prefix of the segment's file names.
     pub(super) stem: String,
     pub(super) base: i64,
-    /// Behind its last batch.
+    /// The offset after the last batch.
     pub(super) end: i64,
     bytes: u64,
-    /// The greatest timestamp of its records; -1 where they have none.
+    /// The greatest record timestamp, or -1 if the records have none.
     pub(super) newest: TimestampMs,
-    /// One of its indexes does not fit its batches: all of them are made anew.
+    /// An index does not match the batches, so all of the segment's indexes are rebuilt.
     pub(super) is_doubted: bool,
 }
 
 impl KafkaLog {
-    /// What its small files say.
+    /// Reads the log's small metadata files.
     pub(super) fn open(
         dir: PathBuf,
         (topic, partition): (String, i32),
@@ -86,7 +86,7 @@ impl KafkaLog {
         })
     }
 
-    /// Where it ended when Kafka stopped.
+    /// The log end offset when Kafka stopped.
     pub(super) fn flushed(&self) -> i64 {
         let [flushed, ..] = self.offsets;
         flushed.unwrap_or(0)
@@ -125,7 +125,7 @@ impl KafkaLog {
         let first = self.segments.first().map(|first| first.base);
         let mut next = self.start().max(first.filter(|_| is_tiered).unwrap_or(0));
         for (index, segment) in self.segments.iter().enumerate() {
-            // A cleaner keeps the first offset of a log as the name of its first segment.
+            // The cleaner keeps the log's first offset as the name of the first segment.
             let is_cleaned = index > 0 && (may_have_gaps || cleaned.is_some());
             if segment.base > next && !is_cleaned {
                 return missing(next, segment.base);
@@ -173,7 +173,7 @@ fn check_segment(path: &Path, transactions: &mut Transactions) -> Result<Segment
     let mut indexes = Indexes::new(base, [offsets?, times?, aborted?]);
     let last_indexed = indexes.last_position();
     let bytes = each_batch(path, |header, batch| {
-        // No checksum covers it.
+        // The batch checksum does not cover the base offset.
         if header.base_offset.0 < end {
             return Err(format!("duplicate offset {}", header.base_offset));
         }
@@ -191,7 +191,7 @@ fn check_segment(path: &Path, transactions: &mut Transactions) -> Result<Segment
         position += batch.len() as u64;
         Ok(())
     })?;
-    // In a compacted log nothing else tells that a segment has lost its end.
+    // In a compacted log, this is the only sign that a segment has lost its end.
     if last_indexed.is_some_and(|position| position >= bytes.max(1)) {
         return Err(format!(
             "{}: the segment is truncated: its index points past the end of the file",
@@ -212,7 +212,7 @@ pub(super) fn damaged(path: &Path) -> String {
     format!("{} is damaged", path.display())
 }
 
-/// `None` where there is no such file.
+/// Returns `None` if the file does not exist.
 fn read_bytes(path: &Path) -> Result<Option<Vec<u8>>> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
@@ -226,13 +226,13 @@ fn read_text(path: &Path) -> Result<Option<String>> {
     text.transpose().map_err(|_| damaged(path))
 }
 
-/// Of a checkpoint, without the version and the count at its head. `None` where there is no such file.
+/// Reads a checkpoint's lines, without the version and count header. Returns `None` if the file does not exist.
 pub(super) fn read_lines(path: &Path) -> Result<Option<Vec<String>>> {
     let Some(text) = read_text(path)? else {
         return Ok(None);
     };
     let mut lines = text.lines().skip(1);
-    // Kafka makes it empty, and writes it later.
+    // Kafka creates the file empty, and writes it later.
     let count = lines.next().map_or(Some(0), |count| count.parse().ok());
     let lines: Vec<String> = lines.map(str::to_owned).collect();
     match count == Some(lines.len()) {
@@ -241,7 +241,7 @@ pub(super) fn read_lines(path: &Path) -> Result<Option<Vec<String>>> {
     }
 }
 
-/// Every batch of a log's file, checked. Says how long the file is.
+/// Validates and visits every batch of a log file. Returns the file's length.
 pub(super) fn each_batch(
     path: &Path,
     mut each: impl FnMut(&BatchHeader, &[u8]) -> Result<()>,

@@ -17,7 +17,7 @@ pub(super) struct KraftImage {
     pub(super) topics: BTreeMap<Uuid, KraftTopic>,
     /// Topics that were deleted since the snapshot.
     pub(super) removed: BTreeSet<Uuid>,
-    /// By kind and name of the resource, then by key.
+    /// By resource type and name, then by key.
     pub(super) configs: BTreeMap<(i8, String), BTreeMap<String, String>>,
     pub(super) scram: BTreeMap<(String, i8), KraftScram>,
     pub(super) quotas: BTreeMap<(Entity, String), f64>,
@@ -210,7 +210,7 @@ impl KraftImage {
     }
 }
 
-/// `None` removes it.
+/// `None` removes the key.
 fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
     match value {
         Some(value) => map.insert(key, value),

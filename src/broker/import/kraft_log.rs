@@ -13,13 +13,13 @@ const SNAPSHOT_FOOTER: &[u8] = &[0, 0, 0, 4];
 #[derive(Debug, Default)]
 pub(super) struct KraftLog {
     pub(super) image: KraftImage,
-    /// The epoch of its last batch, and where that ends. Of two copies the greater one is the newer.
+    /// The epoch and end offset of the last batch. Of two copies, the one with the greater value is newer.
     pub(super) end: (i32, i64),
 }
 
 pub(super) fn read(dir: &Path) -> Result<KraftLog> {
     let mut log = KraftLog::default();
-    // Their names begin with an offset of always as many digits.
+    // The file names start with a fixed-width offset, so they sort in offset order.
     let files = entries(dir)?;
     let of_kind = |kind| {
         files
@@ -48,7 +48,7 @@ pub(super) fn read(dir: &Path) -> Result<KraftLog> {
             }
         })?;
     }
-    // Kafka leaves a file of its producers where it has stopped, named by that offset.
+    // On shutdown, Kafka writes a producer snapshot that is named after the log end offset.
     let last = of_kind(".snapshot").next_back();
     let stopped =
         last.and_then(|file| name_of(file).strip_suffix(".snapshot")?.parse::<i64>().ok());

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::kafka_log::{CHECKPOINTS, KafkaLog};
 use super::{Result, at, entries, name_of, side_by_side};
 
-/// How many bytes have come in which way.
+/// The bytes that were hard-linked and copied.
 #[derive(Debug, Default)]
 pub struct Taken {
     linked: AtomicU64,
@@ -31,11 +31,11 @@ impl fmt::Display for Taken {
     }
 }
 
-/// `dirs` are the log directories of the new server.
+/// `dirs` are the log directories of the new node.
 pub(super) fn take(dirs: &[PathBuf], logs: &[KafkaLog], links: bool) -> Result<Taken> {
     let mut placed: Vec<(&PathBuf, &KafkaLog)> = Vec::new();
     for (log, next) in logs.iter().zip(dirs.iter().cycle()) {
-        // The server may have made its folder, or may not have got round to it.
+        // The node may or may not have created the partition's directory already.
         let made = dirs.iter().find(|dir| dir.join(name_of(&log.dir)).is_dir());
         placed.push((made.unwrap_or(next), log));
     }
@@ -62,7 +62,7 @@ pub(super) fn take(dirs: &[PathBuf], logs: &[KafkaLog], links: bool) -> Result<T
 
 fn take_log(log: &KafkaLog, place: &Path, links: bool, taken: &Taken) -> Result<()> {
     if place.exists() {
-        // Nothing in it says whose it is, and it has no records: the server's own will do.
+        // The log has no topic id and no records, so keep the node's own directory.
         if log.id.is_none() {
             return Ok(());
         }
@@ -84,7 +84,7 @@ fn take_log(log: &KafkaLog, place: &Path, links: bool, taken: &Taken) -> Result<
         }
         let is_closed = index.is_some_and(|index| index + 1 < log.segments.len());
         let is_committed = segment.is_some_and(|of| of.end <= log.high_watermark());
-        // Two names have one owner, who has to be the one that runs dohle.
+        // Hard links share one owner, which must be the user that runs dohle.
         let is_ours = found.uid() == owner.as_raw() && !found.permissions().readonly();
         let copy = place.join(name_of(&file));
         let is_shared = links && suffix == "log" && is_closed && is_committed && is_ours;
@@ -92,11 +92,11 @@ fn take_log(log: &KafkaLog, place: &Path, links: bool, taken: &Taken) -> Result<
             taken.linked.fetch_add(found.len(), Ordering::Relaxed);
             continue;
         }
-        // Not with its mode: a backup may be read-only.
+        // Do not copy the file mode, because a backup may be read-only.
         let mut from = fs::File::open(&file).map_err(at(&file))?;
         let mut to = fs::File::create(&copy).map_err(at(&copy))?;
         let bytes = std::io::copy(&mut from, &mut to).map_err(at(&copy))?;
-        // The age of records without timestamps is that of their file.
+        // Records without timestamps take their age from the file's modification time.
         let aged = found.modified().and_then(|time| to.set_modified(time));
         aged.map_err(at(&copy))?;
         taken.copied.fetch_add(bytes, Ordering::Relaxed);

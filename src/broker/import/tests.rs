@@ -27,7 +27,7 @@ fn topic(name: &str, id: Uuid) -> Vec<u8> {
     [&[1, 2, 0], &name[..], id.as_bytes(), &[0]].concat()
 }
 
-/// Partition 0 on the nodes 1 and 2, which are in sync.
+/// Partition 0 on nodes 1 and 2, both in sync.
 fn partition(id: Uuid) -> Vec<u8> {
     let nodes = [3, 0, 0, 0, 1, 0, 0, 0, 2];
     let rest = [1, 1, 0, 0, 0, 1, 0, 0, 0, 9, 0, 0, 0, 0, 0];
@@ -41,7 +41,7 @@ fn partition(id: Uuid) -> Vec<u8> {
     .concat()
 }
 
-/// One node alone is in sync.
+/// Shrinks the ISR to one node.
 fn shrunk(id: Uuid, node: u8) -> Vec<u8> {
     let tags = [1, 0, 5, 2, 0, 0, 0, node];
     [&[1, 5, 0, 0, 0, 0, 0][..], id.as_bytes(), &tags].concat()
@@ -61,13 +61,13 @@ fn snapshot() -> Vec<u8> {
     batch(0, &[topic("a", A), partition(A)])
 }
 
-/// What is older than the snapshot is not read again.
+/// Records older than the snapshot are not replayed.
 fn before_snapshot() -> Vec<u8> {
     let gone = Uuid::from_u128(9);
     batch(0, &[topic("gone", gone), partition(gone)])
 }
 
-/// A node whose Kafka had the topics `a`, with so many segments of two batches, and `b`. `later` are further records of its metadata.
+/// A Kafka node with topic `a`, which has `segments` segments of two batches each, and topic `b`. `later` are additional metadata records.
 fn kafka(node: i32, segments: i64, later: &[Vec<u8>]) -> tempfile::TempDir {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
@@ -116,7 +116,7 @@ fn of_several_nodes_the_one_is_taken_that_has_everything() {
     assert_eq!(chosen(&[&short]), Ok((4, vec![2])));
     assert_eq!(chosen(&[&short, &long]), Ok((6, Vec::new())));
     assert_eq!(chosen(&[&long, &short]), Ok((6, Vec::new())));
-    // The newer metadata says that the longer one has fallen out of sync: its end was never committed.
+    // The newer metadata shows that the longer replica is out of sync, so its end was never committed.
     let last = kafka(1, 2, &[shrunk(A, 1)]);
     assert_eq!(chosen(&[&long, &last]), Ok((4, Vec::new())));
     let behind = kafka(1, 2, &[shrunk(A, 2)]);
@@ -125,7 +125,7 @@ fn of_several_nodes_the_one_is_taken_that_has_everything() {
         refused.starts_with("a-0") && refused.ends_with("of node 2"),
         "{refused}"
     );
-    // A controller has no partitions, and leaves no mark when it stops.
+    // A controller has no partitions, and writes no clean shutdown file.
     let controller = kafka(3, 1, &[shrunk(A, 1)]);
     for folder in ["a-0", "b-0"] {
         fs::remove_dir_all(controller.path().join(folder)).unwrap();
@@ -235,7 +235,7 @@ fn what_is_damaged_or_half_there_is_refused_by_name() {
 #[test]
 fn only_what_nobody_writes_again_is_shared_with_kafka() {
     let dir = kafka(1, 3, &[]);
-    // The last segment has an index of an abort that is not in it.
+    // The last segment's transaction index lists an abort that the segment does not contain.
     write(dir.path(), &segment(4).replace("log", "txnindex"), [0; 34]);
     let indexes = [2, 4].map(|base| segment(base).replace("log", "index"));
     for index in &indexes {
@@ -275,7 +275,7 @@ fn what_a_server_would_do_to_kafkas_records_and_directory_is_said_first() {
         let refused = advice(within, &[]).unwrap_err();
         assert!(refused.contains("prevent Kafka from starting"), "{refused}");
     }
-    // Its records are of 1970.
+    // The records have timestamps in 1970.
     let said = advice(new.path().join("x"), &[]).unwrap();
     assert!(said.len() == 1 && said[0].starts_with("a has records that dohle would delete"));
     for keeps in ["log.retention.hours=-1", "log.cleanup.policy=compact"] {
