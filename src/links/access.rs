@@ -28,12 +28,12 @@ use dohle_security::scram::ScramMechanism;
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 const ANY: i8 = 1;
 
-/// What `dohle link access` shows.
+/// The output of `dohle link access`.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
-    /// It can be made here as it is there.
+    /// Entries that can be created here exactly as in the source cluster.
     pub missing: Vec<String>,
-    /// Somebody has to see to it.
+    /// Entries that need manual work.
     pub by_hand: Vec<String>,
 }
 
@@ -41,11 +41,11 @@ pub struct Access {
 struct Found {
     grants: BTreeSet<Grant>,
     by_hand: Vec<String>,
-    /// The source has not told all of its ACLs and quotas.
+    /// The source cluster did not return all of its ACLs and quotas.
     is_partial: bool,
 }
 
-/// Ends with what does not go away by itself.
+/// Runs until an error that retries cannot fix.
 pub(super) async fn run(node: &Node, client: &Client, link: &Link) -> ClientError {
     loop {
         let outcome = match is_coordinator(&node.metadata(), node.id) {
@@ -59,7 +59,7 @@ pub(super) async fn run(node: &Node, client: &Client, link: &Link) -> ClientErro
     }
 }
 
-/// One look at the source, and what follows from it.
+/// Reads the source cluster once, and applies the resulting changes.
 pub(super) async fn follow(
     node: &Node,
     client: &Client,
@@ -86,7 +86,7 @@ pub(super) async fn follow(
              {name}` to list them"
         )));
     }
-    // Names of users are not for everybody who may see how far a link is.
+    // Do not list user names here, because not everyone who may see a link's status may see them.
     if !found.by_hand.is_empty() {
         let name = &link.name;
         let text = format!(
@@ -97,7 +97,7 @@ pub(super) async fn follow(
     Ok(notes)
 }
 
-/// `applies`: what is missing is made.
+/// With `applies`, also creates the missing entries.
 pub async fn of(node: &Arc<Node>, name: &str, applies: bool) -> Result<Access, String> {
     let image = node.metadata();
     let link = image.links().link(name);
@@ -112,7 +112,7 @@ pub async fn of(node: &Arc<Node>, name: &str, applies: bool) -> Result<Access, S
         by_hand: found.by_hand,
     };
     if !found.is_partial {
-        // It may have been taken back there since the first promotion.
+        // The grant may have been revoked on the source cluster since the first promotion.
         let more = here.difference(&found.grants);
         let more = more
             .map(|grant| format!("exists on this cluster but not on the source cluster: {grant}"));
@@ -147,7 +147,7 @@ async fn look(node: &Node, client: &Client, link: &Link) -> Result<Found, Client
         };
         found.by_hand.push(format!("{what}: {why}"));
         found.is_partial |= matches!(what, "ACLs" | "quotas");
-        // What is not told any more is not gone for that.
+        // Grants that the source cluster no longer lets us read have not necessarily been removed.
         let brought = image.links().brought(&link.name);
         let unknown = brought.filter(|grant| match grant {
             Grant::Acl(_) => what == "ACLs",
@@ -182,10 +182,10 @@ async fn acls(client: &Client, found: &mut Found) -> Result<(), ClientError> {
     let answer = client.ask(To::Any, &request).await?;
     match Refusal::of(answer.error_code, answer.error_message.as_deref()) {
         None => {}
-        // Everybody may do everything there.
+        // The source cluster has no authorizer.
         Some(refusal) if refusal.code == ErrorCode::SecurityDisabled => return Ok(()),
         Some(refusal) => {
-            // The same permission shows all groups.
+            // Listing all groups needs the same permission.
             if refusal.code == ErrorCode::ClusterAuthorizationFailed {
                 let told =
                     "groups: only groups that the link's user is authorized to describe are copied";
@@ -240,9 +240,9 @@ async fn quotas(client: &Client, found: &mut Found) -> Result<(), ClientError> {
     Ok(())
 }
 
-/// Their passwords stay where they are.
+/// Passwords cannot be copied.
 async fn users(node: &Node, client: &Client, found: &mut Found) -> Result<(), ClientError> {
-    // No names are all, too. Without a list Kafka fails to refuse it, and never answers.
+    // An empty list also means all users. With a null list, Kafka fails while denying the request, and never responds.
     let request = DescribeUserScramCredentialsRequest::default().with_users(Some(Vec::new()));
     let answer = client.ask(To::Any, &request).await?;
     if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
@@ -266,7 +266,7 @@ async fn users(node: &Node, client: &Client, found: &mut Found) -> Result<(), Cl
     Ok(())
 }
 
-/// Those of a Kafka that cannot tell where they are.
+/// Lists the share groups of a Kafka release that cannot report their offsets.
 async fn share_groups(client: &Client, found: &mut Found) -> Result<(), ClientError> {
     let mut groups = client.groups().await?;
     groups.retain(offset_lookup::is_share_group);
@@ -285,11 +285,11 @@ async fn share_groups(client: &Client, found: &mut Found) -> Result<(), ClientEr
     Ok(())
 }
 
-/// Groups that have options of their own there and none here, and subscriptions to the metrics of clients.
+/// Lists groups that have config overrides only on the source cluster, and client metrics subscriptions.
 async fn options(node: &Node, client: &Client, found: &mut Found) -> Result<(), ClientError> {
     let request = ListConfigResourcesRequest::default();
     let answer = match client.ask(To::Any, &request).await {
-        // So old a Kafka has neither.
+        // A Kafka release this old has neither.
         Err(error) if error.is_unsupported() => return Ok(()),
         answer => answer?,
     };

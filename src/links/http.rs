@@ -122,11 +122,11 @@ async fn promote(
                 let names = value.split(',').filter(|name| !name.is_empty());
                 promote.topics.extend(names.map(str::to_owned));
             }
-            // The name of a group may have commas.
+            // A group name may contain commas.
             "group" => promote.groups.push(value),
             "as_it_is" => promote.as_it_is = value == "true",
             "cancel" => promote.cancels = value == "true",
-            // A word that is mistyped must not promote everything.
+            // A mistyped parameter must not cause everything to be promoted.
             _ => {
                 return (
                     StatusCode::BAD_REQUEST,
@@ -205,7 +205,7 @@ async fn reverse(
     submit(&state, LinkCommand::Reverse(Reverse { link, returns })).await
 }
 
-/// What it shows is not for everybody, though it may change nothing.
+/// Requires permission even when it changes nothing, because its output is sensitive.
 async fn access(
     _: DescribesAll,
     State(state): State<HttpState>,

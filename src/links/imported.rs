@@ -18,7 +18,6 @@ use dohle_runtime::Node;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// The task's life.
 pub(super) async fn run(node: Arc<Node>) {
     let mut seen = None;
     loop {

@@ -15,15 +15,15 @@ use dohle_replication::cutover::SourceEnd;
 use dohle_replication::mirrored_commits;
 use dohle_runtime::Node;
 
-/// Groups that a cluster is asked for side by side.
+/// The number of groups that are queried concurrently.
 const AT_ONCE: usize = 8;
-/// Groups of this name say how far a link has written back.
+/// The name prefix of the groups that record the progress of a reverse link.
 pub(super) const NOTES: &str = "dohle-link-";
 
-/// Where a group is; `None` while a transaction may still change it.
+/// A group's committed offsets. `None` while a transaction may still change an offset.
 pub(super) type Positions = BTreeMap<TopicPartition, Option<Committed>>;
 
-/// Of partitions that are known, in their order.
+/// The end offsets that are known, in partition order.
 #[derive(Debug, Default)]
 pub(super) struct Ends<T>(BTreeMap<TopicPartition, T>);
 
@@ -32,7 +32,7 @@ impl<T: Copy> Ends<T> {
         self.0.get(partition).copied()
     }
 
-    /// Of all partitions of a topic that has so many, if all are known.
+    /// Returns the ends of all partitions of a topic, if all are known.
     pub(super) fn of(&self, topic: &str, partitions: usize) -> Option<Vec<T>> {
         let keys = (0..).take(partitions);
         keys.map(|index| self.get(&TopicPartition::new(topic, index)))
@@ -40,7 +40,7 @@ impl<T: Copy> Ends<T> {
     }
 }
 
-/// Of those of these topics that the source has.
+/// The ends of those topics that exist on the source cluster.
 pub(super) async fn at_source(
     client: &Client,
     source: &Source,
@@ -56,12 +56,14 @@ pub(super) async fn at_source(
     ends_of(client, &leaders).await
 }
 
-/// Of partitions by their leaders. The end is that of the log: a record that was acknowledged by its leader alone is hidden from consumers while a replica is behind.
+/// Queries each partition's leader. Uses the log end offset, because a record that only the leader has acknowledged is hidden from consumers
+/// while a replica lags.
 pub(super) async fn ends_of(
     client: &Client,
     leaders: &BTreeMap<TopicPartition, i32>,
 ) -> Result<Ends<SourceEnd>, ClientError> {
-    // What is stable is asked for last: it may be ahead, and never seems to be decided before it is. Only who still leads tells it.
+    // Query the last stable offset last. It may then be ahead of the log end, but a transaction never looks decided before it is. Only a
+    // broker that is still the leader returns it.
     let ends = client.log_ends(leaders).await?;
     let stable = client.offsets(leaders, When::End, true).await?;
     let known = |offsets: &FoundOffsets, key: &TopicPartition| {
@@ -76,7 +78,7 @@ pub(super) async fn ends_of(
     Ok(Ends(ends.collect()))
 }
 
-/// What is committed here, as the leaders of the partitions have it.
+/// The committed end offsets in this cluster, from each partition's leader.
 pub(super) async fn here(
     node: &Node,
     partitions: impl IntoIterator<Item = TopicPartition>,
@@ -107,7 +109,7 @@ pub(super) async fn here(
     Ok(Ends(ends))
 }
 
-/// All partitions of topics that are here.
+/// All partitions of those topics that exist in this cluster.
 pub(super) fn partitions_of<'a>(
     node: &Node,
     topics: impl IntoIterator<Item = &'a str>,
@@ -124,25 +126,25 @@ pub(super) fn partitions_of<'a>(
     all
 }
 
-/// Of this cluster.
+/// A client of this cluster.
 pub(super) fn own_client(node: &Node) -> Result<Client, ClientError> {
     let client = node.client();
     client.map_err(|error| ClientError::Other(error.to_string()))
 }
 
-/// Share groups keep what they have read in another way.
+/// Share groups store their progress differently.
 pub(super) fn is_share_group(group: &ListedGroup) -> bool {
     group.protocol_type == "share" || group.kind.eq_ignore_ascii_case("share")
 }
 
-/// The groups of a cluster, whatever their members speak.
+/// A cluster's groups, of all protocol types.
 pub(super) async fn groups(client: &Client) -> Result<Vec<ListedGroup>, ClientError> {
     let mut groups = client.groups().await?;
     groups.retain(|group| !group.group.starts_with(NOTES));
     Ok(groups)
 }
 
-/// Nobody lists the groups of a coordinator that is down.
+/// Fails if a coordinator is down, because its groups would be missing from the list.
 pub(super) async fn check_coordinators(client: &Client) -> Result<(), ClientError> {
     let kept = client.metadata(Some(&[CONSUMER_OFFSETS]), false).await?;
     let mut states = kept.topics.iter().flat_map(|topic| &topic.partitions);
@@ -156,14 +158,14 @@ pub(super) async fn check_coordinators(client: &Client) -> Result<(), ClientErro
     Err(refusal.about("some groups on the source cluster"))
 }
 
-/// Who coordinates a group here, if anybody does.
+/// The group's coordinator in this cluster, if it has one.
 pub(super) fn coordinator_here(node: &Node, group: &str) -> Option<i32> {
     let image = node.metadata();
     let state = image.partition(CONSUMER_OFFSETS, node.groups.partition_of(group))?;
     Some(state.leader.0).filter(|leader| *leader >= 0)
 }
 
-/// Of one group, at the coordinator that it names. A cluster that cannot tell where share groups are has none that could be followed.
+/// Fetches one group's offsets from its coordinator. If a cluster cannot report share group offsets, its share groups have none to copy.
 pub(super) async fn position(
     client: &Client,
     group: &ListedGroup,

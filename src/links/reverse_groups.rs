@@ -21,9 +21,9 @@ pub(super) struct OffsetCopy<'a> {
     node: &'a Node,
     there: &'a Client,
     link: &'a Link,
-    /// Where each group was found to be, here and there.
+    /// Each group's last translated offset, in this cluster and in the source cluster.
     translated: BTreeMap<(String, TopicPartition), Written>,
-    /// What the other cluster has been told.
+    /// The offsets last committed to the source cluster.
     told: BTreeMap<(String, TopicPartition), Commit>,
     /// The groups whose offsets on the source were checked since the reverse link began to finish.
     verified: BTreeSet<String>,
@@ -46,7 +46,7 @@ impl<'a> OffsetCopy<'a> {
         let here = offset_lookup::own_client(self.node)?;
         let noted = reverse_link::noted(self.node, self.there, self.link).await?;
         let groups = offset_lookup::groups(&here).await?;
-        // Of groups that are gone nothing is kept.
+        // Forget groups that no longer exist.
         let names: BTreeSet<&str> = groups.iter().map(|group| group.group.as_str()).collect();
         let is_there = |group: &String| names.contains(group.as_str());
         self.translated.retain(|(group, _), _| is_there(group));
@@ -86,7 +86,7 @@ impl<'a> OffsetCopy<'a> {
         Ok(notes)
     }
 
-    /// Where a group goes on there.
+    /// Translates a group's offsets to those of the source cluster.
     async fn translate(
         &mut self,
         here: &Client,
@@ -125,7 +125,7 @@ impl<'a> OffsetCopy<'a> {
                     to.there - count(here, &key.1, range(at.offset, to.here)).await?
                 }
             };
-            // A group that is ahead of what is written back has no place there yet.
+            // An offset beyond what has been copied back has no exact equivalent yet.
             if noted.get(&key.1).is_some_and(|to| at.offset <= to.here) {
                 let (here, there) = (at.offset, offset);
                 self.translated.insert(key.clone(), Written { here, there });
@@ -212,7 +212,7 @@ impl<'a> OffsetCopy<'a> {
     }
 }
 
-/// The committed records in a range of a partition here.
+/// Counts the committed records in a range of a local partition.
 async fn count(
     here: &Client,
     partition: &TopicPartition,
@@ -222,7 +222,7 @@ async fn count(
     while range.next < range.until {
         let (records, next) = digests(here, partition, range).await?;
         if next <= range.next {
-            // Its leader has changed: the next look knows the new one.
+            // The leader has changed. The next round uses the new one.
             return Err(ClientError::NoBroker(range.leader));
         }
         count += i64::try_from(records.len()).unwrap_or(i64::MAX);

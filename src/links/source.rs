@@ -7,7 +7,7 @@ use dohle_client::{Client, ClientError};
 use dohle_controller::links::source::SourceTopic;
 use dohle_protocol::messages::MetadataResponse;
 
-/// A leader at the source, and its epoch.
+/// A leader in the source cluster, and its epoch.
 pub(super) type Leader = (i32, LeaderEpoch);
 
 #[derive(Debug, Default)]
@@ -23,13 +23,13 @@ struct Topic {
 }
 
 impl Source {
-    /// All that this user may see, but for what the cluster keeps for itself.
+    /// All topics that the link's user may see, except the cluster's internal ones.
     pub(super) async fn look(client: &Client) -> Result<Self, ClientError> {
         let answer = client.metadata(None, false).await?;
         Ok(Self::of(answer))
     }
 
-    /// The same of some topics.
+    /// Like `look`, for specific topics.
     pub(super) async fn look_at(client: &Client, topics: &[&str]) -> Result<Self, ClientError> {
         let answer = client.metadata(Some(topics), false).await?;
         Ok(Self::of(answer))
@@ -44,7 +44,7 @@ impl Source {
             let mut partitions = topic.partitions;
             partitions.sort_by_key(|state| state.partition_index);
             let is_whole = partitions.iter().map(|state| state.partition_index);
-            // Of a topic in the making not every partition is told.
+            // A topic that is still being created may not list all its partitions.
             if topic.error_code != 0
                 || partitions.is_empty()
                 || !is_whole.eq(0..partitions.len() as i32)
@@ -53,7 +53,7 @@ impl Source {
             }
             let leaders = partitions.iter();
             let leaders = leaders.map(|state| (state.leader_id.0, LeaderEpoch(state.leader_epoch)));
-            // A partition that moves has more for a while.
+            // A partition temporarily has extra replicas during a reassignment.
             let replicas = partitions.iter().map(|state| state.replica_nodes.len());
             let found = Topic {
                 id: TopicId(topic.topic_id),
@@ -69,13 +69,13 @@ impl Source {
         self.topics.get(name).map(|topic| topic.id)
     }
 
-    /// Of all partitions of a topic, in their order; -1 where nobody leads.
+    /// The leaders of a topic's partitions, in order. -1 means no leader.
     pub(super) fn leaders(&self, name: &str) -> &[Leader] {
         let topic = self.topics.get(name);
         topic.map_or(&[][..], |topic| topic.leaders.as_slice())
     }
 
-    /// `None` while nobody leads there.
+    /// `None` while the source partition has no leader.
     pub(super) fn leader(&self, name: &str, partition: PartitionId) -> Option<Leader> {
         let leader = self.leaders(name).get(usize::try_from(partition.0).ok()?);
         leader.copied().filter(|(broker, _)| *broker >= 0)

@@ -22,13 +22,13 @@ use dohle_replication::link_lifecycle::sealing;
 use dohle_replication::reverse_link::Written;
 use dohle_runtime::Node;
 
-/// A source that is silent must not keep anybody from seeing the rest.
+/// An unresponsive source cluster must not block the rest of the status.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-/// Whoever asks more often sees the same: each look asks the source.
+/// How long a status is cached, because each refresh queries the source cluster.
 const FRESH_FOR: Duration = Duration::from_millis(100);
 const MAX_NAMED_TOPICS: usize = 10;
 
-/// What was shown last: when, and as of which change of metadata.
+/// The cached status, with its time and metadata zxid.
 #[derive(Debug, Default)]
 pub(super) struct Shown(Mutex<Option<(Instant, Zxid, Vec<LinkStatus>)>>);
 
@@ -37,17 +37,17 @@ pub struct LinkStatus {
     pub name: String,
     pub from: String,
     pub topics_wanted: String,
-    /// Why it does not get on now, on any node.
+    /// The errors that currently block the link, on any node.
     pub errors: Vec<String>,
-    /// What a promotion, or the end of the way back, waits for.
+    /// What a promotion, or the end of a reverse link, is waiting for.
     pub waiting: Vec<String>,
-    /// What does not come by the link.
+    /// Notes on what the link does not copy.
     pub remarks: Vec<String>,
-    /// Topics of the source that are not made here yet; nothing while the source does not say.
+    /// Source topics that have not been created here yet. `None` while the source cluster does not respond.
     pub coming: Option<Vec<String>>,
     pub returns: Option<Returns>,
     pub topics: Vec<TopicStatus>,
-    /// Those that are promoted, or are being promoted.
+    /// The groups that are promoted or being promoted.
     pub groups: Vec<GroupStatus>,
 }
 
@@ -64,29 +64,29 @@ pub struct TopicStatus {
     /// `mirrored`, `promoting` or `own`.
     pub state: String,
     pub partitions: usize,
-    /// Records, gaps counted, that are at the source and not here; nothing while the source does not say.
+    /// The number of offsets, including gaps, that the source has and this cluster lacks. `None` while the source does not respond.
     pub lag: Option<i64>,
-    /// Records of a promoted topic that are still to be written back.
+    /// The records of a promoted topic that still have to be copied back.
     #[serde(default)]
     pub to_return: Option<i64>,
-    /// For how long nobody could write while it was promoted.
+    /// How long the topic was unwritable during its promotion.
     pub closed_ms: Option<u64>,
-    /// What was or would be lost, partition by partition.
+    /// Actual or potential data loss, per partition.
     pub troubles: Vec<String>,
-    /// Why it cannot be promoted without a loss.
+    /// Why the topic cannot be promoted without data loss.
     pub stopped: Option<String>,
 }
 
-/// What both clusters say of a link's topics.
+/// The state of a link's topics in both clusters.
 struct Asked {
     source: Source,
     there: Ends<SourceEnd>,
     here: Ends<i64>,
-    /// Where there is a way back.
+    /// Set if there is a reverse link.
     noted: Option<Noted>,
 }
 
-/// Of all links, by name.
+/// The status of all links, sorted by name.
 pub async fn of(node: &Arc<Node>) -> Vec<LinkStatus> {
     let (arrived, wanted) = (Instant::now(), node.metadata().applied());
     let mut shown = LinkState::of(node).shown.0.lock().await;
@@ -174,7 +174,8 @@ async fn ask(node: &Node, link: &Link) -> Result<Asked, String> {
     let image = node.metadata();
     let topics = image.links().topics_of(&link.name);
     let names: Vec<&str> = topics.map(|topic| topic.name.as_str()).collect();
-    // What comes meanwhile is not taken for missing, and what is written back not for somebody else's.
+    // Query in this order, so that records that arrive meanwhile do not look missing, and records that are copied back do not look like
+    // another producer's.
     let there = offset_lookup::at_source(&client, &source, &names).await;
     let noted = match link.returns {
         Some(_) => Some(
@@ -259,7 +260,7 @@ fn of_topic(image: &MetadataImage, topic: &LinkedTopic, asked: Option<&Asked>) -
     };
     if !is_own {
         let lag = |key| Some((asked.there.get(key)?.end - asked.here.get(key)?).max(0));
-        // The offsets there are of other records, where it has stopped.
+        // If mirroring has stopped, the source's offsets refer to different records.
         if shown.stopped.is_none() {
             shown.lag = keys.iter().map(lag).sum();
             let gone = is_at_source(topic, &asked.source).err();
@@ -280,7 +281,7 @@ fn of_topic(image: &MetadataImage, topic: &LinkedTopic, asked: Option<&Asked>) -
     }
     let link = image.links().link(&topic.link);
     let writes_back = link.is_some_and(|link| link.writes_back());
-    // What is on its way back is there before it is noted.
+    // Records that are being copied back reach the source before their progress is recorded.
     for key in keys
         .iter()
         .filter(|key| !writes_back || left(key) == Some(0))

@@ -31,23 +31,23 @@ use dohle_runtime::Node;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const OPTIONS_EVERY: Duration = Duration::from_secs(10);
-/// Of the time that a look takes: many topics are looked at more seldom.
+/// The pause between polls is this multiple of a poll's duration, so many topics are polled less often.
 const LOOKING_SHARE: u32 = 4;
-/// Topics in one question to the source, and commands that wait for the controller together.
+/// The most topics per request to the source, and the most concurrent controller commands.
 const AT_ONCE: usize = 200;
 
-/// Nobody has set it, there or for all topics there.
+/// The config source of a value that is set neither on the topic nor as a default of the source cluster.
 const DEFAULT: i8 = 5;
 const OF_TOPIC: i8 = 1;
-/// What says when records go is taken over though it is the source's default: it may not be the one here.
+/// Retention configs are copied even if they are the source's defaults, which may differ from this cluster's.
 const ALWAYS: [&str; 3] = ["cleanup.policy", "retention.ms", "retention.bytes"];
 
-/// The options of a topic at the source.
+/// A topic's configs in the source cluster.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
-    /// `None`: it is not set.
+    /// `None` means that the config is not set.
     values: BTreeMap<String, Option<String>>,
-    /// What it cannot have here, as `key=value`.
+    /// The configs that the topic cannot have here, as `key=value`.
     left_out: Vec<String>,
 }
 
@@ -75,7 +75,7 @@ impl Options {
         options
     }
 
-    /// What makes a topic that has these options like the source's. Options that the source does not know stay.
+    /// The operations that make the configs in `here` match the source's. Configs that the source does not know are kept.
     fn changes(&self, here: &ConfigOverrides) -> Vec<AlterConfigOp> {
         let mut ops = Vec::new();
         for (key, value) in &self.values {
@@ -103,7 +103,7 @@ impl Options {
     }
 }
 
-/// Ends with what does not go away by itself.
+/// Runs until an error that retries cannot fix.
 pub(super) async fn run(node: &Node, client: &Client, link: &Link) -> ClientError {
     let mut of_options = (Instant::now(), Vec::new());
     loop {
@@ -120,7 +120,7 @@ pub(super) async fn run(node: &Node, client: &Client, link: &Link) -> ClientErro
     }
 }
 
-/// `of_options`: when options are compared next, and what was found the last time.
+/// `of_options` holds the time of the next config comparison, and the notes from the last one.
 async fn look(
     node: &Node,
     client: &Client,
@@ -140,7 +140,7 @@ async fn look(
     Ok(notes)
 }
 
-/// Has the controller act on what is new at the source.
+/// Submits the source cluster's topic changes to the controller.
 async fn bring(node: &Node, client: &Client, link: &Link) -> Result<Vec<Note>, ClientError> {
     let source = Source::look(client).await?;
     let commands = news(&node.metadata(), link, &source.topics());
@@ -156,7 +156,7 @@ async fn bring(node: &Node, client: &Client, link: &Link) -> Result<Vec<Note>, C
     for mut command in commands {
         let mut about = String::new();
         if let LinkCommand::MirrorTopic(topic) = &mut command {
-            // Without its options it might delete records that the source keeps.
+            // Without its configs, the mirror topic might delete records that the source retains.
             let Some(options) = options.get(&topic.name) else {
                 continue;
             };
@@ -173,7 +173,7 @@ async fn bring(node: &Node, client: &Client, link: &Link) -> Result<Vec<Note>, C
     Ok(notes)
 }
 
-/// Gives these topics the options that they have at the source now.
+/// Updates these topics to the source's current configs.
 pub(super) async fn follow_options(
     node: &Node,
     client: &Client,
@@ -218,7 +218,7 @@ pub(super) async fn follow_options(
     Ok(notes)
 }
 
-/// The options of those topics of which the source tells them.
+/// The configs of the topics for which the source returns them.
 async fn describe(
     client: &Client,
     names: &[&str],
@@ -239,7 +239,7 @@ async fn describe(
             let name = result.resource_name.to_string();
             match Refusal::of(result.error_code, result.error_message.as_deref()) {
                 None => drop(found.insert(name, Options::of(&result))),
-                // It is deleted, or not known everywhere yet.
+                // The topic was deleted, or is not known to all brokers yet.
                 Some(refusal) if refusal.code.is_retriable() => {}
                 Some(refusal) => {
                     let error = refusal.about(format!("the configs of topic {name}"));
