@@ -19,9 +19,9 @@ pub enum Command {
         token: ReplyToken,
         request: Request,
     },
-    /// The hard state is complete: decided transactions are carried out, clocks start.
+    /// Replay has finished. Resumes decided transactions and starts the timers.
     Load,
-    /// The leadership is gone: everybody who waits is told.
+    /// Leadership was lost. Fails all waiting requests.
     Unload,
     /// The `transaction.version` of the cluster.
     TransactionVersion(i16),
@@ -32,12 +32,12 @@ pub enum Request {
     InitProducerId(InitProducerId),
     AddPartitions(AddPartitions),
     EndTxn(EndTxn),
-    /// Null where nothing is known of an id.
+    /// Fails with TRANSACTIONAL_ID_NOT_FOUND if the transactional id is unknown.
     Describe(Arc<str>),
     List,
     /// Waits until there are markers to be written, and takes them.
     TakeMarkers,
-    /// What became of them.
+    /// Reports the results of writing markers.
     MarkersWritten(Vec<WrittenMarker>),
 }
 
@@ -45,9 +45,9 @@ pub enum Request {
 pub struct InitProducerId {
     pub transactional_id: Arc<str>,
     pub timeout_ms: i32,
-    /// What the producer had, when it goes on after an error (KIP-360).
+    /// The producer's previous id and epoch, when it resumes after an error (KIP-360).
     pub expected: Option<(ProducerId, ProducerEpoch)>,
-    /// An id that nobody has, once the shard has asked for one.
+    /// An unused producer id, supplied after the shard has asked for one.
     pub fresh_id: Option<ProducerId>,
 }
 
@@ -57,9 +57,9 @@ pub struct AddPartitions {
     pub producer_id: ProducerId,
     pub epoch: ProducerEpoch,
     pub partitions: BTreeSet<TopicPartition>,
-    /// The `transaction.version` that the client speaks.
+    /// The `transaction.version` that the client uses.
     pub client_version: i16,
-    /// Nothing is added: are they part of the transaction? (KIP-890)
+    /// Only verifies that the partitions are part of the transaction, without adding them (KIP-890).
     pub verify_only: bool,
 }
 
@@ -70,7 +70,7 @@ pub struct EndTxn {
     pub epoch: ProducerEpoch,
     pub committed: bool,
     pub client_version: i16,
-    /// An id that nobody has, once the shard has asked for one.
+    /// An unused producer id, supplied after the shard has asked for one.
     pub fresh_id: Option<ProducerId>,
 }
 
@@ -84,11 +84,12 @@ pub struct Marker {
     pub partitions: BTreeSet<TopicPartition>,
 }
 
-/// What their leaders said to a marker.
+/// The partition leaders' responses to a marker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WrittenMarker {
     pub transaction: TransactionKey,
-    /// As the marker has it: what an earlier coordinator's came to says nothing of this one's, which may be on its way.
+    /// The marker's coordinator epoch. The result of an earlier coordinator's marker says nothing about this coordinator's, which may still be
+    /// in flight.
     pub coordinator_epoch: i32,
     pub partitions: Vec<(TopicPartition, ErrorCode)>,
 }
@@ -97,9 +98,9 @@ pub type Reply = Result<Answer, ErrorCode>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// What a producer goes on with.
+    /// The id and epoch that the producer uses next.
     Producer(ProducerId, ProducerEpoch),
-    /// Ask again with an id that nobody has.
+    /// The request must be resubmitted with an unused producer id.
     NeedsProducerId,
     Partitions(Vec<(TopicPartition, ErrorCode)>),
     Described(TransactionMetadata),
@@ -113,12 +114,12 @@ pub struct ListedTransaction {
     pub transactional_id: Arc<str>,
     pub producer_id: ProducerId,
     pub state: TransactionState,
-    /// -1 before the first.
+    /// -1 before the first transaction.
     pub started_ms: i64,
 }
 
 impl Request {
-    /// The transactional id whose transaction it is about.
+    /// The transactional id that the request concerns.
     pub fn transactional_id(&self) -> Option<&Arc<str>> {
         match self {
             Request::InitProducerId(init) => Some(&init.transactional_id),
@@ -130,7 +131,7 @@ impl Request {
     }
 }
 
-/// The same reply when the records it stood for did not commit.
+/// The error reply for a request whose records did not commit.
 pub fn failed(error: ErrorCode) -> Reply {
     Err(append_error_for_clients(error))
 }

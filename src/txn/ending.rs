@@ -21,12 +21,12 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::{ProducerEpoch, ProducerId};
 use dohle_controller::producer_ids::supersedes;
 
-/// What an EndTxn is to the transaction there is.
+/// Which transaction an EndTxn request refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Asked {
-    /// The one that is open, or the next.
+    /// The open transaction, or the next one.
     Now,
-    /// The last one, whose end was not heard.
+    /// The last transaction. The request is a retry because its response was lost.
     Again,
 }
 
@@ -81,16 +81,16 @@ fn end_now(
     let bumps = end.client_version >= EPOCH_BUMPED_SINCE;
     match known.state {
         TransactionState::Ongoing => Ok(decide(turn, known, end)),
-        // The transaction before has to be over first.
+        // The previous transaction must complete first.
         TransactionState::PrepareCommit | TransactionState::PrepareAbort if bumps => Ok(Next::Wait),
-        // Whether anything was added is more than a producer knows after an error.
+        // After an error, a producer cannot know whether any partition was added, so allow the abort.
         _ if bumps && !end.committed => Ok(decide(turn, known, end)),
         _ if bumps => Err(ErrorCode::InvalidTxnState),
         _ => end_again(turn, known, end),
     }
 }
 
-/// The end of the last transaction is asked for once more.
+/// Handles a repeated request to end the last transaction.
 fn end_again(
     turn: &mut Turn<'_>,
     known: &TransactionMetadata,
@@ -116,14 +116,14 @@ fn end_again(
         )));
     }
     if known.epoch > LAST_EPOCH {
-        // Aborted by time at its last epoch: what follows that is for nobody, so it goes on under a new id.
+        // The transaction timed out at the last usable epoch. No client may have the next epoch, so the producer continues with a new id.
         return Ok(decide(turn, known, end));
     }
     let producer = Answer::Producer(known.producer_id, known.epoch);
     Ok(Next::Answer(producer))
 }
 
-/// Stores the decision; the answer leaves when it is committed, the markers follow.
+/// Stores the decision. The response is sent once it is committed, and the markers follow.
 fn decide(turn: &mut Turn<'_>, known: &TransactionMetadata, end: &EndTxn) -> Next {
     let id = &end.transactional_id;
     let wall = turn.now.wall;
@@ -145,11 +145,11 @@ fn decide(turn: &mut Turn<'_>, known: &TransactionMetadata, end: &EndTxn) -> Nex
     Next::Answer(Answer::Producer(producer_id, epoch))
 }
 
-/// Aborts what is open, under an epoch that its producer does not have.
+/// Aborts the open transaction with an epoch that its producer does not have.
 pub(crate) fn fence(turn: &mut Turn<'_>, id: &Arc<str>, known: &TransactionMetadata) {
     let wall = turn.now.wall;
     let next = if turn.transaction_version >= EPOCH_BUMPED_SINCE {
-        // Who was only slow may go on from there (KIP-588).
+        // A producer that was merely slow may resume from this epoch (KIP-588).
         turn.set_last_epoch(id, known.epoch);
         known.decided(false, turn.transaction_version, ProducerId::NONE, wall)
     } else {

@@ -31,10 +31,10 @@ pub use state::TxnCoordinatorState;
 use dohle_base::types::{ProducerEpoch, ProducerId};
 use dohle_group::coordinator::Decision;
 
-/// The options a shard decides by.
+/// The configuration of a shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TxnConfig {
-    /// The leader epoch of the partition: markers carry it, so that an earlier coordinator's are refused.
+    /// The partition's leader epoch. Markers carry it, so that those of an earlier coordinator are rejected.
     pub coordinator_epoch: i32,
     /// `transaction.max.timeout.ms`
     pub max_timeout_ms: i32,
@@ -42,23 +42,23 @@ pub struct TxnConfig {
     pub id_expiration_ms: i64,
     /// `transaction.remove.expired.transaction.cleanup.interval.ms`
     pub id_expiration_check_interval_ms: i64,
-    /// `add.partitions.to.txn.retry.backoff.max.ms`: how long a request waits for the end of the transaction before.
+    /// `add.partitions.to.txn.retry.backoff.max.ms`: how long a request waits for the previous transaction to complete.
     pub max_wait_ms: i64,
 }
 
-/// From this `transaction.version` on every transaction has an epoch of its own (KIP-890).
+/// From this `transaction.version` on, each transaction has its own epoch (KIP-890).
 const EPOCH_BUMPED_SINCE: i16 = 2;
 
-/// From this `transaction.version` on records have the fields of version 1.
+/// From this `transaction.version` on, records have the fields of version 1.
 const RECORD_VERSION_1_SINCE: i16 = 1;
 
-/// A marker that could not be written is tried again after so long.
+/// The delay before a failed marker write is retried.
 const RETRY_MARKERS_AFTER_MS: i64 = 100;
 
-/// So is the abort of a transaction that takes too long, which holds up whoever reads what is committed.
+/// The delay before a failed abort of a timed-out transaction is retried. The transaction blocks `read_committed` consumers until then.
 const RETRY_ABORT_AFTER_MS: i64 = 500;
 
-/// The last epoch that a client is given: one more is left to fence it.
+/// The highest epoch given to a client. The next epoch is reserved for fencing it.
 const LAST_EPOCH: ProducerEpoch = ProducerEpoch(i16::MAX - 1);
 
 pub type TxnDecision = Decision<records::Record, command::Reply, Pending>;
@@ -68,28 +68,28 @@ pub type TxnDecision = Decision<records::Record, command::Reply, Pending>;
 pub struct TransactionKey {
     pub transactional_id: Arc<str>,
     pub producer_id: ProducerId,
-    /// The epoch its markers have.
+    /// The producer epoch in the transaction's markers.
     pub epoch: ProducerEpoch,
 }
 
-/// What a decision left open until its append has ended.
+/// Work that a decision defers until its append has finished.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Pending {
-    /// How this transaction ends is decided: once that is committed its markers may be written.
+    /// The transaction's outcome is decided. Its markers may be written once the decision is committed.
     Decided(TransactionKey),
-    /// These have all their markers: until that is stored they are not over.
+    /// These transactions have all their markers, but are not complete until that is stored.
     Completed(Vec<TransactionKey>),
 }
 
-/// What a deadline is for.
+/// Identifies a timer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TimerKey {
-    /// The transaction of this id takes too long.
+    /// The timeout of this id's transaction.
     Timeout(Arc<str>),
-    /// Markers of this id's transaction are to be written again.
+    /// The retry of this id's markers.
     Markers(Arc<str>),
-    /// Requests wait for the end of this id's transaction.
+    /// Requests are waiting for this id's transaction to complete.
     Waiting(Arc<str>),
-    /// The next look for transactional ids that nobody uses any more.
+    /// The next check for expired transactional ids.
     Expiration,
 }

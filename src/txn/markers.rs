@@ -13,24 +13,24 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_group::coordinator::ReplyToken;
 
-/// A transaction between its decision and its end.
+/// A transaction that is decided but not yet complete.
 #[derive(Debug, Clone)]
 struct Unmarked {
     marker: Marker,
-    /// No leader has said yet that it has written it.
+    /// The partitions whose leader has not yet confirmed the marker.
     left: BTreeSet<TopicPartition>,
-    /// Of these, those that are asked again.
+    /// The subset of `left` that must be retried.
     again: BTreeSet<TopicPartition>,
 }
 
-/// What became of a transaction's markers.
+/// The progress of a transaction's markers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Progress {
-    /// Others are on their way.
+    /// Some markers are still in flight.
     Waiting,
-    /// Some are to be written again.
+    /// Some markers must be retried.
     Again,
-    /// Every partition has its own.
+    /// Every partition has its marker.
     All,
 }
 
@@ -38,12 +38,12 @@ pub(crate) enum Progress {
 pub(crate) struct Markers {
     unmarked: BTreeMap<Arc<str>, Unmarked>,
     ready: Vec<Marker>,
-    /// Who waits for the next ones.
+    /// The request that is waiting for the next markers.
     pub(crate) taker: Option<ReplyToken>,
 }
 
 impl Markers {
-    /// Hands out the markers of a transaction whose decision is committed.
+    /// Queues the markers of a transaction whose decision is committed.
     pub(crate) fn begin(
         &mut self,
         transaction: TransactionKey,
@@ -67,7 +67,7 @@ impl Markers {
         self.unmarked.insert(id, unmarked);
     }
 
-    /// What is to be handed out now.
+    /// Takes the markers that are ready to be written.
     pub(crate) fn take(&mut self) -> Vec<Marker> {
         std::mem::take(&mut self.ready)
     }
@@ -105,7 +105,7 @@ impl Markers {
         })
     }
 
-    /// Hands out once more what could not be written; false when nothing is known of the transaction.
+    /// Requeues the markers that failed. Returns false if the transaction is unknown.
     pub(crate) fn again(&mut self, transactional_id: &str) -> bool {
         let Some(unmarked) = self.unmarked.get_mut(transactional_id) else {
             return false;
@@ -121,7 +121,7 @@ impl Markers {
         true
     }
 
-    /// How many partitions wait for a marker.
+    /// The number of partitions that are waiting for a marker.
     pub(crate) fn waiting(&self) -> usize {
         self.unmarked.values().map(|one| one.left.len()).sum()
     }

@@ -10,10 +10,10 @@ use dohle_controller::producer_ids::supersedes;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TransactionState {
-    /// There was none yet under this epoch.
+    /// No transaction has started in this epoch.
     Empty,
     Ongoing,
-    /// It is decided; partitions still get their markers.
+    /// The outcome is decided, and markers are still being written.
     PrepareCommit,
     PrepareAbort,
     CompleteCommit,
@@ -30,7 +30,7 @@ impl TransactionState {
         TransactionState::CompleteAbort,
     ];
 
-    /// As records have it.
+    /// The value stored in records.
     pub fn id(self) -> i8 {
         match self {
             TransactionState::Empty => 0,
@@ -46,7 +46,7 @@ impl TransactionState {
         Self::ALL.into_iter().find(|state| state.id() == id)
     }
 
-    /// As clients are told it.
+    /// The name returned to clients.
     pub fn name(self) -> &'static str {
         match self {
             TransactionState::Empty => "Empty",
@@ -58,7 +58,7 @@ impl TransactionState {
         }
     }
 
-    /// Decided, and not over: whether it is committed.
+    /// For a transaction that is decided but not complete: whether it commits.
     pub fn decision(self) -> Option<bool> {
         match self {
             TransactionState::PrepareCommit => Some(true),
@@ -67,7 +67,7 @@ impl TransactionState {
         }
     }
 
-    /// Whether nothing is open.
+    /// Whether no transaction is in progress.
     pub fn is_over(self) -> bool {
         matches!(
             self,
@@ -78,27 +78,27 @@ impl TransactionState {
     }
 }
 
-/// A transactional id, as its last record has it.
+/// The state of a transactional id, as of its last record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransactionMetadata {
     pub producer_id: ProducerId,
-    /// The producer id before the last step.
+    /// The producer id before the last transition.
     pub previous_producer_id: ProducerId,
-    /// What the producer goes on with once this transaction is over, where its epochs are used up.
+    /// The producer id to use after this transaction, if the current id's epochs are exhausted.
     pub next_producer_id: ProducerId,
     pub epoch: ProducerEpoch,
     pub timeout_ms: i32,
     pub state: TransactionState,
     pub partitions: BTreeSet<TopicPartition>,
-    /// When the transaction began; -1 before the first.
+    /// When the transaction began, or -1 before the first transaction.
     pub started: TimestampMs,
     pub updated: TimestampMs,
-    /// The `transaction.version` that the client of the last step spoke.
+    /// The `transaction.version` of the client that made the last transition.
     pub client_version: i16,
 }
 
 impl TransactionMetadata {
-    /// A transactional id that nobody used before.
+    /// The state of a new transactional id.
     pub fn new(producer_id: ProducerId, timeout_ms: i32, now: TimestampMs) -> Self {
         Self {
             producer_id,
@@ -143,7 +143,7 @@ impl TransactionMetadata {
         }
     }
 
-    /// The producer begins anew, with this id and epoch.
+    /// The state after the producer is initialized with this id and epoch.
     pub fn initialized(
         &self,
         (producer_id, epoch): (ProducerId, ProducerEpoch),
@@ -160,7 +160,7 @@ impl TransactionMetadata {
         }
     }
 
-    /// These partitions are part of the transaction, which may begin with them.
+    /// Adds partitions to the transaction, and starts it if necessary.
     pub fn with_partitions(
         &self,
         added: &BTreeSet<TopicPartition>,
@@ -177,8 +177,8 @@ impl TransactionMetadata {
         next
     }
 
-    /// How the transaction ends is decided. Under KIP-890 its markers have an epoch of their own, and the producer goes
-    /// on with that one, or with `next_producer_id`.
+    /// The state after the outcome is decided. With KIP-890, the markers have a new epoch, and the producer continues with that epoch or with
+    /// `next_producer_id`.
     pub fn decided(
         &self,
         committed: bool,
@@ -197,13 +197,13 @@ impl TransactionMetadata {
             next.epoch = self.epoch.next();
         }
         if self.state.is_over() {
-            // There was none: it begins where it ends.
+            // No transaction was open, so this one starts and ends now.
             next.started = now;
         }
         next
     }
 
-    /// Every partition has its marker.
+    /// The state after every partition has its marker.
     pub fn completed(&self, now: TimestampMs) -> Self {
         let state = match self.state {
             TransactionState::PrepareCommit => TransactionState::CompleteCommit,
@@ -219,7 +219,7 @@ impl TransactionMetadata {
         }
     }
 
-    /// What the producer goes on with when the decided transaction is over.
+    /// The id and epoch that the producer uses once the decided transaction is complete.
     pub fn producer_after(&self) -> (ProducerId, ProducerEpoch) {
         if self.bumps_epochs() && self.next_producer_id != ProducerId::NONE {
             (self.next_producer_id, ProducerEpoch(0))
@@ -228,7 +228,7 @@ impl TransactionMetadata {
         }
     }
 
-    /// The epoch that the producer had in its last transaction, where the end of that gave it the present one.
+    /// The producer's epoch during its last transaction, if ending that transaction bumped the epoch.
     pub fn epoch_before_end(&self) -> Option<ProducerEpoch> {
         if !self.bumps_epochs()
             || matches!(
@@ -244,7 +244,7 @@ impl TransactionMetadata {
         }
     }
 
-    /// Whether its end is decided, and this is who goes on afterwards.
+    /// Whether the outcome is decided, and the producer continues with this id and epoch.
     pub fn decision_gives(&self, producer_id: ProducerId, epoch: ProducerEpoch) -> bool {
         self.state.decision().is_some() && self.producer_after() == (producer_id, epoch)
     }

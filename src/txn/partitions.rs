@@ -17,7 +17,7 @@ pub(crate) fn add(
     let id = &add.transactional_id;
     let known = hard.get(id).ok_or(ErrorCode::InvalidProducerIdMapping)?;
     if known.decision_gives(add.producer_id, add.epoch) {
-        // The next transaction of the same producer: it begins when this one is over.
+        // This is the producer's next transaction, which starts when the current one is complete.
         return Ok(Next::Wait);
     }
     if known.producer_id != add.producer_id {

@@ -14,10 +14,10 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::{ProducerEpoch, ProducerId};
 use dohle_controller::producer_ids::supersedes;
 
-/// What the producer of a transactional id is to have now.
+/// The id and epoch to give the producer of a transactional id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Grant {
-    /// What it has already: it was not heard the first time.
+    /// The current ones, because the first response was lost.
     Same,
     NextEpoch,
     NewProducerId,
@@ -60,10 +60,10 @@ pub(crate) fn init(
     }
     if !known.state.is_over() {
         if expected.is_some_and(|expected| expected != known.epoch) {
-            // A late word of who went on meanwhile: what it has open is not to suffer from that.
+            // A delayed request from a producer that has since continued. It must not abort the open transaction.
             return Err(ErrorCode::ProducerFenced);
         }
-        // Whoever has it open is gone, or gives up. The epoch that fences it is given to nobody.
+        // The owner of the open transaction is gone or is abandoning it. The fencing epoch is not given to any client.
         ending::fence(turn, id, known);
         return Ok(Next::Wait);
     }
@@ -96,8 +96,8 @@ pub(crate) fn init(
     }
 }
 
-/// Whether what a producer says it had was of this transactional id, the last producer id included when its epochs
-/// were used up: it may not have heard of the new one.
+/// Whether the id and epoch that a producer reports belong to this transactional id. This includes the previous producer id if its epochs were
+/// exhausted, because the producer may have missed the new id.
 fn is_its_producer(known: &TransactionMetadata, expected: (ProducerId, ProducerEpoch)) -> bool {
     let (producer_id, epoch) = expected;
     producer_id == known.producer_id
@@ -116,7 +116,7 @@ fn grant(
     match expected {
         None => Ok(next),
         Some(expected) if expected == known.epoch => Ok(next),
-        // The epoch above the last is for fencing: no client may have it.
+        // The epoch above `LAST_EPOCH` is reserved for fencing, and no client may have it.
         Some(expected) if expected == last && known.epoch > LAST_EPOCH => Ok(next),
         Some(expected) if expected == last => Ok(Grant::Same),
         Some(_) => Err(ErrorCode::ProducerFenced),

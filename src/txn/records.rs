@@ -19,12 +19,12 @@ const PREVIOUS_PRODUCER_ID: u32 = 0;
 const NEXT_PRODUCER_ID: u32 = 1;
 const CLIENT_TRANSACTION_VERSION: u32 = 2;
 
-/// What is stored of a transactional id; a value of `None` is a tombstone.
+/// The stored state of a transactional id. A value of `None` is a tombstone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     pub transactional_id: Arc<str>,
     pub value: Option<TransactionMetadata>,
-    /// The `transaction.version` that it is written under.
+    /// The `transaction.version` with which the record is written.
     pub transaction_version: i16,
 }
 
@@ -50,7 +50,7 @@ impl Record {
         (key.bytes, value)
     }
 
-    /// `Err` of the key's version when it is of another kind.
+    /// For a key of another type, returns `Err` with the key's version.
     pub fn decode(
         key: Option<&[u8]>,
         value: Option<&[u8]>,

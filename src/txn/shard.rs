@@ -19,14 +19,14 @@ use dohle_base::state_machine::{Now, Tick, Timers};
 use dohle_base::types::{Offset, ProducerEpoch, ProducerId};
 use dohle_group::coordinator::{Coordinator, Outcome, Release, ReplyToken};
 
-/// So many requests for one transactional id wait at most.
+/// The maximum number of waiting requests per transactional id.
 const MAX_WAITING: usize = 64;
 
-/// What became of a request for now.
+/// The immediate result of a request.
 #[derive(Debug)]
 pub(crate) enum Next {
     Answer(Answer),
-    /// The transaction before has to be over first.
+    /// The previous transaction must complete first.
     Wait,
 }
 
@@ -43,13 +43,13 @@ pub struct TxnCoordinatorShard {
     config: Arc<TxnConfig>,
     transaction_version: i16,
     timers: Timers<TimerKey>,
-    /// The epoch before the present one, where the same producer had it: it may not have heard of the change.
+    /// The previous epoch, if the same producer had it. The producer may have missed the bump.
     last_epochs: BTreeMap<Arc<str>, ProducerEpoch>,
     markers: Markers,
     waiting: BTreeMap<Arc<str>, VecDeque<Waiting>>,
 }
 
-/// What a decision in the making needs besides the hard state.
+/// The context of a decision in progress, other than the hard state.
 pub(crate) struct Turn<'a> {
     pub(crate) now: Now,
     pub(crate) config: &'a TxnConfig,
@@ -72,7 +72,7 @@ impl Turn<'_> {
         });
     }
 
-    /// Once this decision is committed, markers go out.
+    /// Writes the markers once this decision is committed.
     pub(crate) fn decided(&mut self, transaction: TransactionKey) {
         self.out.pending = Some(Pending::Decided(transaction));
     }
@@ -193,7 +193,7 @@ impl TxnCoordinatorShard {
         }
     }
 
-    /// How many partitions of ended transactions wait for their marker.
+    /// The number of partitions of decided transactions that are waiting for a marker.
     pub fn markers_waiting(&self) -> usize {
         self.markers.waiting()
     }
@@ -239,12 +239,12 @@ impl TxnCoordinatorShard {
         match next {
             Ok(Next::Answer(answer)) => out.reply(asked.token, Ok(answer), Release::WhenCommitted),
             Ok(Next::Wait) => self.wait(asked, out, now),
-            // It may rest on what is not committed yet.
+            // The error may depend on uncommitted state.
             Err(error) => out.reply(asked.token, Err(error), Release::WhenCommitted),
         }
     }
 
-    /// Keeps a request until the transaction before is over, or for as long as it may wait.
+    /// Holds a request until the previous transaction completes or the maximum wait expires.
     fn wait(&mut self, asked: Waiting, out: &mut TxnDecision, now: Now) {
         let id = asked.request.transactional_id().cloned();
         let before = id.as_ref().and_then(|id| self.waiting.get(id));
@@ -264,8 +264,7 @@ impl TxnCoordinatorShard {
         }
     }
 
-    /// Asks for the first of those who wait for this id. Each is a decision of its own: it has to see what the one
-    /// before has stored.
+    /// Retries the first waiting request for this id. Each request is a separate decision, because it must see what the previous one stored.
     fn ask_again(
         &mut self,
         hard: &TxnCoordinatorState,
@@ -344,7 +343,7 @@ impl TxnCoordinatorShard {
                 self.complete(hard, over.into_iter().collect(), out, now);
             }
             Outcome::Committed => {}
-            // Nothing has changed. Where it was time that asked for the abort, it asks again.
+            // Nothing has changed. If a timeout caused the abort, retry it.
             Outcome::NotAppended(_) if known.state == TransactionState::Ongoing => {
                 let timeout = TimerKey::Timeout(id);
                 if self.timers.deadline(&timeout).is_none() {
@@ -352,7 +351,7 @@ impl TxnCoordinatorShard {
                     self.timers.schedule(timeout, at);
                 }
             }
-            // What is in the log may be committed yet: it is stored once more, to know.
+            // The record in the log may still commit. Store it again to be sure.
             Outcome::NotAppended(_) | Outcome::NotCommitted(_) => {
                 let at = now.tick.plus_ms(RETRY_MARKERS_AFTER_MS);
                 self.timers.schedule(TimerKey::Markers(id), at);
@@ -360,7 +359,7 @@ impl TxnCoordinatorShard {
         }
     }
 
-    /// Begins to write a transaction's markers; the transaction, if it needs none.
+    /// Starts writing a transaction's markers. Returns the transaction if it needs none.
     fn mark(&mut self, id: &Arc<str>, known: &TransactionMetadata) -> Option<TransactionKey> {
         let transaction = key_of(id, known);
         if known.partitions.is_empty() {
@@ -381,7 +380,7 @@ impl TxnCoordinatorShard {
         if self.markers.again(id) {
             return;
         }
-        // Either its decision or its end could not be stored.
+        // Either the decision or the completion could not be stored.
         if let Some(known) = hard
             .get(id)
             .filter(|known| known.state.decision().is_some())
@@ -414,7 +413,7 @@ impl TxnCoordinatorShard {
         self.complete(hard, over, out, now);
     }
 
-    /// Stores that these are over, and lets go on who waited for it.
+    /// Stores the completion of these transactions, and resumes the requests that were waiting for them.
     fn complete(
         &mut self,
         hard: &TxnCoordinatorState,
@@ -442,7 +441,7 @@ impl TxnCoordinatorShard {
         }
     }
 
-    /// Gives the markers there are to who waits for them.
+    /// Passes the ready markers to the waiting request, if any.
     fn hand_out(&mut self, out: &mut TxnDecision) {
         let Some(taker) = self.markers.taker else {
             return;
@@ -477,7 +476,7 @@ impl TxnCoordinatorShard {
         self.timers.schedule(TimerKey::Expiration, at);
     }
 
-    /// Forgets transactional ids that nobody has used for long.
+    /// Deletes transactional ids that have been unused for too long.
     fn expire(&mut self, hard: &TxnCoordinatorState, out: &mut TxnDecision, now: Now) {
         out.splittable = true;
         let before = now.wall.0.saturating_sub(self.config.id_expiration_ms);

@@ -19,9 +19,9 @@ pub(super) struct World {
     pub(super) soft: TxnCoordinatorShard,
     pub(super) now_ms: u64,
     pub(super) log: Vec<Record>,
-    /// What the next append comes to.
+    /// The outcome of the next append.
     pub(super) next_append: Option<Outcome>,
-    /// Before it nobody could be heard.
+    /// No client could reach the coordinator before this time.
     pub(super) heard_since: Tick,
     replies: BTreeMap<ReplyToken, Reply>,
     tokens: u64,
@@ -64,7 +64,7 @@ impl World {
         world
     }
 
-    /// Another leader, who has the log and nothing else.
+    /// Simulates a new leader, which has only the log.
     pub(super) fn moved(&mut self) {
         self.hard = TxnCoordinatorState::default();
         for record in &self.log {
@@ -143,7 +143,7 @@ impl World {
         token
     }
 
-    /// What came of a request; `None` while it waits.
+    /// The reply to a request, or `None` while it is waiting.
     pub(super) fn reply(&mut self, token: ReplyToken) -> Option<Reply> {
         self.replies.remove(&token)
     }
@@ -213,7 +213,7 @@ impl World {
         })
     }
 
-    /// The markers that are due; who asked before and got none still waits.
+    /// The markers that are due. An earlier request that got none is still waiting, and is reused.
     pub(super) fn take_markers(&mut self) -> Vec<Marker> {
         let token = match self.taker.take() {
             Some(waiting) => waiting,
@@ -243,7 +243,7 @@ impl World {
         assert_eq!(self.ask(Request::MarkersWritten(written)), Ok(Answer::Done));
     }
 
-    /// Every marker that is due is written.
+    /// Writes every marker that is due.
     pub(super) fn write_markers(&mut self) -> Vec<Marker> {
         let markers = self.take_markers();
         self.written(&markers, ErrorCode::None);

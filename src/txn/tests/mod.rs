@@ -14,7 +14,7 @@ use dohle_group::coordinator::Outcome;
 const FENCED: ErrorCode = ErrorCode::ProducerFenced;
 const INVALID: ErrorCode = ErrorCode::InvalidTxnState;
 
-/// A transaction is open in `t`.
+/// Opens a transaction in `t`.
 fn ongoing(client_version: i16) -> (World, (ProducerId, i16)) {
     let mut world = World::new();
     let me = world.init_as(None).unwrap();
@@ -42,7 +42,7 @@ fn a_transaction_is_committed_and_its_epoch_is_over() {
         (5, 2)
     );
     assert_eq!(world.state(), State::CompleteCommit);
-    // Its late words are of a transaction that is over.
+    // The producer's delayed requests belong to a completed transaction.
     let late = world.add(me, &["t"], 2);
     assert_eq!(world.ask(late), Err(FENCED));
     let next = world.add((me.0, 1), &["t"], 2);
@@ -62,7 +62,7 @@ fn an_older_client_keeps_its_epoch() {
             (markers[0].transaction.epoch.0, markers[0].committed),
             (0, committed)
         );
-        // The same end again is done, the other is wrong.
+        // Repeating the same outcome succeeds, and the opposite outcome fails.
         let again = world.end(me, committed, 0);
         assert!(world.ask(again).is_ok());
         let other = world.end(me, !committed, 0);
@@ -70,11 +70,11 @@ fn an_older_client_keeps_its_epoch() {
     }
 }
 
-/// KIP-890's table: what an end is answered where no transaction is open.
+/// The table of KIP-890: the responses to EndTxn when no transaction is open.
 #[test]
 fn an_end_without_a_transaction() {
     type Outcome = Result<i16, ErrorCode>;
-    // The state, and what is said to: abort again, abort, commit again, commit. The epoch is 5.
+    // The state, and the responses to a retried abort, an abort, a retried commit and a commit. The epoch is 5.
     let table: [(State, [Outcome; 4]); 3] = [
         (
             State::Empty,
@@ -160,7 +160,7 @@ fn a_new_producer_fences_the_one_before_and_aborts_what_it_has_open() {
         assert_eq!(world.ask(late), Err(FENCED));
     }
     assert_eq!(world.init_as(Some(elder)), Err(FENCED));
-    // KIP-360: who is still the producer goes on, and hears the same when it asks again.
+    // KIP-360: the current producer resumes, and gets the same response when it retries.
     assert_eq!(world.init_as(Some(me)), Ok((me.0, 3)));
     assert_eq!(world.init_as(Some(me)), Ok((me.0, 3)));
     assert_eq!(world.init_as(Some((ProducerId(7), 3))), Err(FENCED));
@@ -195,7 +195,7 @@ fn a_transaction_that_takes_too_long_is_aborted_and_its_producer_may_go_on() {
         if moves {
             world.moved();
         }
-        // KIP-588: it was only slow.
+        // KIP-588: the producer was merely slow.
         assert_eq!(world.init_as(Some(me)), Ok((me.0, 1)));
     }
 }
@@ -208,7 +208,7 @@ fn what_is_decided_is_carried_out_whoever_leads() {
     let before = world.take_markers();
     world.moved();
     assert_eq!(world.take_markers(), before);
-    // A leader that cannot write its marker is asked again.
+    // A marker that the leader could not write is retried.
     world.written(&before, ErrorCode::NotLeaderOrFollower);
     assert_eq!(world.take_markers(), []);
     world.pass(super::RETRY_MARKERS_AFTER_MS);
@@ -226,13 +226,13 @@ fn an_end_that_cannot_be_stored_is_not_decided() {
     assert_eq!(world.ask(end.clone()), Err(ErrorCode::NotCoordinator));
     assert_eq!(world.take_markers(), []);
     assert_eq!(world.state(), State::Ongoing);
-    // Stored, but nobody knows whether it stays: no marker before that is known.
+    // The decision is appended but may not commit. No marker is written until it does.
     world.next_append = Some(Outcome::NotCommitted(ErrorCode::RequestTimedOut));
     assert_eq!(world.ask(end), Err(ErrorCode::CoordinatorNotAvailable));
     assert_eq!(world.take_markers(), []);
     world.pass(super::RETRY_MARKERS_AFTER_MS);
     assert_eq!(world.write_markers().len(), 1);
-    // The end of it all is stored until it is.
+    // The completion is stored too.
     assert_eq!(world.state(), State::CompleteCommit);
 }
 
@@ -276,7 +276,7 @@ fn a_producer_whose_epochs_are_used_up_gets_a_new_id() {
         assert_ne!(next.0, me.0);
         assert_eq!(next.1, 0);
         world.write_markers();
-        // Whoever has not heard of it is told again, in whatever words it asks.
+        // A producer that missed the response gets it again, whichever request it sends.
         assert_eq!(producer(world.ask(end)), Ok(next));
         assert_eq!(world.init_as(Some(last)), Ok(next));
         let add = world.add(next, &["t"], 2);
@@ -357,8 +357,8 @@ fn who_waits_is_told_when_the_leadership_is_gone() {
     }
 }
 
-/// An answer to the coordinator before is none to this one: its own marker is still on its way, and would end the next transaction of
-/// a producer that keeps its epoch.
+/// A response to the previous coordinator does not count for this one. This coordinator's marker is still in flight, and would end the next
+/// transaction of a producer that keeps its epoch.
 #[test]
 fn what_the_coordinator_before_has_written_is_not_believed() {
     let (mut world, me) = ongoing(0);
@@ -373,7 +373,7 @@ fn what_the_coordinator_before_has_written_is_not_believed() {
     assert_eq!(world.state(), State::CompleteCommit);
 }
 
-/// KAFKA-17754: the end of one transaction comes once more, late, while the next is open.
+/// KAFKA-17754: a delayed duplicate EndTxn arrives while the next transaction is open.
 #[test]
 fn a_late_end_does_not_tear_the_next_transaction() {
     let (mut world, me) = ongoing(2);
@@ -399,7 +399,7 @@ fn a_transaction_that_never_had_a_partition_needs_no_marker() {
     assert_eq!(world.take_markers(), []);
 }
 
-/// The coordinator cannot write for a moment, just when the transaction has taken too long.
+/// The coordinator briefly cannot write, just as the transaction times out.
 #[test]
 fn an_abort_that_cannot_be_stored_is_tried_again_soon() {
     let (mut world, _) = ongoing(2);
@@ -412,7 +412,7 @@ fn an_abort_that_cannot_be_stored_is_tried_again_soon() {
     assert_eq!(world.state(), State::CompleteAbort);
 }
 
-/// A commit that could not be stored leaves the transaction the time that it had.
+/// A commit that could not be stored does not extend the transaction's timeout.
 #[test]
 fn a_refused_end_gives_no_more_time() {
     let (mut world, me) = ongoing(2);
@@ -426,7 +426,7 @@ fn a_refused_end_gives_no_more_time() {
     assert_eq!(world.state(), State::PrepareAbort);
 }
 
-/// It is not known whether a decision stays, and it cannot be stored again for a while: nobody else would ever carry it out.
+/// A decision may not have committed, and cannot be stored again for a while. It must be retried, because nothing else would complete the transaction.
 #[test]
 fn a_decision_is_stored_until_it_is() {
     let (mut world, me) = ongoing(2);
@@ -443,7 +443,8 @@ fn a_decision_is_stored_until_it_is() {
     assert_eq!(world.state(), State::CompleteCommit);
 }
 
-/// Every change of the ensemble's leader ends a lease, and who reads what is committed waits. Clients end theirs without one.
+/// Every change of the active controller ends a lease, and extending the timeout would keep `read_committed` consumers waiting. Clients can end
+/// their transactions without a lease.
 #[test]
 fn a_transaction_has_no_more_time_where_its_coordinator_could_not_be_heard() {
     for has_moved in [false, true] {
