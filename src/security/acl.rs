@@ -17,7 +17,7 @@ use crate::user_groups::UserGroups;
 pub const WILDCARD: &str = "*";
 const ANY_USER: &str = "User:*";
 
-/// Which names a resource pattern stands for; the numbers are Kafka's `PatternType`.
+/// How a resource pattern matches names. The values are those of Kafka's `PatternType`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(index_only)]
 pub enum PatternType {
@@ -76,10 +76,10 @@ pub struct Acl {
     pub pattern: PatternType,
     #[n(2)]
     pub name: String,
-    /// `User:alice`; `User:*` is everybody.
+    /// For example `User:alice`. `User:*` matches all users.
     #[n(3)]
     pub principal: String,
-    /// An address, a range of them, or `*`.
+    /// An address, an address range, or `*`.
     #[n(4)]
     pub host: String,
     #[n(5)]
@@ -88,7 +88,7 @@ pub struct Acl {
     pub permission: Permission,
 }
 
-/// As other clusters have it, with Kafka's numbers.
+/// An ACL of another cluster, with Kafka's numeric codes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AclCodes {
     pub resource: i8,
@@ -101,7 +101,7 @@ pub struct AclCodes {
 }
 
 impl AclCodes {
-    /// `None`: of a kind that there is not here.
+    /// `None` if dohle does not support one of the codes.
     pub fn known(&self) -> Option<Acl> {
         Some(Acl {
             resource: ResourceType::from_code(self.resource)?,
@@ -134,7 +134,7 @@ impl std::fmt::Display for Acl {
     }
 }
 
-/// Which entries are meant; `None` leaves a field open.
+/// Selects ACLs. A field that is `None` matches anything.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct AclFilter {
     #[n(0)]
@@ -159,7 +159,7 @@ pub enum PatternFilter {
     /// Patterns of any type with exactly this name.
     #[n(1)]
     Any,
-    /// Patterns that stand for this name.
+    /// Patterns that match this name.
     #[n(2)]
     Match,
     #[n(3)]
@@ -214,7 +214,7 @@ impl AclFilter {
     }
 }
 
-/// Who asks, and for what.
+/// The client and the operation to authorize.
 #[derive(Debug, Clone, Copy)]
 pub struct Asked<'a> {
     /// `User:alice`.
@@ -223,20 +223,20 @@ pub struct Asked<'a> {
     pub operation: Operation,
 }
 
-/// What the entries of a resource say.
+/// The result of evaluating a resource's ACLs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Allowed,
     Denied,
-    /// No entry is about the resource at all.
+    /// No ACL applies to the resource.
     Unknown,
 }
 
-/// Entries by the name that they are about.
+/// ACLs by resource name.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Names {
     acls: OrdMap<Arc<str>, Arc<BTreeSet<Acl>>>,
-    /// How many of the names are so long: a name begins with one of them if one of these pieces of it is there.
+    /// The number of names of each length. A prefix lookup needs to try only these lengths.
     lengths: OrdMap<usize, usize>,
 }
 
@@ -271,7 +271,7 @@ impl Names {
         }
     }
 
-    /// Of every name that this one begins with.
+    /// The ACLs of every name that is a prefix of `name`.
     fn prefixes(&self, name: &str) -> impl Iterator<Item = &Arc<BTreeSet<Acl>>> {
         let lengths = self
             .lengths
@@ -281,7 +281,7 @@ impl Names {
     }
 }
 
-/// All entries of a cluster, none of the [`Names`] without any. Cheap to clone.
+/// All ACLs of a cluster. No [`Names`] value is empty. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AclSet(OrdMap<(ResourceType, PatternType), Names>);
 
@@ -307,13 +307,13 @@ impl AclSet {
         }
     }
 
-    /// In their order.
+    /// In sorted order.
     pub fn iter(&self) -> impl Iterator<Item = &Acl> {
         let acls = self.0.values().flat_map(|names| names.acls.values());
         acls.flat_map(|acls| acls.iter())
     }
 
-    /// Those that a filter means, in their order. Where it has a name, no others are looked at.
+    /// The ACLs that match a filter, in sorted order. A filter with a name avoids a full scan.
     pub fn matching(&self, filter: &AclFilter) -> Vec<&Acl> {
         let mut found = Vec::new();
         for ((resource, pattern), names) in &self.0 {
@@ -337,7 +337,7 @@ impl AclSet {
         found
     }
 
-    /// A denial counts more than whatever allows.
+    /// A deny ACL overrides all allow ACLs.
     pub fn verdict(&self, asked: &Asked<'_>, resource: ResourceType, name: &str) -> Verdict {
         self.verdict_with_groups(asked, &UserGroups::default(), resource, name)
     }
@@ -388,7 +388,7 @@ impl AclSet {
             .min()
     }
 
-    /// Whether there is some resource of this type, whatever its name, with which it would be allowed.
+    /// Whether the operation is allowed on at least one resource of this type, whatever its name.
     pub fn allows_any(&self, asked: &Asked<'_>, resource: ResourceType) -> bool {
         self.allows_any_with_groups(asked, &UserGroups::default(), resource)
     }
@@ -431,7 +431,7 @@ fn applies(acl: &Acl, asked: &Asked<'_>, groups: &UserGroups) -> bool {
     of_user && covers(acl, asked.operation) && is_from(&acl.host, asked.host)
 }
 
-/// Who is allowed to change or use something may see it; who is denied the former may see it still.
+/// Allowing a principal to use or change a resource also allows describing it. Denying those operations does not deny describing it.
 fn covers(acl: &Acl, asked: Operation) -> bool {
     use Operation::*;
     if acl.operation == All || acl.operation == asked {
@@ -469,7 +469,7 @@ fn is_from(pattern: &str, host: IpAddr) -> bool {
     }
 }
 
-/// Whether a host can be one of an entry: `*`, an address or a range.
+/// Whether the text is a valid ACL host: `*`, an address or a range.
 pub fn is_host(text: &str) -> bool {
     let is_address = |text: &str| text.parse::<IpAddr>().is_ok();
     match text.split_once('/') {

@@ -25,7 +25,7 @@ macro_rules! codes {
                 match self { $(Self::$variant => $code,)* }
             }
 
-            /// `None`: no such thing, or a word of filters that stands for several.
+            /// `None` for an unknown code, or for a wildcard code that only filters use.
             pub fn from_code(code: i8) -> Option<Self> {
                 match code {
                     $($code => Some(Self::$variant),)*
@@ -33,7 +33,7 @@ macro_rules! codes {
                 }
             }
 
-            /// As Kafka's enum prints.
+            /// The name of the constant in Kafka's enum.
             pub fn name(self) -> &'static str {
                 match self { $(Self::$variant => $text,)* }
             }
@@ -42,7 +42,7 @@ macro_rules! codes {
 }
 
 codes! {
-    /// What may be done to a resource; the numbers are Kafka's `AclOperation`. `All` is every other one, in ACLs only.
+    /// An operation on a resource. The values are those of Kafka's `AclOperation`. `All` stands for every operation, and appears only in ACLs.
     Operation {
         All = 2 "ALL",
         Read = 3 "READ",
@@ -62,7 +62,7 @@ codes! {
 }
 
 codes! {
-    /// What an operation is done to; the numbers are Kafka's `ResourceType`.
+    /// The type of a resource. The values are those of Kafka's `ResourceType`.
     ResourceType {
         Topic = 2 "TOPIC",
         Group = 3 "GROUP",
@@ -74,7 +74,7 @@ codes! {
 }
 
 impl ResourceType {
-    /// What can be asked of such a resource (Kafka's `AclEntry.supportedOperations`).
+    /// The operations that apply to this resource type (Kafka's `AclEntry.supportedOperations`).
     pub fn operations(self) -> &'static [Operation] {
         use Operation::*;
         match self {
@@ -108,7 +108,7 @@ impl ResourceType {
 /// The name of the one cluster resource.
 pub const CLUSTER: &str = "kafka-cluster";
 
-/// Answers yes or no; never waits.
+/// Decides whether an operation is allowed. It never blocks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Authorizer {
     /// No authorizer is configured.
@@ -132,7 +132,7 @@ pub struct Requester<'a> {
 }
 
 impl Authorizer {
-    /// `super_users` as the option has it: `User:a;User:b`.
+    /// `super_users` has the option's format: `User:a;User:b`.
     pub fn standard(super_users: &str, allow_where_no_acl: bool) -> Self {
         let users = super_users.split(';').map(str::trim);
         Self::Standard {
@@ -148,7 +148,7 @@ impl Authorizer {
         *self != Authorizer::AllowAll
     }
 
-    /// What `super.users` and ACLs allow by name, and not because no ACL is about it.
+    /// An authorizer that allows only what `super.users` or an ACL explicitly allows, even for resources without ACLs.
     pub fn strict(&self) -> Self {
         let mut strict = self.clone();
         if let Self::Standard {
@@ -212,7 +212,7 @@ impl Authorizer {
         })
     }
 
-    /// Whether it would be allowed with some resource of this type.
+    /// Whether the operation is allowed on at least one resource of this type.
     pub fn allows_any(
         &self,
         acls: &AclSet,
@@ -220,7 +220,7 @@ impl Authorizer {
         operation: Operation,
         resource: ResourceType,
     ) -> bool {
-        // With a name that nobody has, as Kafka asks.
+        // Like Kafka, first try a name that no resource has.
         self.allows(acls, asker, operation, (resource, "hardcode"))
             || self.judge(asker, operation, |asked, _| {
                 acls.allows_any_with_groups(asked, asker.principal.groups(), resource)

@@ -18,12 +18,12 @@ pub fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<
     Some(parsed)
 }
 
-/// What the other side may sign a handshake with.
+/// The schemes with which the peer may sign a handshake.
 pub fn schemes() -> Vec<SignatureScheme> {
     HANDSHAKE.iter().map(|(scheme, _)| *scheme).collect()
 }
 
-/// The key of the certificate in a handshake of TLS 1.2.
+/// Verifies a TLS 1.2 handshake signature with the certificate's key.
 pub fn verify_tls12(
     said: &[u8],
     certificate: &CertificateDer<'_>,
@@ -41,7 +41,7 @@ pub fn verify_tls12(
     }
 }
 
-/// The same of TLS 1.3, where a curve has one digest and RSA is padded by PSS alone.
+/// Verifies a TLS 1.3 handshake signature. In TLS 1.3, each curve has one digest, and RSA uses only PSS padding.
 pub fn verify_tls13(
     said: &[u8],
     certificate: &CertificateDer<'_>,
@@ -54,13 +54,13 @@ pub fn verify_tls13(
     }
 }
 
-/// Whether a server may show it.
+/// Whether the certificate may be used for server authentication.
 pub fn is_for_servers(certificate: &X509Certificate<'_>) -> bool {
     let usage = certificate.extended_key_usage();
     usage.is_ok_and(|usage| usage.is_none_or(|usage| usage.value.server_auth || usage.value.any))
 }
 
-/// Whether it may sign others. Java asks the same of what is in a trust store.
+/// Whether the certificate may sign other certificates. Java applies the same check to trust store entries.
 pub fn is_authority(certificate: &X509Certificate<'_>) -> bool {
     if certificate.version() != X509Version::V3 {
         return true;

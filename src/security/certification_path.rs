@@ -57,7 +57,7 @@ pub enum CertificateRejection {
     Weak,
 }
 
-/// What the other side is told is one word of these; the rest is for the log.
+/// The peer receives only a TLS alert. The details are for the log.
 impl From<CertificateRejection> for Error {
     fn from(why: CertificateRejection) -> Self {
         match why {
@@ -78,7 +78,7 @@ impl From<CertificateRejection> for Error {
     }
 }
 
-/// However long a path may be, and how many signatures are looked at to find one.
+/// The maximum path length, and the maximum number of signatures to check while building a path.
 const LONGEST: usize = 10;
 const MOST_SIGNATURES: usize = 32;
 
@@ -95,12 +95,12 @@ struct Search<'a> {
     shown: Vec<X509Certificate<'a>>,
     now: i64,
     signatures_left: usize,
-    /// What was wrong with the best path so far.
+    /// Why the best path so far was rejected.
     why: CertificateRejection,
 }
 
 impl Trusted {
-    /// What cannot be read believes nobody.
+    /// Certificates that cannot be parsed are ignored.
     pub fn new(certificates: &[CertificateDer<'static>], takes_weak: bool) -> Self {
         let mut by_name: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for one in certificates {
@@ -115,7 +115,7 @@ impl Trusted {
         }
     }
 
-    /// `now` in seconds since 1970; `above` is what the client shows beside its own.
+    /// `now` is in seconds since 1970. `above` is the chain that the client presents with its own certificate.
     pub fn check(
         &self,
         own: &CertificateDer<'_>,
@@ -125,7 +125,7 @@ impl Trusted {
         self.check_for(check_use, own, above, now)
     }
 
-    /// The same of what a server shows. Whether it is of the host that was dialled is not looked at.
+    /// Like `check`, for a server's certificate. The host name is not verified.
     pub fn check_server(
         &self,
         own: &CertificateDer<'_>,
@@ -165,8 +165,7 @@ impl Trusted {
 }
 
 impl Search<'_> {
-    /// From the client's certificate to the one that is signed by somebody who is looked for now; `used` has the places of those
-    /// that are in the path already.
+    /// `path` runs from the client's certificate to the one whose issuer is sought next. `used` has the indexes of the certificates already in the path.
     fn leads_up(&mut self, path: &[&X509Certificate<'_>], used: &[usize]) -> bool {
         let Some(last) = path.last() else {
             return false;
@@ -207,7 +206,7 @@ impl Search<'_> {
         };
         self.signatures_left = left;
         let signed = Signed::of_certificate(&below.signature_algorithm);
-        // The way of signing is signed, too.
+        // The signature algorithm must match the signed copy inside the certificate.
         let signed =
             signed.filter(|_| below.tbs_certificate.signature == below.signature_algorithm);
         signed.is_some_and(|signed| {
@@ -242,7 +241,7 @@ fn check_use_by_server(certificate: &X509Certificate<'_>) -> Result<(), Certific
         .ok_or(CertificateRejection::NotOfServers)
 }
 
-/// Whether it is for a client that shakes hands.
+/// Checks that the certificate may be used for TLS client authentication.
 pub fn check_use(certificate: &X509Certificate<'_>) -> Result<(), CertificateRejection> {
     let mut extensions = certificate.extensions().iter();
     let is_fit = extensions.all(|extension| match extension.parsed_extension() {
@@ -283,15 +282,15 @@ fn is_signed_weakly(certificate: &X509Certificate<'_>) -> bool {
     signed.is_some_and(Signed::is_weak)
 }
 
-/// What those above leave to those below.
+/// The constraints that issuers impose on the certificates below them.
 struct Left<'a> {
-    /// How many authorities there may still be.
+    /// How many more intermediate CAs are allowed.
     authorities: Option<u32>,
     names: Vec<&'a NameConstraints<'a>>,
     policies: Policies,
 }
 
-/// All that is right about a path, apart from its signatures; the client's own certificate is the first.
+/// Validates a path, except for its signatures. The client's own certificate comes first.
 fn check_path(
     path: &[&X509Certificate<'_>],
     anchor: &X509Certificate<'_>,
@@ -315,7 +314,7 @@ fn check_path(
         check_time(certificate, now)?;
         let mut extensions = certificate.extensions().iter();
         let is_unknown = extensions.any(|one| one.critical && !is_known(one.parsed_extension()));
-        // Of two that say different things one would be overlooked.
+        // With duplicate extensions, one of two conflicting values would be overlooked.
         if is_unknown || certificate.extensions_map().is_err() {
             return Err(CertificateRejection::Extension);
         }
@@ -332,7 +331,7 @@ fn check_path(
     Ok(())
 }
 
-/// One between the client and the trust store.
+/// Validates an intermediate CA.
 fn authority<'a>(
     certificate: &'a X509Certificate<'_>,
     is_its_own: bool,
@@ -356,12 +355,13 @@ fn authority<'a>(
 
 const ANY_POLICY: &str = "2.5.29.32.0";
 
-/// What all certificates so far are issued under (RFC 5280, 6.1.3). One policy stands for no other: who maps them has none.
+/// The policies that all certificates so far have in common (RFC 5280, 6.1.3). Policy mappings are not applied, so a path that relies on them
+/// has no valid policy.
 #[derive(Debug, Default)]
 struct Policies {
     /// `None`: any.
     valid: Option<BTreeSet<String>>,
-    /// After so many more certificates there has to be one.
+    /// The number of further certificates after which an explicit policy is required.
     needed_in: Option<u32>,
 }
 
@@ -398,7 +398,7 @@ impl Policies {
         if !is_its_own || is_last {
             self.needed_in = self.needed_in.map(|left| left.saturating_sub(1));
         }
-        // The last one may only say that it is needed now.
+        // The last certificate can only require an explicit policy immediately.
         let asked = asked.filter(|asked| !is_last || *asked == 0);
         self.needed_in = [self.needed_in, asked].into_iter().flatten().min();
         match is_last && self.needed_in == Some(0) && has_none(self) {

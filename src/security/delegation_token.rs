@@ -15,7 +15,7 @@ use ring::hmac;
 use super::{Principal, USER};
 use crate::scram::{MIN_ITERATIONS, ScramCredential, ScramMechanism};
 
-/// `User:alice`, in parts.
+/// A principal such as `User:alice`, split into type and name.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct TokenUser {
     #[n(0)]
@@ -25,7 +25,7 @@ pub struct TokenUser {
 }
 
 impl TokenUser {
-    /// Who logs in with a token of this owner. The kind is a text that came with a request: what is no user is nobody.
+    /// The principal for logins with this owner's tokens. The type is text from a request, so any type other than `User` gives `None`.
     pub fn user(&self) -> Option<Principal> {
         (self.kind == USER).then(|| Principal::user(&self.name))
     }
@@ -53,7 +53,7 @@ pub struct DelegationToken {
     pub renewers: Vec<TokenUser>,
     #[n(4)]
     pub issued_ms: i64,
-    /// It can be renewed until then.
+    /// The token can be renewed until this time.
     #[n(5)]
     pub max_ms: i64,
     #[n(6)]
@@ -79,13 +79,13 @@ impl DelegationToken {
     }
 }
 
-/// What a token's holder shows.
+/// The password that a token's holder presents.
 pub fn password(secret: &str, id: &str) -> Vec<u8> {
     let key = hmac::Key::new(hmac::HMAC_SHA512, secret.as_bytes());
     hmac::sign(&key, id.as_bytes()).as_ref().to_vec()
 }
 
-/// What is kept of it.
+/// The credentials stored for a token's password.
 pub fn credentials(password: &[u8], salt: &[u8]) -> Vec<ScramCredential> {
     let password = BASE64.encode(password);
     let iterations = u32::try_from(MIN_ITERATIONS).ok().and_then(NonZeroU32::new);

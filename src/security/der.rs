@@ -1,6 +1,6 @@
 //! The minimal DER support that key stores need: reading and writing sequences of elements.
 
-/// An element with this content.
+/// Encodes a DER element.
 pub fn element(tag: u8, content: &[u8]) -> Vec<u8> {
     let mut written = vec![tag];
     let len = content.len().to_be_bytes();
@@ -17,7 +17,7 @@ pub fn element(tag: u8, content: &[u8]) -> Vec<u8> {
     written
 }
 
-/// What is yet to be read.
+/// The remaining input.
 pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -35,13 +35,13 @@ impl<'a> Reader<'a> {
         Ok(taken.fold(0, |number, byte| number << 8 | usize::from(*byte)))
     }
 
-    /// Behind its length in so many bytes.
+    /// Reads a field with a length prefix of `bytes` bytes.
     pub fn field(&mut self, bytes: usize) -> Result<&'a [u8], String> {
         let len = self.number(bytes)?;
         self.take(len)
     }
 
-    /// The next element of DER, whole.
+    /// Reads the next DER element, including its tag and length.
     pub fn element(&mut self) -> Result<&'a [u8], String> {
         let before = self.0;
         self.der()?;
@@ -51,7 +51,7 @@ impl<'a> Reader<'a> {
             .ok_or_else(|| "the data is truncated".to_owned())
     }
 
-    /// What is in the next element of DER.
+    /// Reads the content of the next DER element.
     pub fn der(&mut self) -> Result<&'a [u8], String> {
         self.take(1)?;
         let len = match self.number(1)? {

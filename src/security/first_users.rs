@@ -38,7 +38,7 @@ pub fn parse(text: &str, mut new_salt: impl FnMut() -> Vec<u8>) -> Result<Vec<Fi
     Ok(users)
 }
 
-/// The first `]` with nothing behind it but a semicolon: a password may have both.
+/// Splits at the first `]` that is followed by a semicolon or ends the text, because a password may contain either character.
 fn up_to_the_end(text: &str) -> Option<(&str, &str)> {
     text.match_indices(']').find_map(|(at, _)| {
         let behind = text.get(at + 1..)?.trim_start();
@@ -52,7 +52,7 @@ fn up_to_the_end(text: &str) -> Option<(&str, &str)> {
 
 fn pairs(text: &str) -> Result<BTreeMap<&str, &str>, String> {
     let mut pairs = BTreeMap::new();
-    // Commas at the end are read over, as Java does.
+    // Trailing commas are ignored, as in Java.
     for pair in text.trim_end_matches(',').split(',') {
         let (key, value) = pair.split_once('=').ok_or(
             "each attribute must have the form key=value; to set a password that contains a comma, use kafka-configs.sh",

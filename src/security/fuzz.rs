@@ -14,7 +14,7 @@ use crate::sasl::{Accounts, Login, Mechanism};
 use crate::scram::{ScramCredential, ScramMechanism};
 use dohle_base::types::NodeId;
 
-/// Everybody has an account, and a password that nobody types.
+/// Every user has an account, with a password that the fuzzer does not know.
 struct Everybody {
     process: ProcessKey,
     plain: PlainUsers,
@@ -71,7 +71,7 @@ impl Accounts for Everybody {
         Some(End { own, binding })
     }
     fn key_of(&self, _: NodeId) -> Option<&[u8]> {
-        // Whatever the first message says.
+        // Independent of the node that the first message names.
         Some(&[])
     }
     fn server_key(&self, _: NodeId) -> Option<&[u8]> {
@@ -96,8 +96,7 @@ fn rules() -> Rules {
     }
 }
 
-/// One login by the mechanism that the first byte names, its messages with 0xff between them. Who does not know the secret does
-/// not get in.
+/// Runs one login. The first byte selects the mechanism, and 0xff separates the messages. A client without the secret must never be authenticated.
 pub fn login(data: &[u8]) {
     let Some((mechanism, messages)) = data.split_first() else {
         return;
@@ -123,7 +122,7 @@ pub fn login(data: &[u8]) {
     }
 }
 
-/// Text that says who somebody is, read in every way there is.
+/// Feeds the input to every parser of identity text.
 pub fn tokens(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     if let Ok(token) = Token::parse(&text) {
@@ -132,7 +131,7 @@ pub fn tokens(data: &[u8]) {
             signed.is_err(),
             "accepted a token that no trusted key signed"
         );
-        // Unsecured ones may be good.
+        // An unsecured token may be valid.
         let _ = token.check(None, &rules(), 0);
     }
     let _ = KeySet::parse(&text);

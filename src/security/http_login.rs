@@ -11,7 +11,7 @@ pub enum Shown {
 }
 
 impl Shown {
-    /// Of a header's value; what is none of the two schemes shows nothing.
+    /// Parses the header's value. Anything other than the two supported schemes counts as no credentials.
     pub fn parse(header: Option<&[u8]>) -> Self {
         let text = header.and_then(|header| std::str::from_utf8(header).ok());
         let Some((scheme, shown)) = text.and_then(|text| text.trim().split_once(' ')) else {
@@ -36,7 +36,7 @@ impl Shown {
     }
 }
 
-/// The value of the header for who logs in by name and password.
+/// The header value for a login with a user name and password.
 pub fn basic(user: &str, password: &str) -> String {
     format!("Basic {}", BASE64.encode(format!("{user}:{password}")))
 }

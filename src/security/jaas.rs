@@ -6,7 +6,7 @@ pub use dohle_base::config::LoginModule;
 
 const PLAIN_MODULE: &str = "org.apache.kafka.common.security.plain.PlainLoginModule";
 
-/// Names and passwords of PLAIN. Not to be shown.
+/// The user names and passwords for PLAIN. They must never be displayed.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct PlainUsers(BTreeMap<String, String>);
 
@@ -35,8 +35,7 @@ impl PlainUsers {
         self.0.is_empty()
     }
 
-    /// Whether this is the user's password; it takes as long for one that is nearly right. As with Kafka nobody logs in without a
-    /// name or a password, whatever is configured.
+    /// Checks the user's password in constant time. As in Kafka, an empty name or password is always rejected, whatever is configured.
     pub fn accepts(&self, user: &str, password: &str) -> bool {
         let known = self.0.get(user);
         let known = known.filter(|_| !user.is_empty() && !password.is_empty());
@@ -89,7 +88,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(29), ..ProptestConfig::with_cases(300) })]
 
-        /// Whatever is quoted is what it was, and nothing in quotes ends them.
+        /// Quoting round-trips any text, and no content can end the quotes early.
         #[test]
         fn what_is_written_in_quotes_is_read(
             options in prop::collection::btree_map(r#"[^\r\n]{1,9}"#, r#"[^\r\n]{0,9}"#, 0..5),

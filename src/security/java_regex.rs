@@ -10,7 +10,7 @@ use fancy_regex::{Captures, Regex, RegexBuilder};
 
 mod class;
 
-/// What a match may try before it is given up.
+/// The maximum number of steps before a match is abandoned.
 const MOST_STEPS: usize = 1_000_000;
 
 const WORD: &str = "a-zA-Z0-9_";
@@ -18,28 +18,28 @@ const SPACE: &str = r" \t\n\x0B\x0C\r";
 const LINE_BREAKS: &str = r"\n\r\x{85}\x{2028}\x{2029}";
 const VERTICAL: &str = r"\n\x0B\x0C\r\x{85}\x{2028}\x{2029}";
 const HORIZONTAL: &str = r" \t\x{A0}\x{1680}\x{180E}\x{2000}-\x{200A}\x{202F}\x{205F}\x{3000}";
-/// What `\b` takes for a part of a word.
+/// The characters that `\b` treats as word characters.
 const LETTER_OR_DIGIT: &str = r"[_\p{L}\p{Nd}]";
 
 #[derive(Debug, Clone)]
 pub struct JavaRegex {
-    /// Fits all of a text.
+    /// Matches the whole text.
     whole: Regex,
-    /// Fits any part of it.
+    /// Matches any part of the text.
     part: Regex,
     groups: usize,
     names: BTreeMap<String, usize>,
 }
 
-/// Of a replacement.
+/// A part of a replacement string.
 #[derive(Debug, Clone, Copy)]
 enum Part {
     Letter(char),
-    /// What a group has found.
+    /// The text that a group captured.
     Group(usize),
 }
 
-/// What a text cannot be replaced by, or matched with in time.
+/// The replacement is invalid, or matching exceeded the step limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unusable;
 
@@ -76,7 +76,7 @@ impl JavaRegex {
         self.whole.is_match(text).map_err(|_| Unusable)
     }
 
-    /// Java's `replaceAll`: behind a match that ends the text there is an empty one, where the pattern takes that.
+    /// Java's `replaceAll`. A match at the end of the text is followed by an empty match if the pattern allows one.
     pub(crate) fn replace_all(&self, text: &str, replacement: &str) -> Result<String, Unusable> {
         let mut replaced = String::new();
         let (mut from, mut copied) = (0, 0);
@@ -112,7 +112,7 @@ impl JavaRegex {
         Ok(replaced)
     }
 
-    /// Whether something of what was found is in a replacement.
+    /// Whether the replacement refers to any captured text.
     pub(crate) fn is_used_by(&self, replacement: &str) -> Result<bool, Unusable> {
         let parts = self.parts(replacement)?;
         let mut parts = parts.iter();
@@ -136,7 +136,7 @@ impl JavaRegex {
         Ok(())
     }
 
-    /// `$1`, `${name}`, and what stands behind a backslash as it is.
+    /// Parses `$1`, `${name}` and backslash escapes.
     fn parts(&self, replacement: &str) -> Result<Vec<Part>, Unusable> {
         let mut parts = Vec::new();
         let mut rest = replacement.chars().peekable();
@@ -159,7 +159,7 @@ impl JavaRegex {
                 '$' => {
                     let digit = |c: &char| c.to_digit(10).map(|digit| digit as usize);
                     let mut group = rest.next().as_ref().and_then(digit).ok_or(Unusable)?;
-                    // As many digits as there are groups for.
+                    // Take more digits as long as they form the number of an existing group.
                     while let Some(more) = rest.peek().and_then(digit)
                         && group * 10 + more <= self.groups
                     {
@@ -184,16 +184,16 @@ impl JavaRegex {
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Flags {
-    /// `i`: letters of either case; with `u` those beyond ASCII, too.
+    /// `i`: case-insensitive matching. With `u`, this includes non-ASCII letters.
     any_case: bool,
     unicode: bool,
-    /// `m`: `^` and `$` stand at every line.
+    /// `m`: `^` and `$` match at every line.
     multiline: bool,
-    /// `s`: `.` is every character.
+    /// `s`: `.` matches every character.
     dot_all: bool,
-    /// `d`: a line ends by `\n` alone.
+    /// `d`: only `\n` ends a line.
     unix_lines: bool,
-    /// `x`: blanks and comments are read over.
+    /// `x`: whitespace and comments are ignored.
     comments: bool,
 }
 
@@ -203,11 +203,11 @@ impl Flags {
     }
 }
 
-/// What stands before a quantifier.
+/// The item that precedes a quantifier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Atom {
     Nothing,
-    /// It takes no characters: once is as good as often.
+    /// A zero-width assertion. Repeating it has no effect.
     Place,
     Text,
 }
@@ -220,12 +220,12 @@ struct Translator {
     names: BTreeMap<String, usize>,
 }
 
-/// `\Q…\E` with a backslash before every character of it.
+/// Replaces `\Q…\E` by escaping each of its characters.
 fn without_quotes(pattern: &str) -> Vec<char> {
     let mut out = Vec::new();
     let mut rest = pattern;
     while let Some((before, behind)) = rest.split_once(r"\Q") {
-        // Of `\\Q` the first two are a backslash.
+        // In `\\Q`, the first two characters are an escaped backslash.
         let slashes = before.chars().rev().take_while(|c| *c == '\\').count();
         out.extend(before.chars());
         if slashes % 2 == 1 {
@@ -282,7 +282,7 @@ impl Translator {
         }
     }
 
-    /// Up to the bracket that ends the group, or the end.
+    /// Translates up to the group's closing parenthesis or the end of the pattern.
     fn alternatives(&mut self) -> Result<(), String> {
         loop {
             self.skip_comments();
@@ -339,7 +339,7 @@ impl Translator {
         Ok(())
     }
 
-    /// Behind the brace: `3}`, `3,}` or `3,5}`.
+    /// Parses the text after `{`: `3}`, `3,}` or `3,5}`.
     fn times(&mut self) -> Result<String, String> {
         let mut times = String::from("{");
         let mut is_known = false;
@@ -389,7 +389,7 @@ impl Translator {
         Ok(Atom::Text)
     }
 
-    /// Before the last line break or behind it; `multiline`: before every one.
+    /// Matches before or after a final line break. With `multiline`, matches before every line break.
     fn push_end(&mut self, multiline: bool) {
         let line_breaks = self.flags.line_breaks();
         let end = match multiline {
@@ -409,7 +409,7 @@ impl Translator {
         }
     }
 
-    /// A range of characters, and what else it stands for where the case does not count.
+    /// A character range, including the other case if matching is case-insensitive.
     fn in_any_case(&self, first: char, last: char) -> String {
         let range = |first: char, last: char| {
             format!(r"\x{{{:X}}}-\x{{{:X}}}", u32::from(first), u32::from(last))
@@ -436,7 +436,7 @@ impl Translator {
         }
     }
 
-    /// Behind its bracket.
+    /// Translates a group after its opening parenthesis.
     fn group(&mut self) -> Result<Atom, String> {
         let before = self.flags;
         let mut atom = Atom::Text;
@@ -467,7 +467,7 @@ impl Translator {
         } else {
             self.flags()?;
             if self.takes(')') {
-                // For the rest of the group around it.
+                // The flags apply to the rest of the enclosing group.
                 return Ok(Atom::Nothing);
             }
             self.expect(':')?;
@@ -480,7 +480,7 @@ impl Translator {
         Ok(atom)
     }
 
-    /// Up to the `>`.
+    /// Reads a group name up to `>`.
     fn name(&mut self) -> Result<String, String> {
         let mut name = String::new();
         while let Some(c) = self.rest.next_if(char::is_ascii_alphanumeric) {
@@ -515,7 +515,7 @@ impl Translator {
         Ok(())
     }
 
-    /// Behind a backslash, outside of brackets.
+    /// Translates the escape after a backslash, outside a character class.
     fn escape(&mut self) -> Result<Atom, String> {
         let place = match self.rest.peek() {
             Some('A') => r"(?:\A)".to_owned(),

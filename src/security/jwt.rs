@@ -13,10 +13,10 @@ use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey, Verificat
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, Visitor};
 use serde_json::{Map, Value};
 
-/// Why a token is refused, for the log.
+/// Why a token is rejected. The text is for the log.
 pub type Refused = &'static str;
 
-/// Public keys by the set of RFC 7517 that an authority publishes.
+/// The public keys that an identity provider publishes as a JWK set (RFC 7517).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeySet(Vec<Key>);
 
@@ -52,7 +52,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// In either alphabet, filled up or not, with blanks in it: as Kafka's broker reads it.
+/// Decodes base64 as Kafka's broker does: either alphabet, optional padding, and whitespace ignored.
 fn decode(text: &str) -> Option<Vec<u8>> {
     let letters = text.chars().filter(|c| !c.is_ascii_whitespace());
     let letters = letters.map(|c| match c {
@@ -67,13 +67,13 @@ fn decoded(object: &Map<String, Value>, name: &str) -> Option<Vec<u8>> {
     decode(text(object, name)?)
 }
 
-/// A number, however many zeros it begins with.
+/// A number with its leading zeros removed.
 fn number(object: &Map<String, Value>, name: &str) -> Option<Vec<u8>> {
     let bytes = decoded(object, name)?.into_iter();
     Some(bytes.skip_while(|byte| *byte == 0).collect())
 }
 
-/// A number of so many bytes.
+/// A number padded to `bytes` bytes.
 fn coordinate(object: &Map<String, Value>, name: &str, bytes: usize) -> Option<Vec<u8>> {
     let number = number(object, name)?;
     let zeros = bytes.checked_sub(number.len())?;
@@ -81,8 +81,7 @@ fn coordinate(object: &Map<String, Value>, name: &str, bytes: usize) -> Option<V
 }
 
 impl KeySet {
-    /// Keys of kinds that are not known here are left out, as are those for encryption. None may be left: then no token is signed
-    /// by a key that is believed.
+    /// Skips encryption keys and keys of unknown types. The set may end up empty, in which case no signed token is accepted.
     pub fn parse(json: &str) -> Result<Self, &'static str> {
         let set: Value = serde_json::from_str(json).map_err(|_| "the key set is not valid JSON")?;
         let keys = set.get("keys").and_then(Value::as_array);
@@ -91,7 +90,7 @@ impl KeySet {
         Ok(Self(known.collect()))
     }
 
-    /// Whether a key of this id is there; a token without an id may be of any.
+    /// Whether the set has a key with this id. A token without a key id matches any key.
     pub fn has(&self, id: Option<&str>) -> bool {
         self.0.iter().any(|key| key.is_named(id))
     }
@@ -101,7 +100,7 @@ impl KeySet {
             .0
             .iter()
             .filter(|key| key.is_named(header.key.as_deref()));
-        // Which algorithm a key says that it is for is not asked, as by Kafka: a kind of key has those that suit it.
+        // As in Kafka, the algorithm that a key declares is ignored. Any algorithm that suits the key type is accepted.
         named.any(|key| key.material.verifies(&header.algorithm, said, signature))
     }
 }
@@ -147,7 +146,7 @@ impl Key {
 }
 
 impl Material {
-    /// An algorithm of another kind of key verifies nothing.
+    /// Verification fails if the algorithm is for another key type.
     fn verifies(&self, algorithm: &str, said: &[u8], signature: &[u8]) -> bool {
         let by_point = |of: &'static dyn VerificationAlgorithm, point: &[u8]| {
             UnparsedPublicKey::new(of, point).verify(said, signature)
@@ -190,7 +189,7 @@ struct Header {
     key: Option<String>,
 }
 
-/// A token, taken apart and not believed yet.
+/// A token that is parsed but not yet verified.
 #[derive(Debug)]
 pub struct Token<'a> {
     header: Header,
@@ -199,30 +198,30 @@ pub struct Token<'a> {
     signature: Vec<u8>,
 }
 
-/// What a token has to say.
+/// The requirements for a token's claims.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rules {
-    /// One of them has to be in `aud`; none: whatever is there.
+    /// `aud` must contain one of these. If the list is empty, any audience is accepted.
     pub audience: Vec<String>,
     pub issuer: Option<String>,
     /// The claim that names the user.
     pub subject: String,
-    /// The claim that says what it is for.
+    /// The claim that holds the scope.
     pub scope: String,
-    /// How far the clocks may be apart.
+    /// The allowed clock skew.
     pub skew_ms: i64,
-    /// Whether it has to be signed, and to say when it was issued.
+    /// Whether the token must be signed and have an issue time.
     pub is_signed: bool,
 }
 
-/// Whom a token is for, and until when, in milliseconds since 1970.
+/// A token's user, and its expiry time in milliseconds since 1970.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bearer {
     pub name: String,
     pub ends_ms: i64,
 }
 
-/// An object in which no name comes twice: two readers might believe two of them.
+/// A JSON object without duplicate names. With duplicates, two parsers could see different values.
 struct Distinct(Map<String, Value>);
 
 impl<'de> Deserialize<'de> for Distinct {
@@ -256,7 +255,7 @@ fn json(part: &str) -> Result<Map<String, Value>, Refused> {
     read.map(|Distinct(object)| object).map_err(|_| REFUSED)
 }
 
-/// Whether it is left out, which `null` is, too, or text.
+/// Whether the field is absent, `null` or a string.
 fn is_text(object: &Map<String, Value>, name: &str) -> bool {
     object
         .get(name)
@@ -269,7 +268,7 @@ impl<'a> Token<'a> {
         let (said, signature) = token.trim().rsplit_once('.').ok_or(REFUSED)?;
         let (header, claims) = said.split_once('.').ok_or(REFUSED)?;
         let header = json(header)?;
-        // What has to be understood and is not known here (RFC 7515, 4.1.11).
+        // No critical extensions are supported (RFC 7515, 4.1.11).
         let asked = header
             .get("crit")
             .is_some_and(|asked| *asked != Value::Array(vec![]));
@@ -291,7 +290,7 @@ impl<'a> Token<'a> {
         })
     }
 
-    /// Of the key that signed it.
+    /// The id of the signing key.
     pub fn key_id(&self) -> Option<&str> {
         self.header.key.as_deref()
     }
@@ -305,13 +304,13 @@ impl<'a> Token<'a> {
         keys.verifies(&self.header, self.said.as_bytes(), &self.signature)
     }
 
-    /// Whom it names, good or not.
+    /// The user that the token names, whether or not the token is valid.
     pub fn claimed(&self, rules: &Rules) -> Option<&str> {
         let name = text(&self.claims, &rules.subject).map(str::trim);
         name.filter(|name| !name.is_empty())
     }
 
-    /// Without keys an unsecured one is taken, and no other.
+    /// Without keys, only unsecured tokens are accepted.
     pub fn check(
         &self,
         keys: Option<&KeySet>,
@@ -347,7 +346,7 @@ impl<'a> Token<'a> {
         })
     }
 
-    /// Claims have seconds; a fraction of one is not counted.
+    /// Claims are in seconds. Fractions of a second are ignored.
     pub(crate) fn time_ms(&self, claim: &str) -> Result<Option<i64>, Refused> {
         const LATEST: f64 = (i64::MAX / 1000) as f64;
         match self.claims.get(claim) {
@@ -359,7 +358,7 @@ impl<'a> Token<'a> {
         }
     }
 
-    /// As Kafka's broker judges them: when a token was issued may lie ahead, but not behind its end.
+    /// Checks times as Kafka's broker does. The issue time of a signed token may be in the future, but not after its expiry.
     fn check_times(&self, rules: &Rules, now_ms: i64) -> Result<(), Refused> {
         let skew = rules.skew_ms;
         let ends = self
@@ -385,7 +384,7 @@ impl<'a> Token<'a> {
         }
     }
 
-    /// One text, or several of which none is like another. What is neither says nothing.
+    /// The scope must be a non-empty string or an array of distinct non-empty strings. Values of other types are ignored.
     fn has_scope(&self, claim: &str) -> bool {
         match self.claims.get(claim) {
             Some(Value::String(scope)) => !scope.trim().is_empty(),

@@ -3,13 +3,13 @@
 
 use dohle_base::state_machine::Tick;
 
-/// Tokens with unknown keys make it ask no more often than this.
+/// The minimum interval between refreshes triggered by tokens with unknown keys.
 const ASK_AGAIN_MS: u64 = 10_000;
 
 #[derive(Debug, Clone)]
 pub struct KeySchedule {
     pub every_ms: u64,
-    /// The first pause after a failure; each one doubles it.
+    /// The initial backoff after a failure. It doubles with each further failure.
     pub backoff_ms: u64,
     pub max_backoff_ms: u64,
     asked: Option<Tick>,
@@ -27,7 +27,7 @@ impl KeySchedule {
         }
     }
 
-    /// How long until they are asked for; 0: now.
+    /// The time until the keys should be fetched. 0 means now.
     pub fn wait_ms(&self, now: Tick, lacks_key: bool) -> u64 {
         let Some(asked) = self.asked else {
             return 0;

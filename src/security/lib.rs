@@ -39,7 +39,7 @@ pub mod user_groups;
 pub use authorizer::{Authorizer, Operation, ResourceType};
 pub use principal::{Principal, USER};
 
-/// Whether two secrets are the same, in a time that does not tell how far they are.
+/// Compares two secrets in a time that does not reveal where they differ.
 pub fn is_same(one: &[u8], other: &[u8]) -> bool {
     let differences = one.iter().zip(other).fold(0, |all, (a, b)| all | (a ^ b));
     one.len() == other.len() && std::hint::black_box(differences) == 0

@@ -9,7 +9,7 @@ use x509_parser::x509::X509Name;
 const COMMON_NAME: &str = "2.5.4.3";
 const EMAIL: &str = "1.2.840.113549.1.9.1";
 
-/// A name part by part. Capitals, more than one blank and the kind of text make no other name.
+/// A distinguished name, normalized part by part. Case, repeated whitespace and the string type are ignored.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Folded(Vec<String>);
 
@@ -35,7 +35,7 @@ impl Folded {
     }
 }
 
-/// What a certificate calls its owner.
+/// A name of a certificate's subject.
 #[derive(Debug)]
 enum Name {
     Directory(Folded),
@@ -52,7 +52,7 @@ fn address(address: IpAddr) -> Vec<u8> {
     }
 }
 
-/// `None`: of a kind that nobody constrains.
+/// `None` for name types that are not subject to constraints.
 fn name(name: &GeneralName<'_>) -> Option<Name> {
     Some(match name {
         GeneralName::DirectoryName(name) => Name::Directory(Folded::of(name)),
@@ -72,7 +72,7 @@ fn is_host(text: &str) -> bool {
     text.split('.').all(is_label)
 }
 
-/// With those that its subject stands for, where it has no other names of that kind.
+/// Includes names derived from the subject if `subjectAltName` has none of that type.
 fn names(certificate: &X509Certificate<'_>) -> Vec<Name> {
     let subject = certificate.subject();
     let others = certificate.subject_alternative_name().ok().flatten();
@@ -111,7 +111,7 @@ fn other_names<'c, 'a>(certificate: &'c X509Certificate<'a>) -> &'c [GeneralName
     others.map_or(&[], |others| &others.value.general_names)
 }
 
-/// The hosts and addresses among its other names: clients that dial a server look there.
+/// The hosts and addresses in `subjectAltName`, which clients check when they connect.
 pub fn hosts(certificate: &X509Certificate<'_>) -> Vec<String> {
     let others = other_names(certificate).iter();
     let hosts = others.filter_map(|name| match name {
@@ -128,7 +128,7 @@ pub fn hosts(certificate: &X509Certificate<'_>) -> Vec<String> {
 
 fn is_called(host: &str, name: &str) -> bool {
     match name.strip_prefix("*.") {
-        // It stands for one word.
+        // The wildcard matches exactly one label.
         Some(domain) => host
             .split_once('.')
             .is_some_and(|(_, above)| above.eq_ignore_ascii_case(domain)),
@@ -136,7 +136,7 @@ fn is_called(host: &str, name: &str) -> bool {
     }
 }
 
-/// Whether one of its other names is this host.
+/// Whether a name in `subjectAltName` matches this host.
 pub fn names_host(certificate: &X509Certificate<'_>, host: &str) -> bool {
     let ip = host.parse::<IpAddr>().ok().map(address);
     let mut others = other_names(certificate).iter();
@@ -147,7 +147,7 @@ pub fn names_host(certificate: &X509Certificate<'_>, host: &str) -> bool {
     })
 }
 
-/// The same where a wildcard stands for nothing but itself.
+/// Like `names_host`, but a wildcard matches only itself.
 pub fn spells_out(certificate: &X509Certificate<'_>, host: &str) -> bool {
     let host = host
         .parse::<IpAddr>()
@@ -156,8 +156,8 @@ pub fn spells_out(certificate: &X509Certificate<'_>, host: &str) -> bool {
     hosts.iter().any(|own| own.eq_ignore_ascii_case(&host))
 }
 
-/// Whether clients that look for this host there take the certificate. Its subject counts where it has no other names of hosts; an
-/// address is never in the subject.
+/// Whether a client that connects to this host accepts the certificate. The subject is used only if `subjectAltName` has no DNS names, and
+/// never for an IP address.
 pub fn is_of_host(certificate: &X509Certificate<'_>, host: &str) -> bool {
     let mut others = other_names(certificate).iter();
     let has_hosts = others.any(|name| matches!(name, GeneralName::DNSName(_)));
@@ -168,12 +168,12 @@ pub fn is_of_host(certificate: &X509Certificate<'_>, host: &str) -> bool {
     common.any(|name| name.as_str().is_ok_and(|name| is_called(host, name)))
 }
 
-/// Whether two certificates are of the same subject.
+/// Whether two certificates have the same subject.
 pub fn is_same_subject(one: &X509Certificate<'_>, other: &X509Certificate<'_>) -> bool {
     Folded::of(one.subject()) == Folded::of(other.subject())
 }
 
-/// Whether every other name (`subjectAltName`) of one certificate is in another one, too.
+/// Whether `one` has every `subjectAltName` entry of `before`.
 pub fn has_other_names_of(one: &X509Certificate<'_>, before: &X509Certificate<'_>) -> bool {
     let others = |certificate: &X509Certificate<'_>| -> Vec<String> {
         let names = certificate.subject_alternative_name().ok().flatten();
@@ -186,14 +186,14 @@ pub fn has_other_names_of(one: &X509Certificate<'_>, before: &X509Certificate<'_
     others(before).iter().all(|name| own.contains(name))
 }
 
-/// Whether a host is this one, or one below it.
+/// Whether a host is the domain itself or a subdomain of it.
 fn is_within(host: &str, domain: &str) -> bool {
     let domain = domain.trim_start_matches('.');
     let above = host.strip_suffix(domain);
     above.is_some_and(|above| above.is_empty() || above.ends_with('.'))
 }
 
-/// As mails and addresses of pages have it: only a dot at its beginning stands for what is below.
+/// The rule for email addresses and URIs: a domain matches its subdomains only if it starts with a dot.
 fn is_at(host: &str, domain: &str) -> bool {
     match domain.starts_with('.') {
         true => host.ends_with(domain),
@@ -208,7 +208,7 @@ fn host_of(uri: &str) -> &str {
     host.split(':').next().unwrap_or("")
 }
 
-/// `None`: the constraint is of another kind of name.
+/// `None` if the constraint is for another name type.
 fn is_in(name: &Name, tree: &GeneralSubtree<'_>) -> Option<bool> {
     Some(match (name, &tree.base) {
         (Name::Directory(name), GeneralName::DirectoryName(above)) => {
@@ -233,7 +233,7 @@ fn is_in(name: &Name, tree: &GeneralSubtree<'_>) -> Option<bool> {
     })
 }
 
-/// Whether an authority with these constraints may have given a certificate its names.
+/// Whether a certificate's names satisfy a CA's name constraints.
 pub fn may_name(constraints: &NameConstraints<'_>, certificate: &X509Certificate<'_>) -> bool {
     let (permitted, excluded) = (
         constraints.permitted_subtrees.as_deref().unwrap_or(&[]),
@@ -250,7 +250,7 @@ pub fn may_name(constraints: &NameConstraints<'_>, certificate: &X509Certificate
     })
 }
 
-/// Whether it has a host among its other names (`subjectAltName`): clients that dial a server look there.
+/// Whether `subjectAltName` contains a host, which clients check when they connect.
 pub fn has_host(certificate: &X509Certificate<'_>) -> bool {
     let others = certificate.subject_alternative_name().ok().flatten();
     let mut others = others.iter().flat_map(|others| &others.value.general_names);

@@ -3,11 +3,11 @@
 use crate::jwt::{Bearer, Refused};
 use crate::user_groups::UserGroups;
 
-/// Whoever knows which tokens are good.
+/// Validates bearer tokens.
 pub trait Bearers {
     fn check(&self, token: &str) -> Result<Bearer, Refused>;
 
-    /// Whom a token names, good or not: for the log.
+    /// The user that a token names, whether or not the token is valid. For logging.
     fn claimed(&self, _token: &str) -> Option<String> {
         None
     }
@@ -22,12 +22,12 @@ pub trait Bearers {
 /// `n,a=user,␁auth=Bearer token␁key=value␁␁`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ClientResponse<'a> {
-    /// In whose name it wants to act; empty: that of its token.
+    /// The authorization id. If it is empty, the token's user applies.
     pub acts_for: String,
     pub token: &'a str,
 }
 
-/// What Kafka says to a token that is none; the client then ends the login with `␁`.
+/// Kafka's response to an invalid token. The client then ends the login with `␁`.
 pub const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
 /// That end.
 pub const GIVES_UP: &[u8] = b"\x01";

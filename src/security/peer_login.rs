@@ -17,22 +17,22 @@ use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 
 use dohle_base::types::NodeId;
 
-/// As SaslHandshake names it. Not listed to clients.
+/// The mechanism's name in SaslHandshake. It is not advertised to clients.
 pub const MECHANISM: &str = "DOHLE-SERVER";
-/// The same, by the key of a process.
+/// The variant that uses per-process keys.
 pub const KEY_MECHANISM: &str = "DOHLE-SERVER-KEY";
 pub const NONCE_BYTES: usize = 32;
 const PROOF_BYTES: usize = 32;
 
 pub type Nonce = [u8; NONCE_BYTES];
 
-/// The key for one connection. `binding` is what only the two ends of its TLS session know, and nothing without TLS: who stands
-/// between them has another session with each, and so other keys.
+/// Derives the key for one connection. `binding` is a secret that only the two ends of the TLS session know, and is empty without TLS. A man in
+/// the middle has a different session with each end, and therefore different keys.
 pub fn channel_key(key: &[u8], binding: &[u8]) -> Vec<u8> {
     sign(key, binding).as_ref().to_vec()
 }
 
-/// `export` fills its first argument by RFC 5705, under the label that is its second.
+/// `export` fills its first argument with keying material (RFC 5705) for the label in its second argument.
 pub fn binding<E>(export: impl FnOnce(&mut [u8], &[u8]) -> Result<(), E>) -> Result<Vec<u8>, E> {
     let mut binding = vec![0; NONCE_BYTES];
     export(&mut binding, b"EXPORTER-dohle-server")?;
@@ -46,7 +46,7 @@ pub fn hello(me: NodeId, nonce: &Nonce) -> Vec<u8> {
     message
 }
 
-/// Who sends it, as it says.
+/// The node that the message claims to come from.
 pub fn sender(hello: &[u8]) -> Option<NodeId> {
     parse_hello(hello).map(|(_, node)| node)
 }
@@ -68,14 +68,14 @@ fn is_signed(key: &[u8], said: &[u8], proof: &[u8]) -> bool {
     hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, key), said, proof).is_ok()
 }
 
-/// The asked server's side, between its answer and the client's proof.
+/// The accepting node's state between its response and the client's proof.
 #[derive(Debug)]
 pub struct Awaited {
     node: NodeId,
     said: Vec<u8>,
 }
 
-/// The second message; `None` where the first is none.
+/// The second message, or `None` if the first is malformed.
 pub fn answer(key: &[u8], message: &[u8], nonce: &Nonce) -> Option<(Vec<u8>, Awaited)> {
     let (theirs, node) = parse_hello(message)?;
     let proof = sign(key, &said(b"server", &theirs, nonce, node));
@@ -85,7 +85,7 @@ pub fn answer(key: &[u8], message: &[u8], nonce: &Nonce) -> Option<(Vec<u8>, Awa
     Some((answer, Awaited { node, said }))
 }
 
-/// A server that has shown to have the cluster's key. Nothing else makes one.
+/// A node that has proved that it has a key of the cluster. There is no other way to construct this type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProvenServer(NodeId);
 
@@ -102,7 +102,7 @@ impl Awaited {
     }
 }
 
-/// The third message; `None` where the server did not prove to be one of the cluster.
+/// The third message, or `None` if the server did not prove that it belongs to the cluster.
 pub fn prove(key: &[u8], me: NodeId, nonce: &Nonce, answer: &[u8]) -> Option<Vec<u8>> {
     let (theirs, proof): (&Nonce, _) = answer.split_first_chunk()?;
     let is_one =
@@ -114,7 +114,7 @@ pub fn prove(key: &[u8], me: NodeId, nonce: &Nonce, answer: &[u8]) -> Option<Vec
     })
 }
 
-/// Which keys of processes the metadata of one of two servers has.
+/// Which process keys a node's metadata contains: its own, and its peer's.
 #[derive(Debug, Clone, Copy)]
 pub struct KnownKeys {
     pub own: bool,
@@ -122,24 +122,24 @@ pub struct KnownKeys {
 }
 
 impl KnownKeys {
-    /// Whether the two know each other by them, and by nothing else.
+    /// Whether the two nodes authenticate each other only by process keys.
     pub fn are_used(self) -> bool {
         self.own && self.others
     }
 }
 
-/// What one process of a server signs with, for as long as it runs.
+/// The signing key of a node's process, valid for the lifetime of the process.
 pub struct ProcessKey(Ed25519KeyPair);
 
 impl ProcessKey {
     pub const SEED_BYTES: usize = 32;
 
-    /// `seed` is random, and nobody else's.
+    /// `seed` must be random and secret.
     pub fn new(seed: &[u8; Self::SEED_BYTES]) -> Option<Self> {
         Ed25519KeyPair::from_seed_unchecked(seed).ok().map(Self)
     }
 
-    /// What others know it by.
+    /// The public key by which other nodes authenticate this process.
     pub fn public(&self) -> &[u8] {
         self.0.public_key().as_ref()
     }
@@ -151,11 +151,11 @@ impl std::fmt::Debug for ProcessKey {
     }
 }
 
-/// This end of a connection between two servers.
+/// The local end of a connection between two nodes.
 #[derive(Debug, Clone, Copy)]
 pub struct End<'a> {
     pub own: &'a ProcessKey,
-    /// What only the two ends of its TLS session know, and nothing without TLS.
+    /// A secret that only the two ends of the TLS session know. Empty without TLS.
     pub binding: &'a [u8],
 }
 
@@ -174,8 +174,8 @@ impl End<'_> {
         [&hello(me, nonce)[..], self.own.public()].concat()
     }
 
-    /// The second message, and what is to come behind it. The message is empty, and nothing is, where `key_of` knows another key of this
-    /// server, or none; `None` where the first message is none.
+    /// The second message, and the state for checking the third. If `key_of` has no key or a different key for the client, the message is empty
+    /// and there is no state. `None` if the first message is malformed.
     pub fn answer<'k>(
         &self,
         message: &[u8],
@@ -197,7 +197,7 @@ impl End<'_> {
         Some(([&nonce[..], &signature].concat(), Some(awaited)))
     }
 
-    /// The third message; `None` where the answer is not signed by `key`, that of the server which was looked for.
+    /// The third message, or `None` if the response is not signed by `key`, the key of the intended server.
     pub fn prove(&self, me: NodeId, nonce: &Nonce, answer: &[u8], key: &[u8]) -> Option<Vec<u8>> {
         let (theirs, signature): (&Nonce, _) = answer.split_first_chunk()?;
         let nonces = (nonce, theirs);
@@ -208,7 +208,7 @@ impl End<'_> {
     }
 }
 
-/// The asked server's side, between its answer and the client's signature.
+/// The accepting node's state between its response and the client's signature.
 #[derive(Debug)]
 pub struct AwaitedSignature {
     node: NodeId,
@@ -239,7 +239,7 @@ mod tests {
         let (ours, theirs) = ([1; NONCE_BYTES], [2; NONCE_BYTES]);
         let key = |seed| ProcessKey::new(&[seed; 32]).unwrap();
         let (client, server, other) = (key(1), key(2), key(3));
-        // How far it comes: with whose key the client signs, and by which sessions.
+        // Returns how far the login gets, given the client's signing key and the TLS sessions of both ends.
         let far = |signer: &ProcessKey, sessions: (&[u8], &[u8])| {
             let (here, there) = (end(signer, sessions.0), end(&server, sessions.1));
             let known = |node| (node == ME).then_some(client.public());
@@ -252,7 +252,7 @@ mod tests {
             };
             assert_eq!(here.prove(ME, &ours, &answer, other.public()), None);
             assert_eq!(here.prove(NodeId(4), &ours, &answer, server.public()), None);
-            // The server's own signature is not the client's.
+            // The server's own signature cannot be replayed as the client's.
             assert_eq!(awaited.check(&answer[NONCE_BYTES..]), None);
             match here.prove(ME, &ours, &answer, server.public()) {
                 None => "passed on",
@@ -275,7 +275,7 @@ mod tests {
         assert!(unheard.0.is_empty() && unheard.1.is_none());
     }
 
-    /// Whatever their metadata lacks to begin with, whichever release the controller is of, and though only one of them calls.
+    /// This holds whichever keys their metadata lacks at first, whichever release the controller runs, and even if only one node connects.
     #[test]
     fn two_servers_come_to_know_each_other() {
         const CLIENT: usize = 0;
@@ -291,12 +291,12 @@ mod tests {
                 let untold = match (known(CLIENT).are_used(), known(SERVER).are_used()) {
                     (true, _) if has[SERVER][CLIENT] => return true,
                     (false, false) => return true,
-                    // By the key of its process, which the other one does not have.
+                    // The client uses its process key, which the server does not have.
                     (true, _) => CLIENT,
-                    // By the cluster's, which the other one does not believe.
+                    // The client uses the cluster key, which the server no longer accepts.
                     (false, true) => SERVER,
                 };
-                // Who misses its own registers again by itself.
+                // A node whose own key is missing registers again without being prompted.
                 let missing = [CLIENT, SERVER].into_iter().filter(|of| !has[*of][*of]);
                 let again: Vec<usize> = missing.chain([untold]).collect();
                 for key in again {
@@ -316,7 +316,7 @@ mod tests {
         let proof = prove(b"key", me, &ours, &answered).unwrap();
         assert_eq!(awaited.check(b"key", &proof), Some(ProvenServer(me)));
         assert_eq!(awaited.check(b"other", &proof), None);
-        // The server's own proof is not the client's.
+        // The server's own proof cannot be replayed as the client's.
         assert_eq!(awaited.check(b"key", &answered[NONCE_BYTES..]), None);
         assert_eq!(prove(b"other", me, &ours, &answered), None);
         assert_eq!(prove(b"key", NodeId(4), &ours, &answered), None);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::peer_login::ProvenServer;
 use crate::user_groups::UserGroups;
 
-/// `User:ANONYMOUS` until it authenticates.
+/// A client's identity. It is `User:ANONYMOUS` until the client authenticates.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Principal {
     kind: Kind,
@@ -23,7 +23,7 @@ enum Kind {
     Server,
 }
 
-/// The kind of everybody who logs in, as ACLs and requests name it.
+/// The principal type of every client that logs in, as written in ACLs and requests.
 pub const USER: &str = "User";
 
 impl Principal {
@@ -67,7 +67,7 @@ impl Principal {
         &self.name
     }
 
-    /// One of this cluster: it may do everything.
+    /// Whether this is a node of the cluster. Nodes are allowed every operation.
     pub fn is_server(&self) -> bool {
         self.kind == Kind::Server
     }

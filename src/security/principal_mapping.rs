@@ -15,7 +15,7 @@ enum Rule {
     Default,
     Pattern {
         pattern: Box<JavaRegex>,
-        /// `$1` is what the first group found.
+        /// `$1` is the text that the first group captured.
         replacement: String,
         case: Case,
     },
@@ -31,9 +31,9 @@ enum Case {
 #[derive(Debug, Clone, Default)]
 pub struct PrincipalMapping(Vec<Rule>);
 
-/// How a list of rules is taken apart.
+/// The regular expressions that parse a list of rules.
 struct Grammar {
-    /// A rule and the comma behind it.
+    /// A rule and its trailing comma.
     next: Regex,
     /// `DEFAULT`, or pattern, replacement and case.
     rule: Regex,
@@ -42,7 +42,7 @@ struct Grammar {
 }
 
 static GRAMMAR: LazyLock<Result<Grammar, regex::Error>> = LazyLock::new(|| {
-    // Up to a slash: what stands behind a backslash does not end it.
+    // Matches up to the next unescaped slash.
     let part = r"(?:\\[^\n\r\x{85}\x{2028}\x{2029}]|[^\\/])*";
     let in_line = r"[^\n\r\x{85}\x{2028}\x{2029}]*?";
     let blanks = r"[ \t\n\x0B\f\r]*";
@@ -63,14 +63,14 @@ impl PrincipalMapping {
         Ok(Self(rules.collect::<Result<_, String>>()?))
     }
 
-    /// `None`: no rule fits, or the first that does makes nothing of it.
+    /// `None` if no rule matches, or if the first matching rule fails.
     pub fn apply(&self, name: &str) -> Option<String> {
         let mut rules = self.0.iter().map(|rule| rule.apply(name));
         rules.find_map(Result::transpose)?.ok()
     }
 }
 
-/// What rules that can be read do and nobody can have meant: everybody is one user, or nobody gets in.
+/// Warnings about rules that are valid but cannot be intended, such as mapping all clients to one user or rejecting all of them.
 pub fn doubts(text: &str) -> Vec<String> {
     let Ok(grammar) = GRAMMAR.as_ref() else {
         return Vec::new();
@@ -97,7 +97,7 @@ impl Rule {
         else {
             return None;
         };
-        // What fits the end of every name is replaced there, too, by all of the replacement that is no group.
+        // A pattern that matches the empty string also matches at the end of each name, which repeats the literal part of the replacement.
         let is_twice = pattern.replace_all("x", "!").is_ok_and(|text| text == "!!")
             && pattern
                 .replace_all("", replacement)
@@ -113,7 +113,7 @@ impl Rule {
             Ok(false) if replacement.is_empty() => Some(
                 "maps every matching client to an empty name: is $1 missing from the replacement?",
             ),
-            // A pattern without groups is for one user.
+            // A pattern without groups is meant for a single user.
             Ok(false) if pattern.groups() > 0 => Some(
                 "maps all matching clients to the same user: is $1 missing from the replacement?",
             ),
@@ -143,7 +143,7 @@ impl Rule {
 }
 
 impl Grammar {
-    /// As they are written. A comma ends a rule only behind its last slash.
+    /// The text of each rule. A comma ends a rule only after the rule's last slash.
     fn rules<'a>(&'a self, text: &'a str) -> impl Iterator<Item = &'a str> {
         let found = self.next.captures_iter(text.trim_matches(|c| c <= ' '));
         let rules = found.filter_map(|found| Some(found.get(1)?.as_str()));
@@ -170,7 +170,7 @@ impl Grammar {
         })
     }
 
-    /// Where a pattern has groups, `$7` of a group that it does not have is a text, unless `$7` begins with a smaller one.
+    /// If the pattern has groups, a reference such as `$7` to a missing group is literal text, unless its leading digits name an existing group.
     fn with_literal_references(&self, replacement: &str, groups: usize) -> String {
         let mut marked = replacement.to_owned();
         let references = self.reference.find_iter(replacement);
@@ -180,7 +180,7 @@ impl Grammar {
             while group > groups && group >= 10 {
                 group /= 10;
             }
-            // Where the reference was before others were marked: as Kafka has it.
+            // As in Kafka, the position is not adjusted for backslashes inserted earlier.
             let is_text = !digits.starts_with('0') && group > groups;
             if is_text && marked.is_char_boundary(found.start()) {
                 marked.insert(found.start(), '\\');
@@ -209,7 +209,7 @@ mod tests {
             ("RULE:CN=x/y/,RULE:.*C=(.+)/$1@$1/", duke, Some("US@US")),
             ("RULE:CN=Duke/y/", duke, None),
             (r"RULE:CN=a\/(.)/$1\/z/", "CN=a/b", Some("b/z")),
-            // A name of its own, not the next rule.
+            // An invalid replacement fails the mapping instead of falling through to the next rule.
             ("RULE:CN=(.*)/$x/,DEFAULT", duke, None),
         ];
         for (rules, name, expected) in table {
@@ -260,7 +260,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(29), ..ProptestConfig::with_cases(40) })]
 
-        /// Whatever a name consists of, the usual rule takes its CN, and a quoted one fits that name alone.
+        /// For any name, the usual rule extracts its CN, and a quoted rule matches only that name.
         #[test]
         fn the_usual_rules_hold_for_any_name(name in r"[^,\r\n\x{85}\x{2028}\x{2029}]{1,12}", other in r"\PC{0,12}") {
             let mapping = PrincipalMapping::parse("RULE:^CN=([^,]+),.*$/$1/").unwrap();

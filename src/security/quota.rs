@@ -11,7 +11,7 @@ use minicbor::{Decode, Encode};
 
 use dohle_base::rate_windows::Windows;
 
-/// A name, or whoever has no quota by name.
+/// A specific name, or the default for clients that have no quota of their own.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub enum EntityName {
     #[n(0)]
@@ -26,7 +26,7 @@ impl EntityName {
     }
 }
 
-/// Whom a quota is for. An address stands alone.
+/// The entity to which a quota applies. An IP address cannot be combined with a user or client id.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
 pub struct QuotaEntity {
     #[n(0)]
@@ -38,7 +38,7 @@ pub struct QuotaEntity {
 }
 
 impl QuotaEntity {
-    /// As clients have it, by type: types and names; no name is the default.
+    /// The protocol's form: entity types and names, sorted by type. A name of `None` is the default entity.
     pub fn named(&self) -> Vec<(String, Option<String>)> {
         let kinds = [
             ("client-id", &self.client_id),
@@ -58,7 +58,7 @@ impl QuotaEntity {
 
 macro_rules! quotas {
     ($($variant:ident = $code:literal $name:literal $most:expr;)*) => {
-        /// What is limited, by Kafka's names.
+        /// The quota types, with Kafka's names.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
         #[cbor(index_only)]
         pub enum QuotaKey {
@@ -72,7 +72,7 @@ macro_rules! quotas {
                 match self { $(Self::$variant => $name,)* }
             }
 
-            /// The largest value of one that takes whole numbers only.
+            /// The maximum value, for quota types that take only integers.
             pub fn most(self) -> Option<f64> {
                 match self { $(Self::$variant => $most,)* }
             }
@@ -93,13 +93,13 @@ impl QuotaKey {
         Self::ALL.iter().copied().find(|key| key.name() == name)
     }
 
-    /// Whether it limits addresses; the others limit users and client ids.
+    /// Whether the quota applies to IP addresses. All others apply to users and client ids.
     pub fn is_of_ips(self) -> bool {
         self == Self::ConnectionCreationRate
     }
 }
 
-/// A value that is kept bit by bit.
+/// An `f64` stored as its bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(transparent)]
 pub struct Limit(#[n(0)] u64);
@@ -114,11 +114,11 @@ impl Limit {
     }
 }
 
-/// All of a cluster. Cheap to clone.
+/// All quotas of a cluster. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Quotas {
     limits: OrdMap<QuotaEntity, BTreeMap<QuotaKey, Limit>>,
-    /// How many are of request time: without any, nobody looks at the clock.
+    /// The number of request time quotas. If there are none, requests are not timed.
     of_time: usize,
 }
 
@@ -139,7 +139,7 @@ impl Quotas {
         self.limits.iter()
     }
 
-    /// `None` removes it.
+    /// `None` removes the quota.
     pub fn set(&mut self, entity: &QuotaEntity, key: QuotaKey, limit: Option<Limit>) {
         let keys = self.limits.entry(entity.clone()).or_default();
         let is_set = limit.is_some();
@@ -156,7 +156,7 @@ impl Quotas {
         }
     }
 
-    /// The limit that counts for a client, and who shares it: the most particular one there is, users before client ids.
+    /// The limit that applies to a client, and the entity that shares it. The most specific quota wins, and users take precedence over client ids.
     pub fn of_client(
         &self,
         key: QuotaKey,
@@ -190,7 +190,7 @@ impl Quotas {
         })
     }
 
-    /// New connections a second from an address.
+    /// The limit on new connections per second from an address.
     pub fn of_ip(&self, ip: &str) -> Option<f64> {
         let names = [EntityName::of(ip), EntityName::Default];
         names.into_iter().find_map(|name| {
@@ -204,12 +204,12 @@ impl Quotas {
     }
 }
 
-/// What one client, or all that share a limit, used of late.
+/// The recent usage of one client, or of all clients that share a limit.
 #[derive(Debug, Default)]
 pub struct Meter(VecDeque<(u64, f64)>);
 
 impl Meter {
-    /// Adds what was used now; how long to rest, in milliseconds, so that the rate falls to its limit.
+    /// Records usage. Returns the throttle time in milliseconds that brings the rate down to the limit.
     pub fn record(&mut self, windows: Windows, now_ms: u64, used: f64, limit: f64) -> u64 {
         let window = now_ms / windows.size_ms;
         let oldest = window.saturating_sub(windows.count - 1);
@@ -220,7 +220,7 @@ impl Meter {
             Some((at, sum)) if *at == window => *sum += used,
             _ => self.0.push_back((window, used)),
         }
-        // A client that has just begun is measured as if it had been silent before.
+        // A new client is measured as if it had been idle before.
         let elapsed_ms = (windows.count - 1) * windows.size_ms + now_ms % windows.size_ms;
         let elapsed_ms = elapsed_ms.max(1) as f64;
         let total: f64 = self.0.iter().map(|(_, sum)| sum).sum();
@@ -231,7 +231,7 @@ impl Meter {
         ((rate - limit) / limit * elapsed_ms).round() as u64
     }
 
-    /// Whether nothing was used for so long that it may be forgotten.
+    /// Whether the meter has been unused long enough to be dropped.
     pub fn is_idle(&self, windows: Windows, now_ms: u64) -> bool {
         let window = now_ms / windows.size_ms;
         let last = self.0.back().map_or(0, |(at, _)| *at);
@@ -274,7 +274,7 @@ mod tests {
             quotas.set(&entity(user, client), key, Some(Limit::new(at as f64)));
             let (shared, limit) = quotas.of_client(key, "u", "c").unwrap();
             assert_eq!(limit, at as f64);
-            // Whoever has a default's quota has it for itself.
+            // A default quota applies to each client separately.
             let names = |one: Option<&str>, name| one.map(|_| EntityName::of(name));
             assert_eq!(shared.user, names(user, "u"));
             assert_eq!(shared.client_id, names(client, "c"));
@@ -290,7 +290,7 @@ mod tests {
         let windows = Windows::default();
         let mut record = |at, used| meter.record(windows, at, used, 100.0);
         assert_eq!(record(20_000, 1000.0), 0);
-        // 2,000 in what counts as ten seconds: another ten bring it down to 100 a second.
+        // 2,000 over ten seconds needs another ten seconds to reach 100 per second.
         assert_eq!(record(20_000, 1000.0), 10_000);
         assert_eq!(record(31_000, 0.0), 0);
         assert!(!meter.is_idle(windows, 31_000) && meter.is_idle(windows, 50_000));
@@ -298,13 +298,13 @@ mod tests {
 
     #[test]
     fn longer_windows_take_a_longer_burst() {
-        // Two of a minute: what counts is a minute and what has passed of this one.
+        // With two one-minute windows, the measured time is one minute plus the elapsed part of the current window.
         let windows = Windows::of(2, 60);
         let mut meter = Meter::default();
         assert_eq!(meter.record(windows, 600_000, 6000.0, 100.0), 0);
         assert_eq!(meter.record(windows, 600_000, 600.0, 100.0), 6000);
         assert!(!meter.is_idle(windows, 750_000) && meter.is_idle(windows, 780_000));
-        // One alone has just begun.
+        // A single window that has only just begun.
         let one = Windows::of(1, 1);
         assert_eq!(Meter::default().record(one, 5000, 1.0, 100.0), 9);
     }

@@ -18,9 +18,9 @@ pub enum Mechanism {
     Plain,
     Scram(ScramMechanism),
     OauthBearer,
-    /// Of the cluster's own servers, by the keys of their processes.
+    /// Authenticates the cluster's own nodes by their process keys.
     ServerKey,
-    /// The same for those of earlier releases.
+    /// Authenticates nodes of earlier releases by the shared key.
     Server,
 }
 
@@ -35,13 +35,13 @@ impl Mechanism {
         }
     }
 
-    /// Of those that servers of the cluster use.
+    /// Looks up a mechanism that the cluster's nodes use.
     pub fn of_servers(name: &str) -> Option<Self> {
         let both = [Self::ServerKey, Self::Server];
         both.into_iter().find(|one| one.name() == name)
     }
 
-    /// Of those that clients may use.
+    /// Looks up a mechanism that clients may use.
     pub fn named(name: &str) -> Option<Self> {
         match name {
             "PLAIN" => Some(Self::Plain),
@@ -51,40 +51,40 @@ impl Mechanism {
     }
 }
 
-/// Whom a login is checked against, as it is at this moment.
+/// The current accounts against which a login is checked.
 pub trait Accounts {
     fn plain_users(&self) -> &PlainUsers;
     fn scram(&self, mechanism: ScramMechanism, user: &str) -> Option<Arc<ScramCredential>>;
-    /// Whether it has expired or not.
+    /// Returns expired tokens too.
     fn token(&self, id: &str) -> Option<Arc<DelegationToken>>;
     /// In milliseconds since 1970.
     fn now_ms(&self) -> i64;
-    /// Who judges the tokens of OAUTHBEARER.
+    /// The validator of OAUTHBEARER tokens.
     fn bearers(&self) -> Option<&dyn Bearers>;
-    /// This end of the connection, for other servers of the cluster.
+    /// The local end of the connection, for logins by other nodes.
     fn end(&self) -> Option<peer_login::End<'_>>;
-    /// What another server has registered its process with.
+    /// The process key that another node has registered.
     fn key_of(&self, server: NodeId) -> Option<&[u8]>;
-    /// What the cluster's servers know, where this one is there.
+    /// The cluster's shared key, if `server` is registered and not fenced.
     fn server_key(&self, server: NodeId) -> Option<&[u8]>;
-    /// Whether that is not enough for it: the two have keys of their own.
+    /// Whether the shared key is not accepted from this node, because both nodes have process keys.
     fn needs_own_key(&self, server: NodeId) -> bool;
-    /// Whether SCRAM takes a nonce that comes twice.
+    /// Whether SCRAM accepts a duplicated nonce.
     fn may_double_nonce(&self) -> bool;
 }
 
-/// Why a login is over.
+/// Why a login failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     /// For the log.
     pub why: &'static str,
-    /// What the client is told; `None`: no more than that it was refused.
+    /// The message for the client. With `None`, the client learns only that the login failed.
     pub told: Option<String>,
 }
 
 const NO_HELLO: Refusal = Refusal::quiet("malformed first message for inter-broker authentication");
 const NO_SERVER: Refusal = Refusal::quiet("the peer is not a node of this cluster");
-/// Its metadata lacks the key of this server's process, or it is somebody who has read a disk.
+/// Either the peer's metadata lacks this node's process key, or the peer is an attacker who has read a disk.
 pub const SHOWS_OLD_KEY: Refusal = Refusal::quiet(
     "the peer authenticated with the shared key of earlier releases, which is not accepted once both nodes have per-node keys",
 );
@@ -100,13 +100,13 @@ impl Refusal {
     }
 }
 
-/// Who has logged in.
+/// An authenticated client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     pub principal: Principal,
-    /// When what it showed ends, in milliseconds since 1970.
+    /// When the client's credential expires, in milliseconds since 1970.
     pub ends_ms: Option<i64>,
-    /// It showed a delegation token.
+    /// The client authenticated with a delegation token.
     pub by_token: bool,
 }
 
@@ -120,11 +120,11 @@ impl From<Principal> for Identity {
     }
 }
 
-/// The answer to a token.
+/// The response to a SASL token.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Step {
     pub answer: Vec<u8>,
-    /// Who it is, once that is clear.
+    /// The client's identity, once it is authenticated.
     pub is: Option<Identity>,
     /// The client sent its SCRAM nonce twice.
     pub doubled_nonce: bool,
@@ -155,7 +155,7 @@ enum State {
         is: Identity,
         awaited: AwaitedProof,
     },
-    /// The client has been told, and is to end the login.
+    /// The client was sent the error, and must now end the login.
     TokenRefused(Refused),
     ServerSignature(peer_login::AwaitedSignature),
     ServerProof(NodeId, peer_login::Awaited),
@@ -165,7 +165,7 @@ enum State {
 #[derive(Debug)]
 pub struct Login {
     pub mechanism: Mechanism,
-    /// Whom the client says that it is, right or wrong; a delegation token by its id.
+    /// The user name that the client claims, unverified. For a delegation token, this is the token id.
     pub claimed: Option<String>,
     state: State,
 }
@@ -179,7 +179,7 @@ impl Login {
         }
     }
 
-    /// `random` is fresh.
+    /// `random` must be fresh for each call.
     pub fn step(
         &mut self,
         token: &[u8],
@@ -287,7 +287,7 @@ impl Login {
     }
 }
 
-/// `[for whom] NUL user NUL password` (RFC 4616), answered in Kafka's words.
+/// Handles `[authzid] NUL user NUL password` (RFC 4616). Errors have Kafka's messages.
 fn plain(token: &[u8], users: &PlainUsers, claimed: &mut Option<String>) -> Result<Step, Refusal> {
     let token = String::from_utf8_lossy(token);
     let parts: Vec<&str> = token.splitn(4, '\0').collect();
@@ -492,7 +492,7 @@ mod tests {
                 expected,
                 "{token:?}"
             );
-            // Nobody tries again on the same login.
+            // A failed login cannot be retried.
             assert!(login.step(b"\0a\0b", &accounts(), &[0; 32]).is_err());
         }
     }
@@ -513,7 +513,7 @@ mod tests {
             (step.answer.as_slice(), step.is),
             (INVALID_TOKEN.as_bytes(), None)
         );
-        // Whatever it says then.
+        // The login fails whatever the client sends next.
         let refusal = login
             .step(&open("of-a"), &accounts(), &[0; 32])
             .unwrap_err();
@@ -564,7 +564,7 @@ mod tests {
         };
         assert_eq!(shows(NodeId(7), true), Ok(true));
         assert_eq!(shows(NodeId(7), false), Err(NO_SERVER));
-        // One with a key of its own. Nobody hears so who has not shown the old one.
+        // A node that has a process key. Only a client that proves the shared key gets this error.
         assert_eq!(shows(NodeId(9), true), Err(SHOWS_OLD_KEY));
         assert_eq!(shows(NodeId(9), false), Err(NO_SERVER));
     }

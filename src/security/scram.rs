@@ -70,7 +70,7 @@ impl ScramMechanism {
         hmac::sign(&hmac::Key::new(algorithm, key), data)
     }
 
-    /// What `Hi` makes of a password: clients send it when they set one.
+    /// SCRAM's `Hi` of a password. Clients send this value when they set a password.
     pub fn salted_password(self, password: &str, salt: &[u8], iterations: NonZeroU32) -> Vec<u8> {
         let (algorithm, len) = match self {
             Self::Sha256 => (pbkdf2::PBKDF2_HMAC_SHA256, 32),
@@ -88,7 +88,7 @@ impl ScramMechanism {
     }
 }
 
-/// What the cluster keeps of a password.
+/// The stored form of a password.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ScramCredential {
     #[n(0)]
@@ -121,7 +121,7 @@ impl ScramCredential {
         }
     }
 
-    /// Whether it was made of this password.
+    /// Whether the credential was derived from this password.
     pub fn is_of(&self, mechanism: ScramMechanism, password: &str) -> bool {
         let times = u32::try_from(self.iterations)
             .ok()
@@ -134,25 +134,25 @@ impl ScramCredential {
     }
 }
 
-/// What a client opens with: `n,a=…,n=user,r=nonce,…`.
+/// The client's first message: `n,a=…,n=user,r=nonce,…`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ClientFirst<'a> {
     pub user: String,
-    /// In whose name it wants to act; empty: its own.
+    /// The authorization id. If it is empty, the user's own name applies.
     pub acts_for: String,
     nonce: &'a str,
-    /// The message behind the header: part of what is proven.
+    /// The message without its header, which is an input to the proof.
     bare: &'a str,
     /// `tokenauth=true`: the user is the id of a delegation token.
     pub is_token: bool,
 }
 
-/// `None` where it is no such message.
+/// `None` if the text is not this attribute.
 fn attribute<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.strip_prefix(name)?.strip_prefix('=')
 }
 
-/// `=2C` and `=3D` stand for what has a meaning of its own.
+/// Decodes the escapes `=2C` and `=3D`, which stand for `,` and `=`.
 pub(crate) fn saslname(text: &str) -> Option<String> {
     let mut parts = text.split('=');
     let mut name = parts.next()?.to_owned();
@@ -169,7 +169,7 @@ pub(crate) fn saslname(text: &str) -> Option<String> {
     (!name.is_empty() && is_safe).then_some(name)
 }
 
-/// The user whom a first message names that is refused for its letters. Kafka's brokers refuse them, too.
+/// The user name in a first message, if it is rejected for containing non-ASCII characters. Kafka's brokers reject such names too.
 pub fn foreign_name(message: &[u8]) -> Option<String> {
     let message = std::str::from_utf8(message).ok()?;
     let mut attributes = message.strip_prefix("n,")?.split(',');
@@ -190,7 +190,7 @@ impl<'a> ClientFirst<'a> {
             other => saslname(attribute(other, "a")?)?,
         };
         let mut attributes = bare.split(',').peekable();
-        // Reserved, and read over.
+        // Reserved, and ignored.
         attributes.next_if(|first| first.starts_with("m="));
         let user = saslname(attribute(attributes.next()?, "n")?)?;
         let nonce = attribute(attributes.next()?, "r").filter(|nonce| is_nonce(nonce))?;
@@ -204,7 +204,7 @@ impl<'a> ClientFirst<'a> {
         })
     }
 
-    /// The answer, and what is to be remembered until the proof comes. `nonce` is fresh, and printable.
+    /// Returns the response, and the state needed to check the proof. `nonce` must be fresh and printable.
     pub fn answer(
         &self,
         mechanism: ScramMechanism,
@@ -225,18 +225,18 @@ impl<'a> ClientFirst<'a> {
     }
 }
 
-/// Between the server's first message and the client's proof.
+/// The state between the server's first message and the client's proof.
 #[derive(Debug)]
 pub struct AwaitedProof {
     mechanism: ScramMechanism,
     credential: Arc<ScramCredential>,
     nonce: String,
-    /// What librdkafka before 2.6.1 sends.
+    /// The duplicated nonce that librdkafka before 2.6.1 sends.
     doubled_nonce: String,
     said: String,
 }
 
-/// Why a client's last message is refused.
+/// Why a client's final message is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProofError {
     #[error("malformed SCRAM client-final message")]
@@ -247,7 +247,7 @@ pub enum ProofError {
     Wrong,
 }
 
-/// The server's last word, and whether the client doubled its nonce.
+/// The server's final message, and whether the client duplicated its nonce.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Proven {
     pub answer: String,

@@ -9,10 +9,10 @@ use ring::hmac;
 use super::is_same;
 use crate::scram::ScramMechanism;
 
-/// What a broker may make a client compute; Apache Kafka's own credentials have 16,384 at most.
+/// The most iterations that a broker may demand of this client. Apache Kafka's own credentials have at most 16,384.
 const MOST_ITERATIONS: u32 = 1_000_000;
 
-/// Who logs in. A delegation token is one, too: its id, and its HMAC for a password.
+/// The credentials for a login. For a delegation token, the name is the token id and the password is its HMAC.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ScramUser {
     pub mechanism: ScramMechanism,
@@ -27,7 +27,7 @@ impl std::fmt::Debug for ScramUser {
     }
 }
 
-/// After the client's first message.
+/// The state after the client's first message.
 pub struct Begun<'a> {
     user: &'a ScramUser,
     nonce: &'a str,
@@ -51,7 +51,7 @@ impl ScramUser {
 }
 
 impl Begun<'_> {
-    /// The client's proof in answer to the broker's first message, and what the broker has to answer to that.
+    /// Answers the broker's first message. Returns the client's proof, and the final message that the broker must send.
     pub fn prove(self, answer: &[u8]) -> Result<(String, String), &'static str> {
         const MALFORMED: &str = "the broker sent a malformed SCRAM message";
         let answer = std::str::from_utf8(answer).map_err(|_| MALFORMED)?;
@@ -90,7 +90,7 @@ impl Begun<'_> {
     }
 }
 
-/// Whether the broker's last message is what was expected of one that has the user's credential.
+/// Whether the broker's final message proves that it has the user's credential.
 pub fn is_proven(expected: &str, answer: &[u8]) -> bool {
     // Extensions may follow.
     let proof = answer.split(|byte| *byte == b',').next();
@@ -132,7 +132,7 @@ mod tests {
         assert!(!is_proven(&expected, b"v=AAAA"));
     }
 
-    /// Against the server's half, with a name that has to be escaped.
+    /// Tests against the server implementation, with a name that needs escaping.
     #[test]
     fn a_broker_and_a_client_believe_each_other() {
         for mechanism in ScramMechanism::ALL {

@@ -24,37 +24,38 @@ use x509_parser::certificate::X509Certificate;
 use super::{certificate, names};
 use dohle_base::types::NodeId;
 
-/// Longer names are cut off in messages.
+/// Longer names are truncated in messages.
 const LONGEST_NAME: usize = 200;
 
-/// What somebody shows who wants to join.
+/// What a peer presents when it tries to join.
 #[derive(Debug, Clone, Copy)]
 pub struct Shown<'a> {
     pub certificate: &'a X509Certificate<'a>,
-    /// Of the certificate, as ACLs have it.
+    /// The certificate's subject, in the form that ACLs use.
     pub subject: &'a str,
-    /// As which it comes. Nothing proves it.
+    /// The node id that the peer claims, unverified.
     pub node: NodeId,
 }
 
-/// What the authorizer says of ClusterAction on the cluster.
+/// The authorizer's decision on ClusterAction for the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Right {
-    /// Nobody asks: there is no authorizer, or it lets everybody do what no ACL is about, or the ensemble's secret has told who it is.
+    /// No check applies: there is no authorizer, the authorizer allows everything that has no ACL, or the ensemble secret has already
+    /// authenticated the peer.
     Everybody,
-    /// To the certificate's user, by `super.users` or an ACL.
+    /// Granted to the certificate's user by `super.users` or an ACL.
     Granted,
     Refused,
 }
 
-/// A server of the cluster, as another one knows it.
+/// What a node knows about another node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KnownServer {
     pub node: NodeId,
     pub votes: bool,
-    /// Where other servers and clients look for it.
+    /// The hosts at which other nodes and clients reach the node.
     pub hosts: Vec<String>,
-    /// Of the certificate that it has registered with. Earlier releases register none, nor does a server that only votes.
+    /// The subject of the certificate that the node registered. Earlier releases and dedicated controllers register none.
     pub subject: Option<String>,
 }
 
@@ -79,7 +80,7 @@ impl KnownServer {
     }
 }
 
-/// Why somebody is no server.
+/// Why a peer is not accepted as a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NoServer {
     #[error("does not allow server authentication (extendedKeyUsage)")]
@@ -90,7 +91,7 @@ pub enum NoServer {
     NotListed,
     #[error("does not belong to any known node of this cluster")]
     Unknown,
-    /// It may be that of the voter as which it comes. It is, if it has the names that this voter shows where it is dialled.
+    /// The certificate may belong to the voter that the peer claims to be. It does if it has the names that the voter presents at its own address.
     #[error(
         "differs from the certificate presented at that voter's address, or the address is unreachable"
     )]
@@ -122,7 +123,7 @@ pub fn check(
             NoServer::Unknown,
         ),
         _ => {
-            // Those that vote need not be listed twice.
+            // Voters are already configured, and need not be listed again.
             let mut voters = servers.iter().filter(|server| server.votes);
             let is_voters = voters.any(|voter| voter.is_spelt_out_in(shown) || voter.has(shown));
             (listed.is_empty() || is_voters, NoServer::NotListed)
@@ -135,7 +136,7 @@ pub fn check(
     }
 }
 
-/// `*.kafka.example` lists every host one word below, and the wildcard itself.
+/// `*.kafka.example` covers every host exactly one label below the domain, and the wildcard itself.
 fn is_listed(shown: &Shown<'_>, host: &str) -> bool {
     let is_below = |domain: &str| {
         let hosts = names::hosts(shown.certificate);
@@ -145,11 +146,11 @@ fn is_listed(shown: &Shown<'_>, host: &str) -> bool {
     names::spells_out(shown.certificate, host) || host.strip_prefix("*.").is_some_and(is_below)
 }
 
-/// What both sides are told: whose certificate it is, what is wrong with it, and what would let it in.
+/// The message for both sides: whose certificate it is, why it is rejected, and how to get it accepted.
 #[derive(Debug)]
 pub struct Refused<'a> {
     pub shown: Shown<'a>,
-    /// By the mapping rules; `None`: none fits.
+    /// The user according to the mapping rules, or `None` if no rule matches.
     pub user: Option<&'a str>,
     pub right: Right,
     pub why: NoServer,
@@ -169,7 +170,7 @@ impl fmt::Display for Refused<'_> {
             false => write!(f, "({subject}; hosts: {hosts}) {}", self.why)?,
         }
         let can_be_listed = !matches!(self.why, NoServer::ForClients | NoServer::WithoutHost);
-        // `User:` would be everybody whose certificate has no subject.
+        // `User:` would match every certificate without a subject.
         match (self.right, self.user.filter(|user| !user.is_empty())) {
             (Right::Refused, Some(user)) => {
                 let user = cut(user);
@@ -213,7 +214,7 @@ mod tests {
         params.self_signed(&key).unwrap().der().clone()
     }
 
-    /// Of a cluster in which 1 and 2 vote, 2 of an earlier release, and 3 and 4 do not, 4 of an earlier release. 5 has a certificate without a subject.
+    /// Nodes 1 and 2 are voters, and 3 and 4 are not. Nodes 2 and 4 run an earlier release. Node 5 has a certificate without a subject.
     fn servers() -> Vec<KnownServer> {
         let server = |node: i32, host: &str, subject: Option<&str>| KnownServer {
             node: NodeId(node),
@@ -240,14 +241,14 @@ mod tests {
         let client = Some(ExtendedKeyUsagePurpose::ClientAuth);
         let server = Some(ExtendedKeyUsagePurpose::ServerAuth);
         let laptop: &[&str] = &["alice.example"];
-        // Subject, hosts, use; the node as which it comes; hosts that are listed.
+        // Columns: subject, hosts, key usage, claimed node id, listed hosts, permission, expected result.
         let (a, b, c): (&[&str], &[&str], &[&str]) =
             (&["a.example"], &["b.example"], &["c.example"]);
         let (four, none): (&[&str], &[&str]) = (&["10.0.0.4"], &[]);
         let (all, e): (&[&str], &[&str]) = (&["*.example"], &["e.example"]);
         #[rustfmt::skip]
         let table = [
-            // Without an authorizer whatever a server can show is enough.
+            // Without an authorizer, any server certificate is enough.
             ("alice", laptop, None, 9, "", Everybody, Ok(())),
             ("alice", laptop, client.clone(), 9, "", Everybody, Err(ForClients)),
             ("alice", none, None, 9, "", Everybody, Err(WithoutHost)),
@@ -255,9 +256,9 @@ mod tests {
             ("x", c, None, 9, "c.example", Everybody, Ok(())),
             ("x", a, None, 9, "c.example", Everybody, Ok(())),
             ("x", four, None, 4, "c.example", Everybody, Err(NotListed)),
-            // Who may do ClusterAction is a server, as in Kafka.
+            // As in Kafka, a principal with ClusterAction permission counts as a node.
             ("alice", none, client.clone(), 9, "", Granted, Ok(())),
-            // Nobody else, with a host of its own.
+            // Other principals are rejected when the certificate has an unknown host.
             ("alice", laptop, None, 9, "", Refused, Err(Unknown)),
             ("alice", laptop, None, 4, "", Refused, Err(Unknown)),
             ("alice", laptop, None, 2, "", Refused, Err(Unknown)),
@@ -267,31 +268,31 @@ mod tests {
             ("alice", laptop, None, 9, "*.example", Refused, Ok(())),
             ("alice", laptop, None, 9, "*.alice.example", Refused, Err(Unknown)),
             ("alice", laptop, None, 9, "*.b.example", Refused, Err(Unknown)),
-            // Beside a server, with a host of that machine.
+            // A client on a node's machine, with that machine's host name.
             ("alice", a, None, 9, "", Refused, Err(Unknown)),
             ("alice", b, None, 9, "", Refused, Err(Unknown)),
             ("alice", b, None, 3, "", Refused, Err(Unknown)),
-            // Whether it is the voter itself, with a new subject or with none registered, is seen at the voter's address.
+            // If the subject is new or unregistered, the certificate at the voter's address shows whether the peer is that voter.
             ("alice", a, None, 1, "", Refused, Err(NotSeenThere)),
             ("alice", b, None, 2, "", Refused, Err(NotSeenThere)),
-            // A server that is known, or another one beside it with the same certificate.
+            // A known node, or another node on the same machine with the same certificate.
             ("kafka", a, server, 1, "", Refused, Ok(())),
             ("kafka", a, None, 9, "", Refused, Ok(())),
             ("kafka-3", b, None, 3, "", Refused, Ok(())),
             ("kafka", c, None, 1, "", Refused, Err(Unknown)),
-            // A wildcard is listed by itself alone, and is a voter's where the voter shows it.
+            // A wildcard counts as listed only if the wildcard itself is listed. It counts as a voter's if that voter presents it.
             ("shop", all, None, 9, "c.example", Refused, Err(Unknown)),
             ("shop", all, None, 9, "c.example", Everybody, Err(NotListed)),
             ("shop", all, None, 2, "c.example", Everybody, Err(NotSeenThere)),
             ("shop", all, None, 9, "*.example", Refused, Ok(())),
             ("kafka", all, None, 1, "c.example", Everybody, Ok(())),
             ("kafka", all, None, 1, "", Refused, Ok(())),
-            // Without a subject a server is known by its own host, and as itself.
+            // A node without a subject is recognized only by its own host and node id.
             ("", e, None, 5, "", Refused, Ok(())),
             ("", e, None, 9, "", Refused, Err(Unknown)),
             ("", all, None, 5, "", Refused, Err(Unknown)),
             ("alice", e, None, 5, "", Refused, Err(Unknown)),
-            // One that does not vote, and has not said its subject.
+            // A non-voter that has not registered its subject.
             ("x", four, None, 4, "", Refused, Ok(())),
             ("x", four, None, 9, "", Refused, Err(Unknown)),
         ];

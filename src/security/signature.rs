@@ -23,13 +23,13 @@ pub enum Hash {
     Sha512,
 }
 
-/// How something was signed.
+/// A signature algorithm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signed {
     Pkcs1(Hash),
-    /// With a salt of so many bytes.
+    /// With the salt length in bytes.
     Pss(Hash, usize),
-    /// Two numbers in DER.
+    /// The signature is two DER-encoded integers.
     Ecdsa(Hash),
     Ed25519,
 }
@@ -60,7 +60,7 @@ impl Hash {
 }
 
 impl Signed {
-    /// As a certificate says it. `None`: in a way that Java does not take either, or that nobody uses.
+    /// Parses a certificate's signature algorithm. `None` for algorithms that Java also rejects, or that are not used in practice.
     pub fn of_certificate(algorithm: &AlgorithmIdentifier<'_>) -> Option<Self> {
         Some(match algorithm.algorithm.to_id_string().as_str() {
             "1.2.840.113549.1.1.5" => Self::Pkcs1(Hash::Sha1),
@@ -79,7 +79,7 @@ impl Signed {
         })
     }
 
-    /// As a handshake says it. `None`: it is not among `HANDSHAKE`.
+    /// Converts a TLS signature scheme. `None` if it is not in `HANDSHAKE`.
     pub fn of_handshake(scheme: SignatureScheme) -> Option<Self> {
         let mut known = HANDSHAKE.iter();
         known
@@ -87,7 +87,7 @@ impl Signed {
             .map(|(_, signed)| *signed)
     }
 
-    /// Whether it is by SHA-1, which somebody may have found two certificates for.
+    /// Whether the algorithm uses SHA-1, for which colliding certificates are feasible.
     pub fn is_weak(self) -> bool {
         matches!(
             self,
@@ -96,7 +96,7 @@ impl Signed {
     }
 }
 
-/// What clients may sign a handshake with, the quickest first.
+/// The schemes with which clients may sign a handshake, fastest first.
 pub const HANDSHAKE: [(SignatureScheme, Signed); 13] = [
     (
         SignatureScheme::ECDSA_NISTP256_SHA256,
@@ -123,7 +123,7 @@ pub const HANDSHAKE: [(SignatureScheme, Signed); 13] = [
         SignatureScheme::RSA_PSS_SHA512,
         Signed::Pss(Hash::Sha512, 64),
     ),
-    // The same three, of a key that is for PSS alone.
+    // The same three schemes, for PSS-only keys.
     (
         SignatureScheme::Unknown(0x0809),
         Signed::Pss(Hash::Sha256, 32),
@@ -150,7 +150,7 @@ pub const HANDSHAKE: [(SignatureScheme, Signed); 13] = [
     ),
 ];
 
-/// RFC 4055: what is left out is SHA-1 and 20 bytes of salt. Its mask is made by the same digest.
+/// RFC 4055: the defaults are SHA-1 and a 20-byte salt. The mask generation function must use the same digest.
 fn pss(algorithm: &AlgorithmIdentifier<'_>) -> Option<Signed> {
     let given = algorithm.parameters.as_ref()?;
     let given = RsaSsaPssParams::try_from(given).ok()?;
@@ -161,7 +161,7 @@ fn pss(algorithm: &AlgorithmIdentifier<'_>) -> Option<Signed> {
     is_same.then_some(Signed::Pss(hash, salt))
 }
 
-/// Elliptic curves, by the numbers that keys name them with.
+/// The object identifiers of elliptic curves.
 const P_256: &str = "1.2.840.10045.3.1.7";
 const P_384: &str = "1.3.132.0.34";
 const P_521: &str = "1.3.132.0.35";
@@ -171,7 +171,7 @@ fn curve(key: &SubjectPublicKeyInfo<'_>) -> Option<String> {
     Some(named.to_id_string())
 }
 
-/// Whether it is a key that a client can shake hands with here.
+/// Whether the key type is supported for client handshakes.
 pub fn is_known(key: &SubjectPublicKeyInfo<'_>) -> bool {
     match key.algorithm.algorithm.to_id_string().as_str() {
         "1.2.840.10045.2.1" => {
@@ -182,7 +182,7 @@ pub fn is_known(key: &SubjectPublicKeyInfo<'_>) -> bool {
     }
 }
 
-/// Whether a signature of TLS 1.3 by this scheme is one that this key may make: a curve has one digest there.
+/// Whether this key may use the scheme in TLS 1.3, where each curve has one digest.
 pub fn fits(key: &SubjectPublicKeyInfo<'_>, scheme: SignatureScheme) -> bool {
     let wanted = match scheme {
         SignatureScheme::ECDSA_NISTP256_SHA256 => P_256,
@@ -206,7 +206,7 @@ macro_rules! verified_by {
     }};
 }
 
-/// Whether this key has signed it, where ring knows the way; else `false`.
+/// Verifies the signature with ring. Returns `false` if ring does not support the algorithm.
 fn is_verified_fast(
     key: &SubjectPublicKeyInfo<'_>,
     signed: Signed,
@@ -233,7 +233,7 @@ fn is_verified_fast(
     verified.is_ok()
 }
 
-/// Whether this key has signed it. Keys of fewer than 1024 or more than 8192 bits have signed nothing.
+/// Verifies the signature. RSA keys with fewer than 1024 or more than 8192 bits always fail.
 pub fn verify(
     key: &SubjectPublicKeyInfo<'_>,
     signed: Signed,
@@ -274,7 +274,7 @@ pub fn verify(
                 _ => None,
             }
         }
-        // ring has looked at it.
+        // ring has already checked this signature.
         Signed::Ed25519 => None,
     };
     is_verified_fast(key, signed, said, signature) || verified().is_some()

@@ -9,7 +9,7 @@ const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;
 const OBJECT_IDENTIFIER: u8 = 0x06;
 
-/// Those whose bytes Java reads as UTF-8, whatever they are: UTF8, Printable, Teletex, IA5, General and BMP strings.
+/// The string types that Java decodes as UTF-8 regardless of their real encoding: UTF8, Printable, Teletex, IA5, General and BMP.
 const TEXTS: [u8; 6] = [0x0c, 0x13, 0x14, 0x16, 0x1b, 0x1e];
 
 const KEYWORDS: [(&str, &str); 9] = [
@@ -24,15 +24,15 @@ const KEYWORDS: [(&str, &str); 9] = [
     ("0.9.2342.19200300.100.1.1", "UID"),
 ];
 
-/// A value of DER.
+/// A DER element.
 struct Element<'a> {
     tag: u8,
     content: &'a [u8],
-    /// With tag and length.
+    /// Includes the tag and length.
     whole: &'a [u8],
 }
 
-/// The first one, and what is behind it.
+/// Returns the first element and the remaining bytes.
 fn element(der: &[u8]) -> Option<(Element<'_>, &[u8])> {
     let (tag, rest) = der.split_first()?;
     let (first, rest) = rest.split_first()?;
@@ -57,7 +57,7 @@ fn element(der: &[u8]) -> Option<(Element<'_>, &[u8])> {
     Some((element, rest))
 }
 
-/// All that are in one of this kind.
+/// The elements inside an element with this tag.
 fn elements(der: &[u8], tag: u8) -> Option<Vec<Element<'_>>> {
     let (outer, []) = element(der)? else {
         return None;
@@ -72,7 +72,7 @@ fn elements(der: &[u8], tag: u8) -> Option<Vec<Element<'_>>> {
     Some(found)
 }
 
-/// `subject` is a `Name` in DER; `None`: it is none.
+/// `subject` is a DER-encoded `Name`. Returns `None` if it is malformed.
 pub fn name(subject: &[u8]) -> Option<String> {
     let mut parts = elements(subject, SEQUENCE)?
         .iter()
@@ -155,8 +155,8 @@ fn escaped(value: &str) -> String {
     outer
 }
 
-/// How a certificate's name that an earlier release wrote is written now, where that differs: attributes without a word of their
-/// own were texts, and `=` and `#` stood bare in values. `None` also where it is no such name.
+/// Converts a certificate name from the format of earlier releases, which wrote attributes without a keyword as text and did not escape `=` and
+/// `#` in values. `None` if the name is unchanged or is not a certificate name.
 pub fn respelt(name: &str) -> Option<String> {
     let mut now = String::new();
     for (part, separator) in parts(name) {
@@ -175,8 +175,8 @@ pub fn respelt(name: &str) -> Option<String> {
     (now != name).then_some(now)
 }
 
-/// Whether a text that is meant as the name of a certificate has its attributes as such names have them: no blank before one, and a number for
-/// those without a keyword. `None`: it is not meant as one.
+/// Whether a text that looks like a certificate name has the canonical form: no space before an attribute, and an OID for attributes without a
+/// keyword. `None` if the text does not look like a certificate name.
 pub fn is_well_spelt(name: &str) -> Option<bool> {
     let kinds = parts(name)
         .into_iter()
@@ -190,7 +190,7 @@ pub fn is_well_spelt(name: &str) -> Option<bool> {
     is_meant.then(|| kinds.iter().all(|kind| is_keyword(kind) || is_number(kind)))
 }
 
-/// Each with the `,` or `+` behind it.
+/// Returns each part with the `,` or `+` that follows it.
 fn parts(name: &str) -> Vec<(&str, Option<char>)> {
     let mut parts = Vec::new();
     let (mut from, mut is_escaped) = (0, false);
@@ -217,7 +217,7 @@ fn unescaped(value: &str) -> String {
     text
 }
 
-/// As openssl encodes it: nobody knows any more what it was.
+/// Assumes OpenSSL's encoding, because the original string type is no longer known.
 fn encoded(kind: &str, value: &str) -> Vec<u8> {
     const PRINTABLE: [&str; 2] = ["2.5.4.5", "2.5.4.46"];
     let tag = match kind {
@@ -255,7 +255,7 @@ mod tests {
         der
     }
 
-    /// One part for each value, all of them organizational units.
+    /// A subject with one organizational unit for each value.
     fn subject(values: &[String]) -> Vec<u8> {
         let parts = values.iter().map(|value| {
             let pair = [vec![6, 3, 0x55, 4, 11], der(0x0c, value.as_bytes())].concat();
@@ -309,7 +309,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(29), ..ProptestConfig::with_cases(500) })]
 
-        /// No value looks like a part of its own, and no two subjects have one name.
+        /// No value can be mistaken for a separate part, and no two subjects have the same name.
         #[test]
         fn a_name_tells_its_parts(values in prop::collection::vec(r#"([,=+<>#;"\\ OU]|[^\x00]){0,6}"#, 1..4)) {
             let name = name(&subject(&values)).unwrap();

@@ -11,17 +11,17 @@ use crate::quota::{QuotaEntity, QuotaKey, Quotas};
 use dohle_base::rate_windows::Windows;
 use dohle_base::state_machine::Tick;
 
-/// Beyond so many buckets those that are full again are forgotten.
+/// Above this number of buckets, those that are not overdrawn are dropped.
 const KEPT: usize = 10_000;
 
-/// Whose quota a change of partitions is taken from.
+/// The client whose quota is charged for a partition mutation.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Payer {
     #[n(0)]
     pub user: String,
     #[n(1)]
     pub client_id: String,
-    /// It understands that it is refused.
+    /// The client understands quota errors, so its requests can be rejected.
     #[n(2)]
     pub is_refused: bool,
 }
@@ -32,19 +32,19 @@ struct Bucket {
     filled: Tick,
 }
 
-/// Of the leader, which alone makes and removes partitions. A new leader begins with full ones.
+/// The token buckets of the active controller, which alone creates and deletes partitions. A new controller starts with full buckets.
 #[derive(Debug, Default)]
 pub struct Buckets {
-    /// `controller.quota.window.*`: a full bucket is what a quota gives in all of them.
+    /// `controller.quota.window.*`. A bucket's capacity is the quota over all windows.
     windows: Windows,
     of: BTreeMap<QuotaEntity, Bucket>,
 }
 
-/// What became of a change.
+/// The result of charging a mutation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Charged {
     pub is_refused: bool,
-    /// How long its client has to wait.
+    /// How long the client must wait.
     pub throttle_ms: u64,
 }
 
@@ -67,7 +67,7 @@ impl Buckets {
         Self { windows, of }
     }
 
-    /// Takes a token for each partition, unless there was none left before.
+    /// Takes one token per partition, unless the bucket was already overdrawn and the client can be rejected.
     pub fn charge(
         &mut self,
         quotas: &Quotas,
@@ -94,7 +94,7 @@ impl Buckets {
         if !is_refused {
             bucket.tokens -= partitions as f64;
         }
-        // Who is refused beyond its quota need not wait for what it was given.
+        // A client that can be rejected is not throttled for a mutation that was accepted.
         let waits = bucket.tokens < 0.0 && payer.is_refused == is_refused;
         let throttle_ms = if waits {
             (-bucket.tokens / limit * 1000.0).round() as u64
@@ -140,11 +140,11 @@ mod tests {
             let charged = buckets.charge(&quotas, &payer, Tick(at), partitions);
             (!charged.is_refused, charged.throttle_ms)
         };
-        // 22 tokens to begin with; the last of them may buy more than there are.
+        // The bucket starts with 22 tokens, and a mutation may overdraw it.
         assert_eq!(charge("a", true, 0, 30), (true, 0));
         assert_eq!(charge("a", true, 1000, 1), (false, 3000));
         assert_eq!(charge("b", true, 1000, 1), (true, 0));
-        // An old client is let pass, and waits.
+        // An old client is throttled instead of rejected.
         assert_eq!(charge("a", false, 1000, 4), (true, 5000));
         assert_eq!(charge("a", true, 5999, 1), (false, 1));
         assert_eq!(charge("a", true, 6001, 1), (true, 0));

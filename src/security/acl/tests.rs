@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// `allow User:a read topic t`, a name that ends with `*` being a prefix; a host may follow.
+/// Parses `allow User:a read topic t`, optionally followed by a host. A name that ends in `*` is a prefix.
 fn acl(text: &str) -> Acl {
     let words: Vec<&str> = text.split(' ').collect();
     let (pattern, name) = match words[4].strip_suffix('*') {
@@ -231,7 +231,7 @@ fn hosts_are_addresses_or_ranges() {
     }
 }
 
-/// By looking at every entry there is.
+/// A reference implementation that scans every ACL.
 fn plain(acls: &BTreeSet<Acl>, asked: &Asked<'_>, name: &str) -> Verdict {
     let stands_for = |acl: &&Acl| match acl.pattern {
         PatternType::Literal => [name, WILDCARD].contains(&acl.name.as_str()),

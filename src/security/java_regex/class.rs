@@ -3,7 +3,7 @@
 use super::{HORIZONTAL, SPACE, Translator, VERTICAL, WORD};
 
 impl Translator {
-    /// Behind a bracket; with the brackets.
+    /// Translates a character class after its `[`. The result includes the brackets.
     pub(super) fn class(&mut self) -> Result<String, String> {
         let mut class = String::from("[");
         if self.takes('^') {
@@ -18,7 +18,7 @@ impl Translator {
                 '[' => class.push_str(&self.class()?),
                 '&' if self.takes('&') => {
                     while self.takes('&') {}
-                    // Nothing on one side of it does not count.
+                    // An intersection with an empty operand is ignored.
                     if !is_empty && self.rest.peek() != Some(&']') {
                         class.push_str("&&");
                     }
@@ -37,7 +37,7 @@ impl Translator {
         Ok(class)
     }
 
-    /// Behind the first character; the same where there is no range.
+    /// Reads the end of a range. Returns `first` if no range follows.
     fn end_of_range(&mut self, first: char) -> Result<char, String> {
         if self.rest.peek() != Some(&'-') {
             return Ok(first);
@@ -61,14 +61,14 @@ impl Translator {
         }
     }
 
-    /// Whether what is behind a backslash is one character.
+    /// Whether the escape after a backslash stands for a single character.
     fn begins_character(&mut self) -> bool {
         self.rest
             .peek()
             .is_some_and(|c| !c.is_ascii_alphanumeric() || "0xutnrfaec".contains(*c))
     }
 
-    /// One that may be written by an escape.
+    /// Reads a character, which may be escaped.
     fn character(&mut self, c: char) -> Result<char, String> {
         if c != '\\' {
             return Ok(c);
@@ -116,13 +116,13 @@ impl Translator {
         }
     }
 
-    /// Three digits where that fits a byte.
+    /// Reads three digits only if the value fits in a byte.
     fn octal(&mut self) -> Result<u32, String> {
         let is_small = self.rest.peek().is_some_and(|c| *c <= '3');
         self.digits(8, if is_small { 3 } else { 2 })
     }
 
-    /// Behind a backslash: with its brackets.
+    /// Translates the escape after a backslash into a bracketed class.
     pub(super) fn escaped_class(&mut self) -> Result<String, String> {
         if self.begins_character() {
             let c = self.character('\\')?;

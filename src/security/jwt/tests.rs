@@ -73,7 +73,7 @@ fn a_token_is_believed_by_its_key_and_its_claims() {
     assert!(check(&good, None).is_err());
     assert!(check(&good, Some(&authority.keys("2"))).is_err());
     assert!(check(&good, Some(&Authority::new().keys("1"))).is_err());
-    // One letter of its claims is another.
+    // Change one character of the claims.
     let (said, signature) = good.rsplit_once('.').unwrap();
     let changed = format!("{}x.{signature}", &said[..said.len() - 1]);
     assert!(check(&changed, Some(&keys)).is_err());
@@ -140,7 +140,7 @@ fn what_is_no_token_is_refused() {
     }
 }
 
-/// What is judged otherwise than by Kafka on purpose, and why.
+/// Cases that deliberately differ from Kafka, and why.
 const OTHERWISE: &[(&str, &str)] = &[
     (
         "two keys of one id, the first is another one",
@@ -157,7 +157,7 @@ const OTHERWISE: &[(&str, &str)] = &[
     ),
 ];
 
-/// `conformance/recorder`, `TokenRecorder`.
+/// The cases were recorded by `TokenRecorder` in `conformance/recorder`.
 #[test]
 fn tokens_are_judged_as_by_apache_kafka() {
     use std::io::Read as _;
@@ -172,7 +172,7 @@ fn tokens_are_judged_as_by_apache_kafka() {
         let &[name, keys, token, now, verdict, told] = columns.as_slice() else {
             panic!("{line}");
         };
-        // A set that has no key here believes nobody.
+        // A set without a usable key accepts no token.
         let keys = KeySet::parse(keys).unwrap_or_default();
         let judged = Token::parse(token)
             .and_then(|token| token.check(Some(&keys), &rules(), now.parse().unwrap()));

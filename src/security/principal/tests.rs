@@ -24,7 +24,7 @@ use crate::scram::{ScramCredential, ScramMechanism};
 use dohle_base::types::NodeId;
 
 const SUPER_USERS: &str = "User:admin;Server:1";
-/// Who would like to be more than a user of this name, or is one.
+/// User names, including some that try to pass for a more privileged principal.
 const NAMES: [&str; 8] = [
     "alice",
     "admin",
@@ -46,7 +46,7 @@ const KINDS: [&str; 7] = [
 ];
 const PASSWORD: &[u8] = b"known to whoever logs in";
 
-/// Everybody has an account here, and a token for whatever owner it was asked for. All are servers, too, if they have the key.
+/// Every user has an account, and a token exists for any requested owner. Any client with the key also counts as a node.
 struct Everybody {
     own: ProcessKey,
     registered: ProcessKey,
@@ -127,10 +127,10 @@ fn everybody(kind: &str, name: &str) -> Everybody {
     }
 }
 
-/// Made of the answer to the one before.
+/// Builds a message from the response to the previous one.
 type Message<'a> = &'a dyn Fn(&[u8]) -> Vec<u8>;
 
-/// By the messages of a whole login.
+/// Runs a complete login with these messages.
 fn log_in(
     mechanism: Mechanism,
     accounts: &Everybody,
@@ -148,7 +148,7 @@ fn log_in(
     None
 }
 
-/// By a client that knows the password.
+/// Logs in as a client that knows the password.
 fn by_scram(accounts: &Everybody, name: &str, extension: &str) -> Option<Principal> {
     let first = format!("n={name},r=abc{extension}");
     let last = |answer: &[u8]| {
@@ -253,7 +253,7 @@ fn a_server_is_who_has_the_key_of_its_process() {
         let key = process_key(seed);
         let (own, binding) = (&key, &[][..]);
         let end = End { own, binding };
-        // Who has no key says the public half of the right one, and signs with another.
+        // A client without the key presents the correct public key, and signs with another key.
         let public = accounts.registered.public();
         let hello = |_: &[u8]| [&peer_login::hello(me, &[1; 32])[..], public].concat();
         let server = accounts.own.public();
@@ -281,7 +281,7 @@ const MADE_IN: [(&str, usize); 12] = [
     ("net/listener_security.rs", 2),
     // Compared with one alone. `tests/broker/login.rs` has logins that are renewed.
     ("net/login.rs", 1),
-    // Its rights are asked for, and nobody is it: `the_right_of_a_server_is_that_of_its_certificates_user`.
+    // Used only to look up permissions, never as a client's identity: `the_right_of_a_server_is_that_of_its_certificates_user`.
     ("runtime/ensemble/zab_link/gate.rs", 1),
     ("security/delegation_token.rs", 1),
     // `valid_variations_are_accepted`

@@ -44,7 +44,7 @@ fn the_vector_of_rfc_7677() {
     assert_eq!(refused, Err(ProofError::Wrong));
 }
 
-/// A client of its own, for what no vector has.
+/// A minimal client, for cases that no test vector covers.
 fn proof(mechanism: ScramMechanism, password: &str, server_first: &str, nonce: &str) -> String {
     let salt = server_first.split(",s=").nth(1).unwrap();
     let salt = BASE64.decode(salt.split(',').next().unwrap()).unwrap();
