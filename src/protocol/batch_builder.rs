@@ -65,26 +65,26 @@ impl BatchBuilder {
         self
     }
 
-    /// A batch of control records (transaction markers).
+    /// Marks the batch as a control batch (transaction markers).
     pub fn control(mut self, control: bool) -> Self {
         self.flags.control = control;
         self
     }
 
-    /// Marks the batch as stamped by the broker: every record of it has this timestamp.
+    /// Uses LogAppendTime, so every record in the batch has this timestamp.
     pub fn log_append_time(mut self, timestamp: TimestampMs) -> Self {
         self.log_append_time = Some(timestamp);
         self
     }
 
-    /// Says when the batch's tombstones may go (KIP-534). Before the first record: it is the base timestamp.
+    /// Sets when the batch's tombstones may be removed (KIP-534). Call this before appending records, because the horizon is the base timestamp.
     pub fn delete_horizon(mut self, horizon: TimestampMs) -> Self {
         self.flags.delete_horizon = true;
         self.header.base_timestamp = horizon;
         self
     }
 
-    /// Keeps a last offset whose record is gone, as compaction must.
+    /// Preserves the last offset even if its record was removed, as compaction requires.
     pub fn last_offset(mut self, last_offset: Offset) -> Self {
         let delta = (last_offset.0 - self.header.base_offset.0) as i32;
         self.header.last_offset_delta = self.header.last_offset_delta.max(delta);
@@ -116,7 +116,7 @@ impl BatchBuilder {
         self.append_at(offset, timestamp, (key, value), headers)
     }
 
-    /// Appends a record at an offset that is not before the last one's.
+    /// Appends a record at `offset`, which must not be below the previous record's offset.
     pub fn append_at<'h>(
         &mut self,
         offset: Offset,
@@ -158,7 +158,7 @@ impl BatchBuilder {
         out.resize(HEADER_BYTES, 0);
         let mut used = self.compression;
         if compress(used, &self.records, &mut out).is_err() {
-            // A codec writing to memory has no reason to fail; plain records are always right.
+            // Compressing into memory should not fail, and an uncompressed batch is always a valid fallback.
             used = Compression::None;
             out.clear();
             out.resize(HEADER_BYTES, 0);

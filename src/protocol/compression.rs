@@ -37,7 +37,7 @@ impl Compression {
         self as u8
     }
 
-    /// As `compression.type` spells it.
+    /// The name used by `compression.type`.
     pub fn name(self) -> &'static str {
         match self {
             Compression::None => "none",
@@ -49,7 +49,7 @@ impl Compression {
     }
 }
 
-/// A codec, and how hard it tries.
+/// A codec and its compression level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CodecLevel {
     pub codec: Compression,
@@ -90,7 +90,7 @@ pub fn decompress(
     Ok(out)
 }
 
-/// [`decompress`] into a buffer that is used again and again; it is cleared first.
+/// Like [`decompress`], but into a reusable buffer, which is cleared first.
 pub fn decompress_into(
     codec: Compression,
     input: &[u8],
@@ -170,7 +170,7 @@ mod tests {
                 decompress(Compression::Lz4, &frame, NO_LIMIT).unwrap(),
                 input
             );
-            // The head is covered by a checksum of its own.
+            // The header has its own checksum.
             frame[6] ^= 1;
             assert!(decompress(Compression::Lz4, &frame, NO_LIMIT).is_err());
         }
@@ -191,7 +191,7 @@ mod tests {
         );
     }
 
-    /// A frame of 64 KiB blocks, one of them stored as it is.
+    /// A frame of 64 KiB blocks, one of which is uncompressed.
     fn lz4_frame_of(size: u32, stored: usize) -> Vec<u8> {
         let mut frame = LZ4_MAGIC.to_vec();
         frame.extend([LZ4_VERSION | LZ4_INDEPENDENT, 4 << 4]);

@@ -12,12 +12,12 @@ use crate::decompressor::{
 
 const XERIAL_BLOCK: usize = 32 * 1024;
 const LZ4_BLOCK: usize = 64 * 1024;
-/// How a frame's head tells the size of its blocks.
+/// The code for the block size in a frame header.
 const LZ4_BLOCK_CODE: u8 = 4 << 4;
 /// The level that means lz4's fast mode.
 pub(crate) const LZ4_FAST: i32 = 9;
 
-/// Writes a payload; nothing is whole before [`Compressor::finish`].
+/// Compresses a payload. The output is incomplete until [`Compressor::finish`].
 pub struct Compressor(Codec);
 
 enum Codec {
@@ -34,7 +34,7 @@ impl std::fmt::Debug for Compressor {
     }
 }
 
-/// What was written and is not a block yet.
+/// The output, and the input that does not yet fill a block.
 struct Blocks {
     out: Vec<u8>,
     block: Vec<u8>,
@@ -124,7 +124,7 @@ impl Compressor {
         }
     }
 
-    /// Bytes that stand in the buffer already; the last ones come with [`Compressor::finish`].
+    /// The number of bytes output so far. [`Compressor::finish`] writes the rest.
     pub fn written(&self) -> usize {
         match &self.0 {
             Codec::None(out) => out.len(),

@@ -30,7 +30,7 @@ pub fn add_topics(metadata: &[u8], topics: &mut BTreeSet<Arc<str>>) -> Result<()
 /// Partitions by the names of their topics.
 pub type NamedPartitions = Vec<(Arc<str>, Vec<i32>)>;
 
-/// What a member says when it joins.
+/// The subscription that a member sends when it joins.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Subscription {
     pub version: i16,
@@ -60,7 +60,7 @@ impl Subscription {
             subscription.owned = named_partitions(&mut reader)?;
         }
         if version >= 3 {
-            // The generation counts only for those who assign.
+            // Only assignors use the generation.
             reader.int32()?;
             subscription.rack_id = reader.nullable_string()?;
         }
@@ -78,8 +78,7 @@ fn named_partitions(reader: &mut Reader<'_>) -> Result<NamedPartitions, Malforme
     Ok(topics)
 }
 
-/// The partitions of an assignment, and whether an assignor of the members' own has put something beside them. Who has never
-/// been assigned anything has none.
+/// Returns the assigned partitions, and whether a client-side assignor added user data. A member that has never had an assignment has no partitions.
 pub fn decode_assignment(bytes: &[u8]) -> Result<(NamedPartitions, bool), Malformed> {
     if bytes.is_empty() {
         return Ok((NamedPartitions::new(), false));
@@ -91,7 +90,7 @@ pub fn decode_assignment(bytes: &[u8]) -> Result<(NamedPartitions, bool), Malfor
     Ok((partitions, user_data.is_some_and(|data| !data.is_empty())))
 }
 
-/// An assignment in the version that its member speaks.
+/// Encodes an assignment in the member's version.
 pub fn encode_assignment(version: i16, partitions: &NamedPartitions) -> Bytes {
     let mut out = Writer::new(version.min(NEWEST), false);
     out.array_length(partitions.len());

@@ -13,7 +13,7 @@ pub struct CurrentLeader {
     pub leader_epoch: LeaderEpoch,
 }
 
-/// Where a leader named in a response is reached.
+/// The address of a leader named in a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeEndpoint {
     pub node_id: NodeId,
@@ -35,7 +35,7 @@ impl CurrentLeader {
     }
 }
 
-/// The tagged fields of a response that has endpoints to tell, or has not.
+/// Writes a response's tagged fields, which contain the endpoints if there are any.
 pub(crate) fn write_endpoints<S: Sink>(out: &mut S, endpoints: &[NodeEndpoint]) -> Result<()> {
     if endpoints.is_empty() {
         out.varint(0);

@@ -11,14 +11,14 @@ use twox_hash::XxHash32;
 
 use crate::compression::{Compression, DecompressError};
 
-/// How much gzip and zstd make in a step.
+/// The output size of one gzip or zstd step.
 pub const STEP_BYTES: usize = 64 * 1024;
 
-/// Decompressed bytes that were not taken yet, and what makes more of them.
+/// A decoder, and its output that has not been consumed yet.
 #[derive(Debug)]
 pub struct Decompressor<'a> {
     codec: Codec<'a>,
-    /// Only `start..end` counts; the rest is room that was cleared before.
+    /// Only `start..end` is valid. The rest is spare space that is already initialized.
     bytes: Vec<u8>,
     start: usize,
     end: usize,
@@ -41,7 +41,7 @@ impl std::fmt::Debug for Codec<'_> {
 }
 
 impl<'a> Decompressor<'a> {
-    /// Of a whole payload; more than `limit` bytes are refused.
+    /// `payload` must be complete. Output beyond `limit` bytes is an error.
     pub fn new(
         codec: Compression,
         payload: &'a [u8],
@@ -52,7 +52,7 @@ impl<'a> Decompressor<'a> {
             Compression::Gzip => Codec::Gzip(Gzip::new(payload)),
             Compression::Snappy => Codec::Snappy(Snappy::new(payload)?),
             Compression::Lz4 => Codec::Lz4(Lz4::new(payload)?),
-            // No frame at all is one without bytes.
+            // A missing frame counts as an empty one.
             Compression::Zstd if payload.is_empty() => Codec::None(payload),
             Compression::Zstd => Codec::Zstd(
                 zstd::stream::read::Decoder::with_buffer(payload)
@@ -69,12 +69,12 @@ impl<'a> Decompressor<'a> {
         })
     }
 
-    /// What is there to take.
+    /// The decompressed bytes that have not been consumed.
     pub fn available(&self) -> &[u8] {
         self.bytes.get(self.start..self.end).unwrap_or_default()
     }
 
-    /// Makes more; `false` at the end.
+    /// Decompresses more bytes. Returns `false` at the end of the payload.
     pub fn fill(&mut self) -> Result<bool, DecompressError> {
         self.bytes.copy_within(self.start..self.end, 0);
         self.end -= self.start;
@@ -102,23 +102,23 @@ impl<'a> Decompressor<'a> {
         Ok(more)
     }
 
-    /// Bytes that are held.
+    /// The buffer's capacity in bytes.
     #[cfg(any(test, fuzzing, feature = "test-hooks"))]
     pub fn memory(&self) -> usize {
         self.bytes.capacity()
     }
 
-    /// Takes the first of what is available.
+    /// Consumes the first `bytes` available bytes.
     pub fn consume(&mut self, bytes: usize) {
         self.start = self.end.min(self.start + bytes);
     }
 }
 
-/// Where a step writes.
+/// The output buffer of one step.
 struct Room<'a> {
     bytes: &'a mut Vec<u8>,
     end: usize,
-    /// Of the limit.
+    /// The bytes remaining before the limit.
     left: usize,
     limit: usize,
 }
@@ -128,7 +128,7 @@ impl Room<'_> {
         DecompressError::TooLarge { limit: self.limit }
     }
 
-    /// So many bytes behind what is there.
+    /// Returns `bytes` bytes of space after the existing output.
     fn free(&mut self, bytes: usize) -> &mut [u8] {
         let need = self.end + bytes;
         if self.bytes.len() < need {
@@ -167,11 +167,11 @@ impl Room<'_> {
     }
 }
 
-/// The shortest gzip member: a head and a trailer.
+/// The size of the shortest gzip member: a header and a trailer.
 const GZIP_OVERHEAD: usize = 18;
 const GZIP_MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
 
-/// Members one after another; what follows and is none is not looked at.
+/// Decodes consecutive gzip members. Trailing bytes that are not a member are ignored.
 struct Gzip<'a>(Option<flate2::bufread::GzDecoder<&'a [u8]>>);
 
 impl<'a> Gzip<'a> {
@@ -193,7 +193,7 @@ impl<'a> Gzip<'a> {
     }
 }
 
-/// xerial's framing: this head, then chunks of a big-endian length and raw snappy.
+/// xerial's framing: this header, followed by chunks that consist of a big-endian length and raw snappy data.
 pub(crate) const XERIAL_MAGIC: [u8; 8] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0];
 /// The magic, the version and the oldest compatible version.
 const XERIAL_HEAD: usize = 16;
@@ -225,7 +225,7 @@ impl<'a> Snappy<'a> {
                 Ok(true)
             }
             Snappy::Framed(rest) => {
-                // Streams may be joined: a head may stand wherever a chunk may.
+                // Streams may be concatenated, so a header may appear in place of any chunk.
                 while rest.starts_with(&XERIAL_MAGIC) {
                     *rest = rest.get(XERIAL_HEAD..).ok_or_else(|| {
                         DecompressError::invalid("snappy", "truncated frame header")
@@ -252,7 +252,7 @@ fn snappy_block(block: &[u8], room: &mut Room<'_>) -> Result<(), DecompressError
     if claimed > room.left {
         return Err(room.too_large());
     }
-    // The densest element makes 64 bytes of 3, so a larger claim than this is a lie.
+    // The densest element expands 3 bytes to 64, so a larger claimed size is invalid.
     if claimed > block.len().saturating_mul(22) {
         return Err(DecompressError::invalid(
             "snappy",
@@ -271,15 +271,15 @@ pub(crate) const LZ4_INDEPENDENT: u8 = 0b0010_0000;
 const LZ4_BLOCK_CHECKSUM: u8 = 0b0001_0000;
 const LZ4_CONTENT_SIZE: u8 = 0b0000_1000;
 const LZ4_CONTENT_CHECKSUM: u8 = 0b0000_0100;
-/// The bit of a block's size that says that it is stored as it is.
+/// The bit in a block's size that marks the block as uncompressed.
 pub(crate) const LZ4_STORED: u32 = 0x8000_0000;
 
-/// The checksum of a frame's description.
+/// The checksum of a frame descriptor.
 pub(crate) fn lz4_head_checksum(description: &[u8]) -> u8 {
     (XxHash32::oneshot(0, description) >> 8) as u8
 }
 
-/// One frame; what follows its end mark is ignored, and its content's checksum is not computed.
+/// Decodes one frame. Bytes after the end mark are ignored, and the content checksum is not verified.
 struct Lz4<'a> {
     flags: u8,
     max_block: usize,
@@ -376,7 +376,7 @@ impl<'a> Lz4<'a> {
     }
 
     fn block(&self, block: &[u8], room: &mut Room<'_>) -> Result<(), DecompressError> {
-        // A byte of input makes at most 255 of output: room for that, and clearing it, is linear in the input.
+        // One input byte yields at most 255 output bytes. This bound keeps allocating and zeroing the buffer linear in the input size.
         let most = self
             .max_block
             .min(block.len().saturating_mul(255).saturating_add(64));

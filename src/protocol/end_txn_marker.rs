@@ -13,7 +13,7 @@ const ABORT: i16 = 0;
 const COMMIT: i16 = 1;
 const VERSION: i16 = 0;
 
-/// A control record is a few bytes; a compressed one that is longer is none.
+/// A control record has only a few bytes, so a compressed payload that expands beyond this is invalid.
 const LONGEST_PAYLOAD: usize = 4096;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,8 +23,7 @@ pub struct EndTxnMarker {
 }
 
 impl EndTxnMarker {
-    /// The marker of a control batch. `None` where the batch holds no record: compaction has removed it, and
-    /// what is left says nothing of a transaction.
+    /// The marker in a control batch. `None` if compaction has removed the record, in which case the batch says nothing about a transaction.
     pub fn of_batch(batch: &[u8]) -> Result<Option<EndTxnMarker>, BatchError> {
         let records = Records::new(batch, LONGEST_PAYLOAD)?;
         match records.iter().next() {
@@ -66,7 +65,7 @@ impl EndTxnMarker {
         })
     }
 
-    /// The control batch that holds it, as a coordinator appends it.
+    /// The control batch for this marker, as a coordinator appends it.
     pub fn to_batch(
         self,
         producer: ProducerId,

@@ -24,16 +24,16 @@ pub const KEY: i16 = 1;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchRequest {
     pub cluster_id: Option<StrBytes>,
-    /// Of the follower that asks; [`NodeId::NONE`] is a consumer.
+    /// The fetching follower, or [`NodeId::NONE`] for a consumer.
     pub replica_id: NodeId,
     /// The follower's broker epoch, or -1; from version 15 on.
     pub replica_epoch: i64,
     pub max_wait_ms: i32,
     pub min_bytes: i32,
     pub max_bytes: i32,
-    /// 0 reads everything, 1 what is committed.
+    /// 0 is `read_uncommitted`, and 1 is `read_committed`.
     pub isolation_level: i8,
-    /// From version 7 on; before, 0 and -1: no session.
+    /// From version 7 on. Earlier versions get 0 and -1, which mean no session.
     pub session_id: i32,
     pub session_epoch: i32,
     pub topics: Vec<FetchTopic>,
@@ -58,11 +58,11 @@ pub struct FetchPartition {
     pub fetch_offset: Offset,
     /// From version 12 on; else unknown.
     pub last_fetched_epoch: LeaderEpoch,
-    /// The follower's, or -1.
+    /// The follower's log start offset, or -1.
     pub log_start_offset: Offset,
     pub max_bytes: i32,
     pub replica_directory_id: Uuid,
-    /// What the follower knows; -1 is unknown, `i64::MAX` a follower that does not say.
+    /// The follower's high watermark. -1 means unknown, and `i64::MAX` means that the follower does not report it.
     pub high_watermark: Offset,
 }
 

@@ -25,7 +25,7 @@ impl HasLength for Bytes {
     }
 }
 
-/// A piece of a response, in the order it goes out.
+/// A part of a response. Parts are sent in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Part<T> {
     Bytes(Bytes),
@@ -35,15 +35,15 @@ pub enum Part<T> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchResponse<T> {
     pub throttle_time_ms: i32,
-    /// Of the whole fetch; from version 7 on.
+    /// The error for the whole fetch. From version 7 on.
     pub error: ErrorCode,
     pub session_id: i32,
     pub topics: Vec<FetchTopicResponse<T>>,
-    /// Where the leaders named below are reached; left out before version 16.
+    /// The addresses of the leaders named in the response. Omitted before version 16.
     pub node_endpoints: Vec<NodeEndpoint>,
 }
 
-/// Names the topic as the request did.
+/// Identifies the topic in the same way as the request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchTopicResponse<T> {
     pub name: StrBytes,
@@ -59,17 +59,17 @@ pub struct FetchPartitionResponse<T> {
     pub last_stable_offset: Offset,
     /// From version 5 on.
     pub log_start_offset: Offset,
-    /// From version 12 on, to a follower whose log has parted from the leader's.
+    /// From version 12 on. Set for a follower whose log has diverged from the leader's.
     pub diverging_epoch: Option<DivergingEpoch>,
     /// From version 12 on.
     pub current_leader: Option<CurrentLeader>,
-    /// From version 12 on; of metadata logs only.
+    /// From version 12 on. Only for metadata logs.
     pub snapshot_id: Option<SnapshotId>,
-    /// Null to a reader of everything.
+    /// Null for `read_uncommitted`.
     pub aborted_transactions: Option<Vec<AbortedTransaction>>,
-    /// From version 11 on, where to read instead; [`NodeId::NONE`] is here.
+    /// From version 11 on. The replica to fetch from instead, or [`NodeId::NONE`] to stay with this one.
     pub preferred_read_replica: NodeId,
-    /// `None` goes out as no bytes, never as null: so does Kafka.
+    /// As in Kafka, `None` is sent as zero bytes and never as null.
     pub records: Option<T>,
 }
 
@@ -92,7 +92,7 @@ pub struct AbortedTransaction {
 }
 
 impl<T> FetchPartitionResponse<T> {
-    /// The answer to a partition that is not read.
+    /// The response for a partition that could not be read.
     pub fn failed(index: PartitionId, error: ErrorCode) -> Self {
         Self {
             index,
@@ -110,8 +110,8 @@ impl<T> FetchPartitionResponse<T> {
     }
 }
 
-/// Refused before Kafka goes to the partition: it leaves the list of aborted transactions empty then, and null where
-/// the partition refuses.
+/// Whether Kafka returns this error before it accesses the partition. The list of aborted transactions is then empty, whereas it is null for
+/// errors from the partition.
 fn was_not_looked_for(error: ErrorCode) -> bool {
     matches!(
         error,
@@ -121,7 +121,7 @@ fn was_not_looked_for(error: ErrorCode) -> bool {
     )
 }
 
-/// A sink that is told where records go.
+/// A sink that is notified of the position of records.
 trait RecordsSink: Sink {
     fn records(&mut self, length: usize);
 }
@@ -132,7 +132,7 @@ impl RecordsSink for Count {
     }
 }
 
-/// The bytes between the records, and where in them the records belong.
+/// The response without its records, and the positions at which the records belong.
 struct Cuts {
     bytes: BytesMut,
     at: Vec<usize>,

@@ -7,7 +7,7 @@ use kafka_protocol::protocol::Encodable;
 /// The length field itself.
 pub const LENGTH_BYTES: usize = 4;
 
-/// Why a frame's length is refused.
+/// Why a frame's length is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     #[error("frame has negative length {0}")]
@@ -26,10 +26,10 @@ pub fn frame_length(prefix: [u8; LENGTH_BYTES], limit: usize) -> Result<usize, F
     Ok(size)
 }
 
-/// Names what is no Kafka client at all, from the first bytes of a connection.
+/// Identifies a protocol other than Kafka's from the first bytes of a connection.
 ///
-/// A Kafka frame of these first bytes would claim to be far larger than any that is allowed, so nothing is
-/// mistaken: call it when the length is refused.
+/// Call this when the frame length is rejected. As a Kafka frame length, these bytes far exceed any allowed size, so a Kafka client is never
+/// misidentified.
 pub fn sniff(first_bytes: &[u8]) -> Option<&'static str> {
     const HTTP: [&[u8]; 9] = [
         b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE", b"OPTI", b"CONN", b"PATC", b"PRI ",

@@ -29,7 +29,7 @@ use crate::record_walk::{RecordHead, RecordShape, RecordSink, walk_records};
 use crate::schema;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 
-/// Takes the fuzzer's bytes apart; zeros when they are used up.
+/// Reads values from the fuzzer's input. Returns zeros once the input is exhausted.
 pub struct Input<'a>(pub &'a [u8]);
 
 impl<'a> Input<'a> {
@@ -56,7 +56,7 @@ impl<'a> Input<'a> {
         i64::from_be_bytes(self.bytes())
     }
 
-    /// At most so many.
+    /// Returns at most `len` bytes.
     pub fn slice(&mut self, len: usize) -> &'a [u8] {
         let (now, rest) = self.0.split_at(self.0.len().min(len));
         self.0 = rest;
@@ -68,10 +68,10 @@ impl<'a> Input<'a> {
     }
 }
 
-/// What comes out of a few kilobytes is looked at up to here.
+/// The limit on the decompressed size of an input of a few kilobytes.
 const LIMIT: usize = 1 << 20;
 
-/// Batches out of a slice.
+/// Fuzzes the parsing of batches from a slice.
 pub fn batches(data: &[u8]) {
     let mut rest = data;
     for batch in Batches::new(data) {
@@ -98,7 +98,7 @@ pub fn batches(data: &[u8]) {
     }
 }
 
-/// The records of one batch, in any codec.
+/// Fuzzes the records of one batch, with any codec.
 pub fn records(data: &[u8]) {
     let mut input = Input(data);
     let codec = input.codec();
@@ -114,7 +114,7 @@ pub fn records(data: &[u8]) {
     records_of(&BatchHeader::parse(&bytes).unwrap(), &bytes);
 }
 
-/// A batch of a payload as it is, its lengths and CRC right.
+/// Wraps an arbitrary payload in a batch with valid lengths and CRC.
 pub(crate) fn sealed(codec: Compression, count: i32, payload: &[u8]) -> Vec<u8> {
     let mut header = BatchHeader::parse(&BatchBuilder::new(Offset::ZERO, codec).build()).unwrap();
     header.records_count = count;
@@ -143,7 +143,7 @@ struct WalkResult {
 
 impl WalkResult {
     fn new(header: &BatchHeader) -> Self {
-        // One of the codecs: making something of all five would be most of the work.
+        // Use only one codec, because rebuilding with all five would dominate the run time.
         let codec = Compression::from_id((header.crc % 5) as u8).unwrap();
         Self {
             header: *header,
@@ -168,9 +168,9 @@ impl RecordSink for WalkResult {
     }
 }
 
-/// The walk and the decoder agree; what is made anew has the same records.
+/// Checks that the walk and the decoder agree, and that the rebuilt batch has the same records.
 fn records_of(header: &BatchHeader, bytes: &[u8]) {
-    // As many as a batch of so many bytes can have, or a walk would be long for nothing.
+    // An input of this size cannot have more records, and a larger count would only slow the walk.
     if header.records_count > 100_000 {
         return;
     }
@@ -229,7 +229,7 @@ fn records_of(header: &BatchHeader, bytes: &[u8]) {
     }
 }
 
-/// Each codec, within its bounds.
+/// Checks that each codec stays within its bounds.
 pub fn decompression(data: &[u8]) {
     let mut input = Input(data);
     let codec = input.codec();
@@ -254,7 +254,7 @@ pub fn decompression(data: &[u8]) {
         }
     };
     assert!(out.len() <= limit);
-    // A step of the codec's own is bounded by what its bytes can make, and clearing it by the limit.
+    // The buffer for one step is bounded by the payload's maximum expansion, and by the limit.
     let most = (payload.len() * 256 + 64).min(limit).max(STEP_BYTES);
     assert!(
         steps.memory() <= 2 * most,
@@ -274,7 +274,7 @@ pub fn decompression(data: &[u8]) {
     }
 }
 
-/// A request frame: its head, the guard, and the decoders behind it.
+/// Fuzzes a request frame: the header, the guard, and then the decoders.
 pub fn request(data: &[u8]) {
     let Ok((header, body)) = RequestHeader::parse(Bytes::copy_from_slice(data)) else {
         return;
@@ -282,7 +282,7 @@ pub fn request(data: &[u8]) {
     request_body(header.api_key, header.api_version, body);
 }
 
-/// The same with the head made up, so that every body is looked at.
+/// Like `request`, but with a synthetic header, so that every input reaches the body.
 pub fn request_bodies(data: &[u8]) {
     let mut input = Input(data);
     let apis = schema::apis();
@@ -316,7 +316,7 @@ fn request_body(key: i16, version: i16, body: Bytes) {
     }
 }
 
-/// The decoder reads what the guard has read, or refuses it; it reserves no more than that has shown to be there.
+/// The decoder must consume the same bytes as the guard, or fail. It reserves no more memory than the guard has shown to be justified.
 fn read_by<T: Decodable>(version: i16, body: &Bytes, read: usize) {
     let mut rest = body.clone();
     if T::decode(&mut rest, version).is_ok() {
@@ -401,7 +401,7 @@ decoders! {
     75 DescribeTopicPartitionsRequest,
 }
 
-/// A batch of the fuzzer's records at an offset, sound in its head.
+/// A batch of fuzzed records at `offset`, with a valid header.
 pub fn batch_at(input: &mut Input<'_>, offset: i64, epoch: i32) -> Vec<u8> {
     let mut builder =
         BatchBuilder::new(Offset(offset), input.codec()).leader_epoch(LeaderEpoch(epoch));

@@ -11,10 +11,10 @@ use std::fmt;
 use crate::schema::{self, Field, Kind, Message, Struct};
 use crate::varint;
 
-/// Kafka refuses longer strings, in compact form too.
+/// Kafka rejects longer strings, even in the compact encoding.
 const MAX_STRING: usize = i16::MAX as usize;
 
-/// Where and why a body is not what its version says.
+/// Where and why a body does not match its version's schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GuardError {
     /// The struct and the field in it.
@@ -36,7 +36,7 @@ pub enum Reason {
     StringTooLong(usize),
     NotUtf8,
     TaggedFieldSize,
-    /// The byte before a struct that may be null is neither -1 nor 1.
+    /// The presence byte of a nullable struct is neither -1 nor 1.
     Presence(u8),
 }
 
@@ -65,23 +65,23 @@ impl fmt::Display for GuardError {
 
 impl std::error::Error for GuardError {}
 
-/// Checks a body of `message` in `version`; how many bytes it takes. Bytes after it are not looked at.
+/// Validates a body of `message` in `version`, and returns its size. Trailing bytes are ignored.
 pub fn check(message: &Message, version: i16, body: &[u8]) -> Result<usize, GuardError> {
     walk(message, version, body, &mut |_| {})
 }
 
-/// The error codes in a response body, in the order they come, zeroes too.
+/// Visits the error codes in a response body in order, including zeros.
 pub fn error_codes(message: &Message, version: i16, body: &[u8], each: &mut dyn FnMut(i16)) {
-    // A reply made here is well formed; what could not be walked is not counted.
+    // Our own responses are well formed. Any part that cannot be walked is not counted.
     let _ = walk(message, version, body, each);
 }
 
-/// Where in a response body its throttle time is; `None` where the version has none.
+/// The position of the throttle time in a response body, or `None` if the version has none.
 pub fn throttle_time(message: &Message, version: i16, body: &[u8]) -> Option<usize> {
     place_of(message, version, body, "throttle_time_ms")
 }
 
-/// Where in a response body a field begins; `None` where the version has none of that name.
+/// The position of a field in a response body, or `None` if the version has no such field.
 pub fn place_of(message: &Message, version: i16, body: &[u8], name: &str) -> Option<usize> {
     let mut guard = Guard {
         rest: body,
@@ -123,7 +123,7 @@ fn walk(
     Ok(body.len() - guard.rest.len())
 }
 
-/// What is wrong with a request body that a hand-written parser of `key` has refused.
+/// Explains why the hand-written parser for `key` rejected a request body.
 pub(crate) fn explain(key: i16, version: i16, body: &[u8]) -> GuardError {
     let found = match schema::api(key) {
         Some(api) => check(&api.request, version, body).err(),

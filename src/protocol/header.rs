@@ -8,9 +8,9 @@ use crate::varint;
 
 pub const API_VERSIONS: i16 = 18;
 
-/// Read from the first bytes of every frame.
+/// The header at the start of every request frame.
 ///
-/// `client_id` points into the frame: what keeps it longer than the request copies it.
+/// `client_id` points into the frame, so copy it if it must outlive the request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestHeader {
     pub api_key: i16,
@@ -19,12 +19,12 @@ pub struct RequestHeader {
     pub client_id: Option<StrBytes>,
 }
 
-/// Why a frame has no readable head.
+/// Why a frame's header cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderError {
     #[error("a request of {0} bytes is too short for a header")]
     TooShort(usize),
-    /// The fixed fields could be read, and say what was asked for.
+    /// The fixed fields were readable, and identify the request.
     #[error("unknown API key {api_key} (version {api_version}, correlation id {correlation_id})")]
     UnknownApi {
         api_key: i16,
@@ -43,10 +43,9 @@ pub enum HeaderError {
 }
 
 impl RequestHeader {
-    /// Splits a frame (what follows the length) into its head and its body.
+    /// Splits a frame, without its length prefix, into header and body.
     ///
-    /// The version need not be one we know: the head's own form is decided by whether the version is
-    /// flexible, and versions beyond ours are.
+    /// The version need not be supported. The header's format depends only on whether the version is flexible, and all newer versions are.
     pub fn parse(mut frame: Bytes) -> Result<(RequestHeader, Bytes), HeaderError> {
         let Some(fixed) = frame.first_chunk::<8>() else {
             return Err(HeaderError::TooShort(frame.len()));
@@ -83,8 +82,8 @@ impl RequestHeader {
         Ok((header, frame))
     }
 
-    /// An ApiVersions request in a version we do not know. Its body is not to be read: it is answered in
-    /// version 0 with UNSUPPORTED_VERSION and the list, and the client asks again.
+    /// Whether this is an ApiVersions request with an unsupported version. Its body must not be parsed. The response uses version 0, with
+    /// UNSUPPORTED_VERSION and the list of versions, and the client then retries.
     pub fn is_unknown_api_versions(&self) -> bool {
         self.api_key == API_VERSIONS
             && schema::api(API_VERSIONS)
@@ -92,7 +91,7 @@ impl RequestHeader {
     }
 }
 
-/// A string of the old form in every header version, so that any broker can read any client's first request.
+/// The client id is a non-compact string in every header version, so that any broker can read any client's first request.
 fn client_id(frame: &mut Bytes) -> Result<Option<StrBytes>, &'static str> {
     let Some(length) = frame.first_chunk::<2>() else {
         return Err("the client id is missing");
@@ -100,21 +99,21 @@ fn client_id(frame: &mut Bytes) -> Result<Option<StrBytes>, &'static str> {
     let length = i16::from_be_bytes(*length);
     bytes::Buf::advance(frame, 2);
     let Ok(length) = usize::try_from(length) else {
-        // Kafka takes any negative length for null.
+        // Kafka treats any negative length as null.
         return Ok(None);
     };
     if length > frame.len() {
         return Err("the client id is longer than the request");
     }
     let bytes = frame.split_to(length);
-    // As Kafka: it is only a name to tell clients by.
+    // Like Kafka, accept invalid UTF-8. The id is only a label for the client.
     let lossy = |bytes: &Bytes| StrBytes::from_string(String::from_utf8_lossy(bytes).into_owned());
     Ok(Some(
         StrBytes::from_utf8(bytes.clone()).unwrap_or_else(|_| lossy(&bytes)),
     ))
 }
 
-/// How long the header's tagged fields are. None is known, so each is skipped.
+/// The size of the header's tagged fields. No tags are defined, so all are skipped.
 fn tagged_fields_bytes(frame: &[u8]) -> Result<usize, &'static str> {
     let mut at = 0;
     let mut varint = |skip: u32| -> Result<u32, &'static str> {
@@ -152,7 +151,7 @@ mod tests {
 
     #[test]
     fn both_forms_of_the_header() {
-        // Metadata 8 is rigid, 9 flexible.
+        // Metadata version 9 is flexible, and version 8 is not.
         let (header, body) = RequestHeader::parse(frame(3, 8, b"\0\x03abcBODY")).unwrap();
         assert_eq!(
             (header.api_key, header.api_version, header.correlation_id),

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use super::varint;
 
-/// The bytes are no protocol buffers, or a text in them is not UTF-8.
+/// The bytes are not valid Protocol Buffers, or contain a string that is not UTF-8.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the payload is not valid OpenTelemetry MetricsData")]
 pub struct Malformed;
@@ -16,10 +16,10 @@ pub struct Malformed;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Point<'a> {
     pub name: &'a str,
-    /// Those whose values are texts or whole numbers.
+    /// The attributes with string or integer values.
     pub attributes: Vec<(&'a str, Cow<'a, str>)>,
     pub value: f64,
-    /// It is a sum since the client began, and only grows.
+    /// The value is a monotonic sum since the client started.
     pub is_counter: bool,
 }
 
@@ -66,7 +66,7 @@ fn fields<'a>(
     Ok(())
 }
 
-/// Hands the messages or texts of one number to `each`.
+/// Calls `each` for every nested message or string with field number `wanted`.
 fn nested<'a>(
     bytes: &'a [u8],
     wanted: u64,
@@ -87,7 +87,7 @@ fn text(bytes: &[u8], number: u64) -> Result<Option<&str>, Malformed> {
     Ok(found)
 }
 
-/// Hands every point to `each`, up to what is malformed.
+/// Calls `each` for every data point, stopping at the first malformed one.
 pub fn points<'a>(data: &'a [u8], each: &mut dyn FnMut(Point<'a>)) -> Result<(), Malformed> {
     nested(data, 1, |resource| {
         nested(resource, 2, |scope| {

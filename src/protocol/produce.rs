@@ -93,11 +93,11 @@ fn read(input: &mut Bytes, version: i16) -> Result<ProduceRequest> {
 pub struct ProduceResponse {
     pub topics: Vec<ProduceTopicResponse>,
     pub throttle_time_ms: i32,
-    /// Where the leaders named below are reached; left out before version 10.
+    /// The addresses of the leaders named in the response. Omitted before version 10.
     pub node_endpoints: Vec<NodeEndpoint>,
 }
 
-/// Names the topic as the request did.
+/// Identifies the topic in the same way as the request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProduceTopicResponse {
     pub name: StrBytes,
@@ -109,13 +109,13 @@ pub struct ProduceTopicResponse {
 pub struct ProducePartitionResponse {
     pub index: PartitionId,
     pub error: ErrorCode,
-    /// Of the first record; -1 when nothing was appended.
+    /// The offset of the first record, or -1 if nothing was appended.
     pub base_offset: Offset,
-    /// -1 unless the topic is stamped by the broker.
+    /// -1 unless the topic uses LogAppendTime.
     pub log_append_time_ms: TimestampMs,
     /// From version 5 on.
     pub log_start_offset: Offset,
-    /// The records that made the batch be refused, by their index in it; from version 8 on.
+    /// The records that caused the batch to be rejected, by their index in the batch. From version 8 on.
     pub record_errors: Vec<RecordError>,
     /// From version 8 on.
     pub error_message: Option<StrBytes>,
@@ -130,7 +130,7 @@ pub struct RecordError {
 }
 
 impl ProducePartitionResponse {
-    /// The answer to a partition where nothing was appended.
+    /// The response for a partition to which nothing was appended.
     pub fn failed(index: PartitionId, error: ErrorCode) -> Self {
         Self {
             index,

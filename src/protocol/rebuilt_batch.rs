@@ -12,25 +12,25 @@ use crate::record_walk::RecordHead;
 use crate::varint;
 use dohle_base::types::TimestampMs;
 
-/// Takes the records of `header`'s batch.
+/// Builds a new batch from the records of `header`'s batch.
 #[derive(Debug)]
 pub struct RebuiltBatch {
     header: BatchHeader,
     codec: CodecLevel,
-    /// `None` once it is too large to be kept, or has failed.
+    /// `None` once the output is too large or compression has failed.
     out: Option<Compressor>,
     max_bytes: usize,
-    /// A record with a time before 1970, which is not written again.
+    /// A timestamp before 1970. A batch that has one cannot be rebuilt.
     negative_time: Option<TimestampMs>,
     too_large: Option<usize>,
     scratch: Vec<u8>,
 }
 
-/// Why there is no new batch, though the old one is sound.
+/// Why a well-formed batch cannot be rebuilt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RebuildError {
     Invalid(BatchError),
-    /// Of so many bytes at least.
+    /// The new batch would have at least this many bytes.
     TooLarge(usize),
 }
 
@@ -54,7 +54,7 @@ impl RebuiltBatch {
         batch
     }
 
-    /// A record's head, its time being what the old batch makes of it.
+    /// Starts a record. `timestamp` is its effective timestamp in the original batch.
     pub fn head(&mut self, head: RecordHead, timestamp: TimestampMs) {
         if timestamp.0 < 0 && timestamp != TimestampMs::NONE {
             self.negative_time = self.negative_time.or(Some(timestamp));
@@ -81,7 +81,7 @@ impl RebuiltBatch {
         }
     }
 
-    /// What follows the head.
+    /// Appends the bytes that follow the record's header fields.
     pub fn rest(&mut self, bytes: &[u8]) {
         let Some(out) = &mut self.out else {
             return;
@@ -94,7 +94,7 @@ impl RebuiltBatch {
         }
     }
 
-    /// The batch, stamped by the producers.
+    /// Returns the batch, with the timestamp type CreateTime.
     pub fn build(self) -> Result<Vec<u8>, RebuildError> {
         if let Some(time) = self.negative_time {
             return Err(RebuildError::Invalid(BatchError::NegativeTimestamp(time)));

@@ -10,7 +10,7 @@ use crate::record_batch::{BatchError, BatchHeader, HEADER_BYTES, NO_SEQUENCE, in
 use crate::varint;
 use dohle_base::types::{Offset, TimestampMs};
 
-/// A batch whose payload is at hand.
+/// A batch with its payload in memory.
 #[derive(Debug, Clone)]
 pub struct Records<'a> {
     header: BatchHeader,
@@ -18,7 +18,7 @@ pub struct Records<'a> {
 }
 
 impl<'a> Records<'a> {
-    /// Takes one batch; its CRC is not looked at. Bytes after the batch are ignored.
+    /// Parses one batch without verifying its CRC. Trailing bytes are ignored.
     pub fn new(batch: &'a [u8], max_decompressed_bytes: usize) -> Result<Self, BatchError> {
         let header = BatchHeader::parse(batch)?;
         let need = header.size_in_bytes();
@@ -75,14 +75,14 @@ pub struct Record<'a> {
     pub size_in_bytes: usize,
 }
 
-/// A record's headers in their order, repeated keys and all; already checked, so reading cannot fail.
+/// A record's headers in order, including repeated keys. They are already validated, so reading cannot fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Headers<'a> {
     count: usize,
     rest: &'a [u8],
 }
 
-/// A header: a key, which clients take for UTF-8, and a value that may be null.
+/// A header: a key, which clients treat as UTF-8, and a nullable value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header<'a> {
     pub key: &'a [u8],
@@ -107,7 +107,7 @@ impl<'a> Iterator for Headers<'a> {
 
 impl ExactSizeIterator for Headers<'_> {}
 
-/// Decodes the records of a batch in order; after an error there is nothing more.
+/// Decodes the records of a batch in order. Iteration ends after an error.
 #[derive(Debug, Clone)]
 pub struct RecordIter<'a> {
     header: BatchHeader,
@@ -139,7 +139,7 @@ impl<'a> RecordIter<'a> {
         if self.read == count {
             return match self.rest {
                 [] => None,
-                // Kafka does not look at what an empty batch carries.
+                // Kafka ignores the payload of an empty batch.
                 _ if count == 0 => None,
                 _ => Some(Err(BatchError::invalid(
                     "incorrect declared batch size, records still remaining",

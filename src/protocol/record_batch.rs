@@ -11,9 +11,9 @@ use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestam
 pub use crate::batch_builder::BatchBuilder;
 pub use crate::record::{Header, Headers, Record, Records};
 
-/// The head of a batch, up to its records.
+/// The size of the batch header, which precedes the records.
 pub const HEADER_BYTES: usize = 61;
-/// The base offset and the length: what stands before the bytes that the length counts.
+/// The size of the base offset and length fields, which the length does not count.
 pub const LOG_OVERHEAD: usize = 12;
 /// Where the bytes that the CRC covers begin.
 pub const CRC_COVERS_FROM: usize = 21;
@@ -22,9 +22,9 @@ pub const MAGIC: i8 = 2;
 pub const NO_SEQUENCE: i32 = -1;
 
 const MAGIC_AT: usize = 16;
-/// The low byte of the attributes, which is all that Kafka looks at.
+/// The low byte of the attributes, which is the only one that Kafka reads.
 const ATTRIBUTES_AT: usize = 22;
-/// Kafka's smallest length of any format.
+/// The smallest length that Kafka accepts in any message format.
 const SMALLEST_LENGTH: i32 = 14;
 
 const COMPRESSION_MASK: i16 = 0x07;
@@ -45,20 +45,20 @@ pub enum BatchError {
     Magic(i8),
     #[error("record is corrupt (stored crc = {stored}, computed crc = {computed})")]
     Crc { stored: u32, computed: u32 },
-    /// A size field that no size can be made of.
+    /// The length field overflows when the header size is added.
     #[error("batch length {0} plus the header overflows a 32-bit size")]
     SizeOverflows(i32),
     #[error("unknown compression type id: {0}")]
     UnknownCompression(u8),
-    /// In a Produce request older than zstd.
+    /// The Produce request's version predates zstd.
     #[error("produce requests of this version may not use zstd")]
     ZstdTooOld,
     #[error("{0}")]
     Decompress(#[from] DecompressError),
-    /// A record whose size field runs on, in a batch that is not compressed.
+    /// A record's size is an unterminated varint, in an uncompressed batch.
     #[error("the varint that holds a record's size is too long")]
     EndlessSize,
-    /// A time before 1970 in a batch that must be written anew.
+    /// A timestamp before 1970 in a batch that must be rebuilt.
     #[error("invalid negative timestamp {0}")]
     NegativeTimestamp(TimestampMs),
     #[error("the batch could not be compressed with {}", .0.name())]
@@ -66,7 +66,7 @@ pub enum BatchError {
     /// The records break a rule of the format.
     #[error("{0}")]
     Structure(&'static str),
-    /// The head or a record breaks a rule of the format.
+    /// The header or a record breaks a rule of the format.
     #[error("{0}")]
     Invalid(String),
 }
@@ -76,14 +76,14 @@ impl BatchError {
         BatchError::Invalid(reason.into())
     }
 
-    /// What a producer is answered.
+    /// The error code returned to a producer.
     pub fn code(&self) -> ErrorCode {
         match self {
             BatchError::TooSmall(_) | BatchError::Crc { .. } => ErrorCode::CorruptMessage,
             BatchError::Magic(0 | 1) => ErrorCode::InvalidRecord,
             BatchError::Magic(_) => ErrorCode::CorruptMessage,
             BatchError::ZstdTooOld => ErrorCode::UnsupportedCompressionType,
-            // What Kafka did not expect to find in bytes: it knows no better code for them.
+            // Kafka does not anticipate these errors, and has no specific code for them.
             BatchError::SizeOverflows(_)
             | BatchError::UnknownCompression(_)
             | BatchError::Decompress(DecompressError::Invalid { .. })
@@ -125,7 +125,7 @@ pub struct BatchHeader {
     pub records_count: i32,
 }
 
-/// Big-endian fields one after another out of a head known to be long enough.
+/// Reads consecutive big-endian fields from a header that is known to be long enough.
 struct Fields<'a>(&'a [u8]);
 
 impl Fields<'_> {
@@ -150,9 +150,9 @@ impl Fields<'_> {
 }
 
 impl BatchHeader {
-    /// Reads a head; the records need not be there yet.
+    /// Parses a header. The records need not be present yet.
     ///
-    /// Checks what Kafka checks before it believes a length: the size is that of a batch, the magic is 2.
+    /// Applies Kafka's checks before trusting the length: the size must be valid for a batch, and the magic must be 2.
     pub fn parse(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         let length = peek_length(bytes)?;
         let truncated = BatchError::Truncated {
@@ -190,7 +190,7 @@ impl BatchHeader {
         })
     }
 
-    /// The head as bytes, its fields as they are: the CRC is not computed.
+    /// Encodes the header's fields unchanged, without computing the CRC.
     pub fn to_bytes(&self) -> [u8; HEADER_BYTES] {
         let mut out = [0; HEADER_BYTES];
         let mut rest = out.as_mut_slice();
@@ -215,7 +215,7 @@ impl BatchHeader {
         out
     }
 
-    /// The whole batch: head and records.
+    /// The size of the whole batch, including the header.
     pub fn size_in_bytes(&self) -> usize {
         LOG_OVERHEAD + self.batch_length.max(0) as usize
     }
@@ -245,7 +245,7 @@ impl BatchHeader {
         }
     }
 
-    /// The time of a record, of which its batch knows the rest.
+    /// The timestamp of the record with this timestamp delta.
     #[inline]
     pub fn record_timestamp(&self, delta: i64) -> TimestampMs {
         match self.timestamp_type() {
@@ -258,17 +258,17 @@ impl BatchHeader {
         self.attributes & TRANSACTIONAL != 0
     }
 
-    /// Transaction markers and the like: never sent by clients, never shown to them as records.
+    /// Whether the batch holds control records, such as transaction markers. Clients never send them, and never see them as records.
     pub fn is_control(&self) -> bool {
         self.attributes & CONTROL != 0
     }
 
-    /// When the cleaner may drop the tombstones of this batch (KIP-534); the base timestamp says it.
+    /// When the cleaner may remove this batch's tombstones (KIP-534). It is stored in the base timestamp.
     pub fn delete_horizon(&self) -> Option<TimestampMs> {
         (self.attributes & DELETE_HORIZON != 0).then_some(self.base_timestamp)
     }
 
-    /// Only the flag: the horizon itself is the base timestamp.
+    /// Sets only the flag. The horizon itself is the base timestamp.
     pub fn set_delete_horizon_flag(&mut self, set: bool) {
         if set {
             self.attributes |= DELETE_HORIZON;
@@ -342,7 +342,7 @@ fn peek_length(bytes: &[u8]) -> Result<i32, BatchError> {
     Ok(length)
 }
 
-/// The batches of a slice, one after another. A batch cut off at the end is an error, and the last item.
+/// Iterates over the batches in a slice. A truncated final batch yields an error and ends the iteration.
 #[derive(Debug, Clone)]
 pub struct Batches<'a> {
     rest: &'a [u8],
@@ -357,7 +357,7 @@ impl<'a> Batches<'a> {
         }
     }
 
-    /// What has not been taken yet: after an error, the bytes that are not a whole batch.
+    /// The unconsumed bytes. After an error, these are the bytes that do not form a complete batch.
     pub fn remaining(&self) -> &'a [u8] {
         self.rest
     }
@@ -390,18 +390,18 @@ impl<'a> Iterator for Batches<'a> {
     }
 }
 
-/// The CRC32C of a batch as its head should carry it; `None` for fewer bytes than a head.
+/// Computes the CRC32C for a batch's header. `None` if the slice is shorter than a header.
 pub fn compute_crc(batch: &[u8]) -> Option<u32> {
     let covered = batch.get(CRC_COVERS_FROM..)?;
     (batch.len() >= HEADER_BYTES).then(|| crc32c::crc32c(covered))
 }
 
-/// Whether one whole batch is what its CRC says.
+/// Whether a complete batch matches its CRC.
 pub fn verify_crc(batch: &[u8]) -> bool {
     ensure_crc(batch).is_ok()
 }
 
-/// [`verify_crc`] with the error a producer is told.
+/// Like [`verify_crc`], but returns the error for the producer.
 pub fn ensure_crc(batch: &[u8]) -> Result<(), BatchError> {
     let header = BatchHeader::parse(batch)?;
     let computed = compute_crc(batch).unwrap_or_default();
@@ -429,8 +429,8 @@ pub fn stored_prefix(batch: &[u8], base_offset: Offset, epoch: LeaderEpoch) -> [
     prefix
 }
 
-/// Sets the timestamp type and the max timestamp of one whole batch, and its CRC anew where they change:
-/// what `message.timestamp.type=LogAppendTime` does to a batch. Records stay as they are.
+/// Sets the timestamp type and max timestamp of a complete batch, as `message.timestamp.type=LogAppendTime` requires, and recomputes the CRC if
+/// they change. The records are not modified.
 pub fn set_max_timestamp(
     batch: &mut [u8],
     timestamp_type: TimestampType,
@@ -445,7 +445,7 @@ pub fn set_max_timestamp(
         TimestampType::CreateTime => header.attributes &= !LOG_APPEND_TIME,
         TimestampType::LogAppendTime => header.attributes |= LOG_APPEND_TIME,
     }
-    // Kafka writes no bit that it does not know.
+    // Kafka clears unknown attribute bits.
     header.attributes &= KNOWN_ATTRIBUTES;
     for with_crc in [false, true] {
         if with_crc {
@@ -458,8 +458,8 @@ pub fn set_max_timestamp(
     Ok(())
 }
 
-/// The next batch of a slice, as far as must be known to step over it: its magic is one that Kafka has ever had,
-/// and it is whole. `None`: what is left is no whole batch. Kafka's `ByteBufferLogInputStream`.
+/// Returns the next batch in a slice, like Kafka's `ByteBufferLogInputStream`. It checks only what is needed to skip the batch: that it is
+/// complete, and has a magic that Kafka has used. `None` if no complete batch remains.
 pub fn next_batch(bytes: &[u8]) -> Result<Option<&[u8]>, BatchError> {
     let length = match peek_length(bytes) {
         Err(BatchError::Truncated { .. }) => return Ok(None),
@@ -474,7 +474,7 @@ pub fn next_batch(bytes: &[u8]) -> Result<Option<&[u8]>, BatchError> {
     Ok(bytes.get(..LOG_OVERHEAD + length as usize))
 }
 
-/// Whether a batch of which [`next_batch`] tells belongs to a transaction.
+/// Whether a batch returned by [`next_batch`] belongs to a transaction.
 pub fn is_transactional(batch: &[u8]) -> bool {
     batch
         .get(MAGIC_AT)
@@ -484,10 +484,10 @@ pub fn is_transactional(batch: &[u8]) -> bool {
             .is_some_and(|low| i16::from(*low) & TRANSACTIONAL != 0)
 }
 
-/// The one batch of a partition's records in a Produce request.
+/// Returns the single batch in a partition's records in a Produce request.
 ///
-/// Kafka's `ProduceRequest.validateRecords`: exactly one whole batch, of magic 2, and zstd only from
-/// version 7 on. The CRC is not looked at.
+/// Like Kafka's `ProduceRequest.validateRecords`, this requires exactly one complete batch with magic 2, and allows zstd only from version 7
+/// on. The CRC is not verified.
 pub fn single_batch(
     records: &[u8],
     produce_version: i16,
@@ -501,7 +501,7 @@ pub fn single_batch(
     if produce_version < 7 && header.compression()? == Compression::Zstd {
         return Err(BatchError::ZstdTooOld);
     }
-    // What follows and is no whole batch is left unseen, as Kafka leaves it.
+    // As in Kafka, trailing bytes that are not a complete batch are ignored.
     let rest = records.get(batch.len()..).unwrap_or_default();
     if next_batch(rest)?.is_some() {
         return Err(BatchError::Structure(
@@ -511,7 +511,7 @@ pub fn single_batch(
     Ok((header, batch))
 }
 
-/// What is asked of a client's batch before anything else (Kafka's `UnifiedLog.analyzeAndValidateRecords`).
+/// The first check of a client's batch (Kafka's `UnifiedLog.analyzeAndValidateRecords`).
 pub fn validate_base_offset(header: &BatchHeader) -> Result<(), BatchError> {
     if header.base_offset == Offset::ZERO {
         return Ok(());
@@ -522,8 +522,8 @@ pub fn validate_base_offset(header: &BatchHeader) -> Result<(), BatchError> {
     )))
 }
 
-/// The rules for the head of a batch from a client (Kafka's `LogValidator.validateBatch`): a known codec, a count that
-/// agrees with the last offset delta, no control batch, a sequence number with every producer id.
+/// Validates the header of a client's batch, like Kafka's `LogValidator.validateBatch`. The codec must be known, the count must match the last
+/// offset delta, it must not be a control batch, and a producer id requires a sequence number.
 pub fn validate_batch_header(header: &BatchHeader) -> Result<(), BatchError> {
     header.compression()?;
     if header.last_offset_delta < 0 {

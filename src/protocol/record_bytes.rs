@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use crate::varint;
 
-/// The record does not say what its version says it should.
+/// The record does not match its version's schema.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the record is truncated or has an invalid length at byte {at}")]
 pub struct Malformed {
@@ -126,7 +126,7 @@ impl<'a> Reader<'a> {
         self.nullable_byte_string()?.ok_or(at)
     }
 
-    /// The count before an array's elements, none of which is shorter than a byte.
+    /// Reads an array's length. Every element must take at least one byte.
     pub fn array_length(&mut self) -> Result<usize, Malformed> {
         let at = self.malformed();
         self.nullable_array_length()?.ok_or(at)
@@ -225,14 +225,14 @@ impl Writer {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// No tagged fields, where a struct would have them.
+    /// Writes an empty list of tagged fields if the encoding is flexible.
     pub fn no_tagged_fields(&mut self) {
         if self.flexible {
             self.bytes.push(0);
         }
     }
 
-    /// One tagged field, as `write` makes it.
+    /// Writes a single tagged field whose content `write` produces.
     pub fn tagged_field(&mut self, tag: u8, write: impl FnOnce(&mut Writer)) {
         let mut field = Writer {
             bytes: Vec::new(),
@@ -244,7 +244,7 @@ impl Writer {
         self.bytes.extend_from_slice(&field.bytes);
     }
 
-    /// Tagged fields, by their tags, where a struct has them: elsewhere they are lost.
+    /// Writes (tag, bytes) pairs as tagged fields. They are dropped if the encoding is not flexible.
     pub fn tagged_fields(&mut self, fields: &[(u32, Vec<u8>)]) {
         if !self.flexible {
             return;

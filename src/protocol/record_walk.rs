@@ -10,7 +10,7 @@ use crate::decompressor::Decompressor;
 use crate::record_batch::{BatchError, BatchHeader, HEADER_BYTES};
 use crate::varint;
 
-/// What a batch may become at most: as large as Java's arrays, which no reader in Java goes beyond.
+/// The maximum decompressed size of a batch. This is Java's maximum array size, which no Java reader can exceed.
 pub const MAX_DECOMPRESSED_BYTES: usize = 2_147_483_639;
 
 /// The longest a varint of 32 bits may be.
@@ -18,16 +18,16 @@ const VARINT_BYTES: usize = 5;
 /// Attributes, timestamp delta and offset delta.
 const HEAD_BYTES: usize = 1 + 10 + VARINT_BYTES;
 
-/// What stands at the front of a record.
+/// The fields at the start of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordHead {
     pub timestamp_delta: i64,
     pub offset_delta: i32,
-    /// What follows: key, value and headers, with their sizes.
+    /// The size of the rest of the record: key, value and headers, including their length fields.
     pub rest_bytes: usize,
 }
 
-/// A record without its contents. Negative sizes, all of which mean null, are as they were written.
+/// A record without its contents. Negative sizes all mean null, and are kept as written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordShape {
     pub timestamp_delta: i64,
@@ -36,18 +36,17 @@ pub struct RecordShape {
     pub value_size: i32,
 }
 
-/// Is told of every record, in order. What it has been told of is void when the walk fails.
+/// Receives every record in order. If the walk fails, everything received must be discarded.
 pub trait RecordSink {
     #[inline]
     fn head(&mut self, _head: RecordHead) {}
-    /// The next of the bytes that follow the head.
+    /// Receives the next chunk of the bytes after the record's head.
     #[inline]
     fn rest(&mut self, _bytes: &[u8]) {}
     fn record(&mut self, shape: RecordShape);
 }
 
-/// Walks one whole batch; its head and CRC have been looked at. A record of a compressed batch whose body is larger than
-/// `max_record_bytes` is refused.
+/// Walks a complete batch whose header and CRC are already verified. In a compressed batch, a record whose body exceeds `max_record_bytes` is rejected.
 pub fn walk_records<S: RecordSink>(
     batch: &[u8],
     header: &BatchHeader,
@@ -70,12 +69,12 @@ pub fn walk_records<S: RecordSink>(
     }
 }
 
-/// Bytes in order, not all of which are at hand at once.
+/// A stream of bytes that need not all be in memory at once.
 trait Source {
-    /// What a size that never ends is called here: Kafka tells the two apart.
+    /// The error for an unterminated size varint. Kafka's error differs between compressed and uncompressed batches.
     const ENDLESS_SIZE: BatchError;
 
-    /// At least so many bytes, unless the end comes first.
+    /// Returns at least `want` bytes, unless the stream ends first.
     fn peek(&mut self, want: usize) -> Result<&[u8], BatchError>;
     fn consume(&mut self, bytes: usize);
 }
@@ -111,7 +110,7 @@ impl Source for Decompressor<'_> {
 
 const ENDS_EARLY: BatchError = BatchError::Structure("truncated record");
 
-/// Not `ok_or`: that makes the error for each field and drops it again, by a call that a `release` build does not inline.
+/// Avoids `ok_or`, which would construct and drop the error for every field, in a call that `release` builds do not inline.
 #[inline(always)]
 fn there<T>(found: Option<T>) -> Result<T, BatchError> {
     let Some(found) = found else {
@@ -145,7 +144,7 @@ fn walk<R: Source, S: RecordSink>(
 
 struct Walker<R> {
     source: R,
-    /// Of the record.
+    /// The bytes remaining in the record.
     left: usize,
 }
 
@@ -211,7 +210,7 @@ impl<R: Source> Walker<R> {
     #[inline(always)]
     fn head(&mut self) -> Result<RecordHead, BatchError> {
         let bytes = self.source.peek(HEAD_BYTES.min(self.left))?;
-        // The attributes of a record mean nothing.
+        // Record attributes are unused.
         let bytes = there(bytes.get(1..self.left.min(bytes.len())))?;
         let (timestamp_delta, first) = there(varint::read_i64(bytes))?;
         let bytes = bytes.get(first..).unwrap_or_default();
@@ -237,7 +236,7 @@ impl<R: Source> Walker<R> {
         Ok(value)
     }
 
-    /// A size and its bytes; any negative size is null and has none.
+    /// Reads a size and its bytes. Any negative size means null, with no bytes.
     #[inline]
     fn nullable<S: RecordSink>(&mut self, sink: &mut S) -> Result<i32, BatchError> {
         let size = self.varint(sink)?;

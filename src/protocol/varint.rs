@@ -5,7 +5,7 @@
 //!
 //! Every produced record has several varints, nearly all of one or two bytes, so that case is inlined even in a `release` build.
 
-/// Reads an unsigned 32-bit varint; the value and how many bytes it took. `None`: it ends early or runs on.
+/// Reads an unsigned 32-bit varint, and returns its value and size. `None` if it is truncated or too long.
 #[inline]
 pub fn read_u32(bytes: &[u8]) -> Option<(u32, usize)> {
     match *bytes {

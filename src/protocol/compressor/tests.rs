@@ -14,7 +14,7 @@ fn packed(codec: Compression, level: Option<i32>, input: &[u8], step: usize) -> 
     out[4..].to_vec()
 }
 
-/// Text in which the slow levels find more than the fast ones.
+/// Text that the slow levels compress better than the fast ones.
 fn text() -> Vec<u8> {
     let mut state = 1u32;
     let words = [
@@ -65,7 +65,7 @@ fn levels_have_an_effect() {
             assert_eq!(decompress(codec, &bytes, NO_LIMIT).unwrap(), input);
         }
     }
-    // Kafka's default level is lz4's fast mode, its largest beyond what lz4 has.
+    // Kafka's default level is lz4's fast mode, and its highest level exceeds lz4's maximum.
     let lz4 = |level| packed(Compression::Lz4, level, &input, usize::MAX);
     assert_eq!(lz4(None), lz4(Some(9)));
     assert_ne!(lz4(Some(8)), lz4(Some(9)));

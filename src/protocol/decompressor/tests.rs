@@ -10,7 +10,7 @@ fn packed(codec: Compression, input: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Reads to the end in takes of a few bytes; how much memory that took.
+/// Reads to the end a few bytes at a time, and reports the memory used.
 fn drain(
     codec: Compression,
     payload: &[u8],
@@ -66,7 +66,7 @@ fn what_may_follow_the_end() {
         assert_eq!(with(&[0x55; 40]).as_ref(), rubbish, "{codec:?}");
         assert_eq!(with(&packed(codec, b"two")).as_ref(), second, "{codec:?}");
     }
-    // A second gzip member that is damaged, and one too short to be one.
+    // A second gzip member that is damaged, and one that is too short to be a member.
     let first = packed(Compression::Gzip, b"one");
     let mut second = packed(Compression::Gzip, b"two, and more than that");
     let at = second.len() - 6;

@@ -79,7 +79,7 @@ fn what_is_wrong_is_said_with_the_field() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
-    /// What is refused is what the guard refuses, and what is read is what the crate reads.
+    /// The parser rejects the same requests as the guard, and decodes the others as the codec crate does.
     #[test]
     fn requests_are_read_as_the_guard_and_the_crate_read_them(
         version in 4i16..=18,

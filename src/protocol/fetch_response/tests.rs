@@ -130,7 +130,7 @@ fn seen_partition(p: &FetchPartitionResponse<Bytes>, version: i16) -> parts::Par
     out
 }
 
-/// What a client that reads `version` gets to see.
+/// The response as a client of `version` sees it.
 fn seen(response: &FetchResponse<Bytes>, version: i16) -> theirs::FetchResponse {
     let topics = response.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|p| seen_partition(p, version));

@@ -77,7 +77,7 @@ fn what_is_wrong_is_said_with_the_field() {
             b"\x01\0\0\0\0\x02",
             "DescribeTopicPartitionsRequest.cursor at byte 6: invalid presence byte 2 for a nullable struct",
         ),
-        // Eight bytes that ask a decoder for gigabytes.
+        // Eight bytes that would make a decoder allocate gigabytes.
         (
             19,
             7,
@@ -110,7 +110,7 @@ fn a_tagged_field_must_be_as_long_as_it_says() {
     );
 }
 
-/// The compact form has room for longer strings than Kafka takes.
+/// The compact encoding allows longer strings than Kafka accepts.
 #[test]
 fn a_string_may_be_as_long_as_the_rigid_form_allows() {
     let api = schema::api(0).unwrap();

@@ -9,7 +9,7 @@ use std::fmt::Debug;
 
 type RoundTrip = fn(&[u8], i16) -> Vec<u8>;
 
-/// Decodes, encodes, and holds that nothing is lost or announced wrongly; the bytes encoded.
+/// Decodes and re-encodes a body, and asserts that no data is lost and that the computed size is correct. Returns the encoded bytes.
 fn round_trip<T: Decodable + Encodable + Debug>(body: &[u8], version: i16) -> Vec<u8> {
     let mut input = Bytes::copy_from_slice(body);
     let value = T::decode(&mut input, version).unwrap();
@@ -18,12 +18,12 @@ fn round_trip<T: Decodable + Encodable + Debug>(body: &[u8], version: i16) -> Ve
     value.encode(&mut out, version).unwrap();
     assert_eq!(value.compute_size(version).unwrap(), out.len());
     let again = T::decode(&mut Bytes::from(out.clone()), version).unwrap();
-    // Not `==`, by which a NaN is not even itself.
+    // Not `==`, because NaN is not equal to itself.
     assert_eq!(format!("{again:?}"), format!("{value:?}"));
     out
 }
 
-/// What the types say of themselves agrees with the table.
+/// Checks that the types' constants match the schema table.
 fn agrees<Q: Request + HeaderVersion, P: Message + HeaderVersion>(key: i16, ours: bool) {
     let api = schema::api(key).unwrap();
     assert_eq!(Q::KEY, key);
@@ -148,7 +148,7 @@ messages! {
     94 UnregisterControllerRequest UnregisterControllerResponse,
 }
 
-/// Messages that the crate has too, in fewer versions.
+/// Messages that the codec crate also has, with fewer versions.
 mod theirs {
     use super::RoundTrip;
     use kafka_protocol::protocol::Message;
@@ -220,7 +220,7 @@ fn a_field_that_the_version_lacks_is_dropped_or_refused() {
         let mut out = Vec::new();
         request.encode(&mut out, version).map(|()| out)
     };
-    // `require_stable` must not be lost on the way to a version without it.
+    // `require_stable` must not be dropped silently when encoding a version that lacks it.
     let request = OffsetFetchRequest {
         require_stable: true,
         ..Default::default()
@@ -232,7 +232,7 @@ fn a_field_that_the_version_lacks_is_dropped_or_refused() {
         "require_stable is set, but version 6 does not support it"
     );
     assert!(request.compute_size(6).is_err());
-    // The member epoch may be: Kafka marks it as ignorable.
+    // The member epoch may be dropped, because Kafka marks it as ignorable.
     let group = offset_fetch_request::OffsetFetchRequestGroup {
         member_epoch: 4,
         member_id: Some("m".to_owned().into()),
@@ -291,12 +291,12 @@ proptest! {
             let body = sample::body(message, version, &mut Choices::new(&choices));
             let out = codec(&body, version);
             prop_assert_eq!(guard::check(message, version, &out), Ok(out.len()));
-            // The same but for tagged fields that hold their default, which are left out.
+            // The bytes are the same, except that tagged fields with their default value are omitted.
             prop_assert_eq!(codec(&out, version), out);
         }
     }
 
-    /// Where the crate knows the message too, both write the same bytes.
+    /// If the codec crate also has the message, both write the same bytes.
     #[test]
     fn the_crate_writes_the_same(
         index in 0..theirs::KEYS.len(),
@@ -318,7 +318,7 @@ proptest! {
         }
     }
 
-    /// Whatever the guard lets through, decoders read.
+    /// The decoders accept every body that the guard accepts.
     #[test]
     fn what_the_guard_accepts_is_decoded(
         (api, version) in any_version(),

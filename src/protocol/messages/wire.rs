@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use crate::varint;
 
-/// What a message is written to: a buffer, or only a count of its bytes.
+/// The destination of an encoded message: a buffer or a byte counter.
 pub trait Sink {
     fn put(&mut self, bytes: &[u8]);
 
@@ -105,7 +105,7 @@ pub trait Sink {
     }
 }
 
-/// How many bytes were put.
+/// Counts the bytes written.
 #[derive(Debug, Default)]
 pub(crate) struct Count(pub usize);
 
@@ -129,7 +129,7 @@ impl<B: BufMut> Sink for Out<'_, B> {
     }
 }
 
-/// A field is set that the version has no place for, and that must not be dropped.
+/// The error for a field that is set, is not ignorable, and does not exist in this version.
 pub(crate) fn unavailable(field: &str, version: i16) -> anyhow::Error {
     anyhow::anyhow!("{field} is set, but version {version} does not support it")
 }
@@ -237,7 +237,7 @@ pub(crate) fn string<B: ByteBuf>(input: &mut B, flexible: bool) -> Result<Option
     let Some(size) = size else {
         return Ok(None);
     };
-    // The compact form could say more; Kafka refuses it.
+    // The compact encoding allows longer strings, but Kafka rejects them.
     ensure!(
         size <= i16::MAX as usize,
         "string of {size} bytes is too long"
@@ -245,7 +245,7 @@ pub(crate) fn string<B: ByteBuf>(input: &mut B, flexible: bool) -> Result<Option
     Ok(Some(StrBytes::from_utf8(input.try_get_bytes(size)?)?))
 }
 
-/// Reserved for an array before its elements are seen: the rest is grown into.
+/// The maximum capacity reserved for an array before its elements are read. Larger arrays grow as needed.
 const MAX_RESERVED: usize = 1024;
 
 /// Reads the elements of an array; `None` is null.
@@ -275,7 +275,7 @@ pub(crate) fn tagged<B: ByteBuf>(input: &mut B) -> Result<(u32, Bytes)> {
     Ok((tag, input.try_get_bytes(size as usize)?))
 }
 
-/// Passes over tagged fields of which none is known.
+/// Skips the tagged fields of a struct that defines none.
 pub(crate) fn skip_tagged<B: ByteBuf>(input: &mut B, flexible: bool) -> Result<()> {
     if flexible {
         for _ in 0..varint(input)? {

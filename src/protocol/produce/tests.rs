@@ -141,7 +141,7 @@ fn any_response() -> impl Strategy<Value = ProduceResponse> {
         )
 }
 
-/// What a client that reads `version` gets to see.
+/// The response as a client of `version` sees it.
 fn seen(response: &ProduceResponse, version: i16) -> theirs::ProduceResponse {
     let partition = |p: &ProducePartitionResponse| {
         let mut out = PartitionProduceResponse::default()
@@ -198,7 +198,7 @@ fn seen(response: &ProduceResponse, version: i16) -> theirs::ProduceResponse {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1000))]
 
-    /// What is refused is what the guard refuses, and what is read is what the crate reads.
+    /// The parser rejects the same requests as the guard, and decodes the others as the codec crate does.
     #[test]
     fn requests_are_read_as_the_guard_and_the_crate_read_them(
         version in 3i16..=13,

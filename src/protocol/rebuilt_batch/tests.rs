@@ -26,7 +26,7 @@ fn rebuilt(batch: &[u8], codec: Compression, max: usize) -> Result<Vec<u8>, Rebu
 }
 
 proptest! {
-    /// The same as decoding every record and building a batch of them.
+    /// The result equals decoding every record and building a batch from them.
     #[test]
     fn it_is_the_batch_that_a_builder_makes(
         times in proptest::collection::vec(0i64..5_000_000_000_000, 1..20),
@@ -83,7 +83,7 @@ fn sizes_are_bounded_while_it_is_made() {
         rebuilt(&old, Compression::None, size - 1),
         Err(RebuildError::TooLarge(size))
     );
-    // What would not fit is not kept, however much comes.
+    // Output beyond the limit is not buffered, however large the input is.
     let Err(RebuildError::TooLarge(seen)) = rebuilt(&old, Compression::None, 1000) else {
         panic!("8 MiB in 1000 bytes");
     };

@@ -24,7 +24,7 @@ fn patched(batch: &[u8], patch: impl FnOnce(&mut BatchHeader)) -> Vec<u8> {
     out
 }
 
-/// The batch of one record, written out: this is Kafka's layout, not ours to change.
+/// The exact bytes of a batch with one record. The layout is Kafka's and must not change.
 #[test]
 fn the_layout_is_kafkas() {
     let batch = one_record(Compression::None);
@@ -46,7 +46,7 @@ fn the_layout_is_kafkas() {
         28, 0, 0, 0, 6, b'k', b'e', b'y', 10, b'v', b'a', b'l', b'u', b'e', 0,
     ];
     assert_eq!(batch, expected);
-    // RFC 3720's check value, so that the polynomial is Castagnoli's.
+    // The check value from RFC 3720 confirms that the polynomial is Castagnoli's.
     assert_eq!(crc32c::crc32c(b"123456789"), 0xe306_9283);
     assert!(verify_crc(&batch));
 }
@@ -235,7 +235,7 @@ fn a_batch_of_more_or_fewer_records_than_it_says_is_an_error() {
     }
 }
 
-/// A batch of one record made of `body`, whatever that says.
+/// A batch with one record whose bytes are `body`, valid or not.
 fn batch_of(body: &[u8]) -> Vec<u8> {
     let mut payload = Vec::new();
     crate::varint::write_i32(&mut payload, body.len() as i32);
@@ -294,7 +294,7 @@ fn an_empty_batch_has_no_records_whatever_it_carries() {
 #[test]
 fn a_batch_is_valid_at_its_own_size_only() {
     let good = one_record(Compression::None);
-    // The CRC is made to fit, the length is not.
+    // The CRC is corrected, but the length is not.
     let longer = patched(&[&good[..], &[0]].concat(), |_| {});
     assert!(!verify_crc(&longer));
     assert!(!verify_crc(&good[..good.len() - 1]));
@@ -386,7 +386,7 @@ proptest! {
         let _ = verify_crc(&bytes);
     }
 
-    /// Arbitrary records under a head that is right.
+    /// Arbitrary record bytes with a valid header.
     #[test]
     fn any_records_are_safe(payload: Vec<u8>, count in -2i32..50, codec in 0u8..8, base: i64, sequence: i32) {
         let mut header = BatchHeader::parse(&one_record(Compression::None)).unwrap();

@@ -5,7 +5,7 @@ use crate::record::{Header, Records};
 use dohle_base::types::{Offset, TimestampMs};
 use proptest::prelude::*;
 
-/// Everything that a walk tells.
+/// Everything that a walk reports.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Told {
     shapes: Vec<RecordShape>,
@@ -33,7 +33,7 @@ fn walked(batch: &[u8], max: usize) -> Result<Told, BatchError> {
     Ok(told)
 }
 
-/// A batch of these bytes as its records.
+/// A batch with these bytes as its records.
 fn batch_of(codec: Compression, payload: &[u8], count: i32) -> Vec<u8> {
     let mut header = BatchHeader::parse(&BatchBuilder::new(Offset::ZERO, codec).build()).unwrap();
     let mut packed = Vec::new();
@@ -137,7 +137,7 @@ fn records_larger_than_a_step_are_walked_through() {
     for codec in &Compression::ALL[1..] {
         let batch = batch_of(*codec, &bytes, 2);
         assert_eq!(walked(&batch, usize::MAX).unwrap(), plain);
-        // Both bodies are a few bytes more than what is in them.
+        // Both bodies are a few bytes larger than their contents.
         assert!(walked(&batch, large.len()).is_err());
         assert!(walked(&batch, large.len() + 20).is_ok());
     }

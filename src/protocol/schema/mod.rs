@@ -133,7 +133,7 @@ impl Message {
 }
 
 impl Api {
-    /// 2 when flexible, else 1. Asked of versions beyond ours too: a client may open with a newer one.
+    /// 2 for flexible versions, otherwise 1. This also handles unsupported versions, because a client may start with a newer one.
     pub fn request_header_version(&self, version: i16) -> i16 {
         if version >= self.request.flexible.min && !self.request.flexible.is_empty() {
             2
@@ -142,7 +142,7 @@ impl Api {
         }
     }
 
-    /// 1 when flexible, else 0; always 0 for ApiVersions, which a client reads before it knows what we are.
+    /// 1 for flexible versions, otherwise 0. Always 0 for ApiVersions, which a client reads before it knows the broker's versions.
     pub fn response_header_version(&self, version: i16) -> i16 {
         const API_VERSIONS: i16 = 18;
         i16::from(self.key != API_VERSIONS && self.response.is_flexible(version))

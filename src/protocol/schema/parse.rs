@@ -87,7 +87,7 @@ impl Parser {
         } else {
             "Response"
         };
-        // The table lives as long as the program, and its names with it.
+        // The table lives for the whole program, so its names can be leaked.
         let name: &'static str = String::leak(format!("{api}{suffix}"));
         let fields = self.fields(2, self.versions)?;
         self.skip_shared();
@@ -99,8 +99,7 @@ impl Parser {
         })
     }
 
-    /// The structs that fields refer to by name stand after the fields, and may refer to one another
-    /// forwards: they are read in rounds until each has what it needs.
+    /// Named structs are defined after the fields, and may contain forward references. They are parsed in rounds until all references resolve.
     fn shared_structs(&mut self) -> Outcome<BTreeMap<&'static str, Arc<Struct>>> {
         let start = self.at;
         let mut places = Vec::new();

@@ -1,7 +1,7 @@
 use super::*;
 
-/// Key, name and versions, as a Kafka 4.4.0 broker with a receiver of client metrics advertises them. Of Produce it advertises 0 to 2 as
-/// well, for an old librdkafka, and refuses them: they have no schema.
+/// Key, name and versions, as advertised by a Kafka 4.4.0 broker with a client metrics receiver. That broker also advertises Produce 0 to 2 for
+/// old librdkafka versions, but rejects them, and they have no schema.
 const ADVERTISED: &str = "
 0 Produce 3-13; 1 Fetch 4-18; 2 ListOffsets 1-11; 3 Metadata 0-13; 8 OffsetCommit 2-10; 9 OffsetFetch 1-10;
 10 FindCoordinator 0-6; 11 JoinGroup 0-9; 12 Heartbeat 0-4; 13 LeaveGroup 0-5; 14 SyncGroup 0-5;
@@ -92,7 +92,7 @@ fn each_struct(message: &Message, visit: &mut impl FnMut(&Struct, i16)) {
     }
 }
 
-/// What the guard relies on to be linear in its input.
+/// The guard relies on this to run in linear time.
 #[test]
 fn nothing_in_an_array_takes_no_bytes() {
     for api in apis() {

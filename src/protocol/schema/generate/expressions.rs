@@ -107,7 +107,7 @@ pub(super) fn plain_default(field: &Field) -> String {
     }
 }
 
-/// `version` within `inner`, given that it is within `outer`; `None` when that is always so.
+/// The condition that `version` is within `inner`, given that it is within `outer`. `None` if that always holds.
 pub(super) fn condition(inner: Versions, outer: Versions) -> Option<String> {
     let from = inner.min > outer.min;
     let to = inner.max < outer.max;
@@ -144,7 +144,7 @@ pub(super) fn write_value(kind: &Kind, value: &str) -> String {
     }
 }
 
-/// The same as the value of a closure.
+/// Like `write_value`, but as the result expression of a closure.
 pub(super) fn written_element(element: &Kind) -> String {
     let statement = write_value(element, "it");
     match statement.strip_suffix("?;") {
@@ -153,7 +153,7 @@ pub(super) fn written_element(element: &Kind) -> String {
     }
 }
 
-/// Null where the version has no null: Kafka refuses, so do we.
+/// The statement that rejects null in versions that do not allow it, as Kafka does.
 pub(super) fn null_check(field: &Field) -> Option<String> {
     if !is_optional(field) {
         return None;
@@ -185,7 +185,7 @@ pub(super) fn read_field(field: &Field) -> Vec<String> {
     [statement].into_iter().chain(check).collect()
 }
 
-/// The expression that reads a value: an `Option` for what has a length.
+/// The expression that reads a value. Types with a length prefix yield an `Option`.
 pub(super) fn read_value(kind: &Kind) -> String {
     match kind {
         Kind::Bool => "wire::boolean(input)?".into(),

@@ -10,7 +10,7 @@ use std::fmt::Write;
 use super::{Api, Field, Kind, Message, Struct, Versions, apis};
 use expressions::*;
 
-/// The APIs of which the codec crate lacks versions, or knows nothing.
+/// The APIs that the codec crate lacks, entirely or in some versions.
 const KEYS: [i16; 18] = [
     2, 8, 9, 18, 27, 28, 35, 42, 78, 79, 80, 85, 87, 88, 89, 90, 93, 94,
 ];
@@ -111,7 +111,7 @@ impl<'a> Generator<'a> {
         line!(self.out, 0, "}}");
     }
 
-    /// The head of a function whose body is written already, with no more names than the body uses.
+    /// Writes a function with the given body, and names only the parameters that the body uses.
     fn function(&mut self, signature: &str, body: &str) {
         let flexible = body.contains("flexible");
         let uses_version =
