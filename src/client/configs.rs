@@ -7,12 +7,12 @@ use dohle_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use dohle_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
 use dohle_protocol::messages::{DescribeConfigsRequest, StrBytes};
 
-/// Kafka's numbers of what has options.
+/// Kafka's codes for config resource types.
 pub const TOPIC: i8 = 2;
 pub const BROKER: i8 = 4;
 
 impl Client {
-    /// All options of a resource by their names, with where each value comes from. Brokers answer for their own alone.
+    /// All configs of a resource by name, with the source of each value. A broker describes only its own broker configs.
     pub fn configs<'a>(
         &'a self,
         to: To,

@@ -29,7 +29,7 @@ use dohle_protocol::schema;
 
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Why there is no answer.
+/// Why a request got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectionError {
     #[error("{0}")]
@@ -40,7 +40,7 @@ pub enum ConnectionError {
     Guard(#[from] GuardError),
     #[error("the response does not match the request")]
     NotToThis,
-    /// The other side is no broker, or speaks TLS where it was not expected to.
+    /// The peer is not a broker, or uses TLS unexpectedly.
     #[error("the remote end uses {0}")]
     Speaks(&'static str),
     #[error("{0}")]
@@ -116,7 +116,7 @@ impl Notices {
     }
 }
 
-/// Where a broker is, and how it is reached.
+/// A broker's address and connection settings.
 #[derive(Debug, Clone)]
 pub struct Target<'a> {
     pub host: &'a str,
@@ -133,7 +133,7 @@ pub struct Connection {
     correlation_id: i32,
     largest_answer: usize,
     read: BytesMut,
-    /// A broker closes a connection whose login has run out (KIP-368). This is a while before.
+    /// Shortly before the SASL session expires, at which point the broker closes the connection (KIP-368).
     usable_until: Option<Instant>,
 }
 
@@ -187,14 +187,14 @@ impl Connection {
         }
     }
 
-    /// The broker has said for how long a login holds; 0: for ever.
+    /// Records the session lifetime that the broker reported. 0 means unlimited.
     pub(crate) fn logged_in_for(&mut self, lifetime_ms: i64) {
         let lifetime = u64::try_from(lifetime_ms).ok().filter(|ms| *ms > 0);
         let lasts = lifetime.map(|ms| Duration::from_millis(ms / 2));
         self.usable_until = lasts.and_then(|lasts| Instant::now().checked_add(lasts));
     }
 
-    /// Of one that has waited for the next request: the broker has not closed it meanwhile, and is not about to.
+    /// Whether an idle connection can be reused: the broker has not closed it, and is not about to.
     pub(crate) fn is_usable(&mut self) -> bool {
         let socket = match &mut self.stream {
             Stream::Plain(stream) => &*stream,
@@ -399,18 +399,18 @@ pub(crate) fn decode<R: Request>(
     R::Response::decode(&mut body, version).map_err(ConnectionError::message)
 }
 
-/// What servers of dohle speak among each other.
+/// The protocol that dohle nodes use among themselves.
 pub(crate) const ENSEMBLE: &str = "the ensemble protocol";
 
-/// A tag, a code, and words that begin with who refuses.
+/// Recognizes a rejection in the ensemble protocol: a tag, a code, and a message that starts with the rejecting node.
 pub fn is_refusal_of_ensemble(frame: &[u8]) -> bool {
     matches!(frame, [5, _, words @ ..] if words.starts_with(b"node "))
 }
 
-/// Who answers like this is no Kafka broker: as the length of a frame it would be far larger than any.
+/// Identifies a response in another protocol. As a Kafka frame length, these bytes would far exceed any valid size.
 fn stranger(first_bytes: [u8; LENGTH_BYTES]) -> Option<&'static str> {
     match &first_bytes {
-        // An alert: it takes the request for a broken handshake.
+        // A TLS alert: the peer took the request for a malformed handshake.
         [0x15, 0x03, ..] => Some("TLS"),
         b"HTTP" => Some("HTTP"),
         _ => None,

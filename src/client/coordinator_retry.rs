@@ -25,7 +25,7 @@ impl Default for RetryDeadline {
 }
 
 impl RetryDeadline {
-    /// Whether the question is worth asking again.
+    /// Whether the request should be retried.
     pub fn outlasts(&self, error: &ClientError) -> bool {
         use ErrorCode::{CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator};
         let is_passing = matches!(

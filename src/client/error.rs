@@ -32,7 +32,7 @@ pub enum ClientError {
     Down { broker: i32, address: String },
     #[error("broker {0} is offline or does not exist")]
     NoBroker(i32),
-    /// What a broker says of one thing that it was asked for.
+    /// A broker's error for one item of a request.
     #[error("{what}: {refusal}")]
     Refused { what: String, refusal: Refusal },
     #[error("{0}")]
@@ -52,7 +52,7 @@ impl ClientError {
         }
     }
 
-    /// The address of this one is the cluster's own word, and no slip of whoever asks.
+    /// Reports a refused connection as a broker that is down. The address came from the cluster, so it is not a user's typo.
     pub fn of_broker(self, broker: i32) -> Self {
         match self {
             Self::Connection {
@@ -63,7 +63,7 @@ impl ClientError {
         }
     }
 
-    /// What a broker has refused it with, if one has.
+    /// The broker's error code, if the error came from a broker.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             Self::Refused { refusal, .. } => Some(refusal.code),
@@ -71,13 +71,13 @@ impl ClientError {
         }
     }
 
-    /// Whether the broker is too old for it, or has it switched off.
+    /// Whether the broker is too old for the request, or has the feature disabled.
     pub fn is_unsupported(&self) -> bool {
         matches!(self, Self::Unsupported { .. })
             || self.code() == Some(ErrorCode::UnsupportedVersion)
     }
 
-    /// Whether the same may go well a moment later.
+    /// Whether a retry may succeed.
     pub fn is_retriable(&self) -> bool {
         match self {
             Self::Connection { error, .. } => matches!(error, ConnectionError::Io(_)),
@@ -132,7 +132,7 @@ fn unreachable(error: &ConnectionError) -> String {
     }
 }
 
-/// An error code of Kafka's, with what the broker said about it.
+/// A Kafka error code with the broker's message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     pub code: ErrorCode,
@@ -140,7 +140,7 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    /// `None`: there is no error. A code that this client does not know is an unknown error.
+    /// `None` if the code is not an error. Unrecognized codes become UNKNOWN_SERVER_ERROR.
     pub fn of(code: i16, told: Option<&str>) -> Option<Self> {
         let known = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
         known.is_error().then(|| Self {
@@ -157,7 +157,7 @@ impl Refusal {
     }
 }
 
-/// For codes that brokers send without a word.
+/// A description for codes that brokers send without a message.
 fn meaning(code: ErrorCode) -> &'static str {
     match code {
         ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId => {

@@ -24,7 +24,7 @@ use dohle_protocol::messages::{
     StrBytes, StreamsGroupDescribeRequest, TopicName, streams_group_describe_response as streams,
 };
 
-/// A coordinator that is loading, or is being chosen, is there after a moment.
+/// How long to wait for a coordinator that is loading or being elected.
 const COORDINATOR_WITHIN: Duration = Duration::from_secs(15);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
@@ -33,7 +33,7 @@ pub struct ListedGroup {
     pub group: String,
     /// `Classic`, `Consumer`, …; empty before Kafka 3.8.
     pub kind: String,
-    /// What its members speak to each other: `consumer` for those that read topics.
+    /// The protocol that the members use. It is `consumer` for groups that read topics.
     pub protocol_type: String,
     pub state: String,
     pub coordinator: i32,
@@ -44,10 +44,10 @@ pub struct GroupMember {
     pub id: String,
     pub instance: Option<String>,
     pub client_id: String,
-    /// As the broker has it: `/127.0.0.1`.
+    /// In the broker's format: `/127.0.0.1`.
     pub host: String,
     pub owns: BTreeSet<TopicPartition>,
-    /// Of groups whose partitions the coordinator shares out (KIP-848): the member's epoch, and what it is to own.
+    /// For groups with server-side assignment (KIP-848): the member's epoch and target assignment.
     pub epoch: Option<i32>,
     pub target: Option<BTreeSet<TopicPartition>>,
 }
@@ -56,22 +56,22 @@ pub struct GroupMember {
 pub struct Group {
     pub group: String,
     pub state: String,
-    /// How partitions are shared out.
+    /// The name of the partition assignor.
     pub assignor: String,
     pub coordinator: i32,
     pub members: Vec<GroupMember>,
     pub committed: BTreeMap<TopicPartition, i64>,
-    /// Of the records before what is committed, where the consumer has told.
+    /// The leader epoch of the record before each committed offset, if the consumer reported it.
     pub leader_epochs: BTreeMap<TopicPartition, i32>,
-    /// Of the group and of its target assignment (KIP-848).
+    /// The group epoch and the target assignment epoch (KIP-848).
     pub epochs: Option<[i32; 2]>,
 }
 
-/// Where a group goes on, and what it has written beside that.
+/// A committed offset and its metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
     pub offset: i64,
-    /// Of the last record that it has read; -1: unknown.
+    /// The leader epoch of the last consumed record, or -1 if unknown.
     pub leader_epoch: i32,
     pub metadata: String,
 }
@@ -85,7 +85,7 @@ fn group_id(name: &str) -> GroupId {
 }
 
 impl Client {
-    /// Each broker is asked for those that it coordinates.
+    /// Asks each broker for the groups that it coordinates.
     pub fn groups(&self) -> BoxFuture<'_, Result<Vec<ListedGroup>, ClientError>> {
         Box::pin(async move {
             let patience = RetryDeadline::default();
@@ -146,7 +146,7 @@ impl Client {
         Ok(groups.collect())
     }
 
-    /// Who keeps the offsets of a group.
+    /// Finds the group's coordinator.
     pub fn coordinator<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<i32, ClientError>> {
         Box::pin(async move {
             let request = FindCoordinatorRequest::default().with_key(text(group));
@@ -165,7 +165,7 @@ impl Client {
         })
     }
 
-    /// A group that has to be there.
+    /// Describes a group. Fails if it does not exist.
     pub fn group<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Group, ClientError>> {
         Box::pin(async move {
             let patience = RetryDeadline::default();
@@ -195,7 +195,7 @@ impl Client {
             }
             group.committed.insert(partition, at.offset);
         }
-        // Before Kafka 4.0 a group that nobody knows is described as a dead one.
+        // Before Kafka 4.0, an unknown group is described as Dead.
         if group.state == "Dead" && group.committed.is_empty() {
             let refusal = Refusal {
                 code: ErrorCode::GroupIdNotFound,
@@ -206,7 +206,7 @@ impl Client {
         Ok(group)
     }
 
-    /// Of the protocol of KIP-848; `None`: it is another group, or the broker does not know the protocol.
+    /// Describes a KIP-848 consumer group. `None` if the group has another type, or the broker does not support the protocol.
     pub(crate) async fn consumer_group(
         &self,
         name: &str,
@@ -224,7 +224,7 @@ impl Client {
         match Refusal::of(group.error_code, told) {
             None => {}
             Some(refusal) if refusal.code == ErrorCode::GroupIdNotFound => return Ok(None),
-            // Kafka 3.7 to 3.9 offer the request though the protocol is switched off.
+            // Kafka 3.7 to 3.9 advertise the API even if the protocol is disabled.
             Some(refusal) if refusal.code == ErrorCode::UnsupportedVersion => return Ok(None),
             Some(refusal) => return Err(refusal.about(format!("group {name}"))),
         }
@@ -239,7 +239,7 @@ impl Client {
         }))
     }
 
-    /// Its members own the partitions that their active tasks read. `None`: no such group is to be seen.
+    /// Describes a streams group, whose members own the partitions that their active tasks read. `None` if no such group is visible.
     pub(crate) async fn streams_group(&self, name: &str, coordinator: i32) -> Option<Group> {
         let request = StreamsGroupDescribeRequest {
             group_ids: vec![group_id(name)],
@@ -268,7 +268,7 @@ impl Client {
         })
     }
 
-    /// What the topology of a streams group reads, and the cluster lacks.
+    /// The source topics of a streams group's topology that do not exist.
     pub fn missing_sources<'a>(
         &'a self,
         group: &'a Group,
@@ -321,7 +321,7 @@ impl Client {
         })
     }
 
-    /// By whoever keeps the offsets of the group.
+    /// Fetches the group's committed offsets from its coordinator.
     pub async fn committed(
         &self,
         name: &str,
@@ -333,7 +333,7 @@ impl Client {
         Ok(known.collect())
     }
 
-    /// The same. With `stable` an offset is `None` while a transaction may still change it.
+    /// Like `committed`. With `stable`, an offset is `None` while an open transaction may still change it.
     pub fn offsets_of_group<'a>(
         &'a self,
         name: &'a str,
@@ -376,7 +376,7 @@ impl Client {
         })
     }
 
-    /// Sets where a group without members goes on.
+    /// Sets the offsets of an empty group.
     pub async fn commit(
         &self,
         group: &str,
@@ -393,7 +393,7 @@ impl Client {
         self.commit_all(group, &offsets.collect()).await
     }
 
-    /// The same with all that can be written beside an offset.
+    /// Like `commit`, but with each offset's leader epoch and metadata.
     pub async fn commit_all(
         &self,
         group: &str,
@@ -412,7 +412,7 @@ impl Client {
         }
     }
 
-    /// As a member of a generation; an empty id and -1 stand for somebody outside.
+    /// Commits as a member of a generation. An empty member id and generation -1 commit as a non-member.
     pub(crate) fn commit_as<'a>(
         &'a self,
         group: &'a str,
@@ -459,7 +459,7 @@ impl Client {
         })
     }
 
-    /// Forgets a group without members, and its offsets.
+    /// Deletes an empty group and its offsets.
     pub fn delete_group<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<(), ClientError>> {
         Box::pin(async move {
             let patience = RetryDeadline::default();
@@ -530,7 +530,7 @@ fn consumer_member(member: ConsumerMember) -> GroupMember {
     }
 }
 
-/// Members that do not read topics own what nobody else understands.
+/// The assignments of members that do not read topics are opaque.
 fn classic_member(member: DescribedGroupMember, reads_topics: bool) -> GroupMember {
     let assigned = reads_topics.then(|| decode_assignment(&member.member_assignment).ok());
     let (topics, _) = assigned.flatten().unwrap_or_default();

@@ -1,9 +1,9 @@
 //! Reformats JSON without parsing it, so that numbers keep their digits and objects keep their key order and duplicate keys.
 
-/// Deeper levels are not indented further, so that a text of nothing but brackets stays small.
+/// Deeper levels get no further indentation, so that deeply nested input does not produce huge output.
 const DEEPEST: usize = 16;
 
-/// Of valid JSON: in one line, or with a line for each item.
+/// Formats valid JSON on one line, or with one line per item.
 pub fn laid_out(json: &str, is_pretty: bool) -> String {
     let (mut text, mut depth) = (String::with_capacity(json.len()), 0_usize);
     let new_line = |text: &mut String, depth: usize| {
@@ -25,7 +25,7 @@ pub fn laid_out(json: &str, is_pretty: bool) -> String {
         }
         let closes = matches!(letter, ']' | '}');
         depth = depth.saturating_sub(usize::from(closes));
-        // What is empty stays in its line.
+        // Empty objects and arrays stay on one line.
         if has_opened != closes {
             new_line(&mut text, depth);
         }

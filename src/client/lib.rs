@@ -93,25 +93,25 @@ use dohle_protocol::messages::{
 use in_process::LocalBroker;
 use versions::{BrokerVersions, Unsupported};
 
-/// An answer that is larger is taken for a mistake of the other side.
+/// A larger response is treated as a protocol error.
 const LARGEST_ANSWER: usize = 512 << 20;
 
-/// How long a new topic may be without a leader, and how often it is looked.
+/// How long to wait for a new topic's leaders, and how often to check.
 const MADE_WITHIN: Duration = Duration::from_secs(60);
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// Where any broker will do and one is silent for so long, the next one is tried.
+/// If a request can go to any broker, the next broker is tried after this long without a response.
 const NEXT_AFTER: Duration = Duration::from_secs(5);
 
-/// Connections that wait for the next request, at most.
+/// The maximum number of idle connections.
 const IDLE: usize = 64;
 
-/// Who is asked.
+/// The destination of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum To {
     /// Any broker.
     Any,
-    /// The one that changes metadata. With KRaft any broker passes requests on, before that only this one did them.
+    /// The controller. With KRaft, any broker forwards requests to it. Before KRaft, only the controller handled them.
     Controller,
     Broker(i32),
 }
@@ -125,12 +125,12 @@ struct Link {
     versions: BrokerVersions,
 }
 
-/// What the last Metadata answer said.
+/// The brokers in the last Metadata response.
 #[derive(Debug, Clone, Default)]
 struct Brokers {
     addresses: BTreeMap<i32, Address>,
     controller: Option<i32>,
-    /// They were named at a controller's port.
+    /// The addresses came from a controller listener.
     are_controllers: bool,
 }
 
@@ -140,7 +140,7 @@ pub struct Client {
     tls: Option<Arc<ClientConfig>>,
     brokers: Mutex<Brokers>,
     idle: Mutex<Vec<Link>>,
-    /// The id of a cluster that must not be taken for the one that is meant, and the addresses of each of its brokers.
+    /// A cluster that must not be mistaken for the intended one: its id, and the addresses of each of its brokers.
     apart_from: Option<(String, Vec<Vec<Address>>)>,
     /// The broker that this client runs in.
     local: Option<LocalBroker>,
@@ -154,7 +154,7 @@ fn shown((host, port): &Address) -> String {
 }
 
 impl Client {
-    /// Connects to nobody yet. `tls` where the options' protocol has it.
+    /// Does not connect yet. `tls` is required if the configured protocol uses TLS.
     pub fn new(options: ClientOptions, tls: Option<Arc<ClientConfig>>) -> Self {
         Self {
             options,
@@ -181,7 +181,8 @@ impl Client {
         })
     }
 
-    /// For a server that means another cluster than its own: a name may come to lead there. The id alone does not tell, since an import keeps it.
+    /// Keeps a node's client from connecting to the node's own cluster, to which a host name may later resolve. The cluster id alone is not
+    /// enough, because an import preserves it.
     pub fn apart_from(self, cluster_id: &str, addresses: Vec<Vec<(String, u16)>>) -> Self {
         Self {
             apart_from: Some((cluster_id.to_owned(), addresses)),
@@ -199,15 +200,15 @@ impl Client {
         }
     }
 
-    /// One request and its answer, by a broker whose connection is kept for the next one.
+    /// Sends one request and returns its response. The connection is kept for reuse.
     pub async fn ask<R: Request>(&self, to: To, request: &R) -> Result<R::Response, ClientError> {
         let link = self.link(to).await?;
         let version = link.version::<R>()?;
         self.ask_over(link, request, version).await
     }
 
-    /// The same in the newest version there is: topics are named by their names and by their ids, and the answer has what is of its version, which is
-    /// told, too.
+    /// Like `ask`, but uses the newest common version. The request must identify topics by both name and id. Also returns the version, which
+    /// determines the fields in the response.
     pub async fn ask_by_ids<R: Request>(
         &self,
         to: To,
@@ -219,7 +220,7 @@ impl Client {
         Ok((version, answer))
     }
 
-    /// In no newer version than `most`, where a newer one means something else.
+    /// Uses at most version `most`, for APIs whose newer versions have different semantics.
     async fn ask_up_to<R: Request>(
         &self,
         to: To,
@@ -231,7 +232,7 @@ impl Client {
         self.ask_over(link, request, version).await
     }
 
-    /// Of an answer that waits for others, and may take `longer` than any other.
+    /// For a request that waits for other clients, and may therefore take `longer` than usual.
     async fn ask_patiently<R: Request>(
         &self,
         to: To,
@@ -268,7 +269,7 @@ impl Client {
         Ok(response)
     }
 
-    /// A request without an answer: a produce with `acks=0`.
+    /// Sends a request that has no response: Produce with `acks=0`.
     async fn tell<R: Request>(&self, to: To, request: &R) -> Result<(), ClientError> {
         let mut link = self.link(to).await?;
         let version = link.version::<R>()?;
@@ -337,7 +338,7 @@ impl Client {
             };
             match self.connect_within(address, patience).await {
                 Ok(link) => return Ok(link),
-                // A login that is refused here is refused everywhere.
+                // If this broker rejects the login, the others will too.
                 Err(error @ ClientError::Login { .. }) => return Err(error),
                 Err(error) => last = error,
             }
@@ -355,7 +356,7 @@ impl Client {
         })
     }
 
-    /// Whether the address that was given is a controller's: no broker can be asked then.
+    /// Whether the bootstrap address belongs to a controller, in which case no broker can be queried.
     pub async fn asks_controllers(&self) -> Result<bool, ClientError> {
         self.controller().await?;
         Ok(self.brokers.lock().are_controllers)
@@ -430,7 +431,7 @@ impl Client {
         })
     }
 
-    /// What the cluster says of these topics, or of all; `creates`: one that is not there may be made, if the brokers' options allow it.
+    /// Fetches the metadata of these topics, or of all. With `creates`, missing topics are auto-created if the brokers allow it.
     pub fn metadata<'a>(
         &'a self,
         topics: Option<&'a [&'a str]>,
@@ -468,7 +469,7 @@ impl Client {
         })
     }
 
-    /// A controller's port has no Metadata. It names the controllers, which take the place of brokers (KIP-919).
+    /// A controller listener does not serve Metadata. It lists the controllers, which then take the place of brokers (KIP-919).
     async fn controllers(&self, link: Link) -> Result<MetadataResponse, ClientError> {
         const CONTROLLERS: i8 = 2;
         let version = link.version::<DescribeClusterRequest>()?;
@@ -505,7 +506,7 @@ impl Client {
                 named.join(",")
             )));
         }
-        // One more listener may be kept ready for the day when it takes over the name.
+        // An additional listener may be configured in advance, for when it takes over the name.
         let mut hidden = brokers.iter().filter(|own| own.iter().all(is_told));
         match hidden.find_map(|own| own.first()) {
             Some(address) => Err(ClientError::Other(format!(
@@ -517,7 +518,7 @@ impl Client {
         }
     }
 
-    /// For who asks them all. Metadata names a broker for some seconds after it has crashed, which DescribeCluster does not.
+    /// For callers that query every broker. Metadata lists a crashed broker for a few more seconds, but DescribeCluster does not.
     pub fn live_brokers(&self) -> BoxFuture<'_, Result<Vec<MetadataResponseBroker>, ClientError>> {
         Box::pin(async move {
             let mut brokers = self.metadata(Some(&[]), false).await?.brokers;
@@ -533,7 +534,7 @@ impl Client {
         })
     }
 
-    /// A topic that is made by being asked for, if the brokers' options allow it: for a moment nobody leads it.
+    /// Fetches a topic, auto-creating it if the brokers allow that, and waits until it has leaders.
     pub async fn topic_soon(&self, name: &str) -> Result<MetadataResponseTopic, ClientError> {
         let deadline = Instant::now() + MADE_WITHIN;
         loop {
@@ -546,7 +547,7 @@ impl Client {
         }
     }
 
-    /// One topic that has to be there.
+    /// Fetches one topic's metadata. Fails if the topic does not exist.
     pub fn topic<'a>(
         &'a self,
         name: &'a str,

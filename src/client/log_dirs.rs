@@ -8,12 +8,12 @@ use dohle_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
 use dohle_protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
 
 impl Client {
-    /// By partition. Brokers before 3.3 do not tell how large the disks are.
+    /// Includes the partitions. Brokers before 3.3 do not report disk sizes.
     pub async fn log_dirs(&self, broker: i32) -> Result<Vec<DescribeLogDirsResult>, ClientError> {
         self.ask_log_dirs(broker, None).await
     }
 
-    /// The directories alone, without their partitions.
+    /// Only the directories, without their partitions.
     pub async fn bare_log_dirs(
         &self,
         broker: i32,

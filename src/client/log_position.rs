@@ -11,11 +11,11 @@ pub enum Moment {
     Start,
     End,
     Offset(i64),
-    /// So many records before the end of each partition.
+    /// This many records before the end of each partition.
     Last(i64),
     /// In milliseconds since 1970.
     Time(i64),
-    /// So many milliseconds before now.
+    /// This many milliseconds ago.
     Ago(i64),
 }
 
@@ -102,7 +102,7 @@ fn time_of_day(text: &str, now: &ZonedDateTime) -> Option<i64> {
     Some(latest.as_millisecond())
 }
 
-/// As RFC 3339 has it, to the millisecond and in UTC; a dash where a record has none.
+/// Formats a timestamp as RFC 3339 in UTC, with milliseconds. Returns a dash if the record has no timestamp.
 pub fn show(ms: i64) -> String {
     let time = Timestamp::from_millisecond(ms).ok().filter(|_| ms >= 0);
     time.map_or_else(|| "-".to_owned(), |time| format!("{time:.3}"))
@@ -139,7 +139,7 @@ mod tests {
         for text in ["", "yesterday", "m", "5y", "1.5", "2026-13-01", "@x"] {
             assert!(text.parse::<Moment>().is_err(), "{text}");
         }
-        // In the zone of whoever asks.
+        // In the user's time zone.
         assert!(matches!("2026-12-23".parse(), Ok(Moment::Time(_))));
     }
 

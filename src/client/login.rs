@@ -13,9 +13,9 @@ use crate::connection::{Connection, ConnectionError};
 use dohle_protocol::messages::StrBytes;
 use dohle_security::scram_client::{ScramUser, is_proven};
 
-/// Whoever logs in by other means: the servers of a cluster among themselves.
+/// A custom login method, used between the nodes of a cluster.
 pub trait Enter: fmt::Debug + Send + Sync {
-    /// At the broker with this host and port.
+    /// Logs in to the broker with this host and port.
     fn enter<'a>(
         &'a self,
         connection: &'a mut Connection,
@@ -32,7 +32,7 @@ pub enum Login {
         password: String,
     },
     Scram(ScramUser),
-    /// Of OAUTHBEARER, read whenever somebody logs in.
+    /// A file with an OAUTHBEARER token, which is read for each login.
     TokenFile(PathBuf),
     By(Arc<dyn Enter>),
 }
@@ -54,7 +54,7 @@ impl fmt::Debug for Login {
     }
 }
 
-/// Why somebody is not in.
+/// Why a login failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LoginError {
     #[error(transparent)]
@@ -142,7 +142,7 @@ async fn choose(connection: &mut Connection, mechanism: &'static str) -> Result<
 }
 
 async fn send(connection: &mut Connection, token: Vec<u8>) -> Result<Vec<u8>, LoginError> {
-    // Version 2 is of brokers from 2.5 on.
+    // Brokers support version 2 from Kafka 2.5 on.
     const VERSION: i16 = 2;
     let request = SaslAuthenticateRequest::default().with_auth_bytes(token.into());
     let answer = connection.ask(&request, VERSION).await?;

@@ -28,10 +28,10 @@ const SESSION_MS: i32 = 45_000;
 const REBALANCE_MS: i32 = 300_000;
 const BEAT_EVERY: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// Where no coordinator answers for so long, it is said why.
+/// Fail with the last error if no coordinator responds for this long.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 const ASSIGNOR: &str = "range";
-/// The last one that names a single member, and not a list.
+/// The last version that names a single member instead of a list.
 const LEAVE_VERSION: i16 = 2;
 
 pub struct Member<'a> {
@@ -43,7 +43,7 @@ pub struct Member<'a> {
     beat: Instant,
 }
 
-/// The group has gone on, and the member has to join again.
+/// Whether the group has rebalanced, so that the member must rejoin.
 fn is_outdated(error: &ClientError) -> bool {
     use ErrorCode::{IllegalGeneration, MemberIdRequired, RebalanceInProgress, UnknownMemberId};
     matches!(
@@ -52,7 +52,7 @@ fn is_outdated(error: &ClientError) -> bool {
     )
 }
 
-/// Of each topic every member that reads it gets a run of partitions, the first ones one more.
+/// Range assignment: each subscriber of a topic gets consecutive partitions, and the first subscribers get one extra.
 fn ranges(
     members: &BTreeMap<StrBytes, Vec<Arc<str>>>,
     counts: &BTreeMap<Arc<str>, usize>,
@@ -75,7 +75,7 @@ fn ranges(
 }
 
 impl<'a> Member<'a> {
-    /// It has not joined yet.
+    /// Creates a member that has not joined yet.
     pub fn new(client: &'a Client, group: &str) -> Self {
         Self {
             client,
@@ -97,7 +97,7 @@ impl<'a> Member<'a> {
         Err(refusal.about(format!("group {}", self.group.as_str())))
     }
 
-    /// What it is to read of these topics, when all others have joined, too.
+    /// Joins the group, and returns the member's assignment once all other members have joined.
     pub fn join<'f>(
         &'f mut self,
         topics: &'f [&'f str],
@@ -166,7 +166,7 @@ impl<'a> Member<'a> {
         Ok(partitions.collect())
     }
 
-    /// Only the group's leader is told of any members.
+    /// Only the group's leader receives the member list.
     async fn assignments(
         &self,
         members: Vec<JoinGroupResponseMember>,
@@ -197,7 +197,7 @@ impl<'a> Member<'a> {
         Ok(assignments.collect())
     }
 
-    /// Whether it still has what it was given. The coordinator is asked once a second.
+    /// Whether the member still owns its assignment. Sends a heartbeat at most once per second.
     pub fn is_current(&mut self) -> BoxFuture<'_, Result<bool, ClientError>> {
         Box::pin(async move {
             if self.beat.elapsed() < BEAT_EVERY {
@@ -220,7 +220,7 @@ impl<'a> Member<'a> {
         })
     }
 
-    /// False: the group has gone on or its coordinator is away, and these records may be read again.
+    /// Returns false if the group has rebalanced or its coordinator is unavailable. The records may then be read again.
     pub async fn commit(
         &self,
         offsets: &BTreeMap<TopicPartition, Committed>,
@@ -237,7 +237,7 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// So that the others need not wait until its session ends, which is what they do where this fails.
+    /// Leaves the group, so that the other members need not wait for the session timeout. If this fails, they wait.
     pub async fn leave(self) {
         let request = LeaveGroupRequest::default()
             .with_group_id(self.group)

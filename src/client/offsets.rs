@@ -11,14 +11,14 @@ use dohle_base::types::TopicPartition;
 use dohle_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use dohle_protocol::messages::{BrokerId, ListOffsetsRequest, StrBytes, TopicName};
 
-/// What is asked for.
+/// The offset to look up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum When {
     Start,
     End,
     /// The record with the greatest timestamp.
     Newest,
-    /// The first record that is not older, in milliseconds since 1970.
+    /// The first record at or after this time, in milliseconds since 1970.
     Time(i64),
 }
 
@@ -40,10 +40,10 @@ pub struct FoundOffset {
     pub timestamp: i64,
 }
 
-/// By partition, or why it is not known.
+/// Each partition's offset or error.
 pub type FoundOffsets = BTreeMap<TopicPartition, Result<FoundOffset, Refusal>>;
 
-/// Who asks. A tool is also told of records that not all replicas have yet.
+/// The replica id in the request. A tool, unlike a consumer, also sees records above the high watermark.
 const CONSUMER: BrokerId = BrokerId(-1);
 const TOOL: BrokerId = BrokerId(-2);
 
@@ -78,7 +78,7 @@ fn list_offsets_request(
 }
 
 impl Client {
-    /// Who leads these, as far as they are there.
+    /// The leaders of those partitions that exist.
     pub async fn leaders_of<'a>(
         &self,
         partitions: impl Iterator<Item = &'a TopicPartition> + Clone,
@@ -103,7 +103,7 @@ impl Client {
         Ok(leaders)
     }
 
-    /// Of partitions by their leaders, which are asked side by side. `committed`: the end is where open transactions begin.
+    /// Queries the partitions' leaders concurrently. With `committed`, the end is the last stable offset.
     pub async fn offsets(
         &self,
         leaders: &BTreeMap<TopicPartition, i32>,
@@ -113,7 +113,7 @@ impl Client {
         self.offsets_for(leaders, when, (CONSUMER, committed)).await
     }
 
-    /// Where their logs end, with what consumers do not see yet. A broker that leads no more answers this, too.
+    /// The log end offsets, including records that consumers cannot see yet. A broker that is no longer the leader also answers this.
     pub async fn log_ends(
         &self,
         leaders: &BTreeMap<TopicPartition, i32>,
@@ -147,7 +147,7 @@ impl Client {
                 async move { (partitions, self.ask(To::Broker(leader), &request).await) }
             });
             for (partitions, answer) in join_all(asked).await {
-                // The others are still worth knowing.
+                // The other brokers' results are still useful.
                 if let Err(error @ ClientError::Down { .. }) = &answer {
                     let refusal = Refusal {
                         code: ErrorCode::LeaderNotAvailable,

@@ -10,13 +10,13 @@ use dohle_base::config::{BrokerConfig, LoginModule, Origin, SecurityProtocol};
 use dohle_security::scram::ScramMechanism;
 use dohle_security::scram_client::ScramUser;
 
-/// Kafka's own, but for a connection that is not there after a while: nobody waits for that at a prompt.
+/// Kafka's default request timeout. The connect timeout is shorter, because a user is waiting at a prompt.
 const REQUEST_WITHIN: Duration = Duration::from_secs(30);
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone)]
 pub struct ClientOptions {
-    /// Where the first broker is asked for: `host` and port.
+    /// The hosts and ports of the bootstrap servers.
     pub bootstrap: Vec<(String, u16)>,
     pub client_id: String,
     pub protocol: SecurityProtocol,
@@ -29,7 +29,7 @@ pub struct ClientOptions {
     pub answer_within: Duration,
 }
 
-/// An option that is wrong, and what is wrong with it; never a password.
+/// An invalid option and the reason. It never contains a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{option}: {why}")]
 pub struct InvalidOption {
@@ -59,7 +59,7 @@ impl Default for ClientOptions {
     }
 }
 
-/// The parts of a login, before it is known which they make up.
+/// The login options, collected before the type of login is known.
 #[derive(Default)]
 struct LoginParts {
     mechanism: Option<String>,
@@ -121,7 +121,7 @@ impl ClientOptions {
         Ok(options)
     }
 
-    /// What Java alone knows of its TLS is passed over.
+    /// TLS options that are specific to Java are ignored.
     fn set_tls(&mut self, name: &str, value: &str) -> Result<(), InvalidOption> {
         match dohle_base::config::broker::spec(name) {
             None => Ok(()),
@@ -143,7 +143,7 @@ fn milliseconds(name: &str, text: &str) -> Result<Duration, InvalidOption> {
     })
 }
 
-/// `host:port`, several by commas; without a port Kafka's own.
+/// Parses a comma-separated list of `host:port`. The port defaults to Kafka's.
 pub fn servers(text: &str) -> Result<Vec<(String, u16)>, String> {
     const PORT: u16 = 9092;
     // The errors below, and those of the connection, would quote the password.
@@ -156,7 +156,7 @@ pub fn servers(text: &str) -> Result<Vec<(String, u16)>, String> {
         .map(str::trim)
         .filter(|server| !server.is_empty())
     {
-        // A listener's name in front does not matter: it is copied from `listeners`.
+        // Ignore a listener name prefix, which may have been copied from `listeners`.
         let address = server
             .split_once("://")
             .map_or(server, |(_, address)| address);
@@ -190,7 +190,7 @@ impl LoginParts {
         let module = module.map_err(|why| invalid(JAAS, why))?;
         let of_module = |name: &str| module.as_ref()?.options.get(name).cloned();
         let mechanism = self.mechanism.as_deref().unwrap_or_else(|| {
-            // Kafka's default is Kerberos; what the module can do says more.
+            // Kafka defaults to Kerberos, but the login module is a better indication.
             let class = module.as_ref().map_or("", |module| module.class.as_str());
             match class.rsplit('.').next() {
                 Some("ScramLoginModule") => "SCRAM-SHA-256",

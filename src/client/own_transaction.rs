@@ -14,24 +14,24 @@ use dohle_protocol::messages::{
     TransactionalId,
 };
 
-/// The last versions of that protocol.
+/// The last API versions of the transaction protocol that this client uses.
 pub(crate) const PRODUCE_VERSION: i16 = 11;
 const ADD_VERSION: i16 = 3;
 const END_VERSION: i16 = 4;
 /// Kafka's `transaction.timeout.ms`.
 const TIMEOUT_MS: i32 = 60_000;
-/// The transaction before is over in a few milliseconds.
+/// The previous transaction completes within a few milliseconds.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 
 pub(crate) struct Transactions {
     pub(crate) id: TransactionalId,
     pub(crate) producer: (ProducerId, ProducerEpoch),
-    /// Of the one that is open.
+    /// The partitions in the open transaction.
     partitions: BTreeSet<i32>,
 }
 
-/// Asks the coordinator of `id` until it answers something that lasts. `code` finds the error in an answer.
+/// Sends the request to the coordinator of `id`, and retries on retriable errors. `code` extracts the error from a response.
 async fn settled<R: kafka_protocol::protocol::Request>(
     client: &Client,
     id: &str,
@@ -57,7 +57,7 @@ async fn settled<R: kafka_protocol::protocol::Request>(
 }
 
 impl Transactions {
-    /// Whoever had this id before is fenced.
+    /// Fences any previous producer with this transactional id.
     pub(crate) async fn of(client: &Client, name: &str) -> Result<Self, ClientError> {
         let id = TransactionalId(StrBytes::from_string(name.to_owned()));
         let request = InitProducerIdRequest::default()
@@ -77,7 +77,7 @@ impl Transactions {
         })
     }
 
-    /// The first partition begins a transaction.
+    /// Adding the first partition starts a transaction.
     pub(crate) async fn add(
         &mut self,
         client: &Client,

@@ -1,12 +1,12 @@
 //! Chooses the partition for a keyed record in the same way as Apache Kafka's clients.
 
-/// As the Java client chooses it.
+/// Chooses the same partition as the Java client.
 pub fn partition_of_key(key: &[u8], partitions: i32) -> i32 {
     let hash = (murmur2(key) & 0x7fff_ffff).cast_signed();
     hash.checked_rem(partitions).unwrap_or(0)
 }
 
-/// MurmurHash2, with the seed that Kafka has.
+/// MurmurHash2 with Kafka's seed.
 fn murmur2(data: &[u8]) -> u32 {
     const SEED: u32 = 0x9747_b28c;
     const M: u32 = 0x5bd1_e995;

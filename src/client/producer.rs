@@ -25,17 +25,17 @@ use dohle_protocol::messages::{
 use dohle_protocol::record::{Header, Records};
 use dohle_protocol::record_batch::increment_sequence;
 
-/// A batch of so many bytes is worth sending.
+/// A batch of this size is ready to send.
 const ENOUGH_BYTES: usize = 128 << 10;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// Longer than a change of leaders takes.
+/// Longer than a typical leader change.
 const TELL_AFTER: Duration = Duration::from_secs(2);
 /// Kafka's `delivery.timeout.ms`.
 const DELIVER_WITHIN: Duration = Duration::from_secs(120);
 /// How long brokers wait for replicas.
 const REPLICAS_WITHIN_MS: i32 = 30_000;
 
-/// Who has to have a record before it counts as written.
+/// Which replicas must have a record before it counts as written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Acks {
     None,
@@ -48,7 +48,7 @@ pub enum Acks {
 pub struct ProducerOptions {
     pub acks: Acks,
     pub compression: Compression,
-    /// The brokers may make a topic that is not there.
+    /// Allows the brokers to auto-create a missing topic.
     pub creates_topic: bool,
 }
 
@@ -59,11 +59,11 @@ pub struct NewRecord<'a> {
     pub headers: &'a [Header<'a>],
     /// In milliseconds since 1970; `None`: now.
     pub timestamp: Option<i64>,
-    /// `None`: by the key, and without one wherever it suits.
+    /// With `None`, the key determines the partition. A record without a key may go to any partition.
     pub partition: Option<i32>,
 }
 
-/// Where records are by now.
+/// Where records were written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Placed {
     pub partition: i32,
@@ -76,27 +76,27 @@ pub struct Producer<'a> {
     client: &'a Client,
     topic: String,
     options: ProducerOptions,
-    /// By partition.
+    /// The leader of each partition.
     leaders: BTreeMap<i32, i32>,
-    /// `None`: it is not idempotent.
+    /// `None` if the producer is not idempotent.
     id: Option<(ProducerId, ProducerEpoch)>,
-    /// Of partitions for which it stands in for another producer.
+    /// The partitions in which this producer continues under another producer's id.
     taken_over: BTreeMap<i32, ProducerId>,
     sequences: BTreeMap<i32, i32>,
-    /// The partition that the last flush has failed for, if a broker has refused one.
+    /// The partition that a broker rejected in the last flush, if any.
     refused: Option<i32>,
     refused_record: usize,
     waiting: BTreeMap<i32, VecDeque<BatchBuilder>>,
-    /// Where records without a key go, until the next flush.
+    /// The partition for records without a key, until the next flush.
     without_key: i32,
     transactions: Option<Transactions>,
-    /// Is told once why a flush takes long.
+    /// Called once with the reason when a flush is slow.
     waits: Option<fn(&ClientError)>,
     delivery_timeout: Duration,
 }
 
 impl<'a> Producer<'a> {
-    /// Of a topic that is there, or may be made.
+    /// The topic must exist, or auto-creation must be allowed.
     pub async fn new(
         client: &'a Client,
         topic: &str,
@@ -109,7 +109,7 @@ impl<'a> Producer<'a> {
         Ok(producer)
     }
 
-    /// The same for who writes once, and does not mind a record twice: brokers keep each id for a day.
+    /// Like `new`, but not idempotent. This suits one-off writes that tolerate duplicates, because brokers keep each producer id for a day.
     pub async fn without_id(
         client: &'a Client,
         topic: &str,
@@ -139,7 +139,7 @@ impl<'a> Producer<'a> {
         Ok(producer)
     }
 
-    /// `waits` hears why records are still being tried after some seconds.
+    /// `waits` is called with the reason if records are still being retried after a few seconds.
     pub fn telling(self, waits: fn(&ClientError)) -> Self {
         Self {
             waits: Some(waits),
@@ -161,13 +161,14 @@ impl<'a> Producer<'a> {
         batches.push_back(BatchBuilder::new(Offset::ZERO, compression));
     }
 
-    /// The next batch of a partition is the one of this producer that begins with this number. A broker takes it only if it has those before, and no later one.
+    /// Sends the partition's next batch with this producer id and sequence number. A broker accepts it only if it has the preceding batches and
+    /// no later one.
     pub fn go_on_as(&mut self, partition: i32, id: ProducerId, sequence: i32) {
         self.taken_over.insert(partition, id);
         self.sequences.insert(partition, sequence);
     }
 
-    /// After a flush that has failed: the partition that its error is about, if it is about one.
+    /// After a failed flush, the partition that the error concerns, if any.
     pub fn refused_partition(&self) -> Option<i32> {
         self.refused
     }
@@ -178,7 +179,7 @@ impl<'a> Producer<'a> {
         self.refused_record
     }
 
-    /// Before the first record: all of them are written in transactions, each of which lasts until `commit`.
+    /// Writes all records in transactions, each of which lasts until `commit`. Call this before adding the first record.
     pub fn in_transactions<'f>(
         &'f mut self,
         id: &'f str,
@@ -192,7 +193,7 @@ impl<'a> Producer<'a> {
         })
     }
 
-    /// Of what was flushed. Without transactions there is nothing to do.
+    /// Commits the flushed records. Does nothing if transactions are not in use.
     pub fn commit(&mut self) -> BoxFuture<'_, Result<(), ClientError>> {
         Box::pin(async move {
             match &mut self.transactions {
@@ -209,7 +210,7 @@ impl<'a> Producer<'a> {
             .collect();
     }
 
-    /// `None`: this user may write, and may not be idempotent, which brokers before 2.8 had a permission of its own for.
+    /// `None` if the user may write but not idempotently. Brokers before 2.8 required a separate permission for that.
     fn new_id(&self) -> BoxFuture<'_, Result<Option<(ProducerId, ProducerEpoch)>, ClientError>> {
         Box::pin(async move {
             let request = InitProducerIdRequest::default()
@@ -251,12 +252,12 @@ impl<'a> Producer<'a> {
         }
     }
 
-    /// For the batches that are begun from now on.
+    /// Applies to batches started after this call.
     pub fn compress_by(&mut self, compression: Compression) {
         self.options.compression = compression;
     }
 
-    /// Takes a record; whether there is enough for a `flush`.
+    /// Buffers a record. Returns whether there is enough data for a `flush`.
     pub fn add(&mut self, record: &NewRecord<'_>) -> Result<bool, ClientError> {
         let partition = self.partition_of(record)?;
         let now = || {
@@ -275,7 +276,8 @@ impl<'a> Producer<'a> {
         Ok(batch.uncompressed_bytes() >= ENOUGH_BYTES)
     }
 
-    /// Sends what was taken, and says where it is: of what was written before an error, too. An error leaves nothing behind to be sent.
+    /// Sends the buffered records, and reports in `placed` where they were written, including those written before an error. After an error,
+    /// nothing remains buffered.
     pub fn flush<'f>(
         &'f mut self,
         placed: &'f mut Vec<Placed>,
@@ -319,7 +321,7 @@ impl<'a> Producer<'a> {
         Ok(())
     }
 
-    /// The first batch of each partition. What can be sent again stays, with the reason.
+    /// Sends the first batch of each partition. Batches that can be retried stay queued, and the reason is returned.
     async fn send_fronts(
         &mut self,
         placed: &mut Vec<Placed>,
@@ -369,7 +371,7 @@ impl<'a> Producer<'a> {
                     Ok(retriable) => again = retriable.or(again),
                     Err(error) => failed = failed.or(Some(error)),
                 },
-                // It may be written or not: only who is idempotent can tell.
+                // The batch may or may not have been written, so only an idempotent producer can retry.
                 Err(error) if error.is_retriable() && self.id.is_some() => again = Some(error),
                 Err(error) => failed = failed.or(Some(error)),
             }
@@ -414,7 +416,7 @@ impl<'a> Producer<'a> {
             let index = partition.index;
             match Refusal::of(partition.error_code, partition.error_message.as_deref()) {
                 None => placed.extend(self.written(index, partition.base_offset)),
-                // It is there since the first time, whose answer was lost.
+                // Already written. The first response was lost.
                 Some(refusal) if refusal.code == ErrorCode::DuplicateSequenceNumber => {
                     placed.extend(self.written(index, partition.base_offset));
                 }
@@ -440,7 +442,7 @@ impl<'a> Producer<'a> {
         failed.map_or(Ok(again), Err)
     }
 
-    /// The first batch of a partition is done with.
+    /// Dequeues a partition's first batch after it was written.
     fn written(&mut self, partition: i32, first_offset: i64) -> Option<Placed> {
         let batch = self.waiting.get_mut(&partition)?.pop_front()?;
         let count = batch.records_count();
@@ -453,7 +455,7 @@ impl<'a> Producer<'a> {
         })
     }
 
-    /// Makes two of a batch that is too large for its topic; false where it has one record.
+    /// Splits a batch that is too large for its topic. Returns false if it has only one record.
     fn split(&mut self, partition: i32) -> bool {
         let Some(batches) = self.waiting.get_mut(&partition) else {
             return false;
@@ -482,7 +484,7 @@ impl<'a> Producer<'a> {
     }
 }
 
-/// What is wrong with the batch, or with the first record of it that the broker names.
+/// The error for the batch, or for the first record that the broker names.
 fn why(refusal: Refusal, answer: &PartitionProduceResponse) -> Refusal {
     let mut records = answer.record_errors.iter();
     let told = records.find_map(|record| record.batch_index_error_message.as_ref());

@@ -12,16 +12,16 @@ use dohle_base::types::TopicPartition;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Range {
     pub from: Moment,
-    /// `None`: on and on.
+    /// `None` means no end.
     pub to: Option<Moment>,
-    /// None named: all.
+    /// Empty means all partitions.
     pub partitions: Vec<i32>,
-    /// Open transactions are not waited for, and aborted ones not shown.
+    /// Reads only committed records, and does not wait for open transactions.
     pub committed: bool,
 }
 
 impl Client {
-    /// Where each partition is read from, and up to where.
+    /// The start and end of the range in each partition.
     pub fn positions<'a>(
         &'a self,
         topics: &'a [&'a str],
@@ -35,7 +35,7 @@ impl Client {
                 moment => moment,
             });
             let committed = range.committed;
-            // One after the other: another connection would take longer than an answer.
+            // Sequential requests are faster here than opening another connection.
             let starts = self.offsets(&leaders, When::Start, false).await?;
             let ends = self.offsets(&leaders, When::End, committed).await?;
             let from = self.offsets_by_time(&leaders, wanted[0], committed).await?;
@@ -60,7 +60,7 @@ impl Client {
         })
     }
 
-    /// Nothing where the moment is no time.
+    /// Empty unless `moment` is a time.
     async fn offsets_by_time(
         &self,
         leaders: &BTreeMap<TopicPartition, i32>,
@@ -73,7 +73,7 @@ impl Client {
         }
     }
 
-    /// Of topics that have to be there, and of these partitions, which have to be there, too, or of all.
+    /// The leaders of the given partitions, or of all. Fails if a topic or partition does not exist.
     async fn leaders(
         &self,
         topics: &[&str],
@@ -105,7 +105,7 @@ impl Client {
     }
 }
 
-/// Within the log, whatever was asked for. `by_time` is -1 where every record is older.
+/// The result is clamped to the log. `by_time` is -1 if every record is older than the requested time.
 fn offset(moment: Moment, (start, end): (i64, i64), by_time: i64) -> i64 {
     let offset = match moment {
         Moment::Start => start,

@@ -24,25 +24,25 @@ const MAX_WAIT_MS: i32 = 500;
 const MAX_BYTES: i32 = 50 << 20;
 const MAX_PARTITION_BYTES: i32 = 1 << 20;
 
-/// Between two attempts to find out who leads.
+/// The delay between leader lookups.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(100);
-/// Where nobody can be read from for so long, it is said why.
+/// Fail with the last error if no fetch succeeds for this long.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 
-/// Where a partition is read.
+/// The read position in a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Position {
     pub leader: i32,
     pub next: i64,
-    /// Nothing from here on is wanted; `i64::MAX`: everything that comes.
+    /// The exclusive end offset. `i64::MAX` means no end.
     pub until: i64,
 }
 
-/// What has come.
+/// The result of a fetch.
 #[derive(Debug)]
 pub enum Read {
     Records(Fetched),
-    /// What was to be read next is deleted by now: the log begins later.
+    /// The next records were deleted, and the log now starts at a later offset.
     Gone {
         partition: TopicPartition,
         from: i64,
@@ -55,18 +55,18 @@ type Answer = (i32, Result<FetchResponse, ClientError>);
 pub struct Reader<'a> {
     client: &'a Client,
     committed: bool,
-    /// Of one answer.
+    /// The maximum size of one response.
     max_bytes: i32,
     positions: BTreeMap<TopicPartition, Position>,
-    /// Who has been read from last is asked for last: an answer has room for so much only.
+    /// The most recently read partition is requested last, because a response has limited space.
     turns: Vec<TopicPartition>,
     asked: FuturesUnordered<Pin<Box<dyn Future<Output = Answer> + Send + 'a>>>,
     busy: Vec<i32>,
-    /// Since when nothing works.
+    /// When the current series of failures began.
     failing: Option<Instant>,
 }
 
-/// The request for partitions that one broker leads, each from an offset on.
+/// Builds the request for the partitions that one broker leads, each with its fetch offset.
 fn fetch_request(
     partitions: &[(&TopicPartition, i64)],
     max_bytes: i32,
@@ -114,32 +114,32 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// For whoever has little room: an answer has no more, but for a batch that is larger.
+    /// Limits the response size, for callers with little memory. A single larger batch is still returned.
     pub fn with_max_bytes(mut self, max_bytes: i32) -> Self {
         self.max_bytes = max_bytes;
         self
     }
 
-    /// Whether everything was read that was wanted.
+    /// Whether every partition has been read to its end offset.
     pub fn is_done(&self) -> bool {
         let mut positions = self.positions.values();
         positions.all(|position| position.next >= position.until)
     }
 
-    /// Where a partition is read on.
+    /// Advances a partition's read position.
     pub fn seen(&mut self, partition: &TopicPartition, next: i64) {
         if let Some(position) = self.positions.get_mut(partition) {
             position.next = position.next.max(next);
         }
     }
 
-    /// What the next broker answers; nothing where it has nothing new. Whoever takes records says by `seen` how far.
+    /// Returns the next broker's response, which is empty if there are no new records. The caller reports its progress with `seen`.
     #[expect(clippy::should_implement_trait, reason = "it returns a future")]
     pub fn next(&mut self) -> BoxFuture<'_, Result<Vec<Read>, ClientError>> {
         Box::pin(async move {
             self.ask_all();
             let Some((leader, answer)) = self.asked.next().await else {
-                // Nobody leads what is left.
+                // The remaining partitions have no leader.
                 let refusal = Refusal {
                     code: ErrorCode::LeaderNotAvailable,
                     told: None,
@@ -213,7 +213,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Whether there is a last record that is wanted of each partition.
+    /// Whether every partition has an end offset.
     fn ends(&self) -> bool {
         let mut positions = self.positions.values();
         positions.all(|position| position.until < i64::MAX)
@@ -267,12 +267,12 @@ impl<'a> Reader<'a> {
                     begins: found.offset,
                 })
             }
-            // It is behind the end.
+            // The offset is beyond the log end.
             _ => Err(refusal.about(format!("{partition} at offset {}", position.next))),
         }
     }
 
-    /// After a failure: who leads now?
+    /// Refreshes the leaders after a failure.
     async fn look_again(&mut self, error: ClientError) -> Result<Vec<Read>, ClientError> {
         let since = *self.failing.get_or_insert_with(Instant::now);
         if !error.is_retriable() || since.elapsed() > GIVE_UP_AFTER {
@@ -281,7 +281,7 @@ impl<'a> Reader<'a> {
         sleep(LOOK_AGAIN_AFTER).await;
         let mut topics: Vec<&str> = self.positions.keys().map(|key| &*key.topic).collect();
         topics.dedup();
-        // That nobody answers now is no other failure.
+        // A failed metadata request is part of the same outage, so it is not reported separately.
         let looked = self.client.metadata(Some(&topics), false).await;
         if let Ok(answer) = looked {
             for topic in answer.topics {

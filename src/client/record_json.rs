@@ -29,14 +29,14 @@ fn bytes(name: &'static str, base64: &'static str, bytes: Option<&[u8]>) -> (&'s
     }
 }
 
-/// The object, without the end of the line.
+/// The JSON object, without a trailing newline.
 pub fn write(topic: &str, partition: i32, record: &Record<'_>) -> String {
     let place = (topic, partition, record.offset.0, record.timestamp.0);
     let headers = record.headers.map(|header| (header.key, header.value));
     write_parts(place, (record.key, record.value), headers)
 }
 
-/// The same of a topic, partition, offset and timestamp, a key and a value, and headers.
+/// Like `write`, but takes the record's fields separately.
 pub fn write_parts<'a>(
     (topic, partition, offset, timestamp): (&str, i32, i64, i64),
     (key, value): (Option<&[u8]>, Option<&[u8]>),
@@ -80,7 +80,7 @@ impl OwnedRecord {
     }
 }
 
-/// Of either field, if one is there. What is no text in JSON is its own JSON: `{"id": 1}` need not be quoted.
+/// Takes the field or its `_base64` variant, if present. A value that is not a JSON string is used as JSON text, so `{"id": 1}` need not be quoted.
 fn take(object: &mut Map<String, Value>, name: &str) -> Result<Option<Option<Vec<u8>>>, String> {
     let base64 = format!("{name}_base64");
     match (object.remove(name), object.remove(&base64)) {
@@ -109,7 +109,7 @@ fn header(header: Value) -> Result<(Vec<u8>, Option<Vec<u8>>), String> {
     Ok((name.into_bytes(), value))
 }
 
-/// A field that nobody knows is a slip, and not to be lost.
+/// An unknown field is probably a typo, and must not be dropped silently.
 fn known(left: &Map<String, Value>) -> Result<(), String> {
     match left.keys().next() {
         None => Ok(()),

@@ -12,16 +12,16 @@ use dohle_protocol::messages::fetch_response::AbortedTransaction;
 use dohle_protocol::record::{Record, Records};
 use dohle_protocol::record_batch::{BatchError, BatchHeader, ensure_crc, next_batch};
 
-/// A batch that decompresses to more is taken for a mistake, or for an attack.
+/// A batch that decompresses to more than this is treated as corrupt or malicious.
 const LARGEST_BATCH: usize = 1 << 30;
 
-/// What one partition's answer has.
+/// One partition's part of a fetch response.
 #[derive(Debug)]
 pub struct Fetched {
     pub partition: TopicPartition,
-    /// The offset that was asked for; records before it may come along.
+    /// The requested offset. The response may include earlier records.
     pub from: i64,
-    /// The offset of the first record that is not wanted.
+    /// The exclusive end offset.
     pub until: i64,
     /// Only committed records are wanted.
     pub committed: bool,
@@ -65,7 +65,7 @@ fn visit(
     let mut rest: &[u8] = &fetched.records;
     let mut next = fetched.from;
     let mut aborted = Aborted::of(fetched);
-    // The last batch may be cut off: it comes whole with the next answer.
+    // The last batch may be truncated. The next response contains all of it.
     while let Some(batch) = next_batch(rest)? {
         let Some(behind) = rest.get(batch.len()..) else {
             break;
@@ -104,10 +104,10 @@ fn visit(
     Ok(next)
 }
 
-/// Which producers' records come from transactions that were aborted, batch by batch.
+/// Tracks which producers are in an aborted transaction as batches are read.
 struct Aborted {
     is_asked: bool,
-    /// By their first offsets, the last one first.
+    /// Upcoming aborted transactions, in descending order of first offset.
     ahead: Vec<(i64, i64)>,
     open: BTreeSet<i64>,
 }
@@ -137,7 +137,7 @@ impl Aborted {
         self.is_asked && batch.is_transactional() && self.open.contains(&batch.producer_id.0)
     }
 
-    /// At a marker: what the producer writes from here on is another transaction.
+    /// Handles a marker. The producer's later records belong to another transaction.
     fn end(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), BatchError> {
         if self.is_asked
             && self.open.contains(&header.producer_id.0)
@@ -218,10 +218,10 @@ mod tests {
         let mut until = fetched(log(), 1, &[]);
         until.until = 4;
         assert_eq!(read(&until), (vec![1, 2, 3], 4));
-        // Begun behind the records of an aborted transaction, which ends here.
+        // The fetch starts after the records of an aborted transaction, at its marker.
         let ends = vec![marker(3, 7, false), batch(4, 1, Some(7))];
         assert_eq!(read(&fetched(ends, 3, &[(7, 0)])), (vec![4], 5));
-        // The end of the last batch has not come yet.
+        // The last batch is truncated.
         let mut cut = fetched(log(), 0, &[]);
         cut.records.truncate(cut.records.len() - 1);
         assert_eq!(read(&cut), (vec![0, 1, 2], 3));
@@ -236,7 +236,7 @@ mod tests {
                 batch(0, 2, Some(7)),
                 batch(2, 1, Some(8)),
                 marker(3, 7, false),
-                // The same producer goes on.
+                // The same producer continues.
                 batch(4, 1, Some(7)),
                 marker(5, 8, true),
                 marker(6, 7, true),

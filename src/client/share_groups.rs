@@ -21,21 +21,21 @@ use dohle_protocol::messages::{
     ShareGroupDescribeRequest, StrBytes, TopicName,
 };
 
-/// How the members of a group read.
+/// How a group's members divide the work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reads {
-    /// Each its own partitions.
+    /// Each member has its own partitions.
     Partitions,
-    /// A share group: each its own records.
+    /// A share group: each member gets its own records.
     Records,
 }
 
-/// Where a share group is in a partition that it has begun to read.
+/// A share group's position in a partition that it has started to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SharePosition {
-    /// It is done with everything below.
+    /// All records below this offset are complete.
     pub start: i64,
-    /// `None`: the broker does not tell.
+    /// `None` if the broker does not report it.
     pub lag: Option<i64>,
 }
 
@@ -51,7 +51,7 @@ fn check(group: &str, code: i16, told: Option<&str>) -> Result<(), ClientError> 
 }
 
 impl Client {
-    /// A group that has to be there, and may be a share group.
+    /// Describes a group, which may be a share group. Fails if it does not exist.
     pub fn any_group<'a>(
         &'a self,
         name: &'a str,
@@ -67,7 +67,7 @@ impl Client {
         })
     }
 
-    /// `None`: it is no share group, or the broker has none.
+    /// `None` if it is not a share group, or the broker does not support share groups.
     async fn share_group(&self, name: &str) -> Result<Option<Group>, ClientError> {
         let coordinator = self.coordinator(name).await?;
         let request =
@@ -86,7 +86,7 @@ impl Client {
         let positions = self.share_positions(name, coordinator).await?;
         let leaders = self.leaders_of(positions.keys()).await?;
         let ends = self.offsets(&leaders, When::End, false).await?;
-        // Looked at behind the ends: what was written in between is not taken for done.
+        // Fetch the positions after the end offsets, so that records written in between do not count as complete.
         let positions = self.share_positions(name, coordinator).await?;
         let committed = positions.into_iter().map(|(partition, at)| {
             let end = ends.get(&partition).and_then(|end| end.as_ref().ok());
@@ -105,7 +105,7 @@ impl Client {
         }))
     }
 
-    /// By the group's coordinator. A partition that nobody leads is left out.
+    /// Queries the group's coordinator. Leaderless partitions are omitted.
     pub async fn share_positions(
         &self,
         name: &str,
@@ -114,7 +114,8 @@ impl Client {
         Ok(self.ask_for_positions(name, coordinator).await?.0)
     }
 
-    /// Where it goes on, for who must not miss a partition: one that is not told is an error. A group that is not there has none.
+    /// The group's start offsets, for callers that must not miss a partition: an omitted partition is an error. A group that does not exist has
+    /// no offsets.
     pub async fn share_offsets(
         &self,
         name: &str,
@@ -127,7 +128,7 @@ impl Client {
         }
     }
 
-    /// With the reason why a partition is left out, if one is.
+    /// Also returns the reason if a partition is omitted.
     fn ask_for_positions<'a>(
         &'a self,
         name: &'a str,
@@ -168,7 +169,7 @@ impl Client {
         })
     }
 
-    /// Sets where a share group without members goes on.
+    /// Sets the start offsets of an empty share group.
     pub fn set_share_offsets<'a>(
         &'a self,
         name: &'a str,

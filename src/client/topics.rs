@@ -10,19 +10,19 @@ use dohle_protocol::messages::describe_topic_partitions_request::{Cursor, TopicR
 use dohle_protocol::messages::describe_topic_partitions_response::DescribeTopicPartitionsResponsePartition;
 use dohle_protocol::messages::{DescribeTopicPartitionsRequest, StrBytes, TopicName};
 
-/// Of one answer; the next page follows.
+/// The maximum number of partitions in one response page.
 const PAGE: i32 = 2000;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct DescribedTopic {
     pub name: String,
     pub id: TopicId,
-    /// In their order. Brokers before 3.7 do not tell who is eligible.
+    /// In partition order. Brokers before 3.7 do not report the ELR.
     pub partitions: Vec<DescribeTopicPartitionsResponsePartition>,
 }
 
 impl Client {
-    /// Topics that have to be there, by name.
+    /// Describes topics by name. Fails if one does not exist.
     pub fn describe_topics<'a>(
         &'a self,
         names: &'a [&'a str],

@@ -17,10 +17,10 @@ use dohle_protocol::messages::{
     ListTransactionsRequest, StrBytes, TopicName, TransactionalId,
 };
 
-/// The kind of a coordinator.
+/// The coordinator type for transactions.
 const TRANSACTION: i8 = 1;
 
-/// By partition.
+/// The active producers of each partition.
 pub type Producers = Vec<(TopicPartition, Vec<ProducerState>)>;
 
 fn text(text: &str) -> StrBytes {
@@ -28,7 +28,7 @@ fn text(text: &str) -> StrBytes {
 }
 
 impl Client {
-    /// Of all brokers, with the one that coordinates each, by their names.
+    /// The transactions of all brokers, each with its coordinator, sorted by transactional id.
     pub fn transactions<'a>(
         &'a self,
         request: &'a ListTransactionsRequest,
@@ -49,7 +49,7 @@ impl Client {
         })
     }
 
-    /// Who decides about the transactions of an id.
+    /// Finds the coordinator of a transactional id.
     pub fn transaction_coordinator<'a>(
         &'a self,
         id: &'a str,
@@ -66,12 +66,12 @@ impl Client {
         })
     }
 
-    /// Ends what the id has open, by asking for a new epoch.
+    /// Aborts the id's open transaction by requesting a new epoch.
     pub async fn fence_producer(&self, id: &str) -> Result<(), ClientError> {
         Transactions::of(self, id).await.map(drop)
     }
 
-    /// The coordinator, and what it says of one id, which has to be there.
+    /// Returns the coordinator and its description of a transactional id. Fails if the id does not exist.
     pub fn transaction<'a>(
         &'a self,
         id: &'a str,
@@ -105,7 +105,7 @@ impl Client {
         }
     }
 
-    /// Who writes to these partitions, as their leaders have it, or as one broker has it.
+    /// The producers of these partitions, according to their leaders or to one given broker.
     pub fn producers<'a>(
         &'a self,
         partitions: &'a BTreeSet<TopicPartition>,

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use dohle_protocol::messages::ApiVersionsResponse;
 use dohle_protocol::schema::{self, Versions};
 
-/// Of these no newer version is spoken: it would take topics by their ids, or several groups at once. Every broker from 2.8 to 4.4 knows the older one.
+/// The highest versions used for these APIs. Newer versions identify topics by id, or batch several groups. Every broker from 2.8 to 4.4
+/// supports these versions.
 const AT_MOST: [(i16, i16); 6] = [
     (0, 12), // Produce
     (1, 12), // Fetch
@@ -15,11 +16,11 @@ const AT_MOST: [(i16, i16); 6] = [
     (20, 5), // DeleteTopics
 ];
 
-/// What a broker has said of itself.
+/// The API versions that a broker supports.
 #[derive(Debug, Clone, Default)]
 pub struct BrokerVersions(BTreeMap<i16, Versions>);
 
-/// The broker cannot do it, or this client cannot any more.
+/// The broker lacks the API, or supports only versions that this client does not.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the broker and this client have no version of {api} in common (the broker supports {theirs})"
@@ -42,7 +43,7 @@ impl BrokerVersions {
         self.newest_up_to(key, most.map_or(i16::MAX, |(_, most)| *most))
     }
 
-    /// The same for who names topics by their names and by their ids.
+    /// The newest common version, for callers that identify topics by both name and id.
     pub fn newest_of_all(&self, key: i16) -> Result<i16, Unsupported> {
         self.newest_up_to(key, i16::MAX)
     }
@@ -88,7 +89,7 @@ mod tests {
     fn the_newest_version_of_both_sides_is_taken() {
         const METADATA: i16 = 3;
         const FETCH: i16 = 1;
-        // Apache Kafka 2.8, 4.4, one that is newer than this client, and one that has forgotten what it speaks.
+        // Apache Kafka 2.8, Kafka 4.4, a broker newer than this client, and a broker that has dropped this client's versions.
         let table = [
             (METADATA, (0, 11), Ok(11)),
             (METADATA, (0, 13), Ok(13)),

@@ -10,13 +10,13 @@ use dohle_explain::broker::{BrokerFacts, State};
 use dohle_explain::diagnostics::Question;
 use dohle_protocol::messages::DescribeClusterRequest;
 
-/// All that are there, are fenced, or hold replicas.
+/// All brokers that are alive, are fenced, or hold replicas.
 pub fn brokers(client: &Client) -> BoxFuture<'_, Result<Vec<BrokerFacts>, ClientError>> {
     Box::pin(async move {
         let mut found: BTreeMap<i32, BrokerFacts> = BTreeMap::new();
         let request = DescribeClusterRequest::default().with_include_fenced_brokers(true);
         let described = match client.ask(To::Any, &request).await {
-            // Brokers before 4.0 know no such word.
+            // Brokers before 4.0 cannot include fenced brokers.
             Err(_) => {
                 client
                     .ask(To::Any, &DescribeClusterRequest::default())
@@ -57,7 +57,7 @@ pub fn brokers(client: &Client) -> BoxFuture<'_, Result<Vec<BrokerFacts>, Client
     })
 }
 
-/// Adds what those that should be there say of themselves, and who of them says nothing.
+/// Adds the health report of each broker that should be alive, and marks those that do not respond.
 pub fn ask_brokers(client: &Client, brokers: Vec<BrokerFacts>) -> BoxFuture<'_, Vec<BrokerFacts>> {
     Box::pin(async move {
         let asked = brokers.into_iter().map(|mut facts| async move {

@@ -13,10 +13,10 @@ use dohle_explain::disk::{DirFacts, TopicFacts};
 
 const WEEK_MS: i64 = 604_800_000;
 
-/// The directories, and what is known of the largest topics on those that are full.
+/// The log directories, and facts about the largest topics in the full ones.
 type Disks = (Vec<DirFacts>, BTreeMap<String, TopicFacts>);
 
-/// Of all brokers that answer; it fails where none does. Without `sizes` the partitions are left out, which may be very many.
+/// The directories of all brokers that respond. Fails if none does. Without `sizes`, the potentially long partition lists are omitted.
 async fn dirs(client: &Client, sizes: bool) -> Result<Vec<DirFacts>, ClientError> {
     let brokers = client.live_brokers().await?;
     let asked = brokers.into_iter().map(|broker| async move {
@@ -62,7 +62,7 @@ async fn dirs_of(
     Ok(dirs.collect())
 }
 
-/// For a look at the whole cluster: what the disks hold is asked only where one is full, and who may not ask hears nothing of them.
+/// For a check of the whole cluster. Partition sizes are requested only if a disk is full. A user without permission gets an empty result.
 pub fn troubled_disks(client: &Client) -> BoxFuture<'_, Disks> {
     Box::pin(async move {
         let dirs = dirs(client, false).await.unwrap_or_default();
@@ -83,7 +83,7 @@ pub fn disks(client: &Client) -> BoxFuture<'_, Result<Disks, ClientError>> {
             .collect();
         let mut topics = BTreeMap::new();
         for name in largest {
-            // A topic that goes meanwhile explains nothing.
+            // Skip topics that were deleted in the meantime.
             if let Ok(facts) = topic(client, &name).await {
                 topics.insert(name, facts);
             }
@@ -137,7 +137,7 @@ async fn topic(client: &Client, name: &str) -> Result<TopicFacts, ClientError> {
         let (Ok(start), Some(Ok(end))) = (start, ends.get(&partition)) else {
             continue;
         };
-        // Where no record is so young all of them are older.
+        // If no record is that recent, all records count as old.
         let half = halves.get(&partition).and_then(|found| found.as_ref().ok());
         let half = half.map_or(-1, |found| found.offset);
         let half = if half < 0 { end.offset } else { half };

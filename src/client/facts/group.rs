@@ -14,14 +14,14 @@ use dohle_explain::diagnostics::{ClientActivity, Question, Rebalance};
 use dohle_explain::group::{GroupFacts, MemberFacts, NOT_READY, PartitionFacts, RECENT_MS};
 use dohle_protocol::messages::{ListTransactionsRequest, ProducerId};
 
-/// Between two looks: longer than Kafka's `auto.commit.interval.ms`, so that whoever gets on has committed.
+/// The time between two samples. It exceeds Kafka's `auto.commit.interval.ms`, so any consumer that makes progress has committed.
 pub const LOOK_FOR: Duration = Duration::from_secs(6);
-/// A record that is dated so far ahead says nothing of when it came.
+/// A timestamp this far in the future does not show when the record arrived.
 const CLOCKS_MS: i64 = 60_000;
 
 type Ends = BTreeMap<TopicPartition, i64>;
 
-/// As far as the partitions are led, and have such a record.
+/// Omits partitions that have no leader or no matching record.
 async fn offsets(
     client: &Client,
     leaders: &BTreeMap<TopicPartition, i32>,
@@ -37,7 +37,7 @@ async fn offsets(
     Ok(found.collect())
 }
 
-/// At once, unless somebody is behind for no reason that one look shows: then `waits` is called, and there is a second one.
+/// Returns immediately, unless a consumer lags for a reason that one sample does not show. In that case, calls `waits` and takes a second sample.
 pub async fn group(
     client: &Client,
     name: &str,
@@ -46,7 +46,7 @@ pub async fn group(
     Ok(any_group(client, name, waits).await?.0)
 }
 
-/// The same, with how its members read.
+/// Like `group`, but also returns how the members consume.
 pub async fn any_group(
     client: &Client,
     name: &str,
@@ -95,7 +95,7 @@ fn look<'a>(
         for (at, member) in now.members.iter().enumerate() {
             owners.extend(member.owns.iter().map(|partition| (partition, at)));
         }
-        // Offsets may outlast their topic.
+        // Offsets may outlive their topic.
         let all: Vec<&TopicPartition> = leaders.keys().collect();
         let held = all
             .iter()
@@ -170,7 +170,7 @@ async fn with_empty_partitions(
     Ok(positions)
 }
 
-/// With what its connections have read of the topics that it owns.
+/// Includes what the member's connections have fetched from its assigned topics.
 fn facts_of(member: &GroupMember, known: Option<&[ClientActivity]>) -> MemberFacts {
     let host = member.host.trim_start_matches('/');
     let own = known.into_iter().flatten();
@@ -199,7 +199,7 @@ fn facts_of(member: &GroupMember, known: Option<&[ClientActivity]>) -> MemberFac
     }
 }
 
-/// A coordinator of ours tells. Otherwise the group shows who still has what somebody else is to get.
+/// A dohle coordinator reports the cause. With other coordinators, infer which members still own partitions that are assigned to others.
 async fn rebalance(client: &Client, group: &Group) -> Option<Rebalance> {
     let question = Question::Rebalance(group.group.clone());
     let told = ask_inside(client, To::Broker(group.coordinator), &question).await;
@@ -224,7 +224,7 @@ async fn rebalance(client: &Client, group: &Group) -> Option<Rebalance> {
     })
 }
 
-/// Whose open transaction is the first one of each partition. Whoever may not see them learns less.
+/// The owner of each partition's oldest open transaction. A user without permission to describe transactions gets less detail.
 async fn holders(
     client: &Client,
     held: BTreeSet<TopicPartition>,

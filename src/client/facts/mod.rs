@@ -54,10 +54,10 @@ use crate::{Client, ClientError, To};
 use dohle_explain::diagnostics::{ClientActivity, Health, Question, TAG, merged};
 use dohle_protocol::messages::DescribeClusterRequest;
 
-/// A broker that hangs must not keep anybody from hearing about the others.
+/// A hanging broker must not block the report on the others.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// Gives up after a few seconds.
+/// Times out after a few seconds.
 pub async fn soon<T>(
     asked: impl Future<Output = Result<T, ClientError>>,
 ) -> Result<T, ClientError> {
@@ -66,7 +66,7 @@ pub async fn soon<T>(
         .map_err(|_| ClientError::Other("timed out waiting for a broker to respond".to_owned()))?
 }
 
-/// What one broker tells of itself. `None`: it is no dohle, or does not tell this user.
+/// Asks one broker for its own diagnostics. `None` if the broker is not dohle, or does not allow this user.
 async fn ask_inside<T: DeserializeOwned>(
     client: &Client,
     to: To,
@@ -80,7 +80,7 @@ async fn ask_inside<T: DeserializeOwned>(
     Ok(told.and_then(|told| serde_json::from_slice(told).ok()))
 }
 
-/// Of the broker that the client asks first.
+/// The health of the first broker that the client reaches.
 pub fn health(client: &Client) -> BoxFuture<'_, Option<Health>> {
     Box::pin(async move { ask_inside(client, To::Any, &Question::Health).await.ok()? })
 }
@@ -123,7 +123,7 @@ pub fn client_reports(client: &Client) -> BoxFuture<'_, Result<ClientReports, Cl
     })
 }
 
-/// The options of a topic by their names.
+/// A topic's configs by name.
 async fn topic_configs(
     client: &Client,
     topic: &str,

@@ -15,7 +15,7 @@ fn ids(brokers: &[BrokerId]) -> Vec<i32> {
     brokers.iter().map(|id| id.0).collect()
 }
 
-/// `orders` for all partitions of a topic, `orders-0` for one, unless a topic has that name.
+/// `orders` selects all partitions of a topic. `orders-0` selects one partition, unless a topic has that name.
 pub fn partitions<'a>(
     client: &'a Client,
     asked: &'a str,
@@ -43,7 +43,7 @@ pub fn partitions<'a>(
     })
 }
 
-/// The metadata does not know everything that keeps a leader from serving.
+/// The metadata does not show every reason why a leader cannot serve.
 async fn ask_leaders(client: &Client, mut found: Vec<PartitionFacts>) -> Vec<PartitionFacts> {
     let leaders = found
         .iter()
@@ -85,7 +85,7 @@ async fn of_topics(client: &Client, topics: &[&str]) -> Result<Vec<PartitionFact
     Ok(facts)
 }
 
-/// Those of the whole cluster that nobody leads, or that lack replicas in sync: of so many topics at most.
+/// The cluster's leaderless and under-replicated partitions, from at most `topics` topics.
 pub fn troubled(
     client: &Client,
     topics: usize,
