@@ -20,7 +20,7 @@ const OF_BROKER: &str = "log.durable.acks";
 /// A broker's previous process, as it is known when the next one registers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct PreviousIncarnation {
-    /// Its logs were flushed and closed.
+    /// The incarnation flushed and closed its logs.
     pub ended_cleanly: bool,
     /// `log.durable.acks` in its config file. Older releases do not report it, and the next incarnation's value is then used.
     pub durable_acks: Option<bool>,

@@ -17,27 +17,27 @@ pub enum KraftRecord {
     /// Creates or changes a partition.
     Partition(KraftPartition),
     RemoveTopic(Uuid),
-    /// `value` `None` removes the key.
+    /// A `value` of `None` removes the key.
     Config {
         kind: i8,
         resource: String,
         key: String,
         value: Option<String>,
     },
-    /// `credential` `None` removes it.
+    /// A `credential` of `None` removes the credential.
     Scram {
         user: String,
         mechanism: i8,
         credential: Option<KraftScram>,
     },
-    /// `limit` `None` removes it.
+    /// A `limit` of `None` removes the quota.
     Quota {
         entity: Vec<(String, Option<String>)>,
         key: String,
         limit: Option<f64>,
     },
     NextProducerId(i64),
-    /// `acl` `None` removes it.
+    /// An `acl` of `None` removes the ACL.
     Acl {
         id: Uuid,
         acl: Option<AclCodes>,

@@ -45,7 +45,7 @@ fn events_move_leadership_among_those_who_have_everything() {
         ),
         ((&[1, 2, 3], &[3, 1], 1), left(1), Some((&[3], &[], 3))),
         ((&[1, 2, 3], &[1, 3], 1), left(2), None),
-        // The last one stays eligible, without leading.
+        // The last in-sync replica stays eligible, but does not lead.
         ((&[1, 2], &[1], 1), left(1), Some((&[], &[1], -1))),
         // The only remaining ISR member is fenced.
         ((&[1, 4], &[1, 4], 1), left(1), Some((&[4], &[], -1))),

@@ -94,7 +94,7 @@ fn a_reassignment_begins_changes_its_mind_and_is_cancelled() {
     assert_eq!(ask(&mut image, Some(&[3, 2]), false), "ok");
     let moving = [vec![3, 2, 1], vec![3], vec![1], vec![1, 2]];
     assert_eq!(state(&image), (moving.clone(), 1));
-    // The same again changes nothing.
+    // Repeating the request changes nothing.
     assert_eq!(ask(&mut image, Some(&[3, 2]), false), "ok");
     assert_eq!(state(&image), (moving, 1));
     assert_eq!(ask(&mut image, Some(&[4, 2]), false), "ok");
