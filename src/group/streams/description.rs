@@ -21,7 +21,7 @@ pub struct TopologyDescription {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Node {
     pub name: Arc<str>,
-    /// 1 a source, 2 a processor, 3 a sink.
+    /// 1 is a source, 2 a processor, and 3 a sink.
     pub kind: i8,
     pub source_topics: Vec<Arc<str>>,
     pub sink_topic: Option<Arc<str>>,

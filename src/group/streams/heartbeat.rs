@@ -357,7 +357,7 @@ fn missing_tags(draft: &Draft, member: &Member) -> Option<Status> {
     })
 }
 
-/// One member at a time is asked.
+/// Only one member at a time is asked for the topology description.
 fn asks_for_description(draft: &mut Draft) -> bool {
     let is_wanted = draft.settings.keeps_descriptions && draft.seen.description.is_none();
     let asks = is_wanted && draft.seen.asks_again_at <= draft.now.tick;

@@ -37,7 +37,7 @@ struct World {
     harness: Harness,
     random: SmallRng,
     clients: Vec<Client>,
-    /// The last commit that was acknowledged, and the request number of the last tombstone.
+    /// The last acknowledged commit of each partition, and the request number of its last tombstone.
     committed: BTreeMap<(Arc<str>, i32), i64>,
     tombstones: BTreeMap<(Arc<str>, i32), i64>,
     stable_seen: usize,
