@@ -46,7 +46,7 @@ pub struct SuspectedLoss {
     pub limit: Position,
 }
 
-/// A doubt, and what the other nodes have reported since this one started.
+/// A doubt about this node's own history, and what the other nodes have reported since it started.
 #[derive(Debug)]
 #[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub(crate) struct Inquiry {

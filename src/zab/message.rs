@@ -152,7 +152,7 @@ pub enum Message {
     Sync {
         seq: u64,
     },
-    /// So far.
+    /// The response to SYNC, with that zxid.
     Synced {
         seq: u64,
         zxid: Zxid,

@@ -305,7 +305,7 @@ impl Peer {
             Input::Durable(receipt) => self.on_durable(&receipt),
             Input::Connected(node) => self.on_connected(node),
             Input::Disconnected(node) => {
-                // Not done when a new connection replaces the old one, because the answer on the new one applies.
+                // Not in `on_disconnected`, which also runs when a new connection replaces the old one. The new one's answer must be kept.
                 self.forget_answer(node);
                 self.on_disconnected(node);
             }
