@@ -39,7 +39,7 @@ pub struct Inspection {
     pub is_promise_lost: bool,
     /// Before it was lowered to fit the prefix.
     pub(crate) current_epoch_as_found: u32,
-    /// As found, if it is intact.
+    /// The extent as it was found, if it is intact.
     pub(crate) extent: Option<Extent>,
     /// All segments and snapshots, oldest first.
     pub files: Vec<PathBuf>,
@@ -49,7 +49,7 @@ pub struct Inspection {
     pub(crate) partly_usable: Vec<PathBuf>,
 }
 
-/// What a small file holds.
+/// The contents of a small file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Small<T> {
     Missing,
@@ -74,7 +74,7 @@ struct Inspector<'a> {
     landmarks: Vec<Zxid>,
     /// The highest zxid in any file, whether or not it is part of the prefix.
     highest: Zxid,
-    /// The prefix ends before the history did.
+    /// The intact prefix ends before the history did.
     is_cut_short: bool,
     /// How many proposals an invalid last batch may hold.
     torn_proposals: Option<u32>,

@@ -83,7 +83,7 @@ pub struct ZabLog {
     failed: bool,
     /// `None` until `track_extent`.
     extent: Option<ExtentFile>,
-    /// Of the proposals up to the snapshot that were still in the log when it was opened.
+    /// The digests of the proposals up to the snapshot that were still in the log when it was opened.
     earlier_digests: Vec<Digest>,
     /// Locks the directory against other processes.
     _lock: Lock,

@@ -318,7 +318,7 @@ struct LogReader<'a> {
     last: Zxid,
     /// The size of the segments with proposals after the snapshot.
     bytes: u64,
-    /// Of the last run of consecutive proposals that the snapshot covers.
+    /// The digests of the last run of consecutive proposals that the snapshot covers.
     digests: Vec<Digest>,
 }
 
