@@ -1,6 +1,7 @@
-//! When a leader refuses producers although its metadata says that it leads: during a planned handover, and while it is isolated.
+//! Decides when a leader rejects produce requests although its metadata lists it as the leader: during a planned handover, and while it is isolated.
 //!
-//! Pure; owned by the partition for one reign. Refused records are not appended, so a retry at the next leader duplicates nothing.
+//! The state is pure, and the partition owns it for one leadership term. Rejected records are not appended, so a retry at the next leader
+//! creates no duplicates.
 
 use minicbor::{Decode, Encode};
 
@@ -15,7 +16,7 @@ const MAX_PAUSES: usize = 16;
 #[cbor(transparent)]
 pub struct HandoverId(#[n(0)] pub u64);
 
-/// What a leader knows from the ensemble.
+/// The leader's standing, as far as it knows from the ensemble.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
     /// The ensemble hears it and has elected no other leader.

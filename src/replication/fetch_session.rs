@@ -264,7 +264,7 @@ impl SessionCache {
         begun
     }
 
-    /// The same without sorting the session, for a fetch that reads only its `ActivePartitions`.
+    /// Like `begin`, but does not sort the session, for a fetch that reads only its `ActivePartitions`.
     #[doc(hidden)]
     pub fn begin_unordered(&mut self, request: SessionRequest, now: TimestampMs) -> Begun {
         match request.epoch {

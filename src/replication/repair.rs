@@ -16,8 +16,8 @@ const LONGEST_RETRY_MS: i64 = 5_000;
 /// While every replica has answered and none has a copy.
 const LONGEST_HOPELESS_RETRY_MS: i64 = 30_000;
 
-/// What a follower reports to its leader in place of its log start offset. An earlier release takes these values for a follower
-/// that has nothing to offer to consumers.
+/// An alert that a follower sends to its leader in place of its log start offset. An earlier release interprets these values as a follower that
+/// has no records for consumers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FollowerAlert {
     /// The follower asks to stay outside the ISR.
@@ -52,7 +52,7 @@ pub enum RepairStatus {
     Failing(String),
 }
 
-/// What the driver has to do now.
+/// The actions that the driver must perform now.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RepairActions {
     pub attempt: bool,
@@ -71,7 +71,7 @@ pub struct Repair {
     is_attempting: bool,
     /// The end of the grace period. A leader that was refused asks again after another one.
     keeps_role_until: Tick,
-    /// Of the last attempt that ran to its end.
+    /// The shortfall of the last completed attempt.
     shortfall: Option<Shortfall>,
     error: Option<String>,
     is_unfit: bool,

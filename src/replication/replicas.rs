@@ -64,7 +64,7 @@ pub struct Replicas {
     is_awaited: bool,
     /// A follower that has not caught up for this long is out of sync.
     lag_ms: i64,
-    /// When the reign began.
+    /// The start of the leadership term.
     since: Tick,
 }
 
@@ -208,7 +208,7 @@ impl Replicas {
         self.on_pipelined_fetch(fetch, None, leader_end, now)
     }
 
-    /// The same for a follower that may not have flushed everything below its fetch offset.
+    /// Like `on_fetch`, for a follower that may not have flushed everything below its fetch offset.
     #[doc(hidden)]
     pub fn on_pipelined_fetch(
         &mut self,

@@ -20,7 +20,7 @@ pub(super) struct Follower {
     /// Never above `fetch_offset`. `None` until the first fetch of this leadership term.
     pub(super) acknowledged: Option<Offset>,
     fetch_offset: Offset,
-    /// Of its last fetch, if that listed a durable offset.
+    /// The id of the follower's last fetch, if that fetch listed a durable offset.
     fetch_id: Option<FetchId>,
     /// A flush report that overtook its fetch.
     early_report: Option<Durable>,
