@@ -23,7 +23,7 @@ pub struct LocalSegment {
 }
 
 impl LocalSegment {
-    /// An estimate, if `offset` lies within the segment.
+    /// The result is an estimate if `offset` is inside the segment.
     fn bytes_from(&self, offset: Offset) -> u64 {
         let count = |start: Offset| u128::try_from(self.end.0 - start.0).unwrap_or(0);
         let bytes =

@@ -36,7 +36,7 @@ pub(super) fn kept_pieces(pieces: &[Piece]) -> usize {
 /// The bytes of a pack that the next generation needs.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Usage {
-    /// Of partitions that the broker can read now.
+    /// The bytes of partitions that the broker can read now.
     pub(super) movable: u64,
     pub(super) pinned: u64,
 }

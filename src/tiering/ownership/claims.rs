@@ -123,7 +123,7 @@ impl ClaimBody {
     }
 }
 
-/// What the bucket shows of the cluster that owns a directory.
+/// The cluster that owns a directory, according to the bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Owner {
     /// The newest claim in the directory itself.
