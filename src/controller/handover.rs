@@ -82,7 +82,7 @@ pub fn check_drained(
     }
 }
 
-/// The reign that a record ends, unless its leader cannot finish its waiting produces.
+/// The leadership term that a record ends, unless its leader cannot finish its pending produce requests.
 fn ending_reign(
     image: &MetadataImage,
     command: &Command,
