@@ -229,7 +229,7 @@ impl FilterRules<'_> {
     }
 }
 
-/// What `retain_records` shows of a record.
+/// The view of a record that `retain_records` passes to its callback.
 pub(crate) struct KeyedRecord<'a> {
     pub offset: Offset,
     pub key: Option<&'a [u8]>,

@@ -78,7 +78,7 @@ pub type JournalKey = (TopicId, PartitionId);
 pub struct Journal {
     storage: Arc<dyn Storage>,
     dir: PathBuf,
-    /// Of one file.
+    /// The size of one journal file.
     capacity: u64,
     writing: Mutex<Writing>,
     /// The generation of the active file.

@@ -13,7 +13,7 @@ pub(crate) const BLOCK_BYTES: u32 = if cfg!(test) { 4 << 10 } else { 4 << 20 };
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Point {
     pub position: u32,
-    /// Every batch before the point ends below this offset, and no batch behind it begins below.
+    /// Every batch before the point ends below this offset, and no batch after it starts below this offset.
     pub offset: Offset,
 }
 

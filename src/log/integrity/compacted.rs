@@ -29,7 +29,7 @@ use crate::producers::producer_recovery::invalid;
 /// Above this number of keys, the damaged range is divided, and the source is read once for each part.
 const MAX_KEYS: usize = if cfg!(test) { 20 } else { 1 << 20 };
 
-/// What the repair of a compacted log needs from that log.
+/// The state of a compacted log that its repair needs.
 #[derive(Debug)]
 pub(super) struct CompactedLog {
     pub segments: Vec<StoredSegment>,
@@ -183,7 +183,7 @@ impl Obsolete {
         });
         let batch = rewritten.map_err(invalid)?.map_or(batch, Bytes::from);
         let has_records = BatchHeader::parse(&batch).map_err(invalid)?.records_count > 0;
-        // Without its marker, even an empty batch would open a transaction for good.
+        // Without its marker, even an empty batch would leave a transaction open forever.
         let keeps_header = log.last_batches.contains(&header.last_offset()) && !is_unmarked;
         Ok((has_records || keeps_header).then_some(batch))
     }

@@ -19,7 +19,7 @@ use dohle_protocol::record_batch::BatchHeader;
 pub(super) const MAX_MARKER_BYTES: u32 = 90;
 /// The placeholder for offsets whose abort markers the index may lack.
 const INCOMPLETE: ProducerId = ProducerId(-1);
-/// The same, from the first offset of a transaction whose outcome is therefore unknown.
+/// Like `INCOMPLETE`, but starting at the first offset of a transaction whose outcome is therefore unknown.
 const UNDECIDED: ProducerId = ProducerId(-2);
 
 impl AbortedTxn {

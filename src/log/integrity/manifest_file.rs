@@ -24,7 +24,7 @@ use dohle_base::types::Offset;
 pub(crate) const MANIFEST: &str = "segments.manifest.tmp";
 pub(crate) const NEXT_MANIFEST: &str = "segments.manifest.next.tmp";
 
-/// The manifest in a partition's folder, if there is a valid one.
+/// The manifest in a partition directory, if there is a valid one.
 pub(crate) fn read_manifest(
     storage: &dyn Storage,
     dir: &Path,
@@ -70,7 +70,7 @@ pub(crate) struct ManifestFile {
 }
 
 impl ManifestFile {
-    /// For a log whose folder has manifest files, valid or not.
+    /// For a log whose directory has manifest files, valid or not.
     pub fn found(listed_until: Offset) -> Self {
         Self {
             listed_until: Some(listed_until),
@@ -104,7 +104,7 @@ pub struct ManifestUpdate {
 }
 
 impl ManifestUpdate {
-    /// Blocks on the disk. A full disk or a deleted folder is not an error: the log tries again later.
+    /// Blocks on disk I/O. A full disk or a deleted directory is not an error, and the log retries later.
     pub fn run(&self) -> io::Result<()> {
         match self.write() {
             Err(error) if can_wait(&error) || error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -250,7 +250,7 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// For a clean shutdown. The caller syncs the file and the folder.
+    /// For a clean shutdown. The caller syncs the file and the directory.
     pub(crate) fn write_closing_manifest(&mut self) -> io::Result<()> {
         let update = self.prepare_manifest(self.log_end, true);
         self.manifest.cancel_updates();

@@ -147,7 +147,7 @@ impl<'a> LogDirectory<'a> {
     }
 }
 
-/// One partition's folder.
+/// One partition directory.
 struct Folder<'a> {
     storage: &'a dyn Storage,
     path: &'a Path,
@@ -340,7 +340,7 @@ impl<'a> Folder<'a> {
         Ok(self.damage)
     }
 
-    /// Names the folder, because a truncated segment and a missing one look the same.
+    /// Reports the directory instead of a file, because a truncated segment and a missing one look the same.
     fn gap(&self, first: Offset, end: Offset) -> DamagedRange {
         missing(self.path.to_owned(), first, end)
     }

@@ -34,7 +34,7 @@ pub struct RepairPlan {
     /// The log's own descriptor, which still reads a file that was deleted.
     file: Arc<dyn File>,
     has_damaged_index: bool,
-    /// As of the segment's start, if `Target` needs them.
+    /// The producer state at the segment's start, if `Target` needs it.
     producers: Option<ProducerStateManager>,
     compacted: Option<CompactedLog>,
     /// From this segment on, for a compacted log whose indexes are sound.
@@ -305,7 +305,7 @@ impl RepairPlan {
         let written = Target::create(old, file, self.index_interval).and_then(fill);
         written.inspect_err(|_| {
             let old = &old.verifier;
-            // The next start deletes whatever is left.
+            // The next startup deletes any remaining files.
             let _ = remove_cleaned(&*old.storage, &old.dir, old.base_offset);
         })
     }
@@ -546,7 +546,7 @@ impl<'a> Refill<'a> {
                     (Piece::StillDamaged(from, Block { state, ..block }), end)
                 }
                 Offer::Nothing { until, is_gap, .. } => {
-                    // If another replica has the gap, the base offset behind it is correct.
+                    // If another replica has the same gap, the base offset after it is correct.
                     if next == start.offset
                         && !is_gap
                         && let Some(batches) = relabelled()?

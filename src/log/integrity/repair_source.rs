@@ -68,7 +68,7 @@ pub enum ReplicaAnswer {
     Unreachable,
 }
 
-/// What the other replicas have to offer at one offset.
+/// The data that the other replicas can supply at one offset.
 #[derive(Debug)]
 pub(super) enum Offer {
     /// One replica's verified batches, and the offset up to which they are complete. There are none if compaction has removed them all.

@@ -33,7 +33,7 @@ pub(super) struct Target<'a> {
     /// The old index or, if that is damaged, the entries that the batches have produced so far.
     aborted: Vec<AbortedTxn>,
     abort_markers: HashSet<Offset>,
-    /// As of the last batch. Needed to rebuild the transaction index, and for a skip.
+    /// The producer state after the last batch. Needed to rebuild the transaction index, and for a skip.
     pub producers: Option<ProducerStateManager>,
 }
 

@@ -22,7 +22,7 @@ use dohle_protocol::record_batch::{
     BatchBuilder, BatchHeader, compute_crc, increment_sequence, stored_prefix,
 };
 
-/// An operator's decision to give up damaged records.
+/// An operator's decision to discard damaged records.
 #[derive(Debug, Clone)]
 pub struct Skip {
     pub offsets: Range<Offset>,
@@ -30,7 +30,7 @@ pub struct Skip {
     pub undecided: Option<Outcome>,
 }
 
-/// What a skip has done.
+/// The result of a skip.
 #[derive(Debug, Default)]
 pub struct Skipped {
     pub offsets: Vec<Range<Offset>>,
@@ -41,7 +41,7 @@ pub struct Skipped {
 #[derive(Debug)]
 pub(super) struct SkipPlan {
     pub skip: Skip,
-    /// As of the log end.
+    /// The producer state at the log end.
     producers: ProducerStateManager,
     /// Damage has kept no batch out of `producers`.
     are_producers_known: bool,

@@ -389,7 +389,7 @@ fn every_harm_is_repaired(stop: Stop) {
             println!("{name} {harm:?}");
             let storage = storage_with(&harm.apply(&files, name));
             let mut log = opened(&storage, small_segments(), stop);
-            // After a crash, nothing on this disk says where the active segment ended.
+            // After a crash, nothing on this disk records where the active segment ended.
             let is_tail_unknown = stop != Stop::Clean && *name == active;
             let is_last_epoch = matches!(harm, Harm::Flip(at, _) if (12..16).contains(&at.wrapping_sub(*batch_starts(&files[&active]).last().unwrap())));
             if is_tail_unknown && is_last_epoch && stop == Stop::CrashBeforeCheckpoint {

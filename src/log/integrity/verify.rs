@@ -61,7 +61,7 @@ enum Finding {
     Index(&'static str),
 }
 
-/// What a log knows about the integrity of one segment. Shared with the threads that verify it.
+/// The known integrity of one segment. Shared with the threads that verify it.
 #[derive(Debug)]
 pub struct SegmentState {
     pub blocks: Blocks,
@@ -79,7 +79,7 @@ pub struct SegmentState {
     /// Start positions of recently verified blocks.
     verified: Vec<(u32, TimestampMs)>,
     indexes_verified: Option<TimestampMs>,
-    /// Everything behind each point was appended after its time. The older one comes first.
+    /// All data after each point was appended after that point's time. The older point comes first.
     written: [Option<(Point, TimestampMs)>; 2],
     /// The newest modification time that needs no explanation.
     modified: TimestampMs,
@@ -262,7 +262,7 @@ pub enum Readable {
     Damaged(Point, Point),
 }
 
-/// What it takes to check a segment's blocks.
+/// The inputs for verifying a segment's blocks.
 pub struct SegmentFiles<'a> {
     pub storage: &'a dyn Storage,
     pub dir: &'a Path,
@@ -520,7 +520,7 @@ impl SegmentVerifier {
             // Only a hint.
             let _ = rustix::fs::fadvise(fd, u64::from(position), len, rustix::fs::Advice::DontNeed);
         }
-        // No reader is about to come, and the list would stay in memory.
+        // No read is expected, and the entry would otherwise stay in memory.
         self.update(|state| state.verified.retain(|(start, _)| *start != position))?;
         Ok(next)
     }
@@ -569,7 +569,7 @@ impl SegmentVerifier {
             modified = modified.max(file.modified()?.unwrap_or(TimestampMs::NONE));
             file_checksum(&*file, limit)
         };
-        // Bytes behind the known entries belong to an append that is in progress, or has failed.
+        // Bytes after the known entries belong to an append that is in progress or has failed.
         let is_aborted_sound = match self.aborted {
             Some(aborted) => {
                 aborted.len == 0 || checksum(".txnindex", aborted.len)? == Some(aborted)

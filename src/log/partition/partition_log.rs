@@ -279,7 +279,7 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Creates the folder again if another program has deleted it, and marks all segments as damaged. Returns whether it did.
+    /// Recreates the directory if another program has deleted it, and marks all segments as damaged. Returns whether it did.
     pub fn restore_folder(&mut self) -> io::Result<bool> {
         // Without this file the whole disk may have been unmounted.
         let identity = self

@@ -81,7 +81,7 @@ impl PartitionLog {
             .map_err(|error| self.read_error(error))
     }
 
-    /// Repeats a look-up that has failed on trusted bytes. The second attempt verifies them and names the damage.
+    /// Retries a lookup that has failed on trusted bytes. The second attempt verifies them and reports the damage.
     fn verifying<T>(&self, look_up: impl Fn() -> io::Result<T>) -> io::Result<T> {
         match look_up() {
             Err(error) if is_damage(&error) && DamagedRange::of(&error).is_none() => {
@@ -209,7 +209,7 @@ impl PartitionLog {
         let end = last.position;
         let first_end = first.position + first.size;
         if end < first_end {
-            // The bound lies within the first batch.
+            // The bound is inside the first batch.
             return Ok(None);
         }
         let wanted = u32::try_from(max_bytes).unwrap_or(u32::MAX);

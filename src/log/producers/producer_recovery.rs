@@ -162,7 +162,7 @@ impl Replayed {
     }
 }
 
-/// What the producers of a log are rebuilt from.
+/// The sources from which a log's producer state is rebuilt.
 pub(crate) struct Sources<'a> {
     pub(crate) storage: &'a dyn Storage,
     pub(crate) snapshots: &'a ProducerSnapshots<'a>,

@@ -56,7 +56,7 @@ enum Missing {
     Unverified(Box<Verification>),
 }
 
-/// What a look-up needs verified before it can continue.
+/// The data that must be verified before a lookup can continue.
 #[derive(Debug, Clone)]
 struct Verification {
     verifier: SegmentVerifier,
@@ -326,7 +326,7 @@ impl SegmentReader<'_> {
     }
 }
 
-/// Keeps a look-up away from bytes that are damaged or unverified.
+/// Keeps a lookup away from damaged or unverified bytes.
 pub(crate) struct ReadGuard<'a> {
     pub(crate) reader: SegmentReader<'a>,
     pub(crate) storage: &'a Arc<dyn Storage>,
@@ -384,7 +384,7 @@ impl ReadGuard<'_> {
         damaged.map_or(Ok(()), |suffix| Err(segment.index_damage(suffix).into()))
     }
 
-    /// Verifies what a look-up of `offset` reads. Returns false if the segment has nothing at or after the offset.
+    /// Verifies the bytes that a lookup of `offset` reads. Returns false if the segment has nothing at or after the offset.
     pub(crate) fn require_look_up(&self, offset: Offset) -> io::Result<bool> {
         let SegmentReader { segment, .. } = self.reader;
         if segment.size() == 0 && !segment.state().blocks.has_damage() {

@@ -1,6 +1,6 @@
-//! What a partition's folder contains when its log is opened, compared with what the manifest says it should contain.
+//! Compares the contents of a partition directory with its manifest when the log is opened.
 //!
-//! Only names and sizes are compared, so that a start reads no closed segment. A node may have a hundred thousand folders: each is listed once.
+//! Only names and sizes are compared, so that startup reads no closed segment. A node may have 100,000 directories, so each is listed only once.
 
 mod unexpected;
 
@@ -228,7 +228,7 @@ impl<'a> FolderContents<'a> {
         Ok(true)
     }
 
-    /// What the manifest says of a segment's indexes, if it lists the whole segment.
+    /// The manifest's summary of a segment's indexes, if it lists the whole segment.
     pub(crate) fn summary_of(&self, segment: &LogSegment) -> Option<Summary> {
         let entries = &self.manifest.as_ref()?.segments;
         let at = entries

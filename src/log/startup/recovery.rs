@@ -47,7 +47,7 @@ pub fn open(
     open_cleaned(storage, dir, open, false, progress)
 }
 
-/// The same for a log that the cleaner may have compacted under an earlier `cleanup.policy`.
+/// Like `open`, for a log that the cleaner may have compacted under an earlier `cleanup.policy`.
 pub(crate) fn open_cleaned(
     storage: Arc<dyn Storage>,
     dir: &Path,
@@ -142,7 +142,7 @@ pub(crate) fn open_cleaned(
     Ok(log)
 }
 
-/// A log between the listing of its folder and the rebuild of its producers.
+/// A log whose directory has been listed, but whose producer state has not been rebuilt yet.
 struct Opening<'a> {
     storage: &'a dyn Storage,
     dir: &'a Arc<Path>,

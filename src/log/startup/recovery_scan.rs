@@ -36,10 +36,10 @@ pub(crate) struct Recovery<'a> {
     pub(crate) open: &'a OpenLog,
     /// See `FolderContents::durable_end`.
     pub(crate) durable_end: Offset,
-    /// As the manifest and the checkpoint have them.
+    /// The epochs from the manifest and the checkpoint.
     pub(crate) recorded_epochs: &'a LeaderEpochCache,
     pub(crate) epochs: LeaderEpochCache,
-    /// As of the batch that is being read.
+    /// The producer state as of the batch being read.
     pub(crate) producers: Replayed,
     /// The producers at the end of the first segment to be read, if the manifest confirms that segment's transaction index.
     pub(crate) confirmed: Option<ProducerStateManager>,
@@ -177,7 +177,7 @@ impl Recovery<'_> {
         Ok(is_whole)
     }
 
-    /// Scans the bytes behind the last block in the manifest.
+    /// Scans the bytes after the last block in the manifest.
     fn recover_unlisted(
         &mut self,
         segment: &mut LogSegment,
@@ -264,7 +264,7 @@ impl Recovery<'_> {
         (self.progress)(u64::from(batch.size));
         let (epoch, from) = (header.leader_epoch, header.base_offset);
         if self.epochs.epoch_of(from) != Some(epoch) {
-            // The checkpoint's entries from here on are of a log that was truncated since.
+            // The checkpoint's entries from this offset on predate a truncation.
             self.epochs.truncate_from_end(from);
         }
         self.epochs.assign(epoch, from);

@@ -170,7 +170,7 @@ fn the_snapshot_at_a_segment_says_which_transactions_it_begins_with() {
         let log = reopen(&storage, false, 6);
         assert_eq!(aborted(&log, 3, 4), [txn(1, 0, 5, 4)]);
     }
-    // Recovery of both leaves it for the next.
+    // Recovering both segments recreates the snapshot for the next startup.
     drop(reopen(&storage, false, 0));
     assert!(storage.exists(&path("00000000000000000003.snapshot")));
 }

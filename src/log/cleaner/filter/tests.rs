@@ -1,4 +1,4 @@
-//! What compaction keeps of a batch, case by case.
+//! Tests of which records of a batch compaction keeps.
 
 use super::*;
 use dohle_base::types::LeaderEpoch;

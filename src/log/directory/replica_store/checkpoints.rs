@@ -51,7 +51,7 @@ impl CheckpointKind {
 /// Before a topic's name, in a line of the high watermark checkpoint that holds its `fingerprint`.
 const TOPIC_ID: &str = "#id:";
 
-/// As much of a topic's id as fits into the place of an offset.
+/// The part of a topic id that fits in an offset field.
 pub(super) fn fingerprint(topic: TopicId) -> Offset {
     let (high, low) = topic.0.as_u64_pair();
     Offset(((high ^ low) >> 1).cast_signed())
@@ -180,7 +180,7 @@ pub struct CheckpointDraft {
     kind: CheckpointKind,
     number: u64,
     offsets: Vec<(TopicPartition, Offset)>,
-    /// Of a high watermark checkpoint: the topics that have committed records.
+    /// For a high watermark checkpoint, the topics that have committed records.
     topics: HashMap<TopicId, Arc<str>>,
     /// A hash of the logs and offsets that does not depend on their order.
     digest: u64,

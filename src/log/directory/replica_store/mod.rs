@@ -169,7 +169,7 @@ impl ReplicaStore {
         self.storage.rename(log.directory(), &to)?;
         let remove_at = now.0.saturating_add(log.config().file_delete_delay_ms);
         log.moved_to(to.clone());
-        // After a rollback, an earlier release would not delete a folder with a file that it does not know.
+        // After a rollback, an earlier release would not delete a directory that contains an unknown file.
         let _ = log.remove_manifest();
         let mut doomed = self.doomed.lock();
         doomed.folders.push((to, TimestampMs(remove_at)));

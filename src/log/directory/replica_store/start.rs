@@ -139,7 +139,7 @@ impl ReplicaStore {
         Ok(logs)
     }
 
-    /// How far a log was committed that the last process had here, and that the start has not found.
+    /// The committed offset of a log that the previous process had in this directory, but that startup did not find.
     pub fn vanished(&self, name: &TopicPartition) -> Option<Offset> {
         self.vanished
             .lock()
@@ -147,7 +147,7 @@ impl ReplicaStore {
             .map(|(committed, _)| *committed)
     }
 
-    /// The same after any kind of stop, unless the missing log was of another topic with that name.
+    /// Like `vanished`, but after any kind of shutdown. Ignores a missing log of another topic with the same name.
     pub fn vanished_of(&self, name: &TopicPartition, topic: TopicId) -> Option<Offset> {
         let (committed, known) = self.vanished.lock().get(name).copied()?;
         known
@@ -242,7 +242,7 @@ impl ReplicaStore {
                 let is_log = !files.is_empty() && holds_only_a_log(&files);
                 Ok(is_log.then(PartitionMetadata::default))
             }
-            // It is synced with the first flush: before that a crash may leave anything in it.
+            // The file is synced with the first flush. Before that, a crash may leave any contents in it.
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 self.put_damaged_aside(path, name, &error)?;
                 Ok(None)

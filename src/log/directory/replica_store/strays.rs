@@ -15,8 +15,8 @@ use dohle_protocol::record_batch::Batches;
 const PIECE_BYTES: usize = 32 << 20;
 
 impl PartitionLog {
-    /// Writes the batches of a range into a new stray folder, and returns that folder. `None` if the range has no batches.
-    /// A copy that fails is deleted.
+    /// Copies the batches of a range to a new stray directory, and returns that directory, or `None` if the range has no batches. A failed copy
+    /// is deleted.
     pub fn copy_to_stray(&self, offsets: Range<Offset>) -> io::Result<Option<PathBuf>> {
         let folder = self
             .parent_directory()

@@ -196,7 +196,7 @@ fn a_compacted_log_is_whole_without_a_recovery_point() {
         write_checkpoints(&logs, &log);
         let cleaned = Path::new(DIR).join("t-0/00000000000000000002.log");
         storage.remove_file(&cleaned).unwrap();
-        // As an earlier release leaves it.
+        // Earlier releases write no manifest.
         log.remove_manifest().unwrap();
         if !is_there {
             let path = Path::new(DIR).join("recovery-point-offset-checkpoint");

@@ -104,7 +104,7 @@ impl LogSegment {
         }
     }
 
-    /// Takes over what the manifest says. Blocks that the file is too short for are damaged.
+    /// Applies the segment's manifest entry. Blocks that extend beyond the end of the file are damaged.
     pub fn expect(&mut self, entry: &SegmentEntry) {
         let mut state = self.state.lock();
         state.blocks = entry.blocks.clone();
@@ -225,7 +225,7 @@ impl LogSegment {
         Ok(())
     }
 
-    /// The newest record may be among the damaged ones, and retention goes by it.
+    /// The newest record may be among the damaged ones, and retention depends on its timestamp.
     pub(crate) fn keep_largest(&mut self, known: Option<Largest>) {
         let is_newer = |known: &Largest| {
             self.largest
@@ -240,7 +240,7 @@ impl LogSegment {
         self.largest.filter(|_| self.is_largest_confirmed)
     }
 
-    /// Looks for a larger timestamp than `known` behind it.
+    /// Searches the batches after `known` for a larger timestamp.
     pub(super) fn recount_largest(
         &mut self,
         storage: &dyn Storage,
@@ -313,8 +313,8 @@ impl LogSegment {
         self.state().damaged_index = Some(".txnindex");
     }
 
-    /// Removes the batches that end at or after `offset`, and returns the new end of the log. Damage at that offset is removed as a whole.
-    /// The file must be synced before the next append: after a crash no old batch may stand behind a new one.
+    /// Removes the batches that end at or after `offset`, and returns the new log end. A damaged range at that offset is removed entirely. The
+    /// file must be synced before the next append, so that no old batch follows a new one after a crash.
     pub fn truncate(
         &mut self,
         storage: &dyn Storage,
@@ -373,7 +373,7 @@ impl LogSegment {
         Ok(end)
     }
 
-    /// Drops the bytes behind the last block: a write that a crash has interrupted.
+    /// Drops the bytes after the last block, which come from a write that a crash interrupted.
     pub(crate) fn truncate_to_blocks(&mut self, storage: &dyn Storage) -> io::Result<()> {
         let size = self.state().blocks.end().position;
         let file = self.file(storage)?;
