@@ -47,7 +47,7 @@ fn defaults(broker: &BrokerConfig) -> GroupConfig {
             let _ = config.set(spec.name, &value);
         }
     }
-    // The default does not depend on the list in the broker's option.
+    // There is only one streams assignor, whatever the broker's option lists.
     config.streams_assignor_name = STREAMS_ASSIGNORS.first().map(|name| (*name).to_owned());
     config
 }

@@ -74,8 +74,8 @@ pub(super) fn read(path: &Path) -> Result<String, String> {
     text::decode(&bytes, Unmarked::Utf8).map_err(|error| refused(error.to_string()))
 }
 
-/// Replaces provider references with their values. A provider that resolved all its references is removed from the settings. An option with an
-/// unresolvable reference is unset and reported.
+/// Replaces provider references with their values. An option with an unresolvable reference is unset and reported.
+/// The providers' own settings are then removed, unless one of them is a custom class.
 pub(super) fn fetch(settings: &mut Settings) -> Vec<ConfigError> {
     let names = items(settings.text(PROVIDERS).unwrap_or_default());
     let named = names.into_iter().filter(|name| !name.is_empty());

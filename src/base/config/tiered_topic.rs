@@ -3,7 +3,7 @@
 use super::options::InvalidConfig;
 use super::{BrokerConfig, ConfigOverrides, TopicConfig};
 
-/// As a local retention: the same as the total retention.
+/// The local retention value that means "same as the total retention".
 const AS_TOTAL: i64 = -2;
 
 fn is_true(overrides: &ConfigOverrides, name: &str) -> bool {

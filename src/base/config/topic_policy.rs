@@ -53,7 +53,7 @@ impl Ranges {
     }
 }
 
-/// As an option, the ranges limit a count.
+/// When used as an option, the ranges limit a count.
 impl OptionValue for Ranges {
     const TYPE: ConfigType = ConfigType::String;
 

@@ -74,7 +74,7 @@ pub fn is_unreadable(error: &io::Error) -> bool {
     Errno::from_io_error(error).is_some_and(|code| codes.contains(&code))
 }
 
-/// Whether an error says that a file is short, malformed or unreadable.
+/// Whether an error means that a file is truncated, malformed or unreadable.
 pub fn is_damage(error: &io::Error) -> bool {
     matches!(
         error.kind(),
