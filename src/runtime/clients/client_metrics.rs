@@ -26,7 +26,7 @@ const MAX_VALUES: usize = 50_000;
 /// Limits the combined size of a value's name and attributes.
 const MAX_VALUE_BYTES: usize = 512;
 const MAX_CLIENT_ID_CHARS: usize = 128;
-/// A client is forgotten after three intervals of silence, and not sooner than this.
+/// A client expires after three push intervals without contact, but no sooner than this.
 const KEPT_MS: i64 = 60_000;
 const DEFAULT_INTERVAL_MS: i32 = 300_000;
 /// The prefix that matches all metrics.

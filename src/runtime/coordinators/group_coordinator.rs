@@ -343,7 +343,7 @@ impl GroupCoordinators {
         Ok(listed)
     }
 
-    /// Every committed offset of the groups coordinated here, for lag: group, topic, partition, offset.
+    /// Visits the group, topic, partition and offset of every locally coordinated commit, for lag metrics.
     pub fn for_each_offset(&self, mut each: impl FnMut(&Arc<str>, &Arc<str>, PartitionId, Offset)) {
         for shard in self.shards.active() {
             // Copy the offsets, so that the shard is not locked while `each` runs.
@@ -397,7 +397,7 @@ impl GroupCoordinators {
         found.next()
     }
 
-    /// Every group coordinated here, with Kafka's name of its state.
+    /// Visits every locally coordinated group, with Kafka's name for its state.
     pub fn for_each_group(&self, mut each: impl FnMut(&Arc<str>, &'static str)) {
         for shard in self.shards.active() {
             shard.look(|hard, soft| {

@@ -74,7 +74,7 @@ impl Node {
             let Some((summary, is_unused)) = summary else {
                 return (place, Ok(Progress::NONE));
             };
-            // A group can be set to any offset.
+            // A group's offset can be reset to any value, so clamp it.
             let behind = |end: &i64| end - summary.start_offset.clamp(0, *end.max(&0));
             let left = |end: &i64| (behind(end) - i64::from(summary.complete)).max(0);
             let lag = match ends.get(&place) {

@@ -109,7 +109,7 @@ impl Balancer {
         }
     }
 
-    /// Each once.
+    /// Logs each partition only once.
     fn name_undecided(&mut self) {
         let image = self.node.metadata();
         let now = without_candidates(&image);

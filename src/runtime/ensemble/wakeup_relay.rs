@@ -93,7 +93,7 @@ mod tests {
             assert_eq!(heard.recv().await, Some(expected));
         }
         speaker.join().unwrap();
-        // The relay is gone, and so is who hears it.
+        // Dropping the relay also ends its listener task.
         assert_eq!(heard.recv().await, None);
     }
 

@@ -90,7 +90,7 @@ pub fn voters(config: &BrokerConfig) -> Voters {
     }))
 }
 
-/// The options by which this node decides as the controller.
+/// The settings that this node uses as the controller.
 pub fn controller_settings(config: &BrokerConfig) -> controller::Settings {
     controller::Settings {
         num_partitions: config.num_partitions,

@@ -42,7 +42,7 @@ pub(crate) struct HandoverRequest {
     drain_ms: Option<u32>,
     #[n(2)]
     id: HandoverId,
-    /// The submitter's metadata. A leader that is behind it may not know of its reign yet.
+    /// The position of the submitter's metadata. A leader that is behind it may not know of its leadership term yet.
     #[n(3)]
     applied: Zxid,
 }
@@ -83,7 +83,7 @@ impl Node {
             let undrained = match submitted.await {
                 Ok(Ok(reply)) => return Ok(reply),
                 Ok(Err(undrained)) => undrained,
-                // The command may fit without the list of reigns.
+                // The command may fit without the list of leadership terms.
                 Err(SubmitError::TooLarge) => return self.metadata.submit(command).await,
                 Err(error) => return Err(error),
             };

@@ -98,7 +98,7 @@ impl IsolatedPartitions {
 }
 
 impl Node {
-    /// All metadata known to be committed, including what this node's disk keeps it from applying.
+    /// All metadata known to be committed, including changes that a slow local disk keeps this node from applying.
     pub fn newest_metadata(&self) -> Arc<MetadataImage> {
         let applied = self.metadata();
         let preview = self.metadata.lease().preview_after(&applied);

@@ -355,7 +355,8 @@ impl Partition {
         self.with_certain_log(current_leader_epoch, None, look)
     }
 
-    /// The same where those who could lead instead may have said that they do not (`runtime::replicas::leadership_check`): `certain` is the epoch for which they have.
+    /// Like `with_leader_log`. `certain` is the epoch for which the possible successors have confirmed that they are not the leader
+    /// (`runtime::replicas::leadership_check`).
     pub fn with_certain_log<T>(
         &self,
         current_leader_epoch: LeaderEpoch,

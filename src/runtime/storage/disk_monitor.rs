@@ -81,7 +81,7 @@ impl DiskStatus {
     }
 }
 
-/// What the users of one log directory share with the watchdog.
+/// The state that the users of one log directory share with the watchdog.
 #[derive(Debug, Default)]
 pub struct DiskMonitor {
     pub(crate) flushes: Progress,

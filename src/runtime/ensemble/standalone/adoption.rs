@@ -110,7 +110,7 @@ fn lossless_options(is_compacted: bool) -> Vec<ConfigEntry> {
     entries.collect()
 }
 
-/// What the directories of a topic show.
+/// The facts that a topic's directories reveal.
 struct Evidence {
     /// The last leader epoch of each partition that has a directory.
     epochs: BTreeMap<PartitionId, LeaderEpoch>,

@@ -24,7 +24,7 @@ const RULES: &str = "ssl.principal.mapping.rules";
 
 #[derive(Debug, Clone)]
 pub struct Gate {
-    /// This server.
+    /// This node.
     node: NodeId,
     /// `ensemble.tls.hosts`
     hosts: Vec<String>,

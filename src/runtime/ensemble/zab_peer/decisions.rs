@@ -235,7 +235,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Returns whether the mark was proposed.
+    /// Returns whether the cluster mark was proposed.
     fn mark_founding(&mut self) -> Result<bool, ZabPeerError> {
         let is_due = self.speculative.founding().is_none() && self.peer.is_leading();
         if !is_due || !self.peer.are_voters_upgraded() {

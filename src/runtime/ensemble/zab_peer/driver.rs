@@ -87,7 +87,7 @@ pub(super) struct Driver {
     pub(super) cluster_known: bool,
     /// The cluster mark from the log, available before the log is applied.
     pub(super) founding: Option<u64>,
-    /// This leader has not issued producer ids yet, and did not found the cluster.
+    /// This leader has not issued producer ids yet, and did not bootstrap the cluster.
     pub(super) must_skip_producer_ids: bool,
     /// The leader whose snapshot is being written over a different history.
     pub(super) diverged_from: Option<NodeId>,

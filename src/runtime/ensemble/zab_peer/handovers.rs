@@ -17,7 +17,8 @@ use dohle_controller::{Command, Reply};
 pub(super) const QUEUED_HANDOVERS: usize = 256;
 
 impl MetadataHandle {
-    /// Like `submit`, but the command may end only the `drained` reigns. The inner error lists the others that it would end; nothing was changed then.
+    /// Like `submit`, but the command may end only the `drained` leadership terms. The inner error lists any others that it would end, in which
+    /// case nothing was changed.
     pub(crate) async fn submit_if_drained(
         &self,
         command: Command,

@@ -19,7 +19,7 @@ use dohle_zab::{Status, Voters};
     reason = "almost every request is a command"
 )]
 pub(super) enum Asked {
-    /// With the drained reigns, if the command may end no others (`controller::handover`). An earlier release ignores them.
+    /// With the drained leadership terms, if the command may end no others (`controller::handover`). An earlier release ignores them.
     #[n(0)]
     Command(#[n(0)] Command, #[n(1)] Option<BTreeSet<LeadershipTerm>>),
     #[n(1)]
@@ -44,7 +44,7 @@ pub(super) enum Answered {
     Quorum(#[n(0)] Quorum),
     #[n(2)]
     VotersChanged(#[n(0)] Result<(), ApiError>),
-    /// Nothing was proposed. Only for a command that lists its drained reigns, so an earlier release never receives it.
+    /// Nothing was proposed. Only for a command that lists its drained leadership terms, so an earlier release never receives it.
     #[n(3)]
     Undrained(#[n(0)] TermsByLeader),
     /// Not a response: the leader relays another node's request.

@@ -203,7 +203,8 @@ fn flush(
         return Ok(());
     };
     let started = Instant::now();
-    // Before, so that no new file is created in a directory that has replaced this one. After, so that no lost write is acknowledged.
+    // Check before the write, so that no file is created in a directory that has replaced this one. Check after it, so that no lost write is
+    // acknowledged.
     log.check_open_file()?;
     log.persist(writes)?;
     log.check_open_file()?;

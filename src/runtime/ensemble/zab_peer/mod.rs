@@ -479,7 +479,7 @@ fn compare_voters(peer: &Peer, options: &ZabPeerOptions) -> Result<(), Conflict>
     Ok(())
 }
 
-/// The founding mark, if the log holds it: among the first records, or in a short proposal of its own after an upgrade.
+/// The cluster mark, if the log has it: among the first records, or in its own short proposal after an upgrade.
 fn founding_in(proposals: &[zab::Proposal]) -> Option<u64> {
     const FIRST: usize = 8;
     const SHORT_BYTES: usize = 128;

@@ -172,7 +172,7 @@ impl OwnKeys {
 }
 
 impl Default for OwnKeys {
-    /// None at all.
+    /// No keys.
     fn default() -> Self {
         Self::new(|_| None)
     }

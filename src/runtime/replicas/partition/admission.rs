@@ -56,8 +56,8 @@ impl State {
 }
 
 impl Partition {
-    /// Refuses producers until the reign ends, but no longer than `until`. The receiver resolves when all records are committed; `None` if there is
-    /// nothing to wait for.
+    /// Rejects producers until the leadership term ends, but no longer than `until`. The receiver resolves when all records are committed.
+    /// Returns `None` if there is nothing to wait for.
     pub fn pause_appends(
         &self,
         reign: LeaderEpoch,

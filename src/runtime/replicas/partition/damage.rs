@@ -20,7 +20,7 @@ use dohle_log::integrity::{DamagedRange, ReplicaSource, Rewritten, Skip, Skipped
 use dohle_log::{LogManager, ReadError, Reads};
 use dohle_replication::repair::{FollowerAlert, Repair, RepairActions, RepairStatus};
 
-/// So many ranges are logged when damage is found.
+/// The most ranges that are logged when damage is found.
 const LOGGED_RANGES: usize = 8;
 
 #[derive(Debug, Default)]
@@ -106,14 +106,14 @@ impl State {
 }
 
 impl Partition {
-    /// Before the partition is shared.
+    /// Must be called before the partition is shared.
     pub(crate) fn report_damage_to(&self, repairs: &Arc<Repairs>) {
         let mut state = self.state.lock();
         state.health.repairs = Some(Arc::clone(repairs));
         self.note_damage(&mut state);
     }
 
-    /// Takes up what verifications have found. Returns whether the log needs repair.
+    /// Collects the findings of verifications. Returns whether the log needs repair.
     pub fn look_for_damage(&self) -> bool {
         let mut state = self.state.lock();
         self.note_damage(&mut state);

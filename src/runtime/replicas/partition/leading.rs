@@ -188,7 +188,7 @@ impl State {
         self.replicated = Some(Box::new(leading));
     }
 
-    /// An error where another one may lead by now: to be asked after the look at what is said to be so (`runtime::replicas::lease`).
+    /// Fails if another broker may now be the leader. Call this after reading the state that is to be reported (`runtime::replicas::lease`).
     pub(super) fn is_sole_leader(&self) -> Result<(), ErrorCode> {
         let alone = self.alone_for();
         alone.map(|_| ()).ok_or(ErrorCode::NotLeaderOrFollower)

@@ -40,7 +40,7 @@ enum Change {
     GoOn(Arc<Partition>),
     /// Its damage cannot be repaired in place: it is truncated there and fetched again.
     Recopy(Arc<Partition>),
-    /// What it reports to its leader has changed, though its log has not.
+    /// The state that the replica reports to its leader has changed, although its log has not.
     ReportAgain(FollowedPartition),
     Unfollow(FollowedPartition),
     /// Like `Unfollow`, but another task is waiting for the partition.

@@ -32,7 +32,7 @@ const STOPPING: &str = "the broker is stopping";
 #[derive(Debug)]
 pub enum Task {
     Verify(Vec<Arc<Partition>>),
-    /// The outcome is for transactions whose own is unknown.
+    /// The outcome applies to transactions whose own outcome is unknown.
     Skip(Arc<Partition>, OffsetRange, Option<Outcome>),
 }
 

@@ -135,7 +135,7 @@ impl ReplicaSource for Peers<'_> {
     }
 }
 
-/// What a successful repair fetch for `offset` means.
+/// Interprets the response to a successful repair fetch for `offset`.
 pub fn answer_of(
     offset: Offset,
     log_start: Offset,
