@@ -176,7 +176,7 @@ pub(crate) struct Connection {
     activity: Arc<Activity>,
     pace: Arc<Mutex<Pace>>,
     login: Login,
-    /// A login by certificate is audited only once it is clear that the client is no node: a node first presents its certificate too.
+    /// A certificate login is audited only once the client is known not to be a node, because nodes also present a certificate first.
     has_unaudited_certificate: bool,
     /// The client exceeded a quota. None of its requests start before this time.
     rests_until: Option<Instant>,
@@ -346,7 +346,7 @@ impl Connection {
         }
     }
 
-    /// Why no further request is started, if the broker ends this connection.
+    /// If the broker is closing this connection, the reason why no further request starts.
     fn ending(&self) -> Option<Closed> {
         match self.transport.is_spent() {
             true => Some(Closed::KeySpent),

@@ -14,8 +14,8 @@ use dohle_base::disk::storage::{is_cached, read_exact_at, read_exact_cached_at};
 use dohle_log::NotCached;
 use dohle_runtime::storage::cold_reads::ColdReads;
 
-/// A file range up to this long is copied into the bytes beside it: one `pread` and one `send`
-/// cost less than a `send`, a `sendfile` and another `send`.
+/// A file range up to this size is copied and sent with the surrounding bytes: one `pread` and one `send` cost less than a `send`, a `sendfile`
+/// and another `send`.
 const COPIED_RANGE_BYTES: usize = 16 * 1024;
 
 /// The most bytes of a file sent per call, so that a reader of gigabytes lets other tasks run. Also the unit in which cold data is read into the cache.

@@ -21,7 +21,7 @@ pub(crate) struct Pipeline {
     measures: bool,
 }
 
-/// A request that has been started and not yet answered.
+/// A request that has started, and whose response has not been sent yet.
 struct InFlight {
     api: &'static Api,
     version: i16,

@@ -372,7 +372,7 @@ pub(crate) fn provider(options: &BrokerOptions) -> Result<CryptoProvider, TlsErr
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ListenerUsers {
     Brokers,
-    /// There are none yet.
+    /// The listener is for brokers, but no other brokers are expected yet.
     PerhapsBrokers,
     Clients,
     /// HTTP clients. They include `dohle health`, which presents the listener's own key.
