@@ -59,7 +59,7 @@ pub struct Restored {
     pub aborted_transactions: usize,
     /// The group offsets that were beyond the end of their partition.
     pub clamped_offsets: usize,
-    /// What the original cluster deleted, or was found damaged, after the plan was made.
+    /// Notes on data that the original cluster deleted, or that was found damaged, after planning.
     pub notes: Vec<String>,
 }
 
