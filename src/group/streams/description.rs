@@ -4,24 +4,24 @@
 
 use std::sync::Arc;
 
-/// Roughly what one takes in memory, at most.
+/// The approximate maximum memory for one description.
 pub const MAX_BYTES: usize = 1024 * 1024;
-/// What a name and a node take besides their letters.
+/// The memory overhead of a name and of a node, excluding their text.
 const NAME_BYTES: usize = 32;
 const NODE_BYTES: usize = 128;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TopologyDescription {
-    /// Each by its id.
+    /// Each subtopology with its id.
     pub subtopologies: Vec<(Arc<str>, Vec<Node>)>,
-    /// The source and the processor of each.
+    /// The source and the processor of each global store.
     pub global_stores: Vec<(Node, Node)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Node {
     pub name: Arc<str>,
-    /// 1 a source, 2 a processor, 3 a sink.
+    /// 1 is a source, 2 a processor, and 3 a sink.
     pub kind: i8,
     pub source_topics: Vec<Arc<str>>,
     pub sink_topic: Option<Arc<str>>,

@@ -19,7 +19,7 @@ use dohle_zab::{Status, Voters};
     reason = "almost every request is a command"
 )]
 pub(super) enum Asked {
-    /// With the drained reigns, if the command may end no others (`controller::handover`). An earlier release ignores them.
+    /// With the drained leadership terms, if the command may end no others (`controller::handover`). An earlier release ignores them.
     #[n(0)]
     Command(#[n(0)] Command, #[n(1)] Option<BTreeSet<LeadershipTerm>>),
     #[n(1)]
@@ -44,7 +44,7 @@ pub(super) enum Answered {
     Quorum(#[n(0)] Quorum),
     #[n(2)]
     VotersChanged(#[n(0)] Result<(), ApiError>),
-    /// Nothing was proposed. Only for a command that lists its drained reigns, so an earlier release never receives it.
+    /// Nothing was proposed. Only for a command that lists its drained leadership terms, so an earlier release never receives it.
     #[n(3)]
     Undrained(#[n(0)] TermsByLeader),
     /// Not a response: the leader relays another node's request.
@@ -118,7 +118,7 @@ pub struct QuorumMember {
     pub node: NodeId,
     #[n(1)]
     pub is_voter: bool,
-    /// Of a voter that has followed once.
+    /// Known once the voter has followed a leader.
     #[n(2)]
     #[cbor(with = "uuid_bytes")]
     pub directory: Uuid,
@@ -126,18 +126,18 @@ pub struct QuorumMember {
     pub host: String,
     #[n(4)]
     pub port: u16,
-    /// What is durable there; `None` of one that the leader has not heard of.
+    /// The member's last durable zxid, or `None` if the leader has not heard from it.
     #[n(5)]
     pub durable: Option<Zxid>,
     #[n(6)]
     pub is_up_to_date: bool,
-    /// Milliseconds since the leader last heard of it.
+    /// Milliseconds since the leader last heard from the member.
     #[n(7)]
     pub silent_ms: Option<u64>,
 }
 
 impl Quorum {
-    /// Of a leader's own status. A voter that has moved is where `ensemble.voters` has it, and not where the log does.
+    /// Built from the leader's own status. `ensemble.voters` takes precedence over the log for the address of a voter that has moved.
     pub(super) fn of(
         status: &Status,
         named: &Voters,
