@@ -27,6 +27,7 @@ use dohle_runtime::storage::descriptor_budget::FileShares;
 use dohle_service::Stop;
 
 mod access_warnings;
+mod bucket_check;
 mod certificate_names;
 mod check;
 mod declared_topics;
@@ -45,6 +46,8 @@ pub mod temporary_dirs;
 mod voters;
 
 pub use access_warnings::doubts;
+#[doc(hidden)]
+pub use bucket_check::check_bucket_location;
 pub use check::{Findings, examine};
 #[doc(hidden)]
 pub use dohle_tiered::ownership as bucket_ownership;

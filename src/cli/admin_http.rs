@@ -178,7 +178,7 @@ pub(crate) fn changed(
     successful(config, change(config, request, user)?).map(drop)
 }
 
-fn successful(config: &BrokerConfig, answer: Answer) -> Result<String, String> {
+pub(crate) fn successful(config: &BrokerConfig, answer: Answer) -> Result<String, String> {
     match answer {
         answer if answer.status == 200 => Ok(answer.body),
         answer if answer.status == 401 => Err(format!(

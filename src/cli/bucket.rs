@@ -4,23 +4,21 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use dohle_base::config::BrokerConfig;
-use dohle_broker::bucket_ownership::{BucketState, BucketStatus};
+use dohle_broker::bucket_ownership::{BucketState, BucketStatus, Losses};
 use serde_json::json;
 
 use super::{NodeArgs, admin_http, print_text, println_line};
 use crate::output::{OutputArgs, Rows};
-use crate::terminal::{is_confirmed, print_json};
+use crate::terminal::{is_confirmed, plain, print_json};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(crate) const TAKEOVER_EFFECTS: &str = "\
+const TAKEOVER_EFFECTS: &str = "\
 After the takeover:
   * the previous owner, if it ever runs again, can only read the bucket
   * objects are deleted from the bucket if this cluster's retention expires them, or if this cluster has deleted their topic or records
-  * this cluster's backup replaces the previous owner's, including that of topics which this cluster does not have
-  * records that the previous owner uploaded after this copy was made are added to each partition. If clients have already written to
-    the partition here, none of those records are added, and they cannot be read
-  * to keep such records, or topics that this cluster does not have, first run `dohle restore --topic` on a separate node
+  * this cluster's backup replaces the previous owner's
+  * records that the previous owner uploaded after this copy was made are added to each partition, unless clients have written to it here
   * a partition that gets newer records also loses those that the previous owner has deleted, but not during the retention hold
 ";
 
@@ -41,7 +39,7 @@ enum Action {
     },
     /// Make this cluster the bucket's owner, after the previous owner is permanently lost
     TakeOver {
-        /// Skip the check that the previous owner has stopped
+        /// Skip the checks that the previous owner has stopped, and that its data remains restorable
         #[arg(long)]
         force: bool,
         /// Do not ask for confirmation
@@ -127,7 +125,36 @@ pub(crate) fn refusal(obstacle: &str) -> String {
     )
 }
 
-/// The takeover continues if the command is interrupted.
+/// Prints the effects of a takeover, and the previous owner's data that it hides.
+pub(crate) fn describe_takeover(losses: &Losses) {
+    print_text(TAKEOVER_EFFECTS);
+    if !losses.lines.is_empty() {
+        println_line("This cluster will not have the following data of the previous owner:");
+    }
+    for line in &losses.lines {
+        println_line(&format!("  * {}", plain(line)));
+    }
+    if let Some(directory) = &losses.saved_as {
+        let name = directory.trim_end_matches('/');
+        println_line(&format!(
+            "The takeover first copies the previous owner's backup to {directory}, where it stays until you delete it. To recover a topic from it, \
+             run this command on a separate node, before this cluster's retention expires the topic's tiered records:\n  \
+             dohle restore FILE --cluster {name} --topic NAME"
+        ));
+    }
+}
+
+/// Repeats a request until the broker has completed it, and returns the response's body.
+fn put_owner(config: &BrokerConfig, query: &str) -> Result<String, String> {
+    loop {
+        let response = admin_http::change(config, &format!("PUT /bucket/owner?{query}"), None)?;
+        if response.status != 202 {
+            return admin_http::successful(config, response);
+        }
+    }
+}
+
+/// Once the backup is saved, the takeover continues if the command is interrupted.
 fn take_over(config: &BrokerConfig, force: bool, yes: bool) -> Result<(), String> {
     let status = fetch(config)?;
     let directory = &status.directory;
@@ -141,11 +168,15 @@ fn take_over(config: &BrokerConfig, force: bool, yes: bool) -> Result<(), String
     println_line(&format!(
         "This cluster will become the owner of {directory}"
     ));
-    print_text(TAKEOVER_EFFECTS);
+    let losses = put_owner(config, &format!("force={force}&dry_run=true"))?;
+    let losses: Losses = serde_json::from_str(&losses)
+        .map_err(|error| format!("{}: {error}", config.http_listen))?;
+    describe_takeover(&losses);
+    losses.check(force)?;
     if !yes && !is_confirmed("Type yes to take the bucket over:")? {
         return Err("nothing was changed: confirm with --yes".to_owned());
     }
-    admin_http::changed(config, &format!("PUT /bucket/owner?force={force}"), None)?;
+    put_owner(config, &format!("force={force}"))?;
     println_line("waiting for one heartbeat interval, so that the previous owner stops writing");
     loop {
         let status = fetch(config)?;

@@ -345,7 +345,12 @@ fn check_bucket(config: &BrokerConfig) -> Result<(), String> {
         .enable_time()
         .build();
     let runtime = runtime.map_err(|error| error.to_string())?;
-    let outcome = runtime.block_on(bucket.check());
+    let located = runtime.block_on(broker::check_bucket_location(config));
+    let outcome = located.and_then(|()| {
+        runtime
+            .block_on(bucket.check())
+            .map_err(|error| error.to_string())
+    });
     // A request to a store that hangs may still occupy a thread.
     runtime.shutdown_background();
     outcome.map_err(|error| format!("remote.log.storage.url: {error}"))

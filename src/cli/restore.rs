@@ -18,7 +18,7 @@ const COMPLETE: &str = "restore complete; start this node with the same options,
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// The cluster to restore, if the bucket has several: its id, or the name of its directory
+    /// The cluster to restore, if the bucket has several: its id, or the name of its directory. A takeover prints the name of the backup that it saves
     #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
     cluster: Option<String>,
     /// Restore only this topic and its group offsets. May be repeated
@@ -30,6 +30,9 @@ pub struct RestoreArgs {
     /// With --take-over, skip the check that the original cluster has stopped
     #[arg(long, requires = "take_over")]
     force: bool,
+    /// Omit the records of objects that are permanently missing, and report their offsets
+    #[arg(long)]
+    skip_missing: bool,
     /// Only report what would be restored, and how recent it is
     #[arg(long)]
     dry_run: bool,
@@ -138,6 +141,7 @@ pub(crate) fn run(config: &BrokerConfig, args: &RestoreArgs) -> Result<(), Strin
         cluster: args.cluster.as_deref(),
         topics: &args.topic,
         take_over: args.take_over,
+        skips_missing: args.skip_missing,
         is_dry_run: args.dry_run,
     };
     let planned = || runtime.block_on(Restore::plan(config, &archive, request));

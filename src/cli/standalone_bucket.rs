@@ -7,7 +7,7 @@ use dohle_controller::Record;
 use dohle_runtime::ensemble::standalone::RecoveredNode;
 use tokio::runtime::Runtime;
 
-use super::bucket::{TAKEOVER_EFFECTS, refusal};
+use super::bucket::{describe_takeover, refusal};
 use super::{print_text, println_line};
 
 #[derive(Debug, Clone, Copy, Args)]
@@ -15,7 +15,7 @@ pub struct TakeOverArgs {
     /// Also make this cluster the owner of its bucket. Without this flag, the cluster uploads nothing and is not backed up
     #[arg(long)]
     take_over: bool,
-    /// With --take-over, skip the check that the previous owner has stopped
+    /// With --take-over, skip the checks that the previous owner has stopped, and that its data remains restorable
     #[arg(long, requires = "take_over")]
     force: bool,
 }
@@ -49,6 +49,7 @@ impl BucketPlan {
                 Some(obstacle) if take_over && !force => return Err(refusal(obstacle)),
                 _ => describe(recovery, take_over),
             }
+            recovery.losses.check(force)?;
         }
         Ok(plan)
     }
@@ -58,7 +59,7 @@ impl BucketPlan {
         let Some((recovery, runtime)) = self.recovery.as_ref().zip(self.runtime.as_ref()) else {
             return Ok(Vec::new());
         };
-        let superseded = runtime.block_on(recovery.supersede_successors());
+        let superseded = runtime.block_on(recovery.begin_takeover());
         superseded.map_err(|error| {
             format!("--take-over: {error}\nthis node was not changed; run the command again")
         })?;
@@ -90,10 +91,12 @@ impl Drop for BucketPlan {
 }
 
 fn describe(recovery: &Recovery, take_over: bool) {
+    print_text(&recovery.lost_directories);
     match take_over {
-        true => print_text(&format!(
-            "This cluster will become the owner of its bucket.\n{TAKEOVER_EFFECTS}"
-        )),
+        true => {
+            println_line("This cluster will become the owner of its bucket.");
+            describe_takeover(&recovery.losses);
+        }
         false => println_line(
             "This cluster will only read its bucket: it uploads, backs up and deletes nothing until you run `dohle bucket take-over`.",
         ),

@@ -1,16 +1,55 @@
 //! Runs the check of `dohle_tiering::location` until it has passed once: in the background, and before each upload of a segment.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::store::Store;
+use dohle_bucket::Bucket;
 use dohle_controller::MetadataImage;
+use dohle_controller::tiers::cluster_directory;
 use dohle_runtime::Node;
-use dohle_tiering::{TierError, location};
+use dohle_tiering::backup::BackupStore as _;
+use dohle_tiering::{ErrorKind, TierError, location};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The path of a `file://` store, if it does not exist. Blocks on the disk.
+pub(crate) fn missing_directory(bucket: &Bucket) -> Option<&str> {
+    let root = bucket.url().strip_prefix("file://")?;
+    matches!(Path::new(root).try_exists(), Ok(false)).then_some(root)
+}
+
+/// Fails if a cluster that has used a store would create a new directory for it. Blocks on the disk.
+pub(crate) fn check_directory(image: &MetadataImage, bucket: &Bucket) -> Result<(), TierError> {
+    let has_lists = || image.tiers().any(|(_, head)| head.list.is_some());
+    match missing_directory(bucket) {
+        Some(root) if image.ownership().claim.is_some() || has_lists() => {
+            let message = format!(
+                "the directory {root} does not exist, but this cluster has already used an object store; mount the directory, or correct \
+                 remote.log.storage.url. To use a new, empty store, create the directory"
+            );
+            Err(TierError::new(ErrorKind::Store, message))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Fails if the cluster has published segments, but the store has neither these nor any other object of the cluster.
+pub(crate) async fn check_not_empty(image: &MetadataImage, store: &Store) -> Result<(), TierError> {
+    let has_lists = image.tiers().any(|(_, head)| head.list.is_some());
+    if has_lists
+        && store
+            .directories(&cluster_directory(image))
+            .await?
+            .is_empty()
+    {
+        confirm(image, store).await?;
+    }
+    Ok(())
+}
 
 /// Returns false if the cluster has published no segment.
 pub(crate) async fn confirm(image: &MetadataImage, store: &Store) -> Result<bool, TierError> {

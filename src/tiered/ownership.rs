@@ -3,11 +3,15 @@
 //! `http` serves `dohle bucket`, and `offline` is the part of the commands that work on a stopped node.
 
 pub(crate) mod http;
+mod losses;
+mod lost_directory;
 pub mod offline;
+mod preparation;
 
 use std::hash::Hasher as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -15,9 +19,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 pub use self::http::{BucketState, BucketStatus};
+pub use self::losses::Losses;
+use crate::location;
 use crate::store::Store;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::{Now, Tick};
+use dohle_controller::MetadataImage;
 use dohle_controller::command::Reply;
 use dohle_controller::tiers::cluster_directory;
 use dohle_log::ZAB_DIR;
@@ -86,6 +93,10 @@ impl Gate {
 
     pub(crate) fn access(&self) -> Access {
         self.checked.lock().access
+    }
+
+    pub(crate) fn metadata(&self) -> Option<Arc<MetadataImage>> {
+        self.node.upgrade().map(|node| node.metadata())
     }
 
     /// The number of takeovers of the bucket.
@@ -203,6 +214,10 @@ pub(crate) async fn watch(node: Arc<Node>, gate: Arc<Gate>, store: Arc<Store>) {
 
 impl Objects for Claimant<'_> {
     async fn put(&self, key: &str, data: Bytes) -> Result<(), TierError> {
+        // The cluster must not claim the empty mount point of its store.
+        if !self.store.is_confirmed.load(Relaxed) {
+            location::check_not_empty(&self.node.metadata(), self.store).await?;
+        }
         self.store.put_ungated(key, data).await
     }
 

@@ -6,7 +6,6 @@ mod status;
 mod transfer;
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -27,6 +26,7 @@ use dohle_tiering::backup::heartbeat::Heartbeat;
 use dohle_tiering::backup::metadata::{self, LoadedMetadata, SavedMetadata, SavedTopic};
 use dohle_tiering::backup::progress::Progress;
 use dohle_tiering::backup::recovery::PartitionPlan;
+use dohle_tiering::backup::saved;
 use dohle_tiering::objects::Objects;
 
 const CONCURRENT_PLANS: usize = 64;
@@ -117,7 +117,10 @@ impl RestorePlan {
             .collect();
         notes.extend(self.warnings.iter().cloned());
         for TopicPlan { topic, partitions } in &self.topics {
-            notes.extend(partitions.iter().flat_map(|plan| plan.warnings.clone()));
+            for (index, plan) in partitions.iter().enumerate() {
+                let warnings = plan.warnings.iter();
+                notes.extend(warnings.map(|one| format!("{}-{index}: {one}", topic.name)));
+            }
             let empty = partitions
                 .iter()
                 .filter(|plan| plan.manifest.is_none() && plan.downloaded.is_empty());
@@ -152,7 +155,7 @@ fn topic_names(saved: &SavedMetadata) -> String {
 }
 
 /// The time since `time`, in a unit that suits its length.
-fn age(time: TimestampMs, now: TimestampMs) -> String {
+pub(crate) fn age(time: TimestampMs, now: TimestampMs) -> String {
     match now.0.saturating_sub(time.0).max(0) / 1000 {
         seconds @ ..120 => format!("{seconds} s"),
         seconds @ 120..7_200 => format!("{} min", seconds / 60),
@@ -173,9 +176,7 @@ impl Archive {
         let bucket = Bucket::open(config).map_err(|error| error.to_string())?;
         let bucket = bucket.ok_or("no object store is configured; set remote.log.storage.system.enable=true and remote.log.storage.url")?;
         // The first request would create the directory.
-        if let Some(root) = bucket.to_string().strip_prefix("file://")
-            && matches!(Path::new(root).try_exists(), Ok(false))
-        {
+        if let Some(root) = crate::location::missing_directory(&bucket) {
             return Err(format!(
                 "the directory {root} does not exist; check remote.log.storage.url"
             ));
@@ -244,9 +245,12 @@ impl Archive {
         Ok(())
     }
 
-    /// `wanted` is a cluster id, or the name of a cluster's directory.
+    /// `wanted` is a cluster id, or the name of the directory of a cluster or of a saved backup.
     pub async fn find_cluster(&self, wanted: Option<&str>) -> Result<String, String> {
         let (bucket, clusters) = (&self.store.bucket, self.clusters().await?);
+        if let Some(name) = wanted.filter(|name| saved::era_of(name).is_some()) {
+            return Ok(format!("{}/", name.trim_end_matches('/')));
+        }
         let matches = |directory: &&String| {
             let name = directory.trim_end_matches('/');
             let id = name.rsplit_once('-').map_or(name, |(id, _)| id);
@@ -295,6 +299,20 @@ impl Archive {
         loaded.map_err(|error| error.to_string())
     }
 
+    /// Names the newest saved backup of `cluster` that has `topic`. Empty if there is none.
+    async fn saved_backup_hint(&self, cluster: &str, topic: &str) -> String {
+        for directory in saved::find(&self.store, cluster).await.unwrap_or_default() {
+            let loaded = metadata::load(&self.store, &directory).await;
+            if loaded.is_ok_and(|one| one.saved.topics.iter().any(|one| one.name == topic)) {
+                let name = directory.trim_end_matches('/');
+                return format!(
+                    "\nthe bucket's previous owner had that topic; restore it with --cluster {name}"
+                );
+            }
+        }
+        String::new()
+    }
+
     /// Checks that all of dohle's objects exist, but downloads no records. `cluster` is the cluster's directory. No `topics` means the whole cluster.
     /// The plan agrees with the steps in `progress`.
     pub async fn plan(
@@ -302,6 +320,7 @@ impl Archive {
         cluster: String,
         topics: &[String],
         progress: &Progress,
+        skips_missing: bool,
     ) -> Result<RestorePlan, String> {
         let metadata = match progress.start.as_ref().map(|start| start.metadata.clone()) {
             Some((time, saved)) => LoadedMetadata {
@@ -317,15 +336,16 @@ impl Archive {
             .find(|name| selected.iter().all(|topic| topic.name != **name))
         {
             return Err(format!(
-                "the backup of {cluster} has no topic {name}; it has {}",
-                topic_names(&metadata.saved)
+                "the backup of {cluster} has no topic {name}; it has {}{}",
+                topic_names(&metadata.saved),
+                self.saved_backup_hint(&cluster, name).await
             ));
         }
         selected.retain(|topic| {
             topics.is_empty() || topics.contains(&topic.name) || topic.name == CONSUMER_OFFSETS
         });
         selected.sort_by_key(|topic| topic.name == CONSUMER_OFFSETS);
-        let planner = Planner::new(&cluster);
+        let planner = Planner::new(&cluster, skips_missing);
         let catalog = planner.catalog(&self.store, None).await;
         let warnings = catalog.map_err(|error| error.to_string())?.warnings.clone();
         let plans = self.plan_topics(&planner, selected, progress).await?;
@@ -358,7 +378,7 @@ impl Archive {
                     };
                     self.status.on_partition();
                     plan.map_err(|error| match error.is_loss() {
-                        true => format!("topic {}: {error}. Recover the object, or restore the other topics with --topic", topic.name),
+                        true => format!("topic {}: {error}. Recover the object, restore the other topics with --topic, or add --skip-missing to restore the remaining records", topic.name),
                         false => format!("topic {}: {error}", topic.name),
                     })
                 });

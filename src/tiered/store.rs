@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use crate::adopted::{self, SharedPieces};
 use crate::limiter::{Limiter, Permit};
+use crate::location;
 use crate::ownership::Gate;
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::{Samples, table};
@@ -53,6 +54,8 @@ pub(crate) struct Store {
     pub(crate) shared_pieces: SharedPieces,
     /// The bucket is known to have a list that the cluster has published.
     pub(crate) is_confirmed: AtomicBool,
+    /// A request may create the directory of a `file://` store, or that directory has been seen.
+    is_located: AtomicBool,
     /// Every write and delete passes it. `None` in a command that works on a stopped node.
     pub(crate) gate: Option<Arc<Gate>>,
     counters: Counters,
@@ -86,6 +89,7 @@ impl Store {
             config,
             shared_pieces: SharedPieces::default(),
             is_confirmed: AtomicBool::new(false),
+            is_located: AtomicBool::new(false),
             gate: None,
             counters: Counters::default(),
             copies: Limiter::default(),
@@ -100,6 +104,20 @@ impl Store {
             Some(gate) => gate.permit(self).await,
             None => Ok(()),
         }
+    }
+
+    /// Precedes a listing, which would create a missing directory. A broker lists the claims before it writes anything.
+    async fn locate(&self) -> Result<(), TierError> {
+        let gate = self
+            .gate
+            .as_ref()
+            .filter(|_| !self.is_located.load(Relaxed));
+        if let Some(image) = gate.and_then(|gate| gate.metadata()) {
+            let bucket = self.bucket.clone();
+            blocking(move || location::check_directory(&image, &bucket)).await?;
+            self.is_located.store(true, Relaxed);
+        }
+        Ok(())
     }
 
     pub(crate) fn admits_jobs(&self) -> bool {
@@ -264,6 +282,7 @@ impl Store {
 
 impl BackupStore for Store {
     async fn directories(&self, directory: &str) -> Result<Vec<String>, TierError> {
+        self.locate().await?;
         let listing = self.count(Operation::List, self.bucket.list(directory).await)?;
         Ok(listing.directories)
     }
@@ -289,6 +308,7 @@ impl Objects for Store {
         after: &str,
         limit: usize,
     ) -> Result<Vec<String>, TierError> {
+        self.locate().await?;
         self.count(
             Operation::List,
             self.bucket.list_after(directory, after, limit).await,

@@ -20,6 +20,7 @@ pub mod metadata;
 mod packer;
 pub mod progress;
 pub mod recovery;
+pub mod saved;
 pub mod writer;
 
 use std::ops::Range;

@@ -6,6 +6,7 @@
 //! | `OFFSET-ID.indexes` | the segment table (`table`), followed by Kafka's indexes |
 //! | `OFFSET-ID.rsm-manifest` | the manifest of Aiven's plug-in |
 //! | `list-ID.root`, `list-ID.page` | the segment list (`list`). Each also has a copy, with the suffix `.copy` |
+//! | `previous-END-ID.list` | the list of a previous owner (`list_versions`) |
 //!
 //! Offsets have 20 digits, so segments sort by offset, and before all lists.
 

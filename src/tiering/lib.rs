@@ -11,6 +11,7 @@ pub mod cache;
 pub mod layout;
 pub mod leader;
 pub mod list;
+mod list_versions;
 pub mod location;
 pub mod objects;
 pub mod ownership;

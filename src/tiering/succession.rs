@@ -1,13 +1,15 @@
 //! Continues a tier from a segment list that is newer than the cluster's metadata: in a copy of the cluster, or after a restore from a snapshot.
 //!
-//! A tier is never truncated, so a newer list has the same records below the end of the head. Its later records are adopted only if the local log has
-//! no other records at their offsets.
+//! One owner never truncates a tier, so a newer list of the same era has the same records below the end of the head. Its later records are adopted only
+//! if the local log has no other records at their offsets. A list of a later era may have another history. The cluster then uses the kept list of its
+//! own era (`list_versions`).
 
-use std::cmp::Reverse;
+use std::ops::Range;
 
-use crate::layout::{self, LIST_PREFIX, ROOT};
+use crate::layout::LIST_PREFIX;
 use crate::leader::Environment;
 use crate::list::{self, ListEdit, Root, Segment, StoredList};
+use crate::list_versions::{self, Version, WholeList, has_table};
 use crate::objects::{Objects, list_after};
 use crate::{ErrorKind, ObjectId, TierChange, TierError, TierHead};
 use dohle_base::types::Offset;
@@ -16,22 +18,23 @@ use dohle_protocol::record_batch::{BatchHeader, Batches};
 /// A former owner cannot reach a revision that is this far ahead.
 const SKIPPED_REVISIONS: u64 = 1 << 32;
 
-/// The roots among `keys` that were written after the list of `head`, newest first.
-fn newer_roots(head: &TierHead, keys: &[String]) -> Vec<ObjectId> {
-    let roots = keys.iter();
-    let roots = roots.filter(|key| key.trim_end_matches(".copy").ends_with(ROOT));
-    let ids = roots.filter_map(|key| Some(layout::parse(&head.directory, key)?.id));
-    let mut ids: Vec<ObjectId> = ids.filter(|id| id.revision >= head.revision).collect();
-    ids.sort_by_key(|id| Reverse(*id));
-    ids.dedup();
-    ids
+/// The versions of the list in `directory`, newest first.
+async fn versions(store: &impl Objects, directory: &str) -> Result<Vec<Version>, TierError> {
+    let keys = list_after(store, directory, format!("{directory}{LIST_PREFIX}")).await?;
+    Ok(list_versions::find(directory, &keys))
 }
 
-async fn list_keys(store: &impl Objects, directory: &str) -> Result<Vec<String>, TierError> {
-    list_after(store, directory, format!("{directory}{LIST_PREFIX}")).await
+/// Whether `version` is a root that was written after the list of `head`.
+fn is_newer_root(version: &Version, head: &TierHead) -> bool {
+    !version.is_kept() && version.id.revision >= head.revision
 }
 
-/// The root with the id `id`, which `head` names, or else the newest one. That one can start and end later than `head`.
+/// Whether `version` is the list `own`, or a later one of the same owner.
+fn is_same_history(version: &Version, own: ObjectId) -> bool {
+    version.id.era() == own.era() && version.id.revision >= own.revision
+}
+
+/// The root with the id `id`, which `head` names, or else the newest one with its records. That one can start and end later than `head`.
 pub async fn load_root_or_newer(
     store: &impl Objects,
     head: &TierHead,
@@ -42,7 +45,15 @@ pub async fn load_root_or_newer(
         Err(error) if error.kind == ErrorKind::Missing => error,
         result => return result,
     };
-    for id in newer_roots(head, &list_keys(store, directory).await?) {
+    let mut versions = versions(store, directory).await?;
+    let is_kept = |one: &Version| is_same_history(one, id) && one.kept_end >= Some(head.end());
+    let kept = versions.iter().copied().find(is_kept);
+    if let Some(kept) = kept {
+        let keys = list_after(store, directory, directory.clone()).await?;
+        return Ok(kept.load(store, directory, &keys).await?.root);
+    }
+    versions.retain(|version| is_newer_root(version, head));
+    for Version { id, .. } in versions {
         match list::load_root(store, directory, id).await {
             Ok(root) if root.summary(id).is_some_and(|list| list.end >= head.end()) => {
                 return Ok(root);
@@ -54,50 +65,86 @@ pub async fn load_root_or_newer(
     Err(missing)
 }
 
-struct Found {
-    id: ObjectId,
-    root: Root,
-    segments: Vec<Segment>,
-}
-
-async fn load(store: &impl Objects, directory: &str, id: ObjectId) -> Result<Found, TierError> {
-    let (root, mut segments) = (list::load_root(store, directory, id).await?, Vec::new());
-    for page in &root.pages {
-        segments.extend(list::load_page(store, directory, page.id).await?);
-    }
-    segments.extend(&root.tail);
-    Ok(Found { id, root, segments })
-}
-
-/// The newest of the lists `ids` that reaches the end of `head`. One whose segments all exist is preferred, because the others were never published.
+/// The first of `versions` that reaches `end`. One whose segments all exist is preferred, because the others were never published.
 async fn newest_list(
     store: &impl Objects,
-    head: &TierHead,
-    ids: Vec<ObjectId>,
-) -> Result<Option<Found>, TierError> {
-    let (directory, mut incomplete) = (&head.directory, None);
-    if ids.is_empty() {
-        return Ok(None);
-    }
-    let keys = list_after(store, directory, directory.clone()).await?;
-    let exists = |one: &Segment| {
-        let key = layout::segment_key(directory, one.start, one.id, layout::INDEXES);
-        keys.binary_search(&key).is_ok()
-    };
-    for id in ids {
-        match load(store, directory, id).await {
+    (directory, keys): (&str, &[String]),
+    versions: &[Version],
+    end: Offset,
+) -> Result<Option<WholeList>, TierError> {
+    let mut incomplete = None;
+    for version in versions {
+        match version.load(store, directory, keys).await {
+            Ok(found) if found.end() < end => {}
             Ok(found)
                 if found
                     .segments
-                    .last()
-                    .is_none_or(|last| last.end < head.end()) => {}
-            Ok(found) if found.segments.iter().all(exists) => return Ok(Some(found)),
+                    .iter()
+                    .all(|one| has_table(directory, keys, one)) =>
+            {
+                return Ok(Some(found));
+            }
             Ok(found) => incomplete = incomplete.or(Some(found)),
             Err(error) if error.is_loss() => {}
             Err(error) => return Err(error),
         }
     }
     Ok(incomplete)
+}
+
+#[derive(Debug, Default)]
+struct Lists {
+    /// The list of the last owner.
+    newest: Option<WholeList>,
+    /// The newest list that has the records of the head.
+    base: Option<WholeList>,
+}
+
+impl Lists {
+    async fn load(
+        store: &impl Objects,
+        head: &TierHead,
+        versions: &[Version],
+    ) -> Result<Self, TierError> {
+        let (directory, end) = (head.directory.as_str(), head.end());
+        let own = head.live_list().map(|list| list.id);
+        let (mut roots, mut history) = (versions.to_vec(), versions.to_vec());
+        roots.retain(|version| is_newer_root(version, head));
+        roots.extend(own.map(|id| Version { id, kept_end: None }));
+        if roots.is_empty() {
+            return Ok(Self::default());
+        }
+        let keys = list_after(store, directory, directory.to_owned()).await?;
+        let listing = (directory, keys.as_slice());
+        let newest = newest_list(store, listing, &roots, Offset::ZERO).await?;
+        let base = match &newest {
+            Some(newest) if newest.end() < end => newest_list(store, listing, &roots, end).await?,
+            newest => newest.clone(),
+        };
+        let Some(own) = own.filter(|own| base.as_ref().is_none_or(|base| base.era() > own.era()))
+        else {
+            return Ok(Self { newest, base });
+        };
+        history.retain(|version| is_same_history(version, own));
+        let last = end.plus(-1);
+        let base = match (base, newest_list(store, listing, &history, end).await?) {
+            (Some(later), Some(own)) => {
+                let found = later.segment_at(last);
+                let has_diverged = found.is_some() && found != own.segment_at(last);
+                Some(if has_diverged { own } else { later })
+            }
+            (later, own) => later.or(own),
+        };
+        Ok(Self { newest, base })
+    }
+
+    /// The offsets of the segments that a later owner has added to another history than that of `base`.
+    fn foreign_offsets(&self) -> Option<Range<Offset>> {
+        let (newest, base) = self.newest.as_ref().zip(self.base.as_ref())?;
+        let mut segments = newest.segments.iter();
+        let first = segments.find(|segment| segment.id.era() > base.era())?;
+        Some(first.start..newest.end())
+    }
 }
 
 /// The batches that `dohle standalone` compares.
@@ -122,8 +169,8 @@ pub trait StoppedLog {
 pub enum Newer {
     /// The head for that list.
     Continues(TierHead),
-    /// The local log has other records at its offsets.
-    Diverges,
+    /// This cluster has other records at some of these offsets, so it adopts none of them.
+    Diverges(Range<Offset>),
 }
 
 /// Compares the newest list in the bucket with `log`; `None` if that is the list of `head`. Writes nothing.
@@ -132,17 +179,25 @@ pub async fn newer_head(
     head: &TierHead,
     log: &impl StoppedLog,
 ) -> Result<Option<Newer>, TierError> {
-    let ids = newer_roots(head, &list_keys(store, &head.directory).await?);
-    let Some(found) = newest_list(store, head, ids).await? else {
+    let versions = versions(store, &head.directory).await?;
+    if !versions.iter().any(|version| is_newer_root(version, head)) {
+        return Ok(None);
+    }
+    let lists = Lists::load(store, head, &versions).await?;
+    if let Some(offsets) = lists.foreign_offsets() {
+        return Ok(Some(Newer::Diverges(offsets)));
+    }
+    let Some(found) = lists.base.filter(|base| is_newer_root(&base.version, head)) else {
         return Ok(None);
     };
     if !continues(log, head, &found.segments).await? {
-        return Ok(Some(Newer::Diverges));
+        let start = head.end().max(found.root.start);
+        return Ok(Some(Newer::Diverges(start..found.end())));
     }
     Ok(Some(Newer::Continues(TierHead {
-        revision: found.id.revision + 1,
+        revision: found.version.id.revision + 1,
         start: head.start_with(found.root.start),
-        list: found.root.summary(found.id),
+        list: found.root.summary(found.version.id),
         ..head.clone()
     })))
 }
@@ -207,6 +262,35 @@ pub(crate) struct Succession {
     pub(crate) omitted_end: Option<Offset>,
 }
 
+/// Keeps the previous owner's list. Returns the log start offset and the segments from which the owner in `era` can continue.
+async fn inherit(
+    store: &impl Objects,
+    head: &TierHead,
+    era: u32,
+    versions: &[Version],
+) -> Result<(Offset, Vec<Segment>), TierError> {
+    let directory = &head.directory;
+    let lists = match head.is_retired {
+        true => Lists::default(),
+        false => Lists::load(store, head, versions).await?,
+    };
+    // A list of this era is from an interrupted attempt, which has kept its predecessor.
+    if let Some(previous) = lists.newest.filter(|newest| newest.era() < era) {
+        previous.keep(store, directory).await?;
+    }
+    match lists.base {
+        Some(found) => Ok((head.start_with(found.root.start), found.segments)),
+        None if head.live_list().is_none() => Ok((head.start, Vec::new())),
+        None => {
+            let message = format!(
+                "{directory} has no segment list that reaches offset {}; check remote.log.storage.url, and recover the list-* objects from the bucket's versions",
+                head.end()
+            );
+            Err(TierError::new(ErrorKind::Missing, message))
+        }
+    }
+}
+
 /// Stores the list with which the owner in `era` continues the tier. The local log starts at `local_start`.
 pub(crate) async fn succeed(
     env: &impl Environment,
@@ -215,22 +299,10 @@ pub(crate) async fn succeed(
     local_start: Offset,
 ) -> Result<Succession, TierError> {
     let (directory, log_end) = (&head.directory, env.log_end());
-    let keys = list_keys(env, directory).await?;
-    let mut ids = newer_roots(head, &keys);
-    let newest = ids.first().map_or(head.revision, |id| id.revision);
-    ids.extend(head.live_list().map(|list| list.id));
-    ids.retain(|_| !head.is_retired);
-    let (mut start, mut segments) = match newest_list(env, head, ids).await? {
-        Some(found) => (head.start_with(found.root.start), found.segments),
-        None if head.live_list().is_none() => (head.start, Vec::new()),
-        None => {
-            let message = format!(
-                "{directory} has no segment list that reaches offset {0}; restore its objects, or delete the records before {0} with `dohle log trim`",
-                head.end()
-            );
-            return Err(TierError::new(ErrorKind::Missing, message));
-        }
-    };
+    let versions = versions(env, directory).await?;
+    let newer = versions.iter().find(|one| is_newer_root(one, head));
+    let newest = newer.map_or(head.revision, |version| version.id.revision);
+    let (mut start, mut segments) = inherit(env, head, era, &versions).await?;
     let list_end = segments.last().map(|last| last.end);
     let has_diverged = has_diverged(env, head, &segments, log_end).await?;
     let omitted_end = list_end.filter(|_| has_diverged);

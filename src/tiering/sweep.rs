@@ -6,6 +6,7 @@
 use crate::layout::{self, LIST_PREFIX, ObjectName};
 use crate::leader::Environment;
 use crate::list::{self, Root, Segment};
+use crate::list_versions::Version;
 use crate::objects::{Objects, list_after};
 use crate::{ErrorKind, TierChange, TierError, TierHead};
 use dohle_base::state_machine::Tick;
@@ -120,6 +121,10 @@ pub async fn sweep(
         let mut garbage = Vec::new();
         for key in keys {
             let Some(name) = layout::parse(directory, &key) else {
+                let kept_end = Version::parse(directory, &key).and_then(|list| list.kept_end);
+                if kept_end.is_some_and(|end| end <= head.start || head.is_retired) {
+                    garbage.push(key);
+                }
                 continue;
             };
             if until.is_some_and(|until| name.start.is_none_or(|start| start >= until)) {

@@ -6,6 +6,7 @@ mod copies;
 mod faults;
 mod fixture;
 mod kill_loop;
+mod losses;
 mod ownership;
 mod replicas;
 mod restores;
@@ -63,6 +64,12 @@ const ON_A_FOLDER: &[Named] = &[
     ("a_snapshot_keeps_its_records", copies::diverged_snapshot),
     ("a_snapshot_gets_new_producer_ids", copies::producer_epochs),
     ("a_takeover_stops_the_original", copies::forced_takeover),
+    ("a_takeover_saves_newer_topics", losses::newer_topics),
+    ("a_takeover_without_a_backup_fails", losses::without_backup),
+    ("a_takeover_can_be_undone", losses::undone_takeover),
+    ("a_missing_store_is_not_created", losses::missing_store),
+    ("a_restore_skips_missing_objects", losses::missing_objects),
+    ("lost_metadata_names_the_backup", losses::lost_metadata),
     ("a_wrong_store_gets_no_segments", ownership::wrong_store),
 ];
 const JAVA: Named = ("java_consumers_read_from_minio", stores::java_consumers);

@@ -43,6 +43,7 @@ use dohle_tiered::ownership::offline::supersede;
 pub use dohle_tiered::restore::{Archive, Phase, Report, RestorePlan, Status};
 use dohle_tiered::restore::{Original, TopicPlan};
 use dohle_tiering::backup::progress::{Progress, Start, Step};
+use dohle_tiering::backup::saved;
 
 /// More than the temporary node has issued, and than `stand_alone_with` skips after those. The first controller of the restored cluster skips a random
 /// number in addition.
@@ -71,6 +72,8 @@ pub struct Request<'a> {
     pub topics: &'a [String],
     /// The new cluster owns the original remote tiers instead of copies.
     pub take_over: bool,
+    /// Omit the records of missing objects instead of failing.
+    pub skips_missing: bool,
     /// The log directories are not touched, so the restore cannot be run.
     pub is_dry_run: bool,
 }
@@ -113,7 +116,8 @@ async fn command_digest(
     let users = config.scram_first_users.as_ref().map(|users| users.text());
     let url = &config.services().remote_log_storage_url;
     let node = (config.node_id, &config.cluster_id, &config.log_dirs, users);
-    let command = format!("{:?}", (url, cluster, topics, heartbeat, node));
+    let mut command = format!("{:?}", (url, cluster, topics, heartbeat, node));
+    command.extend(request.skips_missing.then_some("skip-missing"));
     Ok(
         ring::digest::digest(&ring::digest::SHA256, command.as_bytes())
             .as_ref()
@@ -134,6 +138,11 @@ impl<'a> Restore<'a> {
             ProgressFile::find(config)?
         };
         let cluster = archive.find_cluster(request.cluster).await?;
+        if request.take_over && saved::era_of(&cluster).is_some() {
+            return Err(format!(
+                "--take-over: the tiered segments of {cluster} belong to the bucket's current owner; restore without this flag"
+            ));
+        }
         let command = command_digest(config, archive, &cluster, request).await?;
         let start = earlier
             .as_ref()
@@ -147,7 +156,9 @@ impl<'a> Restore<'a> {
             .map(|start| start.directory.clone());
         let (resumed, nothing) = (earlier.filter(|_| resumes), Progress::default());
         let progress = resumed.as_ref().map_or(&nothing, |file| &file.progress);
-        let plan = archive.plan(cluster, request.topics, progress).await?;
+        let plan = archive
+            .plan(cluster, request.topics, progress, request.skips_missing)
+            .await?;
         Ok(Self {
             config,
             archive,

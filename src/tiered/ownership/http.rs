@@ -2,6 +2,9 @@
 //!
 //! * `GET /bucket`
 //! * `PUT /bucket/owner?force=true` takes the bucket over. The brokers complete the takeover in the background.
+//! * `PUT /bucket/owner?dry_run=true` returns the `Losses` of a takeover, and changes nothing.
+//!
+//! A `PUT` that returns status 202 is still comparing or copying objects, and must be repeated.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -13,6 +16,8 @@ use axum::routing::{get, put};
 use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 
+use super::losses::Losses;
+use super::preparation::{Preparation, Work};
 use super::{Claimant, Gate};
 use crate::store::Store;
 use dohle_controller::tiers::cluster_directory;
@@ -56,19 +61,21 @@ pub(crate) type Slot = Arc<OnceLock<Weak<Store>>>;
 struct TakeOver {
     #[serde(default)]
     force: bool,
+    #[serde(default)]
+    dry_run: bool,
 }
 
 pub(crate) fn routes(slot: &Slot) -> Routes {
     let (reads, changes) = (Arc::clone(slot), Arc::clone(slot));
+    let preparation = Arc::new(Preparation::default());
     let show = move || async move {
         let started = Started::of(&reads)?;
         Ok::<_, Rejection>(Json(status(started.claimant()).await))
     };
     let change = move |Query(query): Query<TakeOver>| async move {
         let started = Started::of(&changes)?;
-        let taken = take_over(started.claimant(), query.force).await;
-        taken.map_err(|why| (StatusCode::CONFLICT, format!("{why}\n")))?;
-        Ok::<Response, Rejection>("changed\n".into_response())
+        let response = change_owner(&started, &preparation, query).await;
+        response.map_err(|why| (StatusCode::CONFLICT, format!("{why}\n")))
     };
     let router = Router::new().route("/bucket", get(show));
     Routes::new(router.route("/bucket/owner", put(change)))
@@ -133,10 +140,18 @@ async fn status(Claimant { node, gate, store }: Claimant<'_>) -> BucketStatus {
     }
 }
 
-async fn take_over(env: Claimant<'_>, force: bool) -> Result<(), String> {
-    let Claimant { node, gate, store } = env;
+async fn change_owner(
+    started: &Started,
+    preparation: &Preparation,
+    TakeOver { force, dry_run }: TakeOver,
+) -> Result<Response, String> {
+    let (Started(node, gate, store), env) = (started, started.claimant());
+    let done = |losses: Losses| match dry_run {
+        true => Json(losses).into_response(),
+        false => "changed\n".into_response(),
+    };
     if matches!(gate.access(), Access::Owner(_)) {
-        return Ok(());
+        return Ok(done(Losses::default()));
     }
     let owner = load_owner(node, store).await?;
     if !force {
@@ -146,6 +161,30 @@ async fn take_over(env: Claimant<'_>, force: bool) -> Result<(), String> {
     if let (None, Err(error)) = (owner.claim, confirmed) {
         return Err(error.to_string());
     }
+    let next = env.with_view(|view| view.take_over(&owner, view.image.applied(), 0));
+    let work = Work {
+        era: next.claim.map_or(0, |claim| claim.era),
+        saves: !dry_run,
+    };
+    let Some(losses) = preparation.poll(node, store, work).await? else {
+        let text = "the bucket is still being examined; repeat the request\n";
+        return Ok((StatusCode::ACCEPTED, text).into_response());
+    };
+    if !dry_run {
+        losses.check(force)?;
+        take_over(env, owner, force).await?;
+        if let Some(directory) = &losses.saved_as {
+            dohle_base::info!(
+                directory,
+                "saved the previous owner's backup; `dohle restore --cluster` reads it"
+            );
+        }
+    }
+    Ok(done(losses))
+}
+
+async fn take_over(env: Claimant<'_>, owner: Owner, force: bool) -> Result<(), String> {
+    let Claimant { node, gate, .. } = env;
     let cluster = cluster_directory(&node.metadata());
     within_timeout(owner.supersede(&env, &cluster, node.now())).await?;
     let command = env.with_view(|view| OwnershipCommand {

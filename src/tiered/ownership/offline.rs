@@ -7,7 +7,9 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::disk_identity;
+use super::losses::{self, Losses};
+use super::{disk_identity, lost_directory};
+use crate::location;
 use crate::restore::RestorePlan;
 use crate::store::{Store, blocking};
 use dohle_base::config::BrokerConfig;
@@ -29,7 +31,7 @@ use dohle_tiering::{ErrorKind, TierError, TierHead, TierKey};
 
 /// `dohle standalone` skips at least 65,536 epochs, and resets the counter within the epoch.
 const SKIPPED_ZXIDS: u64 = (1 << 48) - (1 << 32);
-const CONCURRENT_TIERS: usize = 16;
+pub(super) const CONCURRENT_TIERS: usize = 16;
 /// A node must be recoverable while the store is down.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 const NO_STORE: &str = "no object store is configured; set remote.log.storage.system.enable=true and remote.log.storage.url";
@@ -38,6 +40,16 @@ fn open(config: &BrokerConfig) -> Result<Store, String> {
     let bucket = Bucket::open(config).map_err(|error| error.to_string())?;
     let config = Arc::new(ArcSwap::from_pointee(config.clone()));
     Ok(Store::new(bucket.ok_or(NO_STORE)?, config))
+}
+
+/// Fails if the store is not the one that the cluster with this metadata has used. Writes nothing.
+pub async fn check_location(config: &BrokerConfig, image: &MetadataImage) -> Result<(), String> {
+    let store = open(config)?;
+    location::check_directory(image, &store.bucket).map_err(|error| error.to_string())?;
+    let checked = location::check_not_empty(image, &store);
+    let checked = tokio::time::timeout(FIRST_RESPONSE_TIMEOUT, checked).await;
+    let checked = checked.map_err(|_| "the object store did not respond in time")?;
+    checked.map_err(|error| error.to_string())
 }
 
 /// Stops the writes and deletes of every cluster that uses the tiers of `plan`, which the restored cluster in the directory `successor` takes over.
@@ -62,9 +74,9 @@ pub async fn supersede(
 }
 
 /// A partition on the stopped node, which may have no replica of it.
-struct Replica<'a> {
-    store: &'a Store,
-    folder: Option<&'a LogFolder>,
+pub(super) struct Replica<'a> {
+    pub(super) store: &'a Store,
+    pub(super) folder: Option<&'a LogFolder>,
 }
 
 impl StoppedLog for Replica<'_> {
@@ -158,30 +170,49 @@ fn continue_from(image: &MetadataImage, key: TierKey, head: &TierHead) -> Vec<Re
         .collect()
 }
 
+/// The logs of the partitions of `image`.
+pub(super) fn logs_of<'a>(
+    image: &MetadataImage,
+    folders: &'a [LogFolder],
+) -> BTreeMap<TierKey, &'a LogFolder> {
+    let logs = folders.iter().filter(|folder| !folder.is_stray);
+    logs.filter_map(|folder| {
+        let id = image.topic(&folder.name.topic)?.id;
+        let is_current = [id, TopicId::ZERO].contains(&folder.topic_id);
+        is_current.then_some(((id, folder.name.partition), folder))
+    })
+    .collect()
+}
+
+/// The heads of all partitions that may have a tier in the bucket.
+pub(super) async fn tiers_of(
+    store: &Store,
+    image: &MetadataImage,
+) -> Result<BTreeMap<TierKey, TierHead>, TierError> {
+    let mut heads = BTreeMap::from_iter(unknown_tiers(store, image).await?);
+    heads.extend(
+        image
+            .tiers()
+            .map(|(key, head)| (key, TierHead::clone(head))),
+    );
+    heads.retain(|key, head| !head.is_retired && image.topic_by_id(key.0).is_some());
+    Ok(heads)
+}
+
 /// The tiers for which the bucket has a newer segment list than the metadata.
 async fn newer_lists(
     store: &Store,
     image: &MetadataImage,
     folders: &[LogFolder],
 ) -> Result<Vec<(TierKey, Newer)>, TierError> {
-    let logs = folders.iter().filter(|folder| !folder.is_stray);
-    let logs: BTreeMap<_, _> = logs
-        .filter_map(|folder| {
-            let id = image.topic(&folder.name.topic)?.id;
-            let is_current = [id, TopicId::ZERO].contains(&folder.topic_id);
-            is_current.then_some(((id, folder.name.partition), folder))
-        })
-        .collect();
-    let (unknown, mut loads) = (unknown_tiers(store, image).await?, Vec::new());
-    let known = image.tiers().map(|(key, head)| (key, &**head));
-    for (key, head) in known.chain(unknown.iter().map(|(key, head)| (*key, head))) {
-        if !head.is_retired && image.topic_by_id(key.0).is_some() {
-            let folder = logs.get(&key).copied();
-            loads.push(async move {
-                let newer = succession::newer_head(store, head, &Replica { store, folder }).await;
-                newer.map(|newer| newer.map(|newer| (key, newer)))
-            });
-        }
+    let (logs, heads) = (logs_of(image, folders), tiers_of(store, image).await?);
+    let mut loads = Vec::new();
+    for (&key, head) in &heads {
+        let folder = logs.get(&key).copied();
+        loads.push(async move {
+            let newer = succession::newer_head(store, head, &Replica { store, folder }).await;
+            newer.map(|newer| newer.map(|newer| (key, newer)))
+        });
     }
     let loads = stream::iter(loads).buffered(CONCURRENT_TIERS);
     let lists: Vec<_> = loads.try_collect().await?;
@@ -199,6 +230,10 @@ pub struct Recovery {
     heads: Vec<Vec<Record>>,
     /// The number of partitions whose logs have other records than the bucket.
     pub diverged_tiers: usize,
+    /// Empty unless this is a takeover.
+    pub losses: Losses,
+    /// Describes the backups and tiers that lost metadata no longer names. May be empty.
+    pub lost_directories: String,
     /// Why the bucket could not be examined.
     pub store_error: Option<String>,
     /// Why the owner may be running.
@@ -231,6 +266,8 @@ impl Recovery {
             takeover: None,
             heads: Vec::new(),
             diverged_tiers: 0,
+            losses: Losses::default(),
+            lost_directories: String::new(),
             store_error: None,
             obstacle: None,
         };
@@ -249,22 +286,25 @@ impl Recovery {
         take_over: bool,
     ) -> Result<(), String> {
         let store = open(config)?;
+        location::check_directory(image, &store.bucket).map_err(|error| error.to_string())?;
         let loaded = Owner::load(&store, &self.cluster, topics_of(image));
         let loaded = tokio::time::timeout(FIRST_RESPONSE_TIMEOUT, loaded).await;
         let loaded = loaded.map_err(|_| "the object store did not respond in time")?;
         let owner = loaded.map_err(|error| error.to_string())?;
         self.obstacle = owner.check_stopped(wall_clock()).err();
         if take_over && owner.claim.is_none() {
-            let confirmed = crate::location::confirm(image, &store).await;
+            let confirmed = location::confirm(image, &store).await;
             confirmed.map_err(|error| error.to_string())?;
         }
+        let lost = lost_directory::describe(&store, image, folders).await;
+        self.lost_directories = lost.map_err(|error| error.to_string())?;
         // Otherwise, other replicas may have reused offsets, and the leaders compare their logs with the bucket after the takeover.
         if !image.ownership().has_run_read_only {
             let lists = newer_lists(&store, image, folders).await;
             for (key, newer) in lists.map_err(|error| error.to_string())? {
                 match newer {
                     Newer::Continues(head) => self.heads.push(continue_from(image, key, &head)),
-                    Newer::Diverges => self.diverged_tiers += 1,
+                    Newer::Diverges(_) => self.diverged_tiers += 1,
                 }
             }
         }
@@ -277,6 +317,9 @@ impl Recovery {
             };
             let zxid = Zxid(image.applied().0.saturating_add(SKIPPED_ZXIDS));
             self.ownership = view.take_over(&owner, zxid, rand::random());
+            let era = self.ownership.claim.map_or(0, |claim| claim.era);
+            let losses = losses::find(&store, image, folders, era).await;
+            self.losses = losses.map_err(|error| error.to_string())?;
             self.takeover = Some((store, owner));
         }
         Ok(())
@@ -293,11 +336,12 @@ impl Recovery {
         [self.ownership.record()].into_iter().chain(heads).collect()
     }
 
-    /// In a takeover, stops the restored clusters that use the same tiers. It must precede `records`, with which the brokers claim the bucket themselves.
-    pub async fn supersede_successors(&self) -> Result<(), String> {
+    /// In a takeover, saves the previous owner's backup, and stops the restored clusters that use the same tiers. It must precede `records`, with which the brokers claim the bucket themselves.
+    pub async fn begin_takeover(&self) -> Result<(), String> {
         let Some((store, owner)) = &self.takeover else {
             return Ok(());
         };
+        self.losses.save(store, &self.cluster).await?;
         let superseded = owner.supersede(store, &self.cluster, wall_clock()).await;
         superseded.map_err(|error| error.to_string())
     }

@@ -9,7 +9,8 @@ use tokio::sync::Mutex;
 
 use crate::store::Store;
 use dohle_tiering::backup::catalog::Catalog;
-use dohle_tiering::backup::recovery::PartitionPlan;
+use dohle_tiering::backup::recovery::{PartitionPlan, PlanOptions};
+use dohle_tiering::backup::saved;
 use dohle_tiering::{ErrorKind, TierError, TierKey, layout};
 
 /// The last look counts even if it differs from the one before.
@@ -19,14 +20,19 @@ pub(super) const MAX_LOOKS: usize = 20;
 #[derive(Debug)]
 pub(super) struct Planner {
     cluster: String,
+    options: PlanOptions,
     /// The newest catalog, and when its loading began.
     catalog: Mutex<Option<(Instant, Arc<Catalog>)>>,
 }
 
 impl Planner {
-    pub(super) fn new(cluster: &str) -> Self {
+    pub(super) fn new(cluster: &str, skips_missing: bool) -> Self {
         Self {
             cluster: cluster.to_owned(),
+            options: PlanOptions {
+                before_era: saved::era_of(cluster),
+                skips_missing,
+            },
             catalog: Mutex::new(None),
         }
     }
@@ -92,14 +98,21 @@ impl Planner {
         tier: Option<&String>,
         since: Option<Instant>,
     ) -> Result<PartitionPlan, TierError> {
-        let found = self.catalog(store, since).await?.find(store, key).await?;
-        let plan = PartitionPlan::load(store, found, tier.cloned()).await?;
+        let (catalog, options) = (self.catalog(store, since).await?, self.options);
+        let mut found = catalog.find(store, key).await?;
+        if options.skips_missing && found.manifest.is_none() {
+            found = catalog.find_incomplete(key).unwrap_or(found);
+        }
+        let mut plan = PartitionPlan::load(store, found, tier.cloned(), options).await?;
         let tier = plan.tier.clone().unwrap_or_default();
-        for segment in &plan.without_log {
-            if store.get_table(&tier, segment).await?.source.is_none() {
+        for segment in plan.without_log.clone() {
+            if store.get_table(&tier, &segment).await?.source.is_none() {
                 let key = layout::segment_key(&tier, segment.start, segment.id, layout::LOG);
-                let message = format!("the object {key} is missing");
-                return Err(TierError::new(ErrorKind::Missing, message));
+                if !options.skips_missing {
+                    let message = format!("the object {key} is missing");
+                    return Err(TierError::new(ErrorKind::Missing, message));
+                }
+                plan.skip_segment(segment, &key);
             }
         }
         Ok(plan)

@@ -105,6 +105,18 @@ impl Catalog {
             .contains(&partition_directory(&self.cluster, key))
     }
 
+    /// The newest manifest of format 2, without the pieces of missing packs.
+    pub fn find_incomplete(&self, key: TierKey) -> Option<Found> {
+        let (broker, mut manifest) = self.manifests.get(&key)?.first()?.clone();
+        let prefix = index::prefix(&pack_directory(&self.cluster), broker);
+        Some(Found {
+            warnings: manifest.skip_missing(&prefix, &self.packs),
+            prefix,
+            manifest: Some(manifest),
+            skipped: Vec::new(),
+        })
+    }
+
     /// Sends requests only if the partition has objects of format 1.
     pub async fn find(&self, store: &impl Objects, key: TierKey) -> Result<Found, TierError> {
         let (mut found, mut incomplete) = (Found::default(), Vec::new());

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use minicbor::{Decode, Encode};
 
 use super::index::PackId;
+use super::recovery::skipped_note;
 use super::{BackupStore, Generation, missing};
 use crate::objects::Objects;
 use crate::{TierError, sealed};
@@ -121,6 +122,21 @@ pub struct Manifest {
 impl Manifest {
     pub fn pieces(&self) -> impl Iterator<Item = &Piece> {
         self.segments.iter().flat_map(|copy| &copy.pieces)
+    }
+
+    /// Removes the pieces whose objects are not in `keys`, and returns a note for each.
+    pub(super) fn skip_missing(&mut self, prefix: &str, keys: &[String]) -> Vec<String> {
+        let mut notes = Vec::new();
+        for copy in &mut self.segments {
+            let mut end = copy.shape.start.max(self.bounds.start);
+            copy.pieces.retain(|piece| {
+                let (key, start) = (piece.key(prefix), std::mem::replace(&mut end, piece.end));
+                let exists = keys.binary_search(&key).is_ok();
+                notes.extend((!exists).then(|| skipped_note(start..piece.end, &key)));
+                exists
+            });
+        }
+        notes
     }
 
     /// `keys` is a sorted listing that includes `prefix`.

@@ -4,15 +4,17 @@
 //! within a transaction, and only the local log can abort it.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use minicbor::{Decode, Encode};
 
 use super::catalog::Found;
 use super::manifest::Manifest;
 use super::{list_all, missing};
-use crate::list::{self, ListEdit, Root, Segment};
+use crate::list::{ListEdit, Root, Segment};
+use crate::list_versions::{self, WholeList};
 use crate::objects::Objects;
-use crate::{ErrorKind, ObjectId, TierError, TierHead, layout};
+use crate::{ErrorKind, TierError, TierHead, layout};
 use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{Batches, stored_prefix};
@@ -48,41 +50,27 @@ pub struct PartitionPlan {
     pub warnings: Vec<String>,
 }
 
-async fn load_list(
-    store: &impl Objects,
-    directory: &str,
-    id: ObjectId,
-) -> Result<(Offset, Vec<Segment>), TierError> {
-    let root = list::load_root(store, directory, id).await?;
-    let mut segments = Vec::new();
-    for page in &root.pages {
-        segments.extend(list::load_page(store, directory, page.id).await?);
-    }
-    segments.extend(root.tail);
-    Ok((root.start, segments))
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PlanOptions {
+    /// Set for a saved backup, which uses only the lists of earlier eras.
+    pub before_era: Option<u32>,
+    /// Omit the records of missing objects instead of failing.
+    pub skips_missing: bool,
 }
 
-/// `keys` is the sorted listing of `directory`.
-fn check_segments(directory: &str, keys: &[String], segments: &[Segment]) -> Result<(), TierError> {
-    let mut needed = segments.iter().flat_map(|one| {
-        let [log, indexes, manifest] = layout::segment_keys(directory, one.start, one.id);
-        // An adopted segment has only its table here.
-        let is_own = keys.binary_search(&manifest).is_ok();
-        [indexes].into_iter().chain(is_own.then_some(log))
-    });
-    let absent = needed.find(|key| keys.binary_search(key).is_err());
-    absent.map_or(Ok(()), |key| Err(missing(&key)))
+/// The key of an object that `segment` needs, and that is not in `keys`, the sorted listing of `directory`.
+fn absent_object(directory: &str, keys: &[String], segment: &Segment) -> Option<String> {
+    let [log, indexes, manifest] = layout::segment_keys(directory, segment.start, segment.id);
+    // An adopted segment has only its table here.
+    let is_own = keys.binary_search(&manifest).is_ok();
+    let mut needed = [indexes].into_iter().chain(is_own.then_some(log));
+    needed.find(|key| keys.binary_search(key).is_err())
 }
 
-/// The ids of the roots, newest first, and the highest revision of any object.
-fn roots(directory: &str, keys: &[String]) -> (Vec<ObjectId>, u64) {
-    let id = |key: &String| Some(layout::parse(directory, key)?.id);
-    let is_root = |key: &&String| key.trim_end_matches(".copy").ends_with(layout::ROOT);
-    let mut roots: Vec<ObjectId> = keys.iter().filter(is_root).filter_map(id).collect();
-    roots.sort_by_key(|id| std::cmp::Reverse(*id));
-    roots.dedup();
-    let revision = keys.iter().filter_map(id).map(|id| id.revision).max();
-    (roots, revision.unwrap_or(0))
+/// The note for records that a restore omits.
+pub(super) fn skipped_note(offsets: Range<Offset>, key: &str) -> String {
+    let (first, last) = (offsets.start.0, offsets.end.0 - 1);
+    format!("offsets {first} to {last} are not restored, because the object {key} is missing")
 }
 
 impl PartitionPlan {
@@ -91,6 +79,7 @@ impl PartitionPlan {
         store: &impl Objects,
         found: Found,
         tier: Option<String>,
+        options: PlanOptions,
     ) -> Result<Self, TierError> {
         let Found {
             prefix,
@@ -116,14 +105,38 @@ impl PartitionPlan {
             ..Self::default()
         };
         plan.warn_of(&skipped);
-        plan.load_tier(store).await?;
+        let lost = plan.load_tier(store, options).await?;
         if let Some(start) = bounds.as_ref().map(|bounds| bounds.start) {
-            plan.check_gap(start)?;
+            match plan.check_gap(start) {
+                Err(gap) if options.skips_missing => {
+                    plan.warnings.push(format!("{gap}, and are not restored"))
+                }
+                checked => checked?,
+            }
         }
         let stable = bounds.map_or(Offset::ZERO, |bounds| bounds.stable);
         let split = plan.remote.partition_point(|segment| segment.end <= stable);
         plan.downloaded = plan.remote.split_off(split);
+        for (segment, key) in lost {
+            plan.skip_segment(segment, &key);
+        }
         Ok(plan)
+    }
+
+    /// Omits `lost`, whose object `key` is missing. The later records keep their offsets.
+    pub fn skip_segment(&mut self, lost: Segment, key: &str) {
+        let start = lost.start.max(self.log_start);
+        self.warnings.push(skipped_note(start..lost.end, key));
+        if self.remote.first().or(self.downloaded.first()) == Some(&lost) {
+            self.log_start = lost.end;
+        }
+        for segments in [
+            &mut self.remote,
+            &mut self.downloaded,
+            &mut self.without_log,
+        ] {
+            segments.retain(|segment| *segment != lost);
+        }
     }
 
     fn warn_of(&mut self, skipped: &[TierError]) {
@@ -133,45 +146,66 @@ impl PartitionPlan {
         self.warnings.extend(warnings);
     }
 
-    /// Uses the newest list whose objects all exist.
-    async fn load_tier(&mut self, store: &impl Objects) -> Result<(), TierError> {
+    /// Uses the newest list whose objects all exist. With `skips_missing`, it uses the newest list, and returns the segments that lack an object.
+    async fn load_tier(
+        &mut self,
+        store: &impl Objects,
+        options: PlanOptions,
+    ) -> Result<Vec<(Segment, String)>, TierError> {
         let Some(directory) = self.tier.clone() else {
-            return Ok(());
+            return Ok(Vec::new());
         };
         let keys = list_all(store, &directory).await?;
-        let (ids, revision) = roots(&directory, &keys);
-        self.revision = revision;
-        if ids.is_empty() && keys.iter().any(|key| key.ends_with(layout::INDEXES)) {
+        let names = keys.iter().filter_map(|key| layout::parse(&directory, key));
+        self.revision = names.map(|name| name.id.revision).max().unwrap_or(0);
+        let mut versions = list_versions::find(&directory, &keys);
+        versions.retain(|version| match options.before_era {
+            Some(era) => version.id.era() < era,
+            None => !version.is_kept(),
+        });
+        let has_segments = keys.iter().any(|key| key.ends_with(layout::INDEXES));
+        if versions.is_empty() && has_segments && options.before_era.is_none() {
             self.warnings.push(format!(
                 "{directory} has segments but no segment list, so they are not restored; if the list-* objects were deleted, recover them first"
             ));
         }
         let mut skipped = Vec::new();
-        for id in ids {
-            let loaded =
-                load_list(store, &directory, id)
-                    .await
-                    .and_then(|(start, mut segments)| {
-                        let start = start.max(self.log_start);
-                        segments.retain(|segment| segment.end > start);
-                        check_segments(&directory, &keys, &segments).map(|()| (start, segments))
-                    });
-            match loaded {
-                Ok(list) => {
-                    (self.log_start, self.remote) = list;
-                    let lacks_log = |one: &Segment| {
-                        let log = layout::segment_key(&directory, one.start, one.id, layout::LOG);
-                        keys.binary_search(&log).is_err()
-                    };
-                    self.without_log = self.remote.iter().copied().filter(lacks_log).collect();
-                    self.warn_of(&skipped);
-                    return Ok(());
+        for version in versions {
+            let mut list = match version.load(store, &directory, &keys).await {
+                Err(error) if error.is_loss() => {
+                    skipped.push(error);
+                    continue;
                 }
-                Err(error) if error.is_loss() => skipped.push(error),
-                Err(error) => return Err(error),
+                loaded => loaded?,
+            };
+            list.segments
+                .retain(|one| one.end > list.root.start.max(self.log_start));
+            let lack = |one: &Segment| Some((*one, absent_object(&directory, &keys, one)?));
+            let lost: Vec<(Segment, String)> = list.segments.iter().filter_map(lack).collect();
+            if let Some((_, key)) = lost.first().filter(|_| !options.skips_missing) {
+                skipped.push(missing(key));
+                continue;
             }
+            self.use_list(list, &directory, &keys);
+            self.warn_of(&skipped);
+            return Ok(lost);
         }
-        skipped.into_iter().next().map_or(Ok(()), Err)
+        skipped.into_iter().next().map_or(Ok(Vec::new()), Err)
+    }
+
+    fn use_list(&mut self, list: WholeList, directory: &str, keys: &[String]) {
+        let start = list.root.start.max(self.log_start);
+        if list.version.is_kept() && start > self.log_start {
+            self.warnings.push(format!(
+                "the records before offset {start} in {directory} have expired or were deleted, so the partition starts there"
+            ));
+        }
+        (self.log_start, self.remote) = (start, list.segments);
+        let lacks_log = |one: &Segment| {
+            let log = layout::segment_key(directory, one.start, one.id, layout::LOG);
+            keys.binary_search(&log).is_err()
+        };
+        self.without_log = self.remote.iter().copied().filter(lacks_log).collect();
     }
 
     /// `start` is the offset from which the backup has the records.

@@ -202,7 +202,12 @@ impl Broker {
 
     pub fn plan(&self, key: TierKey, tier: Option<&str>) -> Result<PartitionPlan, TierError> {
         let found = ready(ready(Catalog::load(self, CLUSTER))?.find(self, key))?;
-        ready(PartitionPlan::load(self, found, tier.map(str::to_owned)))
+        ready(PartitionPlan::load(
+            self,
+            found,
+            tier.map(str::to_owned),
+            Default::default(),
+        ))
     }
 
     pub fn restored(&self, number: usize) -> Result<Vec<i64>, TierError> {

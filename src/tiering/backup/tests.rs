@@ -671,3 +671,16 @@ fn the_state_of_all_groups_is_covered() {
         );
     }
 }
+
+#[test]
+fn the_pieces_of_a_missing_pack_can_be_skipped() {
+    let mut broker = Broker::default();
+    broker.logs.insert(key(0), (0..5).collect());
+    broker.run(&mut writer(1)).unwrap();
+    let is_kept = |key: &String, _: &mut Bytes| !key.ends_with(".pack");
+    broker.objects.borrow_mut().retain(is_kept);
+    let catalog = ready(Catalog::load(&broker, CLUSTER)).unwrap();
+    let found = catalog.find_incomplete(key(0)).unwrap();
+    assert_eq!(found.manifest.unwrap().pieces().count(), 0);
+    assert!(found.warnings[0].starts_with("offsets 0 to 4 are not restored"));
+}

@@ -1,4 +1,5 @@
 use super::*;
+use crate::layout;
 use crate::sweep::sweep;
 use crate::testing::{DIRECTORY, TestStore, run, segment};
 use dohle_base::types::{LeaderEpoch, TimestampMs};
@@ -45,7 +46,7 @@ impl StoppedLog for Log {
 fn adopted(store: &TestStore, head: &TierHead, log: &Log) -> Option<TierHead> {
     match run(newer_head(store, head, log)).unwrap().unwrap() {
         Newer::Continues(head) => Some(head),
-        Newer::Diverges => None,
+        Newer::Diverges(_) => None,
     }
 }
 
@@ -176,4 +177,67 @@ fn local_records_that_the_former_owner_has_deleted_are_kept() {
         let head = next.map(|next| run(store.commit(next.change)).unwrap());
         assert_eq!(head.map(|head| (head.start.0, head.end().0)), expected);
     }
+}
+
+/// A copy that has only the segments 0 and 1 takes the tier over, uploads other records up to `end`, and deletes the replaced lists. Returns the
+/// original's head, which ends at offset 40.
+fn after_a_diverged_takeover(end: i64) -> (TestStore, TierHead) {
+    let (store, old) = restored(0);
+    let original = adopted(&store, &old, &UNCHANGED).unwrap();
+    store.log_end.set(Offset(25));
+    store.has_diverged.set(true);
+    let (succession, head) = take_over(&store, &old);
+    let mut edit = store.edit(succession.stored.root);
+    for index in 2..end / 10 {
+        store.put_segment(segment(index, head.revision));
+        edit.append(segment(index, head.revision));
+    }
+    let root = store.publish(edit);
+    let swept = run(sweep(&store, &store.head(), &root, None)).unwrap();
+    run(store.delete(swept.replaced_lists)).unwrap();
+    (store, original)
+}
+
+#[test]
+fn the_previous_owner_reads_its_own_records_and_can_take_them_back() {
+    let expected: Vec<Segment> = (0..4).map(|at| segment(at, at as u64 / 2)).collect();
+    for end in [30, 40, 60] {
+        let (store, original) = after_a_diverged_takeover(end);
+        let (copy, id) = (store.head(), original.list.unwrap().id);
+        assert!(run(list::load_root(&store, DIRECTORY, id)).is_err());
+        let root = run(load_root_or_newer(&store, &original, id)).unwrap();
+        assert_eq!(root.tail, expected);
+        let newer = run(newer_head(&store, &original, &UNCHANGED));
+        assert_eq!(newer, Ok(Some(Newer::Diverges(Offset(20)..Offset(end)))));
+
+        store.log_end.set(Offset(40));
+        let back = run(succeed(&store, &original, 2, Offset(40))).unwrap();
+        assert_eq!(back.stored.root.tail, expected);
+        let id = copy.list.unwrap().id;
+        run(store.delete(layout::list_keys(DIRECTORY, id, layout::ROOT).to_vec())).unwrap();
+        let root = run(load_root_or_newer(&store, &copy, id)).unwrap();
+        assert_eq!(root.tail[2].id.era(), 1);
+    }
+}
+
+#[test]
+fn a_kept_list_expires_with_its_segments() {
+    let (store, original) = after_a_diverged_takeover(60);
+    let expire = |start| {
+        let mut head = store.head();
+        let mut root = run(list::load_root(&store, DIRECTORY, head.list.unwrap().id)).unwrap();
+        head.start = Offset(start);
+        root.tail.retain(|segment| segment.end > head.start);
+        run(sweep(&store, &head, &root, None)).unwrap();
+        store.keys().iter().any(|key| key.ends_with(".list"))
+    };
+    assert!(expire(30));
+    let root = run(load_root_or_newer(
+        &store,
+        &original,
+        original.list.unwrap().id,
+    ))
+    .unwrap();
+    assert_eq!((root.start, root.tail), (Offset(30), vec![segment(3, 1)]));
+    assert!(!expire(40));
 }

@@ -16,7 +16,7 @@ use crate::object_stores::Store;
 use crate::scenarios::restore::wait_for_backup;
 use crate::spoken::{number, settled};
 
-fn unstarted(store: &Store) -> Result<Broker> {
+pub(super) fn unstarted(store: &Store) -> Result<Broker> {
     let mut broker = with_options(store, Broker::unstarted)?;
     broker.set("remote.log.backup.interval.ms=200");
     broker.set("remote.log.owner.heartbeat.interval.ms=500");
@@ -30,7 +30,7 @@ fn copy_files(from: &Path, to: &Path) -> Result<()> {
 }
 
 /// A stopped original with the records 0 to 5, of which the last two are local, and a stopped copy of it.
-fn original_and_copy(store: &Store) -> Result<(Broker, Broker, Topic)> {
+pub(super) fn original_and_copy(store: &Store) -> Result<(Broker, Broker, Topic)> {
     let (mut original, copy) = (unstarted(store)?, unstarted(store)?);
     original.launch()?;
     let topic = Topic::create(&original.address, "t", &[1], &[])?;
@@ -40,14 +40,14 @@ fn original_and_copy(store: &Store) -> Result<(Broker, Broker, Topic)> {
     Ok((original, copy, topic))
 }
 
-fn wait_until_read_only(broker: &Broker) -> Result<()> {
+pub(super) fn wait_until_read_only(broker: &Broker) -> Result<()> {
     wait_for("the bucket is read-only", 1.0, || {
         let metrics = broker.http_get("/metrics")?;
         Ok(metric(&metrics, "dohle_remote_read_only"))
     })
 }
 
-fn expect_failure(broker: &Broker, words: &[&str], text: &str) -> Result<()> {
+pub(super) fn expect_failure(broker: &Broker, words: &[&str], text: &str) -> Result<()> {
     let outcome = broker.command(words).map_err(|error| error.to_string());
     let is_expected = outcome.as_ref().is_err_and(|error| error.contains(text));
     ensure!(is_expected, "expected {text:?}, got {outcome:?}");

@@ -306,7 +306,7 @@ impl Topic {
             .with_context(|| format!("no remote segment starts at {offset}"))
     }
 
-    /// Waits until the store has three objects for each of `segments()` segments, at most one list, and nothing else.
+    /// Waits until the store has three objects for each of `segments()` segments, at most one list, and nothing else but the lists of previous owners.
     pub fn wait_for_objects(
         &self,
         store: &Store,
@@ -315,6 +315,7 @@ impl Topic {
         let (mut keys, mut expected) = (Vec::<String>::new(), 0usize);
         let outcome = wait::until("no orphaned object remains", wait::SOON, || {
             (keys, expected) = (self.keys(store)?, segments()?);
+            keys.retain(|key| !key.contains("/previous-"));
             let (lists, others): (Vec<&String>, Vec<&String>) =
                 keys.iter().partition(|key| key.contains("/list-"));
             let stems: BTreeSet<&str> = others

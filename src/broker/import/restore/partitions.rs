@@ -272,7 +272,7 @@ impl Workers<'_> {
             let copies = RecordedCopies { workers: self, key };
             let head = self.runtime.block_on(self.archive.restore_tier(original, &plan, directory, &copies));
             let head = head.map_err(|error| match error.is_loss() {
-                true => format!("{error}; recover the object, restore the other topics with --topic, or use --take-over, which does not read this segment"),
+                true => format!("{error}; recover the object, restore the other topics with --topic, or use --take-over, which does not read this segment. To omit its records, move the object out of the bucket and add --skip-missing"),
                 false => error.to_string(),
             })?;
             self.file.lock().append(Step::Tier(key, head))

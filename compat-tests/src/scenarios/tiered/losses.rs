@@ -1,0 +1,267 @@
+//! A command that would hide records in the bucket names them first, and the records remain recoverable.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, ensure};
+use rustix::process::Signal;
+use serde_json::json;
+
+use super::copies::{expect_failure, original_and_copy, unstarted, wait_until_read_only};
+use super::fixture::{EARLIEST, EARLIEST_LOCAL, LATEST, Topic, wait_for};
+use crate::broker::Broker;
+use crate::object_stores::Store;
+use crate::scenarios::restore::wait_for_backup;
+use crate::spoken::number;
+
+fn expect_text(report: &str, texts: &[&str]) -> Result<()> {
+    for text in texts {
+        ensure!(report.contains(text), "expected {text:?} in {report}");
+    }
+    Ok(())
+}
+
+/// The value of `--cluster` in the command that `report` recommends.
+fn recommended_cluster(report: &str) -> Result<&str> {
+    let words = report.split([' ', '`']);
+    let name = words.skip_while(|word| *word != "--cluster").nth(1);
+    name.with_context(|| format!("no --cluster in {report}"))
+}
+
+/// A running node that `dohle restore` has created with `flags`, and the report.
+fn restored(store: &Store, flags: &[&str]) -> Result<(Broker, String)> {
+    let mut node = unstarted(store)?;
+    let report = node.command(&[&["restore"], flags].concat())?;
+    node.launch()?;
+    Ok((node, report))
+}
+
+/// A stopped node with the records 0 to `end` and a current backup.
+fn backed_up(store: &Store, end: i64) -> Result<(Broker, Topic)> {
+    let mut node = unstarted(store)?;
+    node.launch()?;
+    let topic = Topic::create(&node.address, "t", &[1], &[])?;
+    topic.write_and_offload(0..end)?;
+    wait_for_backup(&node)?;
+    node.end(Signal::TERM)?;
+    Ok((node, topic))
+}
+
+/// The original has created a tiered and a compacted topic after the copy was made.
+pub fn newer_topics() -> Result<()> {
+    let store = Store::folder()?;
+    let (mut original, mut copy, old) = original_and_copy(&store)?;
+    original.launch()?;
+    old.wait_for_offset(LATEST, 6)?;
+    old.write_and_offload(6..10)?;
+    let new = Topic::create(&original.address, "new", &[1], &[])?;
+    new.write_and_offload(0..6)?;
+    original.client_command(&[
+        "topics",
+        "create",
+        "c",
+        "--config",
+        "cleanup.policy=compact",
+    ])?;
+    original.client_command(&["produce", "c", "--key", "k", "kept value"])?;
+    wait_for_backup(&original)?;
+    original.end(Signal::KILL)?;
+
+    let report = copy.command(&["standalone", "--yes", "--take-over", "--force"])?;
+    expect_text(
+        &report,
+        &["* topic new\n", "* topic c\n", "t-0: offsets 8 to 9\n"],
+    )?;
+    let saved = recommended_cluster(&report)?;
+    copy.launch()?;
+    let topic = old.via(copy.address.clone());
+    topic.wait_for_offset(LATEST, 8)?;
+    topic.write_at(8..14, &json!("now-60000"))?;
+    topic.wait_for_offset(EARLIEST_LOCAL, 12)?;
+    topic.wait_for_objects(&store, || Ok(6))?;
+    wait_for_backup(&copy)?;
+
+    let unused = unstarted(&store)?;
+    expect_failure(&unused, &["restore", "--topic", "new"], saved)?;
+    let take_over = ["restore", "--cluster", saved, "--take-over", "--force"];
+    expect_failure(&unused, &take_over, "current owner")?;
+    let (node, _) = restored(&store, &["--cluster", saved])?;
+    for (topic, end) in [(new, 6), (old, 10)] {
+        let topic = topic.via(node.address.clone());
+        topic.wait_for_offset(LATEST, end)?;
+        topic.read(0..end)?;
+    }
+    expect_text(&node.client_command(&["consume", "c"])?, &["kept value"])
+}
+
+pub fn without_backup() -> Result<()> {
+    let store = Store::folder()?;
+    let (mut original, copy, _) = original_and_copy(&store)?;
+    original.set("remote.log.backup.interval.ms=-1");
+    original.launch()?;
+    Topic::create(&original.address, "new", &[1], &[])?.write_and_offload(0..4)?;
+    original.end(Signal::KILL)?;
+
+    let mut report = String::new();
+    wait_for("the original counts as stopped", false, || {
+        let outcome = copy.command(&["standalone", "--yes", "--take-over"]);
+        report = outcome.err().context("the takeover succeeded")?.to_string();
+        Ok(report.contains("may still be running"))
+    })?;
+    expect_text(&report, &["* topic new,", "(in no backup)", "add --force"])?;
+    copy.command(&["standalone", "--yes", "--take-over", "--force"])
+        .map(drop)
+}
+
+/// The timestamp of the record at `offset`, which tells the histories apart.
+fn timestamp_at(topic: &Topic, offset: i64) -> Result<serde_json::Value> {
+    let mut found = json!(null);
+    wait_for("the record is fetched", true, || {
+        found = topic.fetch(offset)?["records"][0]["records"][0]["timestamp"].take();
+        Ok(!found.is_null())
+    })?;
+    Ok(found)
+}
+
+/// A copy with other records takes the bucket over, and uploads more than the original has.
+pub fn undone_takeover() -> Result<()> {
+    let store = Store::folder()?;
+    let (mut original, mut copy, first) = original_and_copy(&store)?;
+    original.launch()?;
+    first.wait_for_offset(LATEST, 6)?;
+    first.write_at(6..12, &json!("now-60000"))?;
+    let timestamp = timestamp_at(&first, 8)?;
+    first.wait_for_offset(EARLIEST_LOCAL, 10)?;
+    wait_for_backup(&original)?;
+    original.end(Signal::TERM)?;
+
+    copy.launch()?;
+    wait_until_read_only(&copy)?;
+    let second = first.via(copy.address.clone());
+    second.wait_for_offset(LATEST, 6)?;
+    second.write(6..8)?;
+    let take_over = ["bucket", "take-over", "--force", "--yes"];
+    let report = copy.command(&take_over)?;
+    expect_text(
+        &report,
+        &["t-0: offsets 4 to 11, where this cluster has written"],
+    )?;
+    second.write_and_offload(8..16)?;
+    let has_old_root = || {
+        let keys = second.keys(&store)?;
+        Ok(keys.iter().filter(|key| key.ends_with(".root")).count() > 1)
+    };
+    wait_for("the original's list is deleted", false, has_old_root)?;
+    copy.end(Signal::TERM)?;
+
+    let check = |topic: &Topic| {
+        topic.wait_for_offset(LATEST, 12)?;
+        topic.read(0..12)?;
+        let found = timestamp_at(topic, 8)?;
+        ensure!(found == timestamp, "offset 8 has the copy's record");
+        Ok(())
+    };
+    let (node, _) = restored(&store, &["--cluster", recommended_cluster(&report)?])?;
+    check(&first.via(node.address.clone()))?;
+    original.launch()?;
+    wait_until_read_only(&original)?;
+    check(&first)?;
+    expect_text(&original.command(&take_over)?, &["t-0: offsets 4 to 1"])?;
+    first.write_and_offload(12..14)?;
+    original.end(Signal::TERM)?;
+    original.launch()?;
+    first.wait_for_offset(LATEST, 14)?;
+    first.read(0..14)?;
+    ensure!(
+        timestamp_at(&first, 8)? == timestamp,
+        "offset 8 has changed"
+    );
+    Ok(())
+}
+
+/// The store's directory is missing, and then an empty mount point.
+pub fn missing_store() -> Result<()> {
+    let mut store = Store::folder()?;
+    let (mut node, topic) = backed_up(&store, 4)?;
+    let options = store.broker_options();
+    let root = options
+        .iter()
+        .find_map(|(_, url)| url.strip_prefix("file://"));
+    let root = PathBuf::from(root.context("the store is not a directory")?);
+    let file = node.log().with_file_name("empty.toml");
+    fs::write(&file, "")?;
+    let check = ["check", file.to_str().context("the path is not UTF-8")?];
+    node.command(&check)?;
+    store.stop()?;
+
+    let wait_for_finding = |node: &Broker, text: &str| {
+        wait_for(text, true, || {
+            let findings = node.client_command(&["explain"]);
+            Ok(findings
+                .unwrap_or_else(|error| error.to_string())
+                .contains(text))
+        })
+    };
+    expect_failure(&node, &check, "mount the directory")?;
+    node.launch()?;
+    wait_for_finding(&node, "mount the directory")?;
+    ensure!(!root.exists(), "{} was created", root.display());
+    node.end(Signal::TERM)?;
+
+    fs::create_dir(&root)?;
+    expect_failure(&node, &check, "is mounted")?;
+    node.launch()?;
+    wait_for_finding(&node, "is mounted")?;
+    ensure!(store.objects()?.is_empty(), "{:?}", store.objects()?);
+    fs::remove_dir(&root)?;
+    store.start()?;
+    topic.wait_for_offset(LATEST, 4)?;
+    topic.write_and_offload(4..8)?;
+    topic.read(0..8)
+}
+
+/// The first, a middle and the last tiered segment are gone.
+pub fn missing_objects() -> Result<()> {
+    let store = Store::folder()?;
+    let (_, topic) = backed_up(&store, 12)?;
+    for offset in [0, 4, 8] {
+        store.delete(&topic.segment_key(&store, offset)?)?;
+    }
+    expect_failure(&unstarted(&store)?, &["restore"], "--skip-missing")?;
+    let (node, report) = restored(&store, &["--skip-missing"])?;
+    for lost in ["0 to 1", "4 to 5", "8 to 9"] {
+        expect_text(&report, &[&format!("t-0: offsets {lost} are not restored")])?;
+    }
+    let topic = topic.via(node.address.clone());
+    topic.wait_for_offset(LATEST, 12)?;
+    topic.expect_offset(EARLIEST, 2)?;
+    topic.write(12..16)?;
+    topic.wait_for_offset(EARLIEST_LOCAL, 14)?;
+    for (offset, next) in [(2, 2), (4, 6), (8, 10)] {
+        wait_for("a fetch skips the gap", Some(next), || {
+            let batch = topic.fetch(offset)?["records"][0].take();
+            Ok(batch.is_object().then(|| number(&batch["base_offset"])))
+        })?;
+    }
+    topic.read(10..16)
+}
+
+pub fn lost_metadata() -> Result<()> {
+    let store = Store::folder()?;
+    let (mut node, topic) = backed_up(&store, 6)?;
+    node.launch()?;
+    wait_for("the local copies are deleted", 1, || {
+        Ok(topic.local_segments(&node.data_dir())?.len())
+    })?;
+    node.end(Signal::TERM)?;
+    fs::remove_dir_all(node.data_dir().join("zab"))?;
+    let report = node.command(&["standalone", "--yes"])?;
+    expect_text(
+        &report,
+        &["has a backup of this cluster", "t-0: offsets 0 to 3\n"],
+    )?;
+    let (node, _) = restored(&store, &["--cluster", recommended_cluster(&report)?])?;
+    let topic = topic.via(node.address.clone());
+    topic.wait_for_offset(LATEST, 6)?;
+    topic.read(0..6)
+}

@@ -1,0 +1,287 @@
+//! Compares a cluster with the bucket before a takeover, and names the previous owner's data that the cluster will not have.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use super::offline::{CONCURRENT_TIERS, Replica, logs_of, tiers_of};
+use crate::store::Store;
+use dohle_base::types::{Offset, PartitionId, TopicId};
+use dohle_controller::MetadataImage;
+use dohle_controller::tiers::cluster_directory;
+use dohle_controller::topics::is_internal;
+use dohle_log::LogFolder;
+use dohle_protocol::record_batch::BatchHeader;
+use dohle_tiering::backup::catalog::{Catalog, Found};
+use dohle_tiering::backup::metadata::{self, SavedTopic};
+use dohle_tiering::backup::{BackupStore as _, saved};
+use dohle_tiering::succession::{self, Newer, StoppedLog as _};
+use dohle_tiering::{ErrorKind, TierError, TierHead, TierKey};
+
+const MAX_LINES: usize = 200;
+/// The length of a topic id in the name of a topic's directory.
+const TOPIC_ID_BYTES: usize = 22;
+
+/// The previous owner's data that a takeover hides.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Losses {
+    /// One line for each topic or partition.
+    pub lines: Vec<String>,
+    /// The directory to which the takeover copies the previous owner's backup. `None` if there is no backup, or nothing to save.
+    pub saved_as: Option<String>,
+    /// Some of the data is in no backup, so `dohle restore` cannot recover it.
+    pub needs_force: bool,
+}
+
+impl Losses {
+    /// Fails if the takeover would make data unrecoverable.
+    pub fn check(&self, force: bool) -> Result<(), String> {
+        match self.needs_force && !force {
+            true => Err("nothing was changed: the bucket has data that this cluster lacks, and that `dohle restore` cannot recover because it is in no backup. \
+                 Start the previous owner to save that data, or add --force to abandon it"
+                .to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    /// Copies the previous owner's backup. It must precede the takeover.
+    pub(super) async fn save(&self, store: &Store, cluster: &str) -> Result<(), String> {
+        let Some(target) = &self.saved_as else {
+            return Ok(());
+        };
+        let copied = saved::copy(store, cluster, target).await;
+        copied.map_err(|error| format!("cannot save the previous owner's backup: {error}"))
+    }
+
+    fn add(&mut self, line: String, is_in_backup: bool) {
+        self.needs_force |= !is_in_backup;
+        self.lines.push(match is_in_backup {
+            true => line,
+            false => format!("{line} (in no backup)"),
+        });
+    }
+}
+
+/// How the previous owner's records of a partition relate to this cluster's.
+#[derive(Debug)]
+enum Difference {
+    None,
+    /// The partition gets all of the newer records, unless clients write to it first.
+    Adopted,
+    Lacks(Range<Offset>),
+    Diverges(Range<Offset>),
+}
+
+pub(super) fn offsets(range: &Range<Offset>) -> String {
+    format!("offsets {} to {}", range.start.0, range.end.0 - 1)
+}
+
+/// The topics in the backup of `cluster`; `None` without an intact backup.
+async fn saved_topics(store: &Store, cluster: &str) -> Result<Option<Vec<SavedTopic>>, TierError> {
+    match metadata::load(store, cluster).await {
+        Ok(loaded) => Ok(Some(loaded.saved.topics)),
+        Err(error) if error.is_loss() => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// The name and id of the topic whose tiers are in `directory`.
+fn topic_of<'a>(cluster: &str, directory: &'a str) -> Option<(&'a str, TopicId)> {
+    let name = directory.strip_prefix(cluster)?.strip_suffix('/')?;
+    let (name, id) = name.split_at_checked(name.len().checked_sub(TOPIC_ID_BYTES)?)?;
+    Some((name.strip_suffix('-')?, id.parse().ok()?))
+}
+
+struct Comparison<'a> {
+    store: &'a Store,
+    image: &'a MetadataImage,
+    cluster: String,
+    topics: Vec<SavedTopic>,
+    catalog: Catalog,
+    heads: BTreeMap<TierKey, TierHead>,
+    logs: BTreeMap<TierKey, &'a LogFolder>,
+}
+
+impl Comparison<'_> {
+    async fn add_missing_topics(&self, losses: &mut Losses) -> Result<(), TierError> {
+        let (image, cluster) = (self.image, self.cluster.as_str());
+        let tiered: BTreeSet<TopicId> = image.tiers().map(|((topic, _), _)| topic).collect();
+        let mut known: BTreeSet<TopicId> = image.topics().map(|topic| topic.id).collect();
+        for SavedTopic { name, id, .. } in &self.topics {
+            if !known.insert(*id) {
+                continue;
+            }
+            losses.lines.push(match (tiered.contains(id), image.topic(name)) {
+                (true, _) => format!("topic {name}, which was deleted here. The takeover deletes its tiered segments, so restore it first if you need it"),
+                (false, Some(_)) => format!("topic {name}; this cluster has another topic with that name"),
+                (false, None) => format!("topic {name}"),
+            });
+        }
+        known.extend(tiered);
+        for directory in saved::find(self.store, cluster).await? {
+            let topics = saved_topics(self.store, &directory).await?;
+            known.extend(topics.unwrap_or_default().iter().map(|topic| topic.id));
+        }
+        for directory in self.store.directories(cluster).await? {
+            if let Some((name, id)) = topic_of(cluster, &directory)
+                && !known.contains(&id)
+            {
+                let line = format!("topic {name}, whose tiered segments are in {directory}");
+                losses.add(line, false);
+            }
+        }
+        Ok(())
+    }
+
+    /// The partitions of this cluster's topics that have a tier or a backup, with the names of their topics.
+    fn partitions(&self) -> Vec<(String, TierKey)> {
+        let mut keys: BTreeSet<TierKey> = self.heads.keys().copied().collect();
+        for topic in &self.topics {
+            let indexes = (0..).take(topic.partitions.len());
+            keys.extend(indexes.map(|index| (topic.id, PartitionId(index))));
+        }
+        let mut partitions = Vec::new();
+        for key in keys {
+            let topic = self.image.topic_by_id(key.0);
+            partitions.extend(topic.map(|topic| (topic.name.to_string(), key)));
+        }
+        partitions.sort();
+        partitions
+    }
+
+    /// Whether the backup has another batch at the offset of `local`. Compaction changes neither of the compared fields.
+    async fn has_other_batch(&self, found: &Found, local: BatchHeader) -> Result<bool, TierError> {
+        let offset = local.base_offset;
+        let piece = found.manifest.as_ref().and_then(|manifest| {
+            let mut pieces = manifest.pieces().copied();
+            pieces.find(|piece| piece.end > offset)
+        });
+        let Some(piece) = piece else {
+            return Ok(false);
+        };
+        let data = piece.load(self.store, &found.prefix).await?;
+        let saved = succession::batch_at(&data, offset);
+        let saved = saved.and_then(|batch| BatchHeader::parse(batch).ok());
+        let identity = |one: BatchHeader| (one.base_offset, one.leader_epoch, one.producer_id);
+        Ok(saved.is_some_and(|saved| {
+            let has_same_size = saved.size_in_bytes() == local.size_in_bytes();
+            identity(saved) != identity(local) || has_same_size && saved != local
+        }))
+    }
+
+    async fn compare(&self, key: TierKey) -> Result<Difference, TierError> {
+        let (store, head) = (self.store, self.heads.get(&key));
+        let folder = self.logs.get(&key).copied();
+        let log = Replica { store, folder };
+        let found = self.catalog.find(store, key).await?;
+        let bounds = found.manifest.as_ref().map(|one| one.bounds.clone());
+        let saved = bounds.map_or(Offset::ZERO..Offset::ZERO, |one| one.start..one.end);
+        let newer = match head {
+            Some(head) => succession::newer_head(store, head, &log).await?,
+            None => None,
+        };
+        let (tiered_end, unchanged) = match newer {
+            Some(Newer::Diverges(tiered)) => {
+                return Ok(Difference::Diverges(
+                    tiered.start..tiered.end.max(saved.end),
+                ));
+            }
+            Some(Newer::Continues(newer)) => (newer.end(), Difference::Adopted),
+            None => (head.map_or(saved.start, TierHead::end), Difference::None),
+        };
+        if saved.end <= tiered_end {
+            return Ok(unchanged);
+        }
+        let local = log.last_batch_before(saved.end).await?;
+        if let Some(local) = local
+            && self.has_other_batch(&found, local).await?
+        {
+            return Ok(Difference::Diverges(tiered_end..saved.end));
+        }
+        let end = local.map_or(tiered_end, |local| local.next_offset().max(tiered_end));
+        Ok(match end < saved.end {
+            true => Difference::Lacks(end..saved.end),
+            false => unchanged,
+        })
+    }
+
+    /// Returns whether the bucket has any newer records.
+    async fn add_partitions(&self, losses: &mut Losses) -> Result<bool, TierError> {
+        let (mut partitions, mut has_newer) = (self.partitions(), false);
+        let (count, mut has_group_state) = (partitions.len(), false);
+        partitions.retain(|(_, key)| {
+            let topic = self.image.topic_by_id(key.0);
+            self.logs.contains_key(key)
+                || topic.is_none_or(|topic| topic.partition(key.1).is_none())
+        });
+        let saved: BTreeSet<TopicId> = self.topics.iter().map(|topic| topic.id).collect();
+        for batch in partitions.chunks(CONCURRENT_TIERS) {
+            let mut comparisons = Vec::new();
+            for (_, key) in batch {
+                comparisons.push(self.compare(*key));
+            }
+            for ((topic, key), difference) in batch.iter().zip(join_all(comparisons).await) {
+                has_newer |= !matches!(difference, Ok(Difference::None));
+                let text = match difference {
+                    Ok(Difference::None | Difference::Adopted) => continue,
+                    Ok(Difference::Lacks(range)) => offsets(&range),
+                    Ok(Difference::Diverges(range)) => format!(
+                        "{}, where this cluster has written other records",
+                        offsets(&range)
+                    ),
+                    Err(error) if error.kind == ErrorKind::Store => return Err(error),
+                    Err(error) => {
+                        format!("unknown offsets, because the comparison failed: {error}")
+                    }
+                };
+                match is_internal(topic) {
+                    true => has_group_state = true,
+                    false => {
+                        losses.add(format!("{topic}-{}: {text}", key.1), saved.contains(&key.0))
+                    }
+                }
+            }
+        }
+        let groups = has_group_state.then(|| "newer group offsets".to_owned());
+        losses.lines.extend(groups);
+        if let skipped @ 1.. = count - partitions.len() {
+            losses.lines.push(format!(
+                "possibly records of the partitions without a replica on this node, which were not compared: {skipped}"
+            ));
+        }
+        Ok(has_newer)
+    }
+}
+
+/// Writes nothing. `folders` are this node's logs, and `era` is the one that the takeover starts.
+pub(super) async fn find(
+    store: &Store,
+    image: &MetadataImage,
+    folders: &[LogFolder],
+    era: u32,
+) -> Result<Losses, TierError> {
+    let cluster = cluster_directory(image);
+    let topics = saved_topics(store, &cluster).await?;
+    let (has_backup, mut losses) = (topics.is_some(), Losses::default());
+    let comparison = Comparison {
+        store,
+        image,
+        topics: topics.unwrap_or_default(),
+        catalog: Catalog::load(store, &cluster).await?,
+        heads: tiers_of(store, image).await?,
+        logs: logs_of(image, folders),
+        cluster,
+    };
+    comparison.add_missing_topics(&mut losses).await?;
+    let has_newer = comparison.add_partitions(&mut losses).await?;
+    if has_backup && (has_newer || !losses.lines.is_empty()) {
+        losses.saved_as = Some(saved::directory(&comparison.cluster, era));
+    }
+    if let more @ 1.. = losses.lines.len().saturating_sub(MAX_LINES) {
+        losses.lines.truncate(MAX_LINES);
+        losses.lines.push(format!("and {more} more"));
+    }
+    Ok(losses)
+}

@@ -1,0 +1,95 @@
+//! A *saved backup*: the copy of the previous owner's backup that a takeover makes before the new owner replaces it.
+//!
+//! `CLUSTER/before-takeover-ERA/` is laid out like a cluster's directory, so `dohle restore` reads it like one. Tiered segments are not copied: the restore
+//! finds them through the lists of earlier eras (`list_versions`). Only an operator deletes a saved backup.
+
+use futures_util::future::join_all;
+
+use super::heartbeat::Heartbeat;
+use super::{BackupStore, list_all, metadata};
+use crate::objects::Objects;
+use crate::{ErrorKind, TierError};
+
+const PREFIX: &str = "before-takeover-";
+/// A pack has about 8 MiB.
+const CONCURRENT_COPIES: usize = 8;
+/// A running owner replaces objects during the copy. Each pass copies only the new ones.
+const MAX_PASSES: usize = 20;
+
+/// The directory of the backup that is saved by the takeover which starts `era`.
+pub fn directory(cluster: &str, era: u32) -> String {
+    format!("{cluster}{PREFIX}{era}/")
+}
+
+/// `None` unless `directory` is that of a saved backup.
+pub fn era_of(directory: &str) -> Option<u32> {
+    let (_, name) = directory.trim_end_matches('/').rsplit_once('/')?;
+    name.strip_prefix(PREFIX)?.parse().ok()
+}
+
+/// The directories of a cluster's saved backups, newest first.
+pub async fn find(store: &impl BackupStore, cluster: &str) -> Result<Vec<String>, TierError> {
+    let mut directories = store.directories(cluster).await?;
+    directories.retain(|directory| era_of(directory).is_some());
+    directories.sort_by_key(|directory| std::cmp::Reverse(era_of(directory)));
+    Ok(directories)
+}
+
+/// Returns false if the object has been deleted.
+async fn copy_object(store: &impl Objects, from: &str, to: &str) -> Result<bool, TierError> {
+    match store.get(from).await {
+        Ok(data) => store.put(to, data).await.map(|()| true),
+        Err(error) if error.kind == ErrorKind::Missing => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// The keys of the objects that are not copied yet, each with the key of its copy. The metadata is last, so an interrupted copy is not taken for a backup.
+async fn remaining(
+    store: &impl BackupStore,
+    cluster: &str,
+    target: &str,
+) -> Result<Vec<(String, String)>, TierError> {
+    let moved = |key: &str| key.replacen(cluster, target, 1);
+    let mut directories = store.directories(&super::directory(cluster)).await?;
+    // The indexes are listed before their packs.
+    directories.sort_by_key(|one| (*one == metadata::directory(cluster), one.clone()));
+    let mut remaining = Vec::new();
+    for directory in directories {
+        let copies = list_all(store, &moved(&directory)).await?;
+        for key in list_all(store, &directory).await? {
+            let copy = moved(&key);
+            let is_data = !key.ends_with(".claim") && !key.ends_with(".upload");
+            if is_data && copies.binary_search(&copy).is_err() {
+                remaining.push((key, copy));
+            }
+        }
+    }
+    Ok(remaining)
+}
+
+/// Copies the backup of `cluster` to the directory `target`. Continues an interrupted copy.
+pub async fn copy(store: &impl BackupStore, cluster: &str, target: &str) -> Result<(), TierError> {
+    for _ in 0..MAX_PASSES {
+        let (objects, mut is_complete) = (remaining(store, cluster, target).await?, true);
+        for batch in objects.chunks(CONCURRENT_COPIES) {
+            let mut copies = Vec::new();
+            for (from, to) in batch {
+                copies.push(copy_object(store, from, to));
+            }
+            for copied in join_all(copies).await {
+                is_complete &= copied?;
+            }
+        }
+        if is_complete {
+            return match Heartbeat::load(store, cluster).await? {
+                Some(heartbeat) => heartbeat.store(store, target).await,
+                None => Ok(()),
+            };
+        }
+    }
+    let message = format!(
+        "the owner of {cluster} replaces its backup faster than it can be copied; stop that cluster, and retry"
+    );
+    Err(TierError::new(ErrorKind::NewerObjects, message))
+}
