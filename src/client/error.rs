@@ -182,7 +182,9 @@ fn meaning(code: ErrorCode) -> &'static str {
         ErrorCode::NonEmptyGroup => "the group still has members",
         ErrorCode::TransactionalIdNotFound => "the transactional id does not exist",
         ErrorCode::OffsetOutOfRange => "the offset is out of range",
-        ErrorCode::KafkaStorageError => "the broker's disk is full or has failed",
+        ErrorCode::KafkaStorageError => {
+            "the broker cannot use its disk or its object store; run `dohle explain`"
+        }
         ErrorCode::RequestTimedOut => "the request timed out in the cluster",
         ErrorCode::InvalidTopicException => "invalid topic name",
         ErrorCode::SecurityDisabled => {
