@@ -69,7 +69,7 @@ impl LineProcess {
         stdin.write_all(format!("{request}\n").as_bytes())?;
         stdin.flush()?;
         match self.answers.recv_timeout(LONGEST) {
-            Ok(answer) => Ok(answer),
+            Ok(response) => Ok(response),
             Err(RecvTimeoutError::Timeout) => bail!("no answer within {LONGEST:?}"),
             Err(RecvTimeoutError::Disconnected) => bail!("it ended: {:?}", self.child.try_wait()?),
         }
@@ -137,15 +137,15 @@ impl Driver {
             .as_object_mut()
             .context("arguments must be an object")?;
         fields.insert("op".to_owned(), json!(op));
-        let answer = self.process.ask(&arguments)?;
-        let answer: Answer =
-            serde_json::from_str(&answer).with_context(|| format!("{op}: {answer}"))?;
-        if answer.ok {
-            Ok(answer.result)
+        let response = self.process.ask(&arguments)?;
+        let response: Answer =
+            serde_json::from_str(&response).with_context(|| format!("{op}: {response}"))?;
+        if response.ok {
+            Ok(response.result)
         } else {
             Err(anyhow!(
                 "{op}: {} (log: {})",
-                answer.error,
+                response.error,
                 self.process.log().display()
             ))
         }
@@ -158,8 +158,8 @@ impl Driver {
         arguments: Value,
         field: &str,
     ) -> Result<T> {
-        let mut answer = self.call(op, arguments)?;
-        let value = answer
+        let mut response = self.call(op, arguments)?;
+        let value = response
             .get_mut(field)
             .with_context(|| format!("{op} answered no {field}"))?
             .take();

@@ -71,11 +71,11 @@ impl KafkaLog {
 
     fn ask(&mut self, mut request: Value) -> Result<Vec<String>> {
         request["configs"] = self.configs.clone();
-        let answer = self.process.ask(&request)?;
-        let answer: Answer = serde_json::from_str(&answer)?;
-        if !answer.ok {
-            bail!("Kafka's log code: {}", answer.error);
+        let response = self.process.ask(&request)?;
+        let response: Answer = serde_json::from_str(&response)?;
+        if !response.ok {
+            bail!("Kafka's log code: {}", response.error);
         }
-        Ok(answer.lines)
+        Ok(response.lines)
     }
 }

@@ -21,9 +21,9 @@ pub fn create_topic(address: &str, name: &str, within: Duration) -> Result<i16> 
     body.extend(0i32.to_be_bytes());
     body.extend(i32::try_from(within.as_millis())?.to_be_bytes());
     body.push(0);
-    let mut answer = ask(address, 19, 2, &body, within)?;
-    let (_throttle, _topics, _name) = (answer.i32()?, answer.i32()?, answer.string()?);
-    answer.i16()
+    let mut response = ask(address, 19, 2, &body, within)?;
+    let (_throttle, _topics, _name) = (response.i32()?, response.i32()?, response.string()?);
+    response.i16()
 }
 
 /// IncrementalAlterConfigs, version 0, of one topic option. Returns the error code and its message.
@@ -54,9 +54,9 @@ pub fn delete_topic(address: &str, name: &str, within: Duration) -> Result<i16> 
     body.extend(1i32.to_be_bytes());
     put(&mut body, name);
     body.extend(i32::try_from(within.as_millis())?.to_be_bytes());
-    let mut answer = ask(address, 20, 1, &body, within)?;
-    let (_throttle, _topics, _name) = (answer.i32()?, answer.i32()?, answer.string()?);
-    answer.i16()
+    let mut response = ask(address, 20, 1, &body, within)?;
+    let (_throttle, _topics, _name) = (response.i32()?, response.i32()?, response.string()?);
+    response.i16()
 }
 
 /// Metadata, version 1, which creates missing topics. Returns each topic's error code.
@@ -66,12 +66,12 @@ pub fn look_up(address: &str, topics: &[&str], within: Duration) -> Result<BTree
     for topic in topics {
         put(&mut body, topic);
     }
-    let mut answer = ask(address, 3, 1, &body, within)?;
-    answer.brokers()?;
+    let mut response = ask(address, 3, 1, &body, within)?;
+    response.brokers()?;
     let mut errors = BTreeMap::new();
-    for _topic in 0..answer.i32()? {
-        let (error, name, _internal) = (answer.i16()?, answer.string()?, answer.u8()?);
-        answer.partitions()?;
+    for _topic in 0..response.i32()? {
+        let (error, name, _internal) = (response.i16()?, response.string()?, response.u8()?);
+        response.partitions()?;
         errors.insert(name.context("no name")?, error);
     }
     Ok(errors)
@@ -81,11 +81,11 @@ pub fn look_up(address: &str, topics: &[&str], within: Duration) -> Result<BTree
 pub fn leaders(address: &str, topic: &str, within: Duration) -> Result<Vec<(i32, Vec<i32>)>> {
     let mut body = 1i32.to_be_bytes().to_vec();
     put(&mut body, topic);
-    let mut answer = ask(address, 3, 1, &body, within)?;
-    answer.brokers()?;
-    let (_topics, _error) = (answer.i32()?, answer.i16()?);
-    let (_name, _internal) = (answer.string()?, answer.u8()?);
-    answer.partitions()
+    let mut response = ask(address, 3, 1, &body, within)?;
+    response.brokers()?;
+    let (_topics, _error) = (response.i32()?, response.i16()?);
+    let (_name, _internal) = (response.string()?, response.u8()?);
+    response.partitions()
 }
 
 /// InitProducerId, version 0, of an idempotent producer.
@@ -110,11 +110,11 @@ pub fn init_producer(
         None => body.extend((-1i16).to_be_bytes()),
     }
     body.extend(60_000i32.to_be_bytes());
-    let mut answer = ask(address, 22, 0, &body, within)?;
-    answer.i32()?;
-    let error = answer.i16()?;
-    let id = i64::from_be_bytes(answer.take(8)?.try_into()?);
-    Ok((error, id, answer.i16()?))
+    let mut response = ask(address, 22, 0, &body, within)?;
+    response.i32()?;
+    let error = response.i16()?;
+    let id = i64::from_be_bytes(response.take(8)?.try_into()?);
+    Ok((error, id, response.i16()?))
 }
 
 /// FindCoordinator, version 1: the node that coordinates a group, if any does.
@@ -122,9 +122,9 @@ pub fn group_coordinator(address: &str, group: &str, within: Duration) -> Result
     let mut body = Vec::new();
     put(&mut body, group);
     body.push(0);
-    let mut answer = ask(address, 10, 1, &body, within)?;
-    let (_throttle, error, _message) = (answer.i32()?, answer.i16()?, answer.string()?);
-    let node = answer.i32()?;
+    let mut response = ask(address, 10, 1, &body, within)?;
+    let (_throttle, error, _message) = (response.i32()?, response.i16()?, response.string()?);
+    let node = response.i32()?;
     Ok(u16::try_from(node).ok().filter(|_| error == 0))
 }
 
@@ -176,20 +176,20 @@ fn set_config(
     body.push(0);
     put(&mut body, value);
     body.push(0);
-    let mut answer = ask(address, 44, 0, &body, within)?;
-    let (_throttle, _resources) = (answer.i32()?, answer.i32()?);
-    answer.i16()
+    let mut response = ask(address, 44, 0, &body, within)?;
+    let (_throttle, _resources) = (response.i32()?, response.i32()?);
+    response.i16()
 }
 
 /// Metadata, version 1: the names of all topics.
 pub fn topics(address: &str, within: Duration) -> Result<BTreeSet<String>> {
-    let mut answer = ask(address, 3, 1, &(-1i32).to_be_bytes(), within)?;
-    answer.brokers()?;
+    let mut response = ask(address, 3, 1, &(-1i32).to_be_bytes(), within)?;
+    response.brokers()?;
     let mut names = BTreeSet::new();
-    for _topic in 0..answer.i32()? {
-        let (error, name, _internal) = (answer.i16()?, answer.string()?, answer.u8()?);
+    for _topic in 0..response.i32()? {
+        let (error, name, _internal) = (response.i16()?, response.string()?, response.u8()?);
         ensure!(error == 0, "{name:?}: error {error}");
-        answer.partitions()?;
+        response.partitions()?;
         names.insert(name.context("no name")?);
     }
     Ok(names)
@@ -211,17 +211,18 @@ pub fn topic_configs(
         put(&mut body, option);
     }
     body.push(0);
-    let mut answer = ask(address, 32, 1, &body, within)?;
-    let _throttle = answer.i32()?;
+    let mut response = ask(address, 32, 1, &body, within)?;
+    let _throttle = response.i32()?;
     let mut values = BTreeMap::new();
-    for _resource in 0..answer.i32()? {
-        let (error, why, _type) = (answer.i16()?, answer.string()?, answer.u8()?);
-        let name = answer.string()?.context("no name")?;
-        ensure!(error == 0, "{name}: error {error}: {why:?}");
-        for _option in 0..answer.i32()? {
-            let (_name, value) = (answer.string()?, answer.string()?);
-            let (_read_only, _source, _sensitive) = (answer.u8()?, answer.u8()?, answer.u8()?);
-            ensure!(answer.i32()? == 0, "{name}: synonyms nobody asked for");
+    for _resource in 0..response.i32()? {
+        let (error, reason, _type) = (response.i16()?, response.string()?, response.u8()?);
+        let name = response.string()?.context("no name")?;
+        ensure!(error == 0, "{name}: error {error}: {reason:?}");
+        for _option in 0..response.i32()? {
+            let (_name, value) = (response.string()?, response.string()?);
+            let (_read_only, _source, _sensitive) =
+                (response.u8()?, response.u8()?, response.u8()?);
+            ensure!(response.i32()? == 0, "{name}: synonyms nobody asked for");
             values.insert(name.clone(), value);
         }
     }

@@ -17,8 +17,8 @@ pub fn ask(address: &str, api: &str, version: i16, fields: &Value) -> Result<Val
 }
 
 /// Whether a response contains no errors.
-pub fn is_fine(answer: &Value) -> bool {
-    match answer {
+pub fn is_fine(response: &Value) -> bool {
+    match response {
         Value::Array(all) => all.iter().all(is_fine),
         Value::Object(fields) => {
             fields
@@ -35,11 +35,11 @@ pub fn is_fine(answer: &Value) -> bool {
 /// Retries the request until the response contains no errors.
 pub fn settled(address: &str, api: &str, version: i16, fields: &Value) -> Result<Value> {
     let mut last = Value::Null;
-    let answer = wait::until(api, wait::SOON, || {
+    let response = wait::until(api, wait::SOON, || {
         last = ask(address, api, version, fields)?;
         Ok(is_fine(&last).then(|| last.clone()))
     });
-    answer.with_context(|| format!("{fields}: {last}"))
+    response.with_context(|| format!("{fields}: {last}"))
 }
 
 /// Defaults to 0, because decoded responses omit zero fields.
@@ -85,8 +85,8 @@ pub fn shown(address: &str, topic: &str, is_so: impl Fn(&Shown) -> bool) -> Resu
     let mut last = None;
     let found = wait::until("a partition is as it should be", wait::SOON, || {
         // The node may still be starting.
-        let answer = ask(address, "Metadata", 12, &request).unwrap_or_default();
-        let topic = &answer["topics"][0];
+        let response = ask(address, "Metadata", 12, &request).unwrap_or_default();
+        let topic = &response["topics"][0];
         let first = each(&topic["partitions"]).find(|one| number(&one["partition_index"]) == 0);
         last = first.map(|first| Shown {
             topic_id: topic["topic_id"].clone(),
@@ -118,8 +118,8 @@ pub fn write(address: &str, topic: &str, acks: i16, values: &[String]) -> Result
     end(address, topic)?;
     let mut line = line(address)?;
     for value in values.chunks(1) {
-        let answer = line.ask("Produce", 9, &produce(topic, acks, value))?;
-        ensure!(is_fine(&answer), "{value:?}: {answer}");
+        let response = line.ask("Produce", 9, &produce(topic, acks, value))?;
+        ensure!(is_fine(&response), "{value:?}: {response}");
     }
     Ok(())
 }
@@ -127,9 +127,9 @@ pub fn write(address: &str, topic: &str, acks: i16, values: &[String]) -> Result
 fn offset(address: &str, topic: &str, timestamp: i64, isolation: i8) -> Result<i64> {
     let topics = json!([{"name": topic, "partitions": [{"timestamp": timestamp}]}]);
     let request = json!({"replica_id": -1, "isolation_level": isolation, "topics": topics});
-    let answer = settled(address, "ListOffsets", 7, &request)?;
-    let found = &answer["topics"][0]["partitions"][0]["offset"];
-    found.as_i64().with_context(|| answer.to_string())
+    let response = settled(address, "ListOffsets", 7, &request)?;
+    let found = &response["topics"][0]["partitions"][0]["offset"];
+    found.as_i64().with_context(|| response.to_string())
 }
 
 pub fn start(address: &str, topic: &str) -> Result<i64> {
@@ -150,8 +150,8 @@ pub fn read(address: &str, topic: &str) -> Result<Vec<String>> {
     end(address, topic)?;
     let partitions = json!([{"partition_max_bytes": 1 << 24}]);
     let request = json!({"topics": [{"topic": topic, "partitions": partitions}]});
-    let answer = settled(address, "Fetch", 11, &request)?;
-    let batches = each(&answer["responses"][0]["partitions"][0]["records"]);
+    let response = settled(address, "Fetch", 11, &request)?;
+    let batches = each(&response["responses"][0]["partitions"][0]["records"]);
     let records = batches.flat_map(|batch| each(&batch["records"]));
     let values = records.filter_map(|record| record["value"].as_str());
     Ok(values.map(str::to_owned).collect())
@@ -160,8 +160,8 @@ pub fn read(address: &str, topic: &str) -> Result<Vec<String>> {
 /// The node that coordinates a group (0) or a transactional id (1).
 pub fn coordinator(address: &str, key_type: i8, key: &str) -> Result<u16> {
     let request = json!({"key": key, "key_type": key_type});
-    let answer = settled(address, "FindCoordinator", 3, &request)?;
-    Ok(u16::try_from(number(&answer["node_id"]))?)
+    let response = settled(address, "FindCoordinator", 3, &request)?;
+    Ok(u16::try_from(number(&response["node_id"]))?)
 }
 
 /// Commits an offset in the first partition, for a group without members.
@@ -176,6 +176,6 @@ pub fn offset_fetch(group: &str, topic: &str) -> Value {
     json!({"group_id": group, "topics": [{"name": topic, "partition_indexes": [0]}]})
 }
 
-pub fn committed_in(answer: &Value) -> i64 {
-    number(&answer["topics"][0]["partitions"][0]["committed_offset"])
+pub fn committed_in(response: &Value) -> i64 {
+    number(&response["topics"][0]["partitions"][0]["committed_offset"])
 }

@@ -70,8 +70,8 @@ pub fn run(tool: &str, args: &[&str], stdin: &str) -> Result<Output> {
         *slot = Some(LineProcess::start("kafka-tools", runner()?)?);
     }
     let runner = slot.as_mut().context("no runner")?;
-    let answer = runner.ask(&json!({"tool": tool, "args": args, "stdin": stdin}))?;
-    serde_json::from_str(&answer).context(answer)
+    let response = runner.ask(&json!({"tool": tool, "args": args, "stdin": stdin}))?;
+    serde_json::from_str(&response).context(response)
 }
 
 /// Runs a tool that must succeed, and returns its output.

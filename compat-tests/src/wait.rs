@@ -15,8 +15,8 @@ pub fn until<T>(
 ) -> Result<T> {
     let deadline = Instant::now() + within;
     loop {
-        if let Some(answer) = ask()? {
-            return Ok(answer);
+        if let Some(response) = ask()? {
+            return Ok(response);
         }
         if Instant::now() >= deadline {
             bail!("not within {within:?}: {what}");

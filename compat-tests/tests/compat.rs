@@ -75,10 +75,10 @@ fn trial(test: Test, require_all: bool, shared: &Shared) -> Trial {
     }
     let shared = Arc::clone(shared);
     Trial::test(name.clone(), move || {
-        let began = Instant::now();
+        let started = Instant::now();
         let outcome = address(&shared, ours_only)
             .and_then(|address| run_dirs::keeping_on_failure(|| run(&address)));
-        suites::record_time(name, began.elapsed());
+        suites::record_time(name, started.elapsed());
         outcome.map_err(|error| Failed::from(format!("{error:#}")))
     })
 }

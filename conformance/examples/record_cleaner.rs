@@ -89,9 +89,9 @@ fn bench(dir: &Path, mib: &str, codec: &str) -> io::Result<()> {
         let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
         used.tv_sec as f64 + used.tv_nsec as f64 / 1e9
     };
-    let (began, used) = (std::time::Instant::now(), cpu());
+    let (started, used) = (std::time::Instant::now(), cpu());
     let uncleanable = cleaner::clean_large(&storage, &ours, cleaning)?;
-    let (seconds, used) = (began.elapsed().as_secs_f64(), cpu() - used);
+    let (seconds, used) = (started.elapsed().as_secs_f64(), cpu() - used);
     let after = bytes(&ours)?;
     let mb = before as f64 / 1e6;
     eprintln!(

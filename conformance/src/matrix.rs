@@ -58,12 +58,12 @@ impl Evidence {
                 *evidence.asked.entry((PRODUCE, case.version)).or_default() += 1;
             }
         }
-        for (name, why) in produce::STRICTER {
+        for (name, reason) in produce::STRICTER {
             let place = format!("Produce cases `{name}…`");
             evidence.differences.push(Difference {
                 api: "Produce".to_owned(),
                 place,
-                why: (*why).to_owned(),
+                why: (*reason).to_owned(),
             });
         }
         for line in CLIENTS.lines() {
@@ -108,10 +108,14 @@ impl Evidence {
                 *self.asked.entry((key, version)).or_default() += 1;
             }
         }
-        if let Some((why, _)) = &step.differs {
+        if let Some((reason, _)) = &step.differs {
             let (api, place) = (request.api.name.to_owned(), format!("`{script}`"));
-            let why = why.clone();
-            let difference = Difference { api, place, why };
+            let reason = reason.clone();
+            let difference = Difference {
+                api,
+                place,
+                why: reason,
+            };
             // A script may show the same difference in several steps.
             if !self.differences.contains(&difference) {
                 self.differences.push(difference);
@@ -173,8 +177,13 @@ impl Evidence {
             );
         }
         out.push_str(DIFFERENCES);
-        for Difference { api, place, why } in &self.differences {
-            let _ = writeln!(out, "| {api} | {why} | {place} |");
+        for Difference {
+            api,
+            place,
+            why: reason,
+        } in &self.differences
+        {
+            let _ = writeln!(out, "| {api} | {reason} | {place} |");
         }
         let served: BTreeSet<i16> = APIS.iter().map(|api| api.key).collect();
         let missing: Vec<String> = schema::apis()

@@ -107,11 +107,11 @@ impl RequestContext {
         let acls = image.security().acls();
         if self.node.audit.requires_acl(operation, (resource, name)) {
             let strict = self.node.authorizer.strict();
-            return strict.allows(acls, self.asker(), operation, (resource, name));
+            return strict.allows(acls, self.requester(), operation, (resource, name));
         }
         self.node
             .authorizer
-            .allows(acls, self.asker(), operation, (resource, name))
+            .allows(acls, self.requester(), operation, (resource, name))
     }
 
     /// Whether the protection of the audit topic forbids the operation. A handler that accepts a permission on the cluster instead of
@@ -140,7 +140,7 @@ impl RequestContext {
         let acls = image.security().acls();
         self.node
             .authorizer
-            .allows_any(acls, self.asker(), operation, resource)
+            .allows_any(acls, self.requester(), operation, resource)
     }
 
     /// Records quota usage, and returns the throttle time in milliseconds.
@@ -155,7 +155,7 @@ impl RequestContext {
         self.node.quotas.record(&image, monotonic_clock(), used)
     }
 
-    fn asker(&self) -> Requester<'_> {
+    fn requester(&self) -> Requester<'_> {
         Requester {
             principal: &self.principal,
             host: self.client.ip(),
@@ -167,7 +167,7 @@ impl RequestContext {
         let acls = image.security().acls();
         self.node
             .authorizer
-            .authorized_operations(acls, self.asker(), (resource, name))
+            .authorized_operations(acls, self.requester(), (resource, name))
     }
 
     /// Empty for a client without an id, as Kafka logs and stores it.

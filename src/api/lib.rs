@@ -123,7 +123,7 @@ macro_rules! row {
             serve: |ctx, body| {
                 Box::pin(async move {
                     const NAME: &str = stringify!($name);
-                    let asked = Asked::of(&ctx, NAME, $key);
+                    let asked = RequestInfo::of(&ctx, NAME, $key);
                     let request = decode(NAME, ctx.version, body)?;
                     asked.reply(&$handle(ctx, request).await)
                 })
@@ -313,7 +313,7 @@ pub fn answer<M: Encodable>(
 }
 
 /// The request details that are needed to encode a response.
-struct Asked {
+struct RequestInfo {
     api: &'static str,
     key: i16,
     version: i16,
@@ -321,7 +321,7 @@ struct Asked {
     metrics: Arc<Metrics>,
 }
 
-impl Asked {
+impl RequestInfo {
     fn of(ctx: &RequestContext, api: &'static str, key: i16) -> Self {
         Self {
             api,

@@ -50,10 +50,10 @@ pub(crate) fn serve(api: &Api, ctx: RequestContext, body: Bytes) -> ServedReques
     let (payer, unsettled) = (ctx.clone(), ctx.unsettled.hold());
     let mut served = crate::audit::serve(api, ctx, body);
     let paid_for = poll_fn(move |cx| {
-        let began = Instant::now();
+        let started = Instant::now();
         let polled = served.as_mut().poll(cx);
         // A percentage of one thread-second. The connection derives the throttle time from it.
-        let percent = began.elapsed().as_secs_f64() * 100.0;
+        let percent = started.elapsed().as_secs_f64() * 100.0;
         payer.used(QuotaKey::RequestPercentage, percent);
         polled
     });
@@ -95,8 +95,8 @@ mod tests {
             let ctx = context(&node, api.max_version);
             let served = serve(&api, ctx.clone(), vec![0; bytes].into());
             assert!(ctx.unsettled.is_any(), "{api:?}");
-            let answer = tokio::spawn(served).await.unwrap().unwrap();
-            assert!(answer.is_some() && !ctx.unsettled.is_any(), "{api:?}");
+            let response = tokio::spawn(served).await.unwrap().unwrap();
+            assert!(response.is_some() && !ctx.unsettled.is_any(), "{api:?}");
         }
     }
 }

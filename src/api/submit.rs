@@ -78,7 +78,7 @@ pub(crate) async fn submit_paid(
 const NAMED: usize = 20;
 
 /// Logs who created or deleted topics, which is the first question when a topic is missing.
-pub(crate) fn tell_of_topics(ctx: &RequestContext, what: &str, topics: &[String]) {
+pub(crate) fn log_topic_change(ctx: &RequestContext, what: &str, topics: &[String]) {
     let Some(named) = topics
         .get(..topics.len().min(NAMED))
         .filter(|named| !named.is_empty())

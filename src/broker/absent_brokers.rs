@@ -17,15 +17,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_SESSION_TIMEOUTS: u32 = 3;
 
 pub(crate) async fn wait(metadata: &MetadataHandle, session_timeout: Duration) {
-    let (began, mut is_logged) = (Instant::now(), false);
-    while began.elapsed() < session_timeout * MAX_SESSION_TIMEOUTS
+    let (started, mut is_logged) = (Instant::now(), false);
+    while started.elapsed() < session_timeout * MAX_SESSION_TIMEOUTS
         && let Ok(status) = metadata.status().await
     {
         let brokers = absent(&metadata.image(), &status);
         if brokers.is_empty() {
             return;
         }
-        if !is_logged && began.elapsed() > session_timeout / 2 {
+        if !is_logged && started.elapsed() > session_timeout / 2 {
             let brokers: Vec<i32> = brokers.iter().map(|broker| broker.0).collect();
             dohle_base::info!(
                 ?brokers,

@@ -31,7 +31,7 @@ pub fn doubts(config: &BrokerConfig) -> Vec<String> {
     doubts.extend(open_pages(config));
     doubts.extend(unreadable_metrics(config));
     doubts.extend(exposed_metrics(config));
-    doubts.extend(nobody_yet(config));
+    doubts.extend(first_users_warning(config));
     doubts.extend(without_certificates(config));
     doubts.extend(one_authority_for_all(config));
     doubts.extend(refused_by_servers(config));
@@ -40,10 +40,10 @@ pub fn doubts(config: &BrokerConfig) -> Vec<String> {
         if protocol != SecurityProtocol::Ssl || options.ssl_client_auth == ClientAuth::None {
             continue;
         }
-        for told in principal_mapping::doubts(&options.ssl_principal_mapping_rules) {
-            let told = format!("ssl.principal.mapping.rules: {told}");
-            if !doubts.contains(&told) {
-                doubts.push(told);
+        for warning in principal_mapping::doubts(&options.ssl_principal_mapping_rules) {
+            let warning = format!("ssl.principal.mapping.rules: {warning}");
+            if !doubts.contains(&warning) {
+                doubts.push(warning);
             }
         }
     }
@@ -82,7 +82,7 @@ fn for_this_machine_alone(config: &BrokerConfig) -> Option<String> {
     if config
         .advertised_listeners
         .iter()
-        .any(|told| is_here(&told.host))
+        .any(|advertised| is_here(&advertised.host))
     {
         return Some(format!(
             "advertised.listeners: node {} and remote clients cannot reach this node because it advertises the loopback address {}: \
@@ -104,11 +104,12 @@ fn for_this_machine_alone(config: &BrokerConfig) -> Option<String> {
 /// Warns if clients are sent to a host at which the default listener is unreachable.
 fn advertised_in_vain(config: &BrokerConfig) -> Option<String> {
     let mut advertised = config.advertised_listeners.iter();
-    let told = advertised.find(|told| !told.host.is_empty() && !is_here(&told.host))?;
+    let endpoint =
+        advertised.find(|endpoint| !endpoint.host.is_empty() && !is_here(&endpoint.host))?;
     config.origin("listeners").is_none().then(|| {
         format!(
             "listeners: clients are told to connect to {}, but this node only listens on localhost: set listeners={}://:{}",
-            told.host, told.name, told.port
+            endpoint.host, endpoint.name, endpoint.port
         )
     })
 }
@@ -119,9 +120,9 @@ fn without_zookeeper(config: &BrokerConfig) -> Option<String> {
     let expects_it = ignored.any(|option| option.name == "zookeeper.connect");
     let is_alone =
         config.ensemble_voters.is_empty() && config.ensemble_bootstrap_servers.is_empty();
-    let told = "zookeeper.connect: dohle does not use ZooKeeper, so this node will run as a single-node cluster. To form a \
+    let warning = "zookeeper.connect: dohle does not use ZooKeeper, so this node will run as a single-node cluster. To form a \
         multi-node cluster, set ensemble.voters on every node";
-    (expects_it && is_alone).then(|| told.to_owned())
+    (expects_it && is_alone).then(|| warning.to_owned())
 }
 
 /// Warns about access options that have no effect without an authorizer.
@@ -164,7 +165,7 @@ fn super_users_of_no_certificate(config: &BrokerConfig) -> Vec<String> {
             let mapped = mapped.and_then(|rules| rules.apply(name));
             mapped.is_some_and(|mapped| mapped != name)
         };
-        let why = if rules.is_empty() {
+        let reason = if rules.is_empty() {
             "no SSL listener requests client certificates (ssl.client.auth)"
         } else if !is_well_spelt && rules.iter().all(|rules| rules.trim() == "DEFAULT") {
             "certificate names have no space after a comma and use numeric OIDs for uncommon attributes. The log shows the exact \
@@ -175,7 +176,7 @@ fn super_users_of_no_certificate(config: &BrokerConfig) -> Vec<String> {
             return None;
         };
         Some(format!(
-            "super.users: no client certificate can match User:{name}: {why}"
+            "super.users: no client certificate can match User:{name}: {reason}"
         ))
     };
     config.super_users.split(';').filter_map(doubt).collect()
@@ -247,7 +248,7 @@ fn exposed_metrics(config: &BrokerConfig) -> Option<String> {
 }
 
 /// Warns if a new cluster's initial users cannot log in, or if no user could create others. For an existing cluster, the options do not show this.
-fn nobody_yet(config: &BrokerConfig) -> Option<String> {
+fn first_users_warning(config: &BrokerConfig) -> Option<String> {
     if !security::is_new(config) || config.listeners.is_empty() {
         return None;
     }
@@ -271,7 +272,7 @@ fn nobody_yet(config: &BrokerConfig) -> Option<String> {
     }
     let is_scram = |name: &String| ScramMechanism::named(name).is_some();
     let is_scram_alone = !enabled.is_empty() && enabled.iter().all(is_scram);
-    if !users.is_empty() || !is_scram_alone || lets_strangers_begin(config) {
+    if !users.is_empty() || !is_scram_alone || allows_anonymous_setup(config) {
         return None;
     }
     Some(
@@ -282,7 +283,7 @@ fn nobody_yet(config: &BrokerConfig) -> Option<String> {
 }
 
 /// Whether a client on a listener without SASL may be able to create users.
-fn lets_strangers_begin(config: &BrokerConfig) -> bool {
+fn allows_anonymous_setup(config: &BrokerConfig) -> bool {
     let mut super_users = config.super_users.split(';').map(str::trim);
     let may_all = config.authorizer_class_name == AuthorizerClass::None
         || config.allow_everyone_if_no_acl_found
@@ -311,9 +312,9 @@ fn without_certificates(config: &BrokerConfig) -> Option<String> {
 
 /// Warns if peers would reject this node's certificate, regardless of their metadata.
 fn refused_by_servers(config: &BrokerConfig) -> Option<String> {
-    let why = LinkOptions::doubt(config)?;
+    let reason = LinkOptions::doubt(config)?;
     Some(format!(
-        "ensemble.tls.certificate.file: the other nodes will reject this node's certificate: {why}"
+        "ensemble.tls.certificate.file: the other nodes will reject this node's certificate: {reason}"
     ))
 }
 

@@ -13,14 +13,14 @@ use dohle_security::subject;
 const NAMED: usize = 50;
 
 #[derive(Debug, PartialEq, Eq)]
-struct Outdated {
+struct StalePrincipal {
     user: String,
     now: String,
     /// How many ACLs, quotas and `super.users` entries name the user.
     by: BTreeMap<&'static str, usize>,
 }
 
-fn outdated(image: &SecurityImage, super_users: &str) -> Vec<Outdated> {
+fn stale_principals(image: &SecurityImage, super_users: &str) -> Vec<StalePrincipal> {
     let acls = image
         .acls()
         .iter()
@@ -46,14 +46,14 @@ fn outdated(image: &SecurityImage, super_users: &str) -> Vec<Outdated> {
     let found = found.into_iter().filter_map(|(user, by)| {
         let now = subject::respelt(user)?;
         let user = user.to_owned();
-        Some(Outdated { user, now, by })
+        Some(StalePrincipal { user, now, by })
     });
     found.collect()
 }
 
 pub(crate) fn warn(image: &SecurityImage, config: &BrokerConfig) {
-    let found = outdated(image, &config.super_users);
-    for Outdated { user, now, by } in found.iter().take(NAMED) {
+    let found = stale_principals(image, &config.super_users);
+    for StalePrincipal { user, now, by } in found.iter().take(NAMED) {
         let by: Vec<String> = by
             .iter()
             .map(|(what, count)| format!("{what}: {count}"))
@@ -106,7 +106,7 @@ mod tests {
             Command::Security(SecurityCommand::CreateAcls(acls)),
         );
         let super_users = "User:CN=a,2.5.4.12=Dr; User:CN=team#1;User:admin";
-        let found = outdated(image.security(), super_users);
+        let found = stale_principals(image.security(), super_users);
         let expected = [
             (
                 "CN=a,2.5.4.12=Dr",
@@ -115,7 +115,7 @@ mod tests {
             ),
             ("CN=team#1", "CN=team\\#1", vec![("super.users", 1)]),
         ];
-        let expected = expected.map(|(user, now, by)| Outdated {
+        let expected = expected.map(|(user, now, by)| StalePrincipal {
             user: user.to_owned(),
             now: now.to_owned(),
             by: by.into_iter().collect(),

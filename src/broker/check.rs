@@ -54,12 +54,13 @@ pub fn examine(config: &BrokerConfig) -> Findings {
         for (option, host) in [registered].into_iter().chain(published) {
             let address = (host.as_str(), listener.port);
             if let Err(error) = address.to_socket_addrs() {
-                let told = format!("{option}: {host} does not resolve on this machine ({error})");
-                add(&mut found.warnings, told);
+                let message =
+                    format!("{option}: {host} does not resolve on this machine ({error})");
+                add(&mut found.warnings, message);
             }
             if protocol.is_some_and(SecurityProtocol::has_tls) {
-                let told = Some((option, &*host));
-                keys(config, &listener.name, told, &mut found.warnings);
+                let message = Some((option, &*host));
+                keys(config, &listener.name, message, &mut found.warnings);
             }
             if protocol.is_some_and(SecurityProtocol::has_sasl) {
                 for warning in dohle_net::kerberos_warnings(config, &listener.name, &host) {
@@ -203,10 +204,10 @@ fn addresses(config: &BrokerConfig, found: &mut Findings) {
         if bound.is_some_and(|bound| {
             bound.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
         }) {
-            let told = format!(
+            let message = format!(
                 "{option}: {host} is not an address of this machine, so the node would not start here"
             );
-            add(&mut found.warnings, told);
+            add(&mut found.warnings, message);
         }
     }
 }
@@ -244,7 +245,9 @@ fn voters(config: &BrokerConfig, found: &mut Findings) {
         let has_links = LinkOptions::of(config).is_ok_and(|options| options.listener.is_some());
         let conflict = can_be_alone(NodeId(config.node_id), &on_disk).err();
         let conflict = conflict.filter(|_| !has_links);
-        found.faults.extend(conflict.map(|told| told.to_string()));
+        found
+            .faults
+            .extend(conflict.map(|message| message.to_string()));
     } else if are_strangers(&zab_settings::voters(config), &on_disk) {
         found.warnings.push(format!(
             "ensemble.voters: does not include any of the voters recorded in log.dirs ({on_disk}); check that the disk belongs to this node"

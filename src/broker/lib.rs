@@ -115,8 +115,8 @@ async fn bind_http(key: &'static str, address: &str) -> Result<Option<TcpListene
     };
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let port = port.parse().map_err(|_| {
-        let why = "the port is missing or is not a number";
-        failed(std::io::Error::new(std::io::ErrorKind::InvalidInput, why))
+        let cause = "the port is missing or is not a number";
+        failed(std::io::Error::new(std::io::ErrorKind::InvalidInput, cause))
     })?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let addresses = resolve(host, port).await.map_err(failed)?;
@@ -267,9 +267,9 @@ impl Broker {
     /// Resolves when the metadata or the logs cannot continue, because their disk has failed. The node must then stop.
     pub async fn failed(&self) -> String {
         let dirs = self.node.partitions.log_dirs();
-        let why = tokio::select! {
+        let reason = tokio::select! {
             biased;
-            why = dirs.failed() => why,
+            reason = dirs.failed() => reason,
             stopped = self.node.metadata.stopped() => {
                 // The metadata log may be the first to notice that its whole log directory is gone.
                 dirs.fail_displaced();
@@ -281,6 +281,6 @@ impl Broker {
             }
         };
         dohle_runtime::ensemble::metadata_repair::rescue(&self.node);
-        why
+        reason
     }
 }

@@ -16,14 +16,14 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::{BoundListener, BrokerError, reason};
-use crate::registration::{endpoints, tell_endpoints};
+use crate::registration::{endpoints, report_endpoints};
 use crate::security::{self, Certificates, SecurityError};
 use crate::stop::join_listeners;
 use dohle_api::cluster::controller_port;
 use dohle_api::told;
 use dohle_base::config::{BrokerConfig, Listener as ListenerConfig, SecurityProtocol};
 use dohle_base::metrics::{Collect as _, Samples};
-use dohle_net::listener::{ConnectionCounts, Entrance, Listener, OwnConnections};
+use dohle_net::listener::{ConnectionCounts, ConnectionSource, Listener, OwnConnections};
 use dohle_net::listener_security::{ListenerSecurity, Secured};
 use dohle_runtime::Node;
 use dohle_runtime::clients::listen::{listen, resolve};
@@ -193,8 +193,8 @@ fn settle(open: Vec<Open>, file: &BrokerConfig, config: &BrokerConfig) -> Vec<Op
     let wanted = wanted(config);
     let mut settled = Vec::new();
     for mut open in open {
-        let spoken = (open.option.clone(), open.security.protocol);
-        if !wanted.contains(&spoken) {
+        let listener_protocol = (open.option.clone(), open.security.protocol);
+        if !wanted.contains(&listener_protocol) {
             dohle_base::info!(listener = %open.option, "not opening a listener from the configuration file: it was removed by a \
                 dynamic config change");
             continue;
@@ -278,7 +278,7 @@ impl Service for ClientListeners {
 
 /// A listener that accepts clients.
 struct Running {
-    spoken: ListenerProtocol,
+    listener_protocol: ListenerProtocol,
     bound: BoundListener,
     security: Arc<ListenerSecurity>,
     stop: watch::Sender<bool>,
@@ -293,9 +293,9 @@ struct Listeners {
     /// Includes closed listeners that are still serving requests.
     tasks: JoinSet<()>,
     /// The listeners whose keys and certificates are refreshed, by name. Includes the HTTP listener.
-    looked_after: Arc<ArcSwap<Secured>>,
+    maintained: Arc<ArcSwap<Secured>>,
     /// Ignored options that have already been logged.
-    unheard: BTreeSet<String>,
+    logged_ignored: BTreeSet<String>,
 }
 
 impl Listeners {
@@ -312,11 +312,11 @@ impl Listeners {
             counts: Arc::new(ConnectionCounts::new(files)),
             running: Vec::new(),
             tasks: JoinSet::new(),
-            looked_after,
-            unheard: BTreeSet::new(),
+            maintained: looked_after,
+            logged_ignored: BTreeSet::new(),
         };
         open.into_iter().for_each(|open| listeners.begin(open));
-        listeners.look_after();
+        listeners.maintain();
         listeners
     }
 
@@ -359,12 +359,16 @@ impl Listeners {
     /// Returns whether the listeners now match the config.
     async fn follow_options(&mut self) -> bool {
         let config = self.node.config();
-        let open: Vec<ListenerProtocol> = self.running.iter().map(|l| l.spoken.clone()).collect();
+        let open: Vec<ListenerProtocol> = self
+            .running
+            .iter()
+            .map(|l| l.listener_protocol.clone())
+            .collect();
         let (ended, begun) = changes(&open, &wanted(&config));
         let mut is_settled = true;
         for at in ended.into_iter().rev() {
             let listener = self.running.remove(at);
-            dohle_base::info!(listener = %listener.spoken.0, "closed listener that is no longer configured");
+            dohle_base::info!(listener = %listener.listener_protocol.0, "closed listener that is no longer configured");
             listener.stop.send_replace(true);
         }
         for listener in begun {
@@ -384,11 +388,11 @@ impl Listeners {
             }
         }
         self.warn_of_mechanisms(&config);
-        self.warn_of_unheard(&config);
-        self.look_after();
+        self.warn_of_ignored(&config);
+        self.maintain();
         let bound = self.running.iter().map(|listener| &listener.bound);
         let endpoints = endpoints(&config, bound);
-        match tell_endpoints(&self.metadata, &config, &self.node.own_keys, endpoints).await {
+        match report_endpoints(&self.metadata, &config, &self.node.own_keys, endpoints).await {
             Ok(()) => is_settled,
             Err(error) => {
                 dohle_base::warn!(%error, "cannot register the new listeners with the controller; retrying");
@@ -411,21 +415,24 @@ impl Listeners {
     }
 
     /// An earlier release may have honored these options, so a certificate that was renewed through one is no longer presented.
-    fn warn_of_unheard(&mut self, config: &BrokerConfig) {
+    fn warn_of_ignored(&mut self, config: &BrokerConfig) {
         let unheard: BTreeSet<String> = config.unheard_changes().map(str::to_owned).collect();
-        for option in unheard.difference(&self.unheard) {
+        for option in unheard.difference(&self.logged_ignored) {
             let meant = option.to_ascii_lowercase();
             dohle_base::warn!(%option, %meant, "option ignored: listener and mechanism names in option names must be lowercase");
         }
-        self.unheard = unheard;
+        self.logged_ignored = unheard;
     }
 
     fn begin(&mut self, open: Open) {
         let (stop, stopping) = watch::channel(false);
-        let (socket, security) = (Entrance::Own(open.socket), Arc::clone(&open.security));
+        let (socket, security) = (
+            ConnectionSource::Own(open.socket),
+            Arc::clone(&open.security),
+        );
         self.accept(&open.bound.name, socket, security, stopping);
         self.running.push(Running {
-            spoken: (open.option, open.security.protocol),
+            listener_protocol: (open.option, open.security.protocol),
             bound: open.bound,
             security: open.security,
             stop,
@@ -437,7 +444,7 @@ impl Listeners {
         let (name, config) = (controller_port::NAME, self.node.config());
         match ListenerSecurity::speaking(&config, name, SecurityProtocol::Plaintext) {
             Ok(security) => {
-                let socket = Entrance::Ensemble(Box::new(self.metadata.clone()));
+                let socket = ConnectionSource::Ensemble(Box::new(self.metadata.clone()));
                 self.accept(name, socket, Arc::new(security), stopping);
             }
             Err(error) => {
@@ -449,7 +456,7 @@ impl Listeners {
     fn accept(
         &mut self,
         name: &str,
-        socket: Entrance,
+        socket: ConnectionSource,
         security: Arc<ListenerSecurity>,
         stopping: watch::Receiver<bool>,
     ) {
@@ -466,14 +473,14 @@ impl Listeners {
         self.tasks.spawn(listener.run(stopping, drain));
     }
 
-    fn look_after(&self) {
-        let before = self.looked_after.load();
+    fn maintain(&self) {
+        let before = self.maintained.load();
         let others = before
             .iter()
             .filter(|(name, _)| name == dohle_base::config::PAGES);
         let own = self.running.iter();
         let own = own.map(|l| (l.bound.name.clone(), Arc::clone(&l.security)));
-        self.looked_after
+        self.maintained
             .store(Arc::new(own.chain(others.cloned()).collect()));
     }
 }

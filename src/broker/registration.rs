@@ -81,18 +81,22 @@ pub(crate) async fn register(
     }
 }
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the registration current for as long as the process runs.
 pub(crate) async fn keep(node: Arc<Node>, shutdown: watch::Receiver<bool>) {
     let metadata = node.metadata.clone();
-    let told = tell_release(metadata.clone(), Arc::clone(&node), shutdown.clone());
-    tokio::join!(told, come_back(metadata, node, shutdown));
+    let told = report_release(metadata.clone(), Arc::clone(&node), shutdown.clone());
+    tokio::join!(told, reregister(metadata, node, shutdown));
 }
 
 /// Registers again if another process has registered with this node id. That process has exited: while it runs, this one is not admitted to the
 /// ensemble and cannot see the registration. The controller treats this as a restart, which is what the local replicas need.
-async fn come_back(metadata: MetadataHandle, node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
+async fn reregister(
+    metadata: MetadataHandle,
+    node: Arc<Node>,
+    mut shutdown: watch::Receiver<bool>,
+) {
     let mut own = None;
     loop {
         let image = metadata.image();
@@ -115,7 +119,7 @@ async fn come_back(metadata: MetadataHandle, node: Arc<Node>, mut shutdown: watc
             }
         }
         tokio::select! {
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             _ = shutdown.changed() => return,
         }
     }
@@ -138,12 +142,12 @@ fn replaced(
 /// Reports which metadata this release can read, how it acknowledges, and its key and certificate. Repeats this to each new leader until the
 /// metadata has it, because a controller of an older release drops these fields. A node that does not know the key got its metadata from such a
 /// controller.
-async fn tell_release(
+async fn report_release(
     metadata: MetadataHandle,
     node: Arc<Node>,
     mut shutdown: watch::Receiver<bool>,
 ) {
-    let mut told = None;
+    let mut reported = None;
     let keys = &node.own_keys;
     let mut heard = 0;
     loop {
@@ -159,7 +163,7 @@ async fn tell_release(
         let unheard = keys.times_unheard();
         let is_due = |known: &BrokerRegistration| {
             let is_own = known.incarnation == metadata.incarnation();
-            is_own && (unheard != heard || (told != epoch && !is_told(known)))
+            is_own && (unheard != heard || (reported != epoch && !is_told(known)))
         };
         if let Some(known) = image.broker(node.id).filter(|known| is_due(known)) {
             let directories = Directories {
@@ -169,21 +173,21 @@ async fn tell_release(
             };
             let (config, endpoints) = (node.config(), known.endpoints.clone());
             match register(&metadata, &config, keys, endpoints, directories).await {
-                Ok(()) => (told, heard) = (epoch, unheard),
+                Ok(()) => (reported, heard) = (epoch, unheard),
                 Err(error) => {
                     dohle_base::debug!(%error, "cannot update this broker's registration with the controller; retrying")
                 }
             }
         }
         tokio::select! {
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             _ = shutdown.changed() => return,
         }
     }
 }
 
 /// Does nothing if the controller already has these endpoints.
-pub(crate) async fn tell_endpoints(
+pub(crate) async fn report_endpoints(
     metadata: &MetadataHandle,
     config: &BrokerConfig,
     keys: &OwnKeys,

@@ -27,7 +27,7 @@ use dohle_runtime::peers::broker_connection::OwnKeys;
 use dohle_security::{certificate, first_users};
 
 /// How often to check whether all nodes have been upgraded.
-const LOOK_FOR_OLDER: Duration = Duration::from_secs(1);
+const RELEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check for changed keys and certificates.
 const REFRESH_EVERY: Duration = Duration::from_secs(5);
 /// The minimum interval between refreshes of token signing keys.
@@ -35,7 +35,7 @@ const SOON: Duration = Duration::from_millis(10);
 /// A certificate that expires within this time causes a daily warning.
 const EXPIRES_SOON: Duration = Duration::from_secs(14 * 24 * 3600);
 const WARN_EVERY: Duration = Duration::from_secs(24 * 3600);
-/// The key of keytab errors in `Warned`. No certificate expires at this time.
+/// The key of keytab errors in `WarningTimes`. No certificate expires at this time.
 const KEYTAB_WARNING: i64 = i64::MIN;
 
 #[derive(Debug, thiserror::Error)]
@@ -58,13 +58,13 @@ pub(crate) fn own_keys(listeners: &Arc<ArcSwap<Secured>>) -> OwnKeys {
     })
 }
 
-/// Checks that every listener could switch from its current config to `wanted`.
+/// Checks that every listener could switch from its current config to `new_config`.
 pub(crate) fn check_listeners(
     served: &Secured,
-    wanted: &BrokerConfig,
+    new_config: &BrokerConfig,
 ) -> Result<(), ListenerSecurityError> {
-    let mut listeners = wanted.listeners.iter();
-    let check = |name| ListenerSecurity::check_change(served, wanted, name);
+    let mut listeners = new_config.listeners.iter();
+    let check = |name| ListenerSecurity::check_change(served, new_config, name);
     listeners.try_for_each(|listener| check(&listener.name))
 }
 
@@ -184,7 +184,7 @@ pub(crate) async fn begin(
 /// Every node of an upgraded cluster tries this, and the first one succeeds.
 async fn begin_later(metadata: MetadataHandle, command: Command) {
     while metadata.image().security().server_key().is_none() {
-        tokio::time::sleep(LOOK_FOR_OLDER).await;
+        tokio::time::sleep(RELEASE_CHECK_INTERVAL).await;
         if metadata.image().too_old_for(&command).is_some() {
             continue;
         }
@@ -206,7 +206,7 @@ pub(crate) async fn refresh(
 ) {
     let has_something =
         |security: &ListenerSecurity| security.tls.is_some() || security.sasl.is_some();
-    let mut warned = Warned::default();
+    let mut warned = WarningTimes::default();
     let mut authorities = Authorities::default();
     loop {
         let secured = listeners.load_full();
@@ -216,7 +216,7 @@ pub(crate) async fn refresh(
             let (checked, secured) = (Arc::clone(&node), Arc::clone(&secured));
             let mut until_now = std::mem::take(&mut warned);
             let look = move || {
-                look_after(&checked, &secured, &mut until_now);
+                maintain(&checked, &secured, &mut until_now);
                 until_now
             };
             match tokio::task::spawn_blocking(look).await {
@@ -236,13 +236,13 @@ pub(crate) async fn refresh(
 
 /// The time of the last warning, by listener and certificate expiry. The expiry is `None` for the warning about unsecured tokens.
 #[derive(Default)]
-struct Warned(BTreeMap<(String, Option<i64>), Instant>);
+struct WarningTimes(BTreeMap<(String, Option<i64>), Instant>);
 
-impl Warned {
+impl WarningTimes {
     /// Returns true, and records the warning, if it has not been logged for a day.
     fn is_due(&mut self, listener: &str, ends: Option<i64>, now: Instant) -> bool {
         self.0
-            .retain(|_, told| now.duration_since(*told) < WARN_EVERY);
+            .retain(|_, logged_at| now.duration_since(*logged_at) < WARN_EVERY);
         let of = (listener.to_owned(), ends);
         let is_due = !self.0.contains_key(&of);
         self.0.entry(of).or_insert(now);
@@ -272,11 +272,11 @@ impl Authorities {
 }
 
 async fn keep_keys(listener: String, authority: Weak<Authority>) {
-    let mut warned = Warned::default();
+    let mut warned = WarningTimes::default();
     while let Some(bearers) = authority.upgrade() {
         let name = listener.clone();
         let asked = tokio::task::spawn_blocking(move || {
-            ask_for_keys(&name, &bearers, &mut warned);
+            refresh_keys(&name, &bearers, &mut warned);
             (warned, bearers.wait())
         });
         let Ok((until_now, wait)) = asked.await else {
@@ -288,8 +288,8 @@ async fn keep_keys(listener: String, authority: Weak<Authority>) {
     }
 }
 
-fn ask_for_keys(listener: &str, bearers: &Authority, warned: &mut Warned) {
-    if bearers.is_nobody() && warned.is_due(listener, None, Instant::now()) {
+fn refresh_keys(listener: &str, bearers: &Authority, warned: &mut WarningTimes) {
+    if bearers.is_unsecured() && warned.is_due(listener, None, Instant::now()) {
         dohle_base::warn!(%listener, "listener accepts unsecured OAUTHBEARER tokens: anyone who can reach it can log in as any user");
     }
     match bearers.refresh() {
@@ -339,7 +339,7 @@ impl Collect for Certificates {
     }
 }
 
-fn look_after(node: &Node, listeners: &Secured, warned: &mut Warned) {
+fn maintain(node: &Node, listeners: &Secured, warned: &mut WarningTimes) {
     let config = node.config();
     for (listener, security) in listeners {
         match security.refresh_users(&config, listener) {
@@ -378,7 +378,7 @@ fn look_after(node: &Node, listeners: &Secured, warned: &mut Warned) {
     }
 }
 
-fn warn_of_end(listener: &str, ends: i64, node: &Node, warned: &mut Warned) {
+fn warn_of_end(listener: &str, ends: i64, node: &Node, warned: &mut WarningTimes) {
     let left = ends - node.now().0 / 1000;
     let is_soon = left < EXPIRES_SOON.as_secs().cast_signed();
     if !is_soon || !warned.is_due(listener, Some(ends), Instant::now()) {
@@ -401,17 +401,17 @@ mod tests {
 
     #[test]
     fn each_listener_is_warned_of_once_a_day() {
-        let mut warned = Warned::default();
-        let began = Instant::now();
+        let mut warned = WarningTimes::default();
+        let started = Instant::now();
         let day = WARN_EVERY;
         let table = [
-            ("A", Some(1), began, true),
-            ("A", Some(1), began, false),
-            ("B", Some(1), began, true),
-            ("A", Some(2), began + day / 2, true),
-            ("A", None, began + day / 2, true),
-            ("B", Some(1), began + day, true),
-            ("A", Some(2), began + day, false),
+            ("A", Some(1), started, true),
+            ("A", Some(1), started, false),
+            ("B", Some(1), started, true),
+            ("A", Some(2), started + day / 2, true),
+            ("A", None, started + day / 2, true),
+            ("B", Some(1), started + day, true),
+            ("A", Some(2), started + day, false),
         ];
         for (at, (listener, ends, now, is_due)) in table.into_iter().enumerate() {
             assert_eq!(warned.is_due(listener, ends, now), is_due, "{at}");

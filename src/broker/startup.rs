@@ -189,8 +189,8 @@ fn new_node(
         metrics: Arc::clone(&http.metrics),
         log_levels: Arc::clone(&http.log_levels),
         own_keys: security::own_keys(&secured).with_ensemble_subject(own_subject(config)),
-        check_listeners: CheckListeners::new(move |wanted| {
-            let checked = security::check_listeners(&secured.load(), wanted);
+        check_listeners: CheckListeners::new(move |new_config| {
+            let checked = security::check_listeners(&secured.load(), new_config);
             checked.map_err(|error| error.to_string())
         }),
         links: Links::new(Arc::new(dohle_links::connect)),
@@ -284,20 +284,20 @@ async fn join(
     metadata: &MetadataHandle,
     http: &HttpState,
 ) -> Result<Arc<MetadataImage>, BrokerError> {
-    const SAY_EVERY: Duration = Duration::from_secs(5);
+    const LOG_INTERVAL: Duration = Duration::from_secs(5);
     /// The interval at which an unchanged reason is logged again.
-    const SAY_AGAIN: Duration = Duration::from_secs(300);
-    let mut said: Option<(String, Instant)> = None;
+    const REPEAT_LOG_INTERVAL: Duration = Duration::from_secs(300);
+    let mut last_logged: Option<(String, Instant)> = None;
     let joined = metadata.joined();
     tokio::pin!(joined);
     http.readiness.enter(Phase::Joining);
     loop {
-        match tokio::time::timeout(SAY_EVERY, &mut joined).await {
+        match tokio::time::timeout(LOG_INTERVAL, &mut joined).await {
             Ok(joined) => {
                 http.readiness.enter(Phase::Starting);
                 return joined.map_err(|error| {
                     BrokerError::Registration(match error {
-                        SubmitError::Failed(why) => why.to_string(),
+                        SubmitError::Failed(reason) => reason.to_string(),
                         other => other.to_string(),
                     })
                 });
@@ -306,11 +306,11 @@ async fn join(
                 Some(waiting) => {
                     let text = waiting.to_string();
                     let is_new = |(before, at): &(String, Instant)| {
-                        *before != text || at.elapsed() >= SAY_AGAIN
+                        *before != text || at.elapsed() >= REPEAT_LOG_INTERVAL
                     };
-                    if said.as_ref().is_none_or(is_new) {
+                    if last_logged.as_ref().is_none_or(is_new) {
                         dohle_base::warn!("waiting to join the cluster: {text}");
-                        said = Some((text, Instant::now()));
+                        last_logged = Some((text, Instant::now()));
                     }
                     // Otherwise a script that starts the nodes one at a time would wait forever.
                     supervisor::started(&format!("waiting: {waiting}"));

@@ -42,7 +42,7 @@ impl Broker {
         let Some(broker) = image.broker(self.node.id) else {
             return;
         };
-        if !others_go_on(&image, self.node.id) {
+        if !has_other_in_sync(&image, self.node.id) {
             return;
         }
         let leaving = Command::ChangeBroker(ChangeBroker {
@@ -88,7 +88,7 @@ pub(crate) fn join_threads(threads: Vec<std::thread::JoinHandle<()>>) {
 }
 
 /// Whether this node shares the ISR of any partition with another active broker, which leads it or can take over.
-pub fn others_go_on(image: &MetadataImage, me: NodeId) -> bool {
+pub fn has_other_in_sync(image: &MetadataImage, me: NodeId) -> bool {
     let partitions = image.topics().flat_map(|topic| topic.partitions());
     let mut shared = partitions.filter(|(_, state)| state.isr.contains(&me));
     shared.any(|(_, state)| {
@@ -140,7 +140,7 @@ mod tests {
             fence(&mut image, 3);
             partition_of(&mut image, replicas, isr, leader);
             assert_eq!(
-                others_go_on(&image, NodeId(1)),
+                has_other_in_sync(&image, NodeId(1)),
                 expected,
                 "{isr:?} {leader}"
             );

@@ -15,7 +15,7 @@ use dohle_zab::{Hello, PROTOCOL_VERSION, Voters};
 use dohle_zab_log::newest_voters;
 
 const OPTION: &str = "ensemble.bootstrap.servers";
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Retries until a node responds. A node that has joined before continues with the voters that it knows.
 pub(crate) async fn find(mut config: BrokerConfig) -> Result<BrokerConfig, BrokerError> {
@@ -24,7 +24,7 @@ pub(crate) async fn find(mut config: BrokerConfig) -> Result<BrokerConfig, Broke
         return Ok(config);
     }
     let options = LinkOptions::of(&config).map_err(ZabPeerError::from)?;
-    let mut told = String::new();
+    let mut last_reported = String::new();
     loop {
         let mut refusals = Vec::new();
         for server in &servers {
@@ -35,7 +35,7 @@ pub(crate) async fn find(mut config: BrokerConfig) -> Result<BrokerConfig, Broke
             let asked = voters::ask(&options, hello(&config), &address).await;
             match asked.and_then(|found| name(&mut config, &found)) {
                 Ok(()) => return Ok(config),
-                Err(why) => refusals.push(format!("{server}: {why}")),
+                Err(reason) => refusals.push(format!("{server}: {reason}")),
             }
         }
         let known = on_disk(&config);
@@ -43,15 +43,15 @@ pub(crate) async fn find(mut config: BrokerConfig) -> Result<BrokerConfig, Broke
             return Ok(config);
         }
         let refusals = refusals.join("; ");
-        if told != refusals {
+        if last_reported != refusals {
             dohle_base::warn!(
                 "waiting to join the cluster: no node in {OPTION} returned a usable list of voters ({refusals})"
             );
             // Report the start now. Otherwise, a supervisor that starts nodes one at a time would wait forever.
             supervisor::started(&format!("waiting: {refusals}"));
-            told = refusals;
+            last_reported = refusals;
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -117,7 +117,7 @@ mod tests {
             let voters = config.get("ensemble.voters").unwrap_or_default();
             match named {
                 Ok(()) => assert_eq!(voters, expected),
-                Err(why) => assert!(why.contains(expected) && voters.is_empty(), "{why}"),
+                Err(reason) => assert!(reason.contains(expected) && voters.is_empty(), "{reason}"),
             }
         }
     }

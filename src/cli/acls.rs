@@ -11,7 +11,7 @@ use serde_json::json;
 use super::acl_bindings::{self};
 use super::println_line;
 use crate::acl_bindings::{ALLOW, DENY, Entry, Filter, LITERAL, MATCH, PREFIXED};
-use crate::connect::{Failure, all_well};
+use crate::connect::{Failure, fail_if_any};
 use crate::output::{OutputArgs, Rows};
 use crate::selection::Cluster;
 
@@ -223,7 +223,7 @@ fn add(cluster: &Cluster, rule: &Rule, permission: i8) -> Result<(), String> {
         let results = rule.operations.0.iter().zip(results);
         let failed =
             results.filter_map(|(operation, result)| Some(failure("add", *operation, result?)));
-        all_well(&failed.collect::<Vec<_>>())?;
+        fail_if_any(&failed.collect::<Vec<_>>())?;
         println_line(&format!("added {}", summary(rule.operations.0.len(), rule)));
         Ok(())
     })
@@ -257,7 +257,7 @@ async fn remove(client: &Client, rule: &Rule) -> Result<(), Failure> {
             Err(refusal) => failed.push(failure("remove", *operation, refusal)),
         }
     }
-    all_well(&failed)?;
+    fail_if_any(&failed)?;
     match removed {
         0 => Err("no matching ACL; run `dohle acls list` to see the existing ACLs".into()),
         removed => {

@@ -18,18 +18,18 @@ use transport::Stream;
 
 const WITHIN: Duration = Duration::from_secs(5);
 
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     pub(crate) status: u16,
     pub(crate) body: String,
 }
 
 /// Fetches a page over plain HTTP. Errors name the option that sets the address.
-pub(crate) fn get(address: &str, path: &str) -> Result<Answer, String> {
+pub(crate) fn get(address: &str, path: &str) -> Result<HttpResponse, String> {
     ask(address, &format!("GET {path}"), None, Ok)
 }
 
 /// Fetches a page from the node that `config` describes.
-pub(crate) fn page(config: &BrokerConfig, path: &str) -> Result<Answer, String> {
+pub(crate) fn page(config: &BrokerConfig, path: &str) -> Result<HttpResponse, String> {
     let request = format!("GET {path}");
     let asks_for = config.for_listener(PAGES, None).ssl_client_auth;
     if !config.http_tls || asks_for == ClientAuth::None {
@@ -57,26 +57,26 @@ pub(crate) fn log_in(config: &BrokerConfig, user: Option<&str>) -> Result<(), St
 }
 
 /// Like `page`, with the credentials of `change`. Without them, the node may hide the names of topics and groups.
-pub(crate) fn page_with_names(config: &BrokerConfig, path: &str) -> Result<Answer, String> {
+pub(crate) fn page_with_names(config: &BrokerConfig, path: &str) -> Result<HttpResponse, String> {
     let has_secret = LOGIN.get().is_some() || config.http_token.is_some();
     let asks_for = config.for_listener(PAGES, None).ssl_client_auth;
     let request = format!("GET {path}");
-    let mut answer = match !has_secret && config.http_tls && asks_for != ClientAuth::None {
+    let mut response = match !has_secret && config.http_tls && asks_for != ClientAuth::None {
         // This sends the owner's token, and also works with a key store that the node rejects.
         true => page(config, path)?,
         false => Session::open(config, None)?.send(&request)?,
     };
-    if answer.status == 401 && !has_secret {
+    if response.status == 401 && !has_secret {
         // The user did not choose the token in the log directory, which may be stale or belong to another node.
-        answer = ask_node(config, &request, None, https::dial_to_read)?;
+        response = ask_node(config, &request, None, https::dial_to_read)?;
     }
-    match answer.status {
+    match response.status {
         status @ (401 | 403) => Err(format!(
             "{}: {} (HTTP status {status})",
             config.http_listen,
-            answer.body.trim()
+            response.body.trim()
         )),
-        _ => Ok(answer),
+        _ => Ok(response),
     }
 }
 
@@ -97,7 +97,7 @@ fn ask_node(
     request: &str,
     authorization: Option<&str>,
     dial: Dial,
-) -> Result<Answer, String> {
+) -> Result<HttpResponse, String> {
     let address = &config.http_listen;
     match config.http_tls {
         false => ask(address, request, authorization, Ok),
@@ -120,7 +120,7 @@ pub(crate) fn change(
     config: &BrokerConfig,
     request: &str,
     user: Option<&str>,
-) -> Result<Answer, String> {
+) -> Result<HttpResponse, String> {
     Session::open(config, user)?.send(request)
 }
 
@@ -151,7 +151,7 @@ impl<'a> Session<'a> {
         })
     }
 
-    fn send(&self, request: &str) -> Result<Answer, String> {
+    fn send(&self, request: &str) -> Result<HttpResponse, String> {
         ask_node(
             self.config,
             request,
@@ -177,19 +177,19 @@ pub(crate) fn changed(
     successful(config, change(config, request, user)?).map(drop)
 }
 
-pub(crate) fn successful(config: &BrokerConfig, answer: Answer) -> Result<String, String> {
-    match answer {
-        answer if answer.status == 200 => Ok(answer.body),
-        answer if answer.status == 401 => Err(format!(
+pub(crate) fn successful(config: &BrokerConfig, response: HttpResponse) -> Result<String, String> {
+    match response {
+        response if response.status == 200 => Ok(response.body),
+        response if response.status == 401 => Err(format!(
             "{}: {}\nRun the command as the owner of the node's log directory with the node's configuration (--config FILE), or log in with --user NAME",
             config.http_listen,
-            answer.body.trim()
+            response.body.trim()
         )),
-        answer if answer.body.trim().is_empty() => Err(format!(
+        response if response.body.trim().is_empty() => Err(format!(
             "{}: HTTP status {}: the node may still be starting, or may be running an earlier release",
-            config.http_listen, answer.status
+            config.http_listen, response.status
         )),
-        answer => Err(answer.body.trim().to_owned()),
+        response => Err(response.body.trim().to_owned()),
     }
 }
 
@@ -250,14 +250,14 @@ fn ask<S: Stream>(
     request: &str,
     authorization: Option<&str>,
     open: impl FnOnce(TcpStream) -> std::io::Result<S>,
-) -> Result<Answer, String> {
+) -> Result<HttpResponse, String> {
     let failed = |error: std::io::Error| failed(address, &error);
     let stream = connect(address)?;
     stream.set_read_timeout(Some(WITHIN)).map_err(failed)?;
     let stream = Box::new(open(stream).map_err(failed)?);
     let (status, body) =
         transport::send(stream, address, request, authorization).map_err(failed)?;
-    Ok(Answer { status, body })
+    Ok(HttpResponse { status, body })
 }
 
 #[cfg(test)]

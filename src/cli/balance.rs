@@ -8,9 +8,9 @@ use dohle_runtime::ensemble::zab_peer::balance_status::{BrokerShare, Named, Spre
 
 use super::{admin_http, print_text, println_line};
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Poll several times, because a partition without a leader may soon get a new one.
-const LOOKS: usize = 3;
+const CONFIRMING_POLLS: usize = 3;
 
 /// Shows the rebalance plan and its progress, or pauses or resumes rebalancing.
 pub(crate) fn balance(
@@ -49,7 +49,7 @@ pub(crate) fn drain(
         return Ok(());
     }
     admin_http::changed(config, &format!("PUT {path}?check=true"), user)?;
-    let (mut told, mut stays, mut has_started) = (None, 0, false);
+    let (mut last_reported, mut stays, mut has_started) = (None, 0, false);
     loop {
         let shown = fetch(config)?;
         let next_step = how_to_make_room(&shown);
@@ -67,24 +67,24 @@ pub(crate) fn drain(
             ));
         }
         has_started = is_draining;
-        if told.replace(left) != Some(left) {
+        if last_reported.replace(left) != Some(left) {
             println_line(&format!("node {node}: {} remaining", replica_count(left)));
         }
         let staying = broker.as_ref().and_then(staying);
         stays = staying.as_ref().map_or(0, |_| stays + 1);
-        if let Some(why) = staying.filter(|_| stays == LOOKS) {
+        if let Some(reason) = staying.filter(|_| stays == CONFIRMING_POLLS) {
             let has_room = broker.is_some_and(|broker| broker.nowhere_to_go.count == 0);
             if has_room || was_draining {
                 return Err(format!(
-                    "{why}\nThe other replicas continue to move off node {node}. It accepts no new replicas until you run `dohle drain {node} --cancel`"
+                    "{reason}\nThe other replicas continue to move off node {node}. It accepts no new replicas until you run `dohle drain {node} --cancel`"
                 ));
             }
             admin_http::changed(config, &format!("DELETE {path}"), user)?;
             return Err(format!(
-                "{why}\nThe drain of node {node} was canceled; replicas that have already moved stay where they are. {next_step}, or reduce the replication factor of these topics (kafka-reassign-partitions.sh)"
+                "{reason}\nThe drain of node {node} was canceled; replicas that have already moved stay where they are. {next_step}, or reduce the replication factor of these topics (kafka-reassign-partitions.sh)"
             ));
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -129,9 +129,9 @@ fn staying(broker: &BrokerShare) -> Option<String> {
         ),
     ];
     let reasons = reasons.iter().filter(|(named, _)| named.count > 0);
-    let reasons = reasons.map(|(named, why)| {
+    let reasons = reasons.map(|(named, reason)| {
         format!(
-            "{} of node {} {why}: {}",
+            "{} of node {} {reason}: {}",
             replica_count(named.count),
             broker.id,
             names(named)
@@ -154,11 +154,11 @@ fn names(named: &Named) -> String {
 
 fn fetch(config: &BrokerConfig) -> Result<Spread, String> {
     let http = &config.http_listen;
-    let answer = admin_http::page_with_names(config, "/balance")?;
-    if answer.status != 200 {
+    let response = admin_http::page_with_names(config, "/balance")?;
+    if response.status != 200 {
         return Err(format!("{http}: the node is not part of a cluster yet"));
     }
-    serde_json::from_str(&answer.body).map_err(|error| format!("{http}: {error}"))
+    serde_json::from_str(&response.body).map_err(|error| format!("{http}: {error}"))
 }
 
 fn text(shown: &Spread) -> String {

@@ -34,7 +34,7 @@ const HTTP_OFFSET: u16 = 200;
 const MOST_NODES: u16 = 64;
 const READY_WITHIN: Duration = Duration::from_secs(60);
 const STOP_WITHIN: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Args)]
 pub(crate) struct ClusterArgs {
@@ -170,7 +170,7 @@ fn secret_file(dir: &Path) -> PathBuf {
     dir.join("secret")
 }
 
-fn make_secret(dir: &Path) -> Result<(), String> {
+fn create_secret(dir: &Path) -> Result<(), String> {
     let path = secret_file(dir);
     if fs::metadata(&path).is_ok_and(|file| file.len() > 0) {
         return Ok(());
@@ -316,7 +316,8 @@ fn wait_until_ready(
     mut is_interrupted: impl FnMut() -> bool,
 ) -> Result<(), String> {
     let until = Instant::now() + READY_WITHIN;
-    let failed = |node: &Node, why| Err(format!("node {} {why}:\n{}", node.id, node.last_words()));
+    let failed =
+        |node: &Node, reason| Err(format!("node {} {reason}:\n{}", node.id, node.last_words()));
     for waited_for in nodes {
         while !waited_for.is_ready() {
             for (node, child) in nodes.iter().zip(children.iter_mut()) {
@@ -330,7 +331,7 @@ fn wait_until_ready(
             if Instant::now() > until {
                 return failed(waited_for, "did not become ready in time".to_owned());
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
     Ok(())
@@ -476,7 +477,7 @@ impl Node {
     }
 
     fn is_ready(&self) -> bool {
-        admin_http::get(&self.http, "/health/ready").is_ok_and(|answer| answer.status == 200)
+        admin_http::get(&self.http, "/health/ready").is_ok_and(|response| response.status == 200)
     }
 
     fn last_words(&self) -> String {
@@ -500,12 +501,13 @@ fn start(dir: &Path, args: &ClusterArgs, set: &[String]) -> Result<(), String> {
     }
     // Check the ports before writing any files.
     let ports = nodes.iter().try_for_each(Node::check_ports);
-    ports.map_err(|why| format!("{why}; for a new cluster, choose other ports with --port"))?;
+    ports
+        .map_err(|reason| format!("{reason}; for a new cluster, choose other ports with --port"))?;
     nodes
         .iter()
         .try_for_each(|node| check_options(node, &layout))?;
     fs::create_dir_all(dir).map_err(|error| at(dir, &error))?;
-    make_secret(dir)?;
+    create_secret(dir)?;
     for node in &nodes {
         // Options may contain secrets.
         private::create_dir(&node.dir).map_err(|error| at(&node.dir, &error))?;
@@ -536,7 +538,7 @@ fn start(dir: &Path, args: &ClusterArgs, set: &[String]) -> Result<(), String> {
     // Signal all nodes first, so that they stop in parallel.
     for (node, process) in &running {
         if let Err(error) = node.signal(process, Signal::TERM) {
-            super::complain(&error);
+            super::print_error(&error);
         }
     }
     let handles = running
@@ -584,11 +586,11 @@ fn serve(dir: &Path, nodes: &[Node], children: &mut Vec<Child>) -> Result<(), St
             return Ok(());
         }
         print_text(&banner(dir, nodes, started.elapsed()));
-        let mut told = BTreeSet::new();
+        let mut reported = BTreeSet::new();
         loop {
             tokio::select! {
                 _ = &mut stop => return Ok(()),
-                _ = ended.recv() => tell_who_has_ended(nodes, children, &mut told),
+                _ = ended.recv() => report_exits(nodes, children, &mut reported),
             }
         }
     })
@@ -621,12 +623,12 @@ fn banner(dir: &Path, nodes: &[Node], took: Duration) -> String {
 }
 
 /// Reports nodes that have exited, unless another command has restarted them.
-fn tell_who_has_ended(nodes: &[Node], children: &mut [Child], told: &mut BTreeSet<u16>) {
+fn report_exits(nodes: &[Node], children: &mut [Child], reported: &mut BTreeSet<u16>) {
     for (node, child) in nodes.iter().zip(children) {
         let pid = fs::read_to_string(node.pid_file());
         if let Ok(Some(status)) = child.try_wait()
             && pid.is_ok_and(|pid| pid.trim() == child.id().to_string())
-            && told.insert(node.id)
+            && reported.insert(node.id)
         {
             println_line(&format!("node {} exited: {status}", node.id));
         }

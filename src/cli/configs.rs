@@ -197,8 +197,8 @@ pub async fn alter(
         true => To::Controller,
         false => resource.to(To::Controller),
     };
-    let answer = client.ask(to, &request).await?;
-    let mut results = answer.responses.iter();
+    let response = client.ask(to, &request).await?;
+    let mut results = response.responses.iter();
     let refused =
         results.find_map(|result| Refusal::of(result.error_code, result.error_message.as_deref()));
     refused.map_or(Ok(()), |refusal| Err(refusal.about(resource)))

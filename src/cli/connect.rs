@@ -31,7 +31,8 @@ pub fn client(
     let mut options = dohle_net::oauth_tokens::client_options(pairs)
         .map_err(|error| format!("{prefix}{error}"))?;
     if let Some(server) = server {
-        options.bootstrap = servers(server).map_err(|why| format!("--bootstrap-server: {why}"))?;
+        options.bootstrap =
+            servers(server).map_err(|reason| format!("--bootstrap-server: {reason}"))?;
     }
     let tls = match options.protocol.has_tls() {
         true => {
@@ -91,7 +92,7 @@ impl From<std::io::Error> for Failure {
 }
 
 /// Fails with all of these errors, if there are any.
-pub fn all_well(failed: &[String]) -> Result<(), Failure> {
+pub fn fail_if_any(failed: &[String]) -> Result<(), Failure> {
     match failed.is_empty() {
         true => Ok(()),
         false => Err(Failure(failed.join("\n"))),

@@ -22,7 +22,7 @@ use crate::progress::{Progress, records};
 use crate::record_schemas::Decoding;
 use crate::selection::Cluster;
 use crate::signals::{StopSignals, hangup};
-use crate::terminal::{DataOutput, Notation, complain, note_lost_output, wait_until_read};
+use crate::terminal::{DataOutput, Notation, note_lost_output, print_error, wait_until_read};
 use args::{Plan, Style};
 use layout::{Entry, Layout};
 use subscription::Subscription;
@@ -52,7 +52,7 @@ pub fn run(consume: Consume, cluster: &Cluster) -> Result<(), String> {
         let mut renderer = Renderer::new(&consume, &plan, cluster);
         let printed = session.print(client, &mut renderer).await;
         if renderer.aborted > 0 && !matches!(plan.style, Style::Table | Style::Json) {
-            complain(&format!(
+            print_error(&format!(
                 "the output includes records of aborted transactions ({}); add --committed to omit them",
                 renderer.aborted
             ));

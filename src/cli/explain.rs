@@ -10,7 +10,7 @@ use dohle_explain::{
 };
 use serde_json::json;
 
-use super::{complain, print_text, println_line};
+use super::{print_error, print_text, println_line};
 use crate::connect::Failure;
 use crate::output::{OutputArgs, Rows};
 use crate::selection::Cluster;
@@ -32,7 +32,7 @@ pub struct Explain {
 }
 
 /// The cluster to examine, and the output format.
-struct Asked<'a> {
+struct ExplainContext<'a> {
     cluster: &'a Cluster,
     output: OutputArgs,
 }
@@ -80,23 +80,23 @@ enum What {
 
 pub fn run(explain: Explain, cluster: &Cluster) -> Result<(), String> {
     let output = OutputArgs { json: explain.json };
-    let asked = &Asked { cluster, output };
+    let context = &ExplainContext { cluster, output };
     match (explain.what, explain.partition) {
         (Some(_), Some(topic)) => Err(format!(
             "{topic}: specify either a topic or a subcommand, not both"
         )),
-        (Some(what), None) => run_one(what, asked),
-        (None, Some(partition)) => partitions(&partition, asked),
-        (None, None) => all(asked),
+        (Some(what), None) => run_one(what, context),
+        (None, Some(partition)) => partitions(&partition, context),
+        (None, None) => all(context),
     }
 }
 
-fn run_one(what: What, asked: &Asked<'_>) -> Result<(), String> {
+fn run_one(what: What, context: &ExplainContext<'_>) -> Result<(), String> {
     match what {
-        What::Group { group } => tell(asked, async |client| {
+        What::Group { group } => report(context, async |client| {
             let waits = || {
                 if stderr_is_terminal() {
-                    complain(&format!(
+                    print_error(&format!(
                         "watching {group} for {} s",
                         facts::LOOK_FOR.as_secs()
                     ));
@@ -115,8 +115,8 @@ fn run_one(what: What, asked: &Asked<'_>) -> Result<(), String> {
             };
             Ok(behind_quorum(client, findings, group::well(&found)).await)
         }),
-        What::Partition { partition } => partitions(&partition, asked),
-        What::Broker { id } => tell(asked, async |client| {
+        What::Partition { partition } => partitions(&partition, context),
+        What::Broker { id } => report(context, async |client| {
             let found = facts::broker(client, id).await?;
             let damaged = facts::damage_on_brokers(client, std::slice::from_ref(&found)).await;
             let findings = damage::explain(damaged, broker::explain(&found));
@@ -126,8 +126,8 @@ fn run_one(what: What, asked: &Asked<'_>) -> Result<(), String> {
             let findings = tiers::explain(facts::tier_problems_on(client, id).await, findings);
             Ok(Answer::of(findings, broker::well(id)))
         }),
-        What::Disk => disks(asked),
-        What::Retention { topic } => tell(asked, async |client| {
+        What::Disk => disks(context),
+        What::Retention { topic } => report(context, async |client| {
             let found = facts::retention(client, &topic).await?;
             let mut findings = facts::with_retention_hold(client, Vec::new()).await;
             if findings.is_empty() {
@@ -135,8 +135,8 @@ fn run_one(what: What, asked: &Asked<'_>) -> Result<(), String> {
             }
             Ok(Answer::of(findings, retention::well(&topic)))
         }),
-        What::Client { client } => one_client(&client, asked),
-        What::Clients { topic, all } => asked.cluster.run(async |client| {
+        What::Client { client } => one_client(&client, context),
+        What::Clients { topic, all } => context.cluster.run(async |client| {
             let mut found = clients(client).await?;
             for one in &mut found {
                 let is_throttled = one.throttled_percent > 0;
@@ -148,14 +148,14 @@ fn run_one(what: What, asked: &Asked<'_>) -> Result<(), String> {
             }
             let is_shown = |one: &ClientActivity| all && topic.is_none() || !one.topics.is_empty();
             found.retain(is_shown);
-            rows(&found).print(asked.output);
+            rows(&found).print(context.output);
             Ok(())
         }),
     }
 }
 
-fn disks(asked: &Asked<'_>) -> Result<(), String> {
-    tell(asked, async |client| {
+fn disks(context: &ExplainContext<'_>) -> Result<(), String> {
+    report(context, async |client| {
         let (dirs, topics) = facts::disks(client).await?;
         let tiered = facts::offloading_topics(client, &dirs).await;
         let findings = disk::explain_tiered(&dirs, &topics, &tiered);
@@ -169,8 +169,8 @@ fn disks(asked: &Asked<'_>) -> Result<(), String> {
     })
 }
 
-fn all(asked: &Asked<'_>) -> Result<(), String> {
-    tell(asked, async |client| {
+fn all(context: &ExplainContext<'_>) -> Result<(), String> {
+    report(context, async |client| {
         let brokers = facts::brokers(client).await?;
         let partitions = facts::troubled(client, TOPICS).await?;
         let disks = facts::troubled_disks(client).await;
@@ -187,8 +187,8 @@ fn all(asked: &Asked<'_>) -> Result<(), String> {
     })
 }
 
-fn partitions(asked_for: &str, asked: &Asked<'_>) -> Result<(), String> {
-    tell(asked, async |client| {
+fn partitions(asked_for: &str, context: &ExplainContext<'_>) -> Result<(), String> {
+    report(context, async |client| {
         let facts = facts::partitions(client, asked_for).await?;
         let mut findings: Vec<Finding> = facts.iter().flat_map(partition::explain).collect();
         findings.extend(facts::missing_replicas(client, Some(asked_for)).await);
@@ -199,21 +199,27 @@ fn partitions(asked_for: &str, asked: &Asked<'_>) -> Result<(), String> {
 }
 
 /// Reports a lost quorum first, because the frozen metadata makes the cluster look healthy.
-async fn behind_quorum(client: &Client, findings: Vec<Finding>, well: String) -> Answer {
+async fn behind_quorum(client: &Client, findings: Vec<Finding>, all_clear: String) -> Answer {
     let health = facts::health(client).await;
     let lost = health.as_ref().and_then(broker::without_quorum);
-    Answer::of(lost.into_iter().chain(findings).collect(), well)
+    Answer::of(lost.into_iter().chain(findings).collect(), all_clear)
 }
 
-fn tell(
-    asked: &Asked<'_>,
+fn report(
+    context: &ExplainContext<'_>,
     explain: impl AsyncFnOnce(&Client) -> Result<Answer, Failure>,
 ) -> Result<(), String> {
-    print(&asked.cluster.run(explain)?, asked.output);
+    print(&context.cluster.run(explain)?, context.output);
     Ok(())
 }
 
-fn print(Answer { findings, well }: &Answer, output: OutputArgs) {
+fn print(
+    Answer {
+        findings,
+        well: all_clear,
+    }: &Answer,
+    output: OutputArgs,
+) {
     if output.json {
         let mut rows = Rows::new(&["cause", "evidence", "next"]);
         for finding in findings {
@@ -225,8 +231,8 @@ fn print(Answer { findings, well }: &Answer, output: OutputArgs) {
         }
         return rows.print(output);
     }
-    match well {
-        Some(well) => println_line(well),
+    match all_clear {
+        Some(all_clear) => println_line(all_clear),
         None => print_text(&findings.iter().map(shown).collect::<String>()),
     }
 }
@@ -244,21 +250,21 @@ fn shown(finding: &Finding) -> String {
 async fn clients(client: &Client) -> Result<Vec<ClientActivity>, Failure> {
     let reports = facts::client_reports(client).await?;
     if let Some(finding) = client::incomplete(&reports.silent_brokers) {
-        complain(&finding.cause);
+        print_error(&finding.cause);
     }
     reports.clients.ok_or_else(|| {
         "no broker reported its clients: this requires dohle brokers (not Apache Kafka) and the Describe permission on the cluster".into()
     })
 }
 
-fn one_client(name: &str, asked: &Asked<'_>) -> Result<(), String> {
-    asked.cluster.run(async |client| {
+fn one_client(name: &str, context: &ExplainContext<'_>) -> Result<(), String> {
+    context.cluster.run(async |client| {
         let mut found = clients(client).await?;
         found.retain(|one| one.client_id == name);
         let answer = Answer::of(client::explain(name, &found), client::well(name));
-        print(&answer, asked.output);
-        if !asked.output.json && !found.is_empty() {
-            rows(&found).print(asked.output);
+        print(&answer, context.output);
+        if !context.output.json && !found.is_empty() {
+            rows(&found).print(context.output);
         }
         Ok(())
     })

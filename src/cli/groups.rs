@@ -13,7 +13,7 @@ use regex::Regex;
 use serde_json::{Value, json};
 
 use super::{print_text, println_line};
-use crate::connect::{Failure, all_well};
+use crate::connect::{Failure, fail_if_any};
 use crate::output::{OutputArgs, Rows};
 use crate::selection::Cluster;
 use crate::terminal::plain;
@@ -105,7 +105,7 @@ pub fn run(groups: Groups, cluster: &Cluster) -> Result<(), String> {
                     Err(error) => failed.push(error.to_string()),
                 }
             }
-            all_well(&failed)
+            fail_if_any(&failed)
         }),
     }
 }
@@ -155,7 +155,7 @@ async fn describe(client: &Client, groups: &[String], output: OutputArgs) -> Res
         }
         rows(&group, &lags).print(output);
     }
-    all_well(&failed)
+    fail_if_any(&failed)
 }
 
 /// A partition that has a committed offset or is assigned to a member.
@@ -324,12 +324,12 @@ async fn reset(
     {
         let time = time.to_zoned_datetime(TimeZone::system());
         let time = time.strftime("%Y-%m-%d %H:%M:%S %:z").to_string();
-        super::complain(&format!(
+        super::print_error(&format!(
             "the new offsets point to the first records since {time}"
         ));
     }
     if !yes {
-        super::complain("dry run; add --yes to apply the new offsets");
+        super::print_error("dry run; add --yes to apply the new offsets");
     }
     Ok(())
 }

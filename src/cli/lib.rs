@@ -61,7 +61,7 @@ use dohle_broker::{self as broker, Broker, BrokerError};
 use dohle_runtime::monitoring::readiness::Phase;
 use selection::{Inputs as _, Invocation, Target, confirmation};
 use signals::StopSignals;
-use terminal::{complain, print_text, println_line};
+use terminal::{print_error, print_text, println_line};
 
 /// A drop-in Apache Kafka broker: one native binary, its own log, an internal ZAB ensemble
 #[derive(Debug, Parser)]
@@ -194,7 +194,7 @@ pub fn run() -> ExitCode {
     match dispatch(cli, &invocation) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&error);
+            print_error(&error);
             ExitCode::FAILURE
         }
     }
@@ -214,7 +214,7 @@ fn dispatch(cli: Cli, invocation: &Invocation) -> Result<(), String> {
         confirm_node(command, config)?;
     }
     if let Some(announcement) = target.announcement(invocation) {
-        complain(&announcement);
+        print_error(&announcement);
     }
     match (cli.command, target) {
         (Some(Command::Client(command)), Target::Cluster(cluster)) => {
@@ -247,7 +247,7 @@ fn confirm_node(command: &Command, config: &BrokerConfig) -> Result<(), String> 
     match (confirmation::check(config, &node, &Process), command) {
         // A probe must not fail because its file was edited before a restart.
         (Err(mismatch), Command::Health(_)) => {
-            complain(&format!("warning: {mismatch}"));
+            print_error(&format!("warning: {mismatch}"));
             Ok(())
         }
         (outcome, _) => outcome,
@@ -404,10 +404,10 @@ fn serve(config: BrokerConfig) -> Result<(), String> {
         let stopped = unless_stopped_within(Duration::from_millis(limit_ms), || {
             end_unfinished("shutdown exceeded shutdown.timeout.ms");
         });
-        let began = Instant::now();
+        let started = Instant::now();
         broker.stop().await;
         drop(stopped);
-        let ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         dohle_base::info!(ms, "stopped");
         failed.map_or(Ok(()), Err)
     });
@@ -437,9 +437,9 @@ async fn outlive_hangups() {
 }
 
 /// Exits without a clean shutdown. The next start recovers the logs.
-fn end_unfinished(why: &str) {
+fn end_unfinished(reason: &str) {
     dohle_base::error!(
-        "{why}: logs that were not closed cleanly will be recovered at the next start"
+        "{reason}: logs that were not closed cleanly will be recovered at the next start"
     );
     std::process::exit(1);
 }
@@ -500,11 +500,15 @@ fn banner(broker: &Broker) -> String {
     );
     let config = broker.node.config();
     for listener in &broker.listeners {
-        let mut told = listener.advertised.clone();
+        let mut advertised = listener.advertised.clone();
         // The banner is usually read outside the container.
         let published = config.advertised_published_host.clone();
-        told.host = published.unwrap_or(told.host);
-        let _ = writeln!(text, "  kafka  {told}  (listening on {})", listener.address);
+        advertised.host = published.unwrap_or(advertised.host);
+        let _ = writeln!(
+            text,
+            "  kafka  {advertised}  (listening on {})",
+            listener.address
+        );
     }
     text += &http_lines(config.http_tls, broker.http, broker.schema_registry);
     for dir in broker.node.partitions.logs().dirs() {
@@ -518,15 +522,15 @@ fn banner(broker: &Broker) -> String {
 async fn wait_for_the_end(broker: &Broker, signals: &mut StopSignals) -> Option<String> {
     tokio::select! {
         () = signals.next() => None,
-        why = broker.failed() => Some(why),
+        reason = broker.failed() => Some(reason),
     }
 }
 
 /// Requests `/health/ready` from the configured node.
 fn health(config: &BrokerConfig) -> Result<(), String> {
-    let answer = admin_http::page(config, "/health/ready")?;
-    println_line(answer.body.trim());
-    if answer.status == 200 {
+    let response = admin_http::page(config, "/health/ready")?;
+    println_line(response.body.trim());
+    if response.status == 200 {
         Ok(())
     } else {
         Err("not ready".to_owned())
@@ -585,8 +589,8 @@ mod tests {
                     stream.read_exact(&mut byte).unwrap();
                     asked.push(byte[0]);
                 }
-                let answer = format!("HTTP/1.1 {status}\r\n\r\n{{}}");
-                stream.write_all(answer.as_bytes()).unwrap();
+                let response = format!("HTTP/1.1 {status}\r\n\r\n{{}}");
+                stream.write_all(response.as_bytes()).unwrap();
                 String::from_utf8(asked).unwrap()
             });
             let set = [format!("http.listen={address}")];

@@ -15,10 +15,10 @@ use serde_json::json;
 use super::{NodeArgs, admin_http, print_text, println_line};
 use crate::output::{OutputArgs, Rows};
 
-const LOOK_EVERY: Duration = Duration::from_millis(150);
-const SAY_NEWS_AFTER: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
+const REPORT_CHANGE_AFTER: Duration = Duration::from_secs(1);
 /// An unchanged status is printed again after this time.
-const SAY_AGAIN_AFTER: Duration = Duration::from_secs(10);
+const REPEAT_REPORT_AFTER: Duration = Duration::from_secs(10);
 /// The number of blockers, and of errors, that a waiting command prints. `dohle link status` lists the rest.
 const MAX_BLOCKERS: usize = 3;
 
@@ -151,7 +151,7 @@ pub(crate) fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
             without_access,
             ..
         } => {
-            servers(&from).map_err(|why| format!("--from: {why}"))?;
+            servers(&from).map_err(|reason| format!("--from: {reason}"))?;
             let file = command_config.as_deref().map(absolute).transpose()?;
             let file = file.map_or(String::new(), |file| {
                 format!("&command_config={}", quoted(&file))
@@ -163,7 +163,7 @@ pub(crate) fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
                 !without_access
             );
             admin_http::changed(config, &path, user)?;
-            let outcome = made(&status_of(config, &name), &name);
+            let outcome = creation_message(&status_of(config, &name), &name);
             println_line(&outcome);
             admin_http::hint_at_hidden_names(&outcome);
             Ok(())
@@ -204,11 +204,11 @@ fn access(
     user: Option<&str>,
 ) -> Result<(), String> {
     let path = format!("PUT /links/{}/access?apply={apply}", quoted(name));
-    let answer = admin_http::change(config, &path, user)?;
-    if answer.status != 200 {
-        return Err(answer.body.trim().to_owned());
+    let response = admin_http::change(config, &path, user)?;
+    if response.status != 200 {
+        return Err(response.body.trim().to_owned());
     }
-    let shown: Access = serde_json::from_str(&answer.body).map_err(|error| error.to_string())?;
+    let shown: Access = serde_json::from_str(&response.body).map_err(|error| error.to_string())?;
     let done = if apply { "created" } else { "missing" };
     for missing in &shown.missing {
         println_line(&format!("{done}: {missing}"));
@@ -245,11 +245,11 @@ pub(crate) fn quoted(text: &str) -> String {
 
 fn fetch(config: &BrokerConfig) -> Result<Vec<LinkStatus>, String> {
     let http = &config.http_listen;
-    let answer = admin_http::page_with_names(config, "/links")?;
-    if answer.status != 200 {
+    let response = admin_http::page_with_names(config, "/links")?;
+    if response.status != 200 {
         return Err(format!("{http}: the node is not ready yet"));
     }
-    serde_json::from_str(&answer.body).map_err(|error| format!("{http}: {error}"))
+    serde_json::from_str(&response.body).map_err(|error| format!("{http}: {error}"))
 }
 
 /// A link's status, for informational messages. Returns an empty status if the link cannot be fetched.
@@ -259,9 +259,9 @@ fn status_of(config: &BrokerConfig, name: &str) -> LinkStatus {
 }
 
 /// The message for a new link. A link that cannot copy yet is kept, because its source or topics may appear later.
-fn made(link: &LinkStatus, name: &str) -> String {
+fn creation_message(link: &LinkStatus, name: &str) -> String {
     let is_idle = link.topics.is_empty() && link.coming.as_ref().is_some_and(Vec::is_empty);
-    let why = match link.errors.first() {
+    let reason = match link.errors.first() {
         Some(error) => error.clone(),
         None if is_idle => format!(
             "the source cluster has no topics that match '{}', other than internal topics and topics that already exist on this cluster",
@@ -274,7 +274,7 @@ fn made(link: &LinkStatus, name: &str) -> String {
         }
     };
     format!(
-        "link {name} was created, but is not mirroring yet: {why}\nThe link keeps retrying. To start over, run `dohle link delete {name}`"
+        "link {name} was created, but is not mirroring yet: {reason}\nThe link keeps retrying. To start over, run `dohle link delete {name}`"
     )
 }
 
@@ -370,24 +370,24 @@ fn wait(
     name: &str,
     mut waits: impl FnMut(&LinkStatus) -> Result<Option<String>, String>,
 ) -> Result<LinkStatus, String> {
-    let (mut told, mut told_at) = (String::new(), Instant::now());
+    let (mut last_reported, mut reported_at) = (String::new(), Instant::now());
     loop {
         let link = fetch(config)?.into_iter().find(|link| link.name == name);
         let link = link.ok_or_else(|| format!("link {name} does not exist"))?;
         let Some(what) = waits(&link)? else {
             return Ok(link);
         };
-        let pause = if what == told {
-            SAY_AGAIN_AFTER
+        let pause = if what == last_reported {
+            REPEAT_REPORT_AFTER
         } else {
-            SAY_NEWS_AFTER
+            REPORT_CHANGE_AFTER
         };
-        if told.is_empty() || told_at.elapsed() > pause {
+        if last_reported.is_empty() || reported_at.elapsed() > pause {
             println_line(&format!("waiting: {what}"));
             admin_http::hint_at_hidden_names(&what);
-            (told, told_at) = (what, Instant::now());
+            (last_reported, reported_at) = (what, Instant::now());
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -468,13 +468,13 @@ fn waiting(link: &LinkStatus, what: &Promotion) -> Result<Option<String>, String
     let meant = link.topics.iter().filter(|topic| what.means(&topic.name));
     // Topics added after the promotion was requested are not part of it.
     let left: Vec<&TopicStatus> = meant.filter(|topic| topic.state == "promoting").collect();
-    if let Some(why) = left.iter().find_map(|topic| topic.stopped.clone()) {
-        return Err(why);
+    if let Some(reason) = left.iter().find_map(|topic| topic.stopped.clone()) {
+        return Err(reason);
     }
     let mut groups = link.groups.iter().filter(|group| group.state != "own");
     let group = groups.find(|group| what.group.contains(&group.name));
     let lag: Option<i64> = left.iter().map(|topic| topic.lag).sum();
-    let said = blockers(link);
+    let blocked_by = blockers(link);
     let ours = match (left.split_first(), group) {
         (Some((first, others)), _) => match lag {
             Some(0) => named(
@@ -491,7 +491,7 @@ fn waiting(link: &LinkStatus, what: &Promotion) -> Result<Option<String>, String
         ),
         (None, None) => return is_complete(link, what).map(|()| None),
     };
-    Ok(Some(said.unwrap_or(ours)))
+    Ok(Some(blocked_by.unwrap_or(ours)))
 }
 
 /// Once no promotion is in progress, checks that everything requested was promoted.
@@ -578,16 +578,16 @@ fn reverse(
 /// Describes the remaining work of `reverse --finish` in one line. Fails if the reverse link ended without finishing.
 fn returning(link: &LinkStatus) -> Result<Option<String>, String> {
     let left: i64 = link.topics.iter().filter_map(|topic| topic.to_return).sum();
-    let said = blockers(link);
+    let blocked_by = blockers(link);
     match link.returns {
-        Some(Returns::Finishing) => Ok(Some(said.unwrap_or_else(|| match left {
+        Some(Returns::Finishing) => Ok(Some(blocked_by.unwrap_or_else(|| match left {
             0 => "all records have been copied back; checking that writes to this cluster have stopped".to_owned(),
             left => format!("{} to be copied back", records_remain(left)),
         }))),
         Some(Returns::Stopped) if left == 0 => Ok(None),
         Some(Returns::Running) => Err(format!(
             "the reverse link did not finish and is still running: {}\nRun `dohle link reverse {} --stop` to stop it without the remaining records",
-            said.unwrap_or_else(|| "see `dohle link status`".to_owned()),
+            blocked_by.unwrap_or_else(|| "see `dohle link status`".to_owned()),
             link.name
         )),
         _ => Err(format!(

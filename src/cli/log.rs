@@ -11,7 +11,7 @@ use dohle_client::{Client, Range, Refusal};
 use serde_json::json;
 
 use super::{NodeArgs, log_adopt, log_damage, wrong_target};
-use crate::connect::{Failure, all_well};
+use crate::connect::{Failure, fail_if_any};
 use crate::output::{OutputArgs, Rows};
 use crate::selection::Cluster;
 
@@ -229,7 +229,7 @@ pub async fn truncate(
         ]);
     }
     rows.print(output);
-    crate::complain("dry run; add --yes to delete all of these records");
+    crate::print_error("dry run; add --yes to delete all of these records");
     Ok(())
 }
 
@@ -265,15 +265,15 @@ async fn trim(
         }
     }
     rows.print(output);
-    all_well(&failed)
+    fail_if_any(&failed)
 }
 
 /// A DeleteRecords response has no error message, and `POLICY_VIOLATION` has two causes.
 fn explain_trim(mut refusal: Refusal) -> Refusal {
     if refusal.code == ErrorCode::PolicyViolation {
-        let why = "the topic is a mirror topic, or its cleanup.policy does not include delete. \
+        let reason = "the topic is a mirror topic, or its cleanup.policy does not include delete. \
                    For a mirror topic, delete the records on the source cluster, or promote the topic first";
-        refusal.told = Some(why.to_owned());
+        refusal.told = Some(reason.to_owned());
     }
     refusal
 }

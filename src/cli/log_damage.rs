@@ -13,7 +13,7 @@ use dohle_explain::damage::{
 };
 use serde_json::json;
 
-use super::{NodeArgs, complain, lines, println_line};
+use super::{NodeArgs, lines, print_error, println_line};
 use crate::admin_http::Session;
 use crate::link::quoted;
 use crate::output::{OutputArgs, Rows};
@@ -220,7 +220,7 @@ pub(crate) fn verify(args: Verify, config: &BrokerConfig) -> Result<(), String> 
         ));
     }
     if report.unlisted > 0 {
-        complain(&format!(
+        print_error(&format!(
             "{} more damaged ranges are not listed",
             report.unlisted
         ));

@@ -18,7 +18,7 @@ use crate::connect::Failure;
 use crate::progress::{Progress, records};
 use crate::record_schemas::{Encoding, EncodingArgs};
 use crate::selection::Cluster;
-use crate::terminal::{complain, println_line};
+use crate::terminal::{print_error, println_line};
 
 /// Fewer records may be typed, even if they come through a pipe, as in `cat | dohle produce`.
 const MIN_RECORDS_FOR_PROGRESS: u64 = 1000;
@@ -243,8 +243,8 @@ impl Summary {
     }
 }
 
-pub fn waits(why: &dohle_client::ClientError) {
-    complain(&format!("{why}; retrying for up to two minutes"));
+pub fn waits(reason: &dohle_client::ClientError) {
+    print_error(&format!("{reason}; retrying for up to two minutes"));
 }
 
 async fn write(client: &Client, produce: &Produce, encoding: &Encoding) -> Result<(), Failure> {

@@ -15,7 +15,7 @@ use dohle_protocol::messages::{
 use serde_json::json;
 
 use super::println_line;
-use crate::connect::{Failure, all_well};
+use crate::connect::{Failure, fail_if_any};
 use crate::output::{OutputArgs, Rows};
 use crate::selection::Cluster;
 
@@ -109,7 +109,7 @@ pub fn run(reassign: Reassign, cluster: &Cluster) -> Result<(), String> {
                 let partition = TopicPartition::new(topic.as_str(), moving.partition);
                 (partition, None)
             });
-            let places: Places = places.collect();
+            let places: Assignments = places.collect();
             match places.is_empty() {
                 true => Err(format!("no matching reassignment of {topic} is in progress").into()),
                 false => alter_topic(client, &topic, &places).await,
@@ -155,12 +155,12 @@ pub async fn moving(client: &Client) -> Result<Vec<Moving>, ClientError> {
     let request = ListPartitionReassignmentsRequest::default()
         .with_timeout_ms(WITHIN_MS)
         .with_topics(None);
-    let answer = client.ask(To::Controller, &request).await?;
-    if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
+    let response = client.ask(To::Controller, &request).await?;
+    if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
         return Err(refusal.about("listing reassignments"));
     }
     let mut moving = Vec::new();
-    for topic in answer.topics {
+    for topic in response.topics {
         for partition in topic.partitions {
             moving.push(Moving {
                 topic: topic.name.to_string(),
@@ -176,12 +176,12 @@ pub async fn moving(client: &Client) -> Result<Vec<Moving>, ClientError> {
 }
 
 /// The target replicas of each partition. `None` cancels its reassignment.
-pub type Places = BTreeMap<TopicPartition, Option<Vec<i32>>>;
+pub type Assignments = BTreeMap<TopicPartition, Option<Vec<i32>>>;
 
 /// Starts or cancels reassignments, and returns the rejected ones with their errors.
 pub async fn alter(
     client: &Client,
-    places: &Places,
+    places: &Assignments,
     may_change_factor: bool,
 ) -> Result<BTreeMap<TopicPartition, Refusal>, ClientError> {
     let mut topics: Vec<ReassignableTopic> = Vec::new();
@@ -203,12 +203,12 @@ pub async fn alter(
         .with_timeout_ms(WITHIN_MS)
         .with_allow_replication_factor_change(may_change_factor)
         .with_topics(topics);
-    let answer = client.ask(To::Controller, &request).await?;
-    if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
+    let response = client.ask(To::Controller, &request).await?;
+    if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
         return Err(refusal.about("partition reassignment"));
     }
     let mut refused = BTreeMap::new();
-    for topic in answer.responses {
+    for topic in response.responses {
         for result in topic.partitions {
             let refusal = Refusal::of(result.error_code, result.error_message.as_deref());
             let partition = TopicPartition::new(topic.name.as_str(), result.partition_index);
@@ -218,10 +218,10 @@ pub async fn alter(
     Ok(refused)
 }
 
-async fn alter_topic(client: &Client, topic: &str, places: &Places) -> Result<(), Failure> {
+async fn alter_topic(client: &Client, topic: &str, places: &Assignments) -> Result<(), Failure> {
     let refused = alter(client, places, true).await?.into_iter();
     let refused = refused.map(|(partition, refusal)| refusal.about(partition).to_string());
-    all_well(&refused.collect::<Vec<_>>())?;
+    fail_if_any(&refused.collect::<Vec<_>>())?;
     let noun = if places.len() == 1 {
         "partition"
     } else {

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::registry_connection::{Locator, Purpose, RegistryArgs};
 use crate::selection::Cluster;
-use crate::terminal::{complain, plain};
+use crate::terminal::{plain, print_error};
 
 const DECODING_TIMEOUT: Duration = Duration::from_secs(3);
 const ENCODING_TIMEOUT: Duration = Duration::from_secs(30);
@@ -94,7 +94,7 @@ impl<'a> Decoding<'a> {
 
     fn warn(&mut self, error: &str) {
         if !std::mem::replace(&mut self.has_warned, true) {
-            complain(&format!("showing undecoded bytes: {}", plain(error)));
+            print_error(&format!("showing undecoded bytes: {}", plain(error)));
         }
     }
 }

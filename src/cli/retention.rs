@@ -12,7 +12,7 @@ use crate::configs::{Resource, alter, changes};
 use crate::connect::Failure;
 use crate::output::{OutputArgs, Rows};
 use crate::selection::Cluster;
-use crate::terminal::{complain, is_confirmed, println_line};
+use crate::terminal::{is_confirmed, print_error, println_line};
 
 /// Printed by every command that sets the hold.
 pub(crate) const NEXT_STEP: &str = "retention is on hold, so nothing expires yet. Once the node runs, review `dohle retention status`, then run `dohle retention resume`";
@@ -49,7 +49,7 @@ async fn print_expiries(client: &Client, is_held: bool, output: OutputArgs) -> R
     let (expiries, unreachable) = facts::expiries(client).await?;
     rows(&expiries, is_held, output).print(output);
     for broker in unreachable {
-        complain(&format!(
+        print_error(&format!(
             "broker {broker} is unreachable, so its configuration file is not included"
         ));
     }

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use crate::output::{OutputArgs, Rows};
 use crate::registry_connection::{Locator, Purpose, RegistryArgs};
 use crate::selection::Cluster;
-use crate::terminal::{complain, password, plain, print_json, print_text, println_line};
+use crate::terminal::{password, plain, print_error, print_json, print_text, println_line};
 use file::SchemaFile;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -152,7 +152,7 @@ pub fn run(schemas: Schemas, cluster: &Cluster) -> Result<(), String> {
     let registry = &cluster.run(async |client| Ok(locator.require(client).await?))?;
     if let Action::Delete { .. } | Action::Import(_) | Action::TakeOver = schemas.action {
         let address = registry.address();
-        complain(&format!("using the schema registry at {address}"));
+        print_error(&format!("using the schema registry at {address}"));
     }
     let outcome = match &schemas.action {
         Action::List {

@@ -22,7 +22,7 @@ pub(crate) fn fetch(http: &str) -> Result<Value, String> {
     read(http, admin_http::get(http, "/ensemble")?)
 }
 
-fn read(http: &str, answer: admin_http::Answer) -> Result<Value, String> {
+fn read(http: &str, answer: admin_http::HttpResponse) -> Result<Value, String> {
     if answer.status != 200 {
         return Err(format!("{http}: the node is not part of an ensemble yet"));
     }
@@ -47,8 +47,8 @@ fn text(shown: &Value) -> String {
         word(&shown["applied"]),
         word(&shown["elections"]),
     );
-    if let Some(why) = shown.pointer("/waiting/why").and_then(Value::as_str) {
-        let _ = writeln!(text, "waiting: {why}");
+    if let Some(reason) = shown.pointer("/waiting/why").and_then(Value::as_str) {
+        let _ = writeln!(text, "waiting: {reason}");
         let missing = shown.pointer("/waiting/missing").and_then(Value::as_array);
         for voter in missing.into_iter().flatten() {
             let address = word(&voter["address"]);

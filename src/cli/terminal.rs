@@ -180,7 +180,7 @@ fn write_error(text: &str) {
 }
 
 /// Reports an error or a notice on standard error, with the program's name before each line.
-pub fn complain(error: &str) {
+pub fn print_error(error: &str) {
     for line in without_secrets(error).lines() {
         write_error(&format!("dohle: {line}\n"));
     }

@@ -15,7 +15,7 @@ use dohle_client::{Client, ClientError};
 use crate::connect::Failure;
 use crate::selection::Cluster;
 use crate::terminal::screen::{Event, Screen};
-use crate::terminal::{complain, is_interactive, print_json, print_text};
+use crate::terminal::{is_interactive, print_error, print_json, print_text};
 use dashboard::Dashboard;
 use rates::History;
 use table::{SortKey, View};
@@ -91,7 +91,7 @@ async fn report(client: &Client, top: &Top) -> Result<(), Failure> {
             print_text(&format!("{gap}{}\n", lines.join("\n")));
         }
     }
-    complain(&history.warnings().join("\n"));
+    print_error(&history.warnings().join("\n"));
     Ok(())
 }
 

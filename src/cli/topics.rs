@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use super::configs::{self};
 use super::{print_text, println_line};
 use crate::configs::Resource;
-use crate::connect::{Failure, all_well};
+use crate::connect::{Failure, fail_if_any};
 use crate::output::{OutputArgs, Rows};
 use crate::selection::Cluster;
 
@@ -134,12 +134,13 @@ pub fn run(topics: Topics, cluster: &Cluster) -> Result<(), String> {
             if_not_exists,
             output,
         } => {
-            let wanted = CreatableTopic::default()
+            let requested = CreatableTopic::default()
                 .with_num_partitions(partitions.unwrap_or(-1))
                 .with_replication_factor(replicas.unwrap_or(-1))
                 .with_configs(creatable(&config)?);
-            cluster
-                .run(async |client| create(client, &topics, wanted, (if_not_exists, output)).await)
+            cluster.run(async |client| {
+                create(client, &topics, requested, (if_not_exists, output)).await
+            })
         }
         Action::Delete { topics, if_exists } => {
             cluster.run(async |client| delete(client, &topics, if_exists).await)
@@ -248,10 +249,10 @@ fn listed<'a>(topics: impl Iterator<Item = &'a MetadataResponseTopic>, tiers: &U
 
 async fn describe(client: &Client, topics: &[String], output: OutputArgs) -> Result<(), Failure> {
     let names: Vec<&str> = topics.iter().map(String::as_str).collect();
-    let answer = client.metadata(Some(&names), false).await?;
+    let response = client.metadata(Some(&names), false).await?;
     let mut failed = Vec::new();
     let mut found = Vec::new();
-    for mut topic in answer.topics {
+    for mut topic in response.topics {
         match Refusal::of(topic.error_code, None) {
             Some(refusal) => failed.push(
                 refusal
@@ -286,7 +287,7 @@ async fn describe(client: &Client, topics: &[String], output: OutputArgs) -> Res
         }
         partitions(topic, &offsets, &tiers).print(output);
     }
-    all_well(&failed)
+    fail_if_any(&failed)
 }
 
 struct Offsets {
@@ -355,19 +356,19 @@ fn partitions(topic: &MetadataResponseTopic, offsets: &Offsets, tiers: &Usages) 
 async fn create(
     client: &Client,
     topics: &[String],
-    wanted: CreatableTopic,
+    requested: CreatableTopic,
     (if_not_exists, output): (bool, OutputArgs),
 ) -> Result<(), Failure> {
     let topics = topics
         .iter()
-        .map(|name| wanted.clone().with_name(topic_name(name)));
+        .map(|name| requested.clone().with_name(topic_name(name)));
     let request = CreateTopicsRequest::default()
         .with_topics(topics.collect())
         .with_timeout_ms(WITHIN_MS);
-    let answer = client.ask(To::Controller, &request).await?;
+    let response = client.ask(To::Controller, &request).await?;
     let mut rows = Rows::new(&["created", "partitions", "replicas"]);
     let mut failed = Vec::new();
-    for topic in answer.topics {
+    for topic in response.topics {
         use dohle_base::error::ErrorCode::TopicAlreadyExists;
         match Refusal::of(topic.error_code, topic.error_message.as_deref()) {
             Some(refusal) if if_not_exists && refusal.code == TopicAlreadyExists => {}
@@ -386,7 +387,7 @@ async fn create(
     if !rows.is_empty() {
         rows.print(output);
     }
-    all_well(&failed)
+    fail_if_any(&failed)
 }
 
 /// Brokers return -1 to a user who may not describe the topic's configs.
@@ -401,9 +402,9 @@ async fn delete(client: &Client, topics: &[String], if_exists: bool) -> Result<(
     let request = DeleteTopicsRequest::default()
         .with_topic_names(topics.iter().map(|name| topic_name(name)).collect())
         .with_timeout_ms(WITHIN_MS);
-    let answer = client.ask(To::Controller, &request).await?;
+    let response = client.ask(To::Controller, &request).await?;
     let mut failed = Vec::new();
-    for topic in answer.responses {
+    for topic in response.responses {
         use dohle_base::error::ErrorCode::UnknownTopicOrPartition;
         let name = topic.name.as_ref().map_or("", |name| name.as_str());
         match Refusal::of(topic.error_code, topic.error_message.as_deref()) {
@@ -412,7 +413,7 @@ async fn delete(client: &Client, topics: &[String], if_exists: bool) -> Result<(
             None => println_line(&format!("deleted {name}")),
         }
     }
-    all_well(&failed)
+    fail_if_any(&failed)
 }
 
 async fn alter(
@@ -425,16 +426,16 @@ async fn alter(
         let Some(count) = partitions else {
             return Ok(());
         };
-        let wanted = CreatePartitionsTopic::default()
+        let requested = CreatePartitionsTopic::default()
             .with_name(topic_name(topic))
             .with_count(count)
             .with_assignments(None);
         let request = CreatePartitionsRequest::default()
-            .with_topics(vec![wanted])
+            .with_topics(vec![requested])
             .with_validate_only(validate_only)
             .with_timeout_ms(WITHIN_MS);
-        let answer = client.ask(To::Controller, &request).await?;
-        let mut results = answer.results.iter();
+        let response = client.ask(To::Controller, &request).await?;
+        let mut results = response.results.iter();
         match results
             .find_map(|result| Refusal::of(result.error_code, result.error_message.as_deref()))
         {

@@ -104,12 +104,13 @@ pub fn run(users: Users, cluster: &Cluster) -> Result<(), String> {
         }
         Action::Delete { user, mechanism } => cluster.run(async |client| {
             let known = credentials(client, Some(&user)).await?.into_iter();
-            let wanted = mechanism.map(ScramMechanism::from);
+            let requested = mechanism.map(ScramMechanism::from);
             let deletions = known.map(|(_, mechanism, _)| mechanism);
-            let deletions = deletions.filter(|known| wanted.is_none_or(|wanted| wanted == *known));
+            let deletions =
+                deletions.filter(|known| requested.is_none_or(|requested| requested == *known));
             let deletions: Vec<_> = deletions.collect();
             if deletions.is_empty() {
-                let mechanism = wanted.map_or("SCRAM", |wanted| wanted.name());
+                let mechanism = requested.map_or("SCRAM", |requested| requested.name());
                 return Err(format!(
 "user {user} has no {mechanism} password; run `dohle users list` to see the existing users"
 ).into());
@@ -163,12 +164,12 @@ pub async fn credentials(
     let named = user.map(|user| vec![UserName::default().with_name(text(user))]);
     let request =
         DescribeUserScramCredentialsRequest::default().with_users(Some(named.unwrap_or_default()));
-    let answer = client.ask(To::Any, &request).await?;
-    if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
+    let response = client.ask(To::Any, &request).await?;
+    if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
         return Err(refusal.about("SCRAM users"));
     }
     let mut found = Vec::new();
-    for result in answer.results {
+    for result in response.results {
         match Refusal::of(result.error_code, result.error_message.as_deref()) {
             Some(refusal) if refusal.code == ResourceNotFound => continue,
             Some(refusal) => return Err(refusal.about(result.user.as_str())),
@@ -189,8 +190,8 @@ pub async fn alter(
     client: &Client,
     request: &AlterUserScramCredentialsRequest,
 ) -> Result<(), ClientError> {
-    let answer = client.ask(To::Controller, request).await?;
-    for result in answer.results {
+    let response = client.ask(To::Controller, request).await?;
+    for result in response.results {
         let refused = Refusal::of(result.error_code, result.error_message.as_deref());
         if let Some(refusal) = refused {
             return Err(refusal.about(result.user.as_str()));

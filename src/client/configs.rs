@@ -26,9 +26,9 @@ impl Client {
             let request = DescribeConfigsRequest::default()
                 .with_resources(vec![described])
                 .with_include_synonyms(true);
-            let answer = self.ask(to, &request).await?;
+            let response = self.ask(to, &request).await?;
             let mut configs = Vec::new();
-            for result in answer.results {
+            for result in response.results {
                 if let Some(refusal) =
                     Refusal::of(result.error_code, result.error_message.as_deref())
                 {

@@ -348,7 +348,7 @@ impl Connection {
     async fn read_frame(&mut self, notices: &mut Notices) -> Result<Bytes, ConnectionError> {
         self.read_at_least(LENGTH_BYTES, notices).await?;
         let prefix = self.read.get_i32().to_be_bytes();
-        if let Some(other) = stranger(prefix) {
+        if let Some(other) = foreign_protocol(prefix) {
             return Err(ConnectionError::Speaks(other));
         }
         let length = frame::frame_length(prefix, self.largest_answer)?;
@@ -408,7 +408,7 @@ pub fn is_refusal_of_ensemble(frame: &[u8]) -> bool {
 }
 
 /// Identifies a response in another protocol. As a Kafka frame length, these bytes would far exceed any valid size.
-fn stranger(first_bytes: [u8; LENGTH_BYTES]) -> Option<&'static str> {
+fn foreign_protocol(first_bytes: [u8; LENGTH_BYTES]) -> Option<&'static str> {
     match &first_bytes {
         // A TLS alert: the peer took the request for a malformed handshake.
         [0x15, 0x03, ..] => Some("TLS"),
@@ -448,9 +448,9 @@ mod tests {
 
     #[test]
     fn who_is_no_broker_is_named() {
-        assert_eq!(stranger([0x15, 0x03, 0x03, 0]), Some("TLS"));
-        assert_eq!(stranger(*b"HTTP"), Some("HTTP"));
-        assert_eq!(stranger([0, 0, 1, 0]), None);
+        assert_eq!(foreign_protocol([0x15, 0x03, 0x03, 0]), Some("TLS"));
+        assert_eq!(foreign_protocol(*b"HTTP"), Some("HTTP"));
+        assert_eq!(foreign_protocol([0, 0, 1, 0]), None);
         assert!(!is_refusal_of_ensemble(&[0, 0, 0, 5, 0, 0, 0, 0]));
     }
 }

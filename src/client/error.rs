@@ -44,10 +44,10 @@ impl ClientError {
         let address = address.to_owned();
         match error {
             LoginError::Connection(error) => Self::Connection { address, error },
-            LoginError::Refused(why) => Self::Login {
+            LoginError::Refused(reason) => Self::Login {
                 address,
                 who: who.to_string(),
-                why,
+                why: reason,
             },
         }
     }
@@ -141,11 +141,13 @@ pub struct Refusal {
 
 impl Refusal {
     /// `None` if the code is not an error. Unrecognized codes become UNKNOWN_SERVER_ERROR.
-    pub fn of(code: i16, told: Option<&str>) -> Option<Self> {
+    pub fn of(code: i16, message: Option<&str>) -> Option<Self> {
         let known = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
         known.is_error().then(|| Self {
             code: known,
-            told: told.filter(|told| !told.is_empty()).map(str::to_owned),
+            told: message
+                .filter(|message| !message.is_empty())
+                .map(str::to_owned),
         })
     }
 
@@ -196,15 +198,15 @@ fn meaning(code: ErrorCode) -> &'static str {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let told = match self.code {
+        let message = match self.code {
             // The brokers' messages for these codes name neither the cause nor the option to set.
             ErrorCode::UnknownTopicOrPartition | ErrorCode::SecurityDisabled => None,
             _ => self.told.as_deref(),
         };
-        let told = told.unwrap_or(meaning(self.code));
-        match told.trim_end_matches('.') {
+        let message = message.unwrap_or(meaning(self.code));
+        match message.trim_end_matches('.') {
             "" => write!(f, "{}", self.code),
-            told => write!(f, "{told} ({})", self.code),
+            message => write!(f, "{message} ({})", self.code),
         }
     }
 }

@@ -92,7 +92,7 @@ impl Client {
             loop {
                 match self.groups_once().await {
                     Err(error) if patience.outlasts(&error) => {}
-                    answer => return answer,
+                    response => return response,
                 }
                 patience.wait().await;
             }
@@ -152,10 +152,10 @@ impl Client {
             let request = FindCoordinatorRequest::default().with_key(text(group));
             let deadline = Instant::now() + COORDINATOR_WITHIN;
             loop {
-                let answer = self.ask(To::Any, &request).await?;
-                let told = answer.error_message.as_deref();
-                match Refusal::of(answer.error_code, told) {
-                    None => return Ok(answer.node_id.0),
+                let response = self.ask(To::Any, &request).await?;
+                let message = response.error_message.as_deref();
+                match Refusal::of(response.error_code, message) {
+                    None => return Ok(response.node_id.0),
                     Some(refusal) if refusal.code.is_retriable() && Instant::now() < deadline => {
                         sleep(RETRY_AFTER).await;
                     }
@@ -172,7 +172,7 @@ impl Client {
             loop {
                 match self.group_once(name).await {
                     Err(error) if patience.outlasts(&error) => {}
-                    answer => return answer,
+                    response => return response,
                 }
                 patience.wait().await;
             }
@@ -213,15 +213,15 @@ impl Client {
         coordinator: i32,
     ) -> Result<Option<Group>, ClientError> {
         let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![group_id(name)]);
-        let answer = match self.ask(To::Broker(coordinator), &request).await {
+        let response = match self.ask(To::Broker(coordinator), &request).await {
             Err(ClientError::Unsupported { .. }) => return Ok(None),
-            answer => answer?,
+            response => response?,
         };
-        let Some(group) = answer.groups.into_iter().next() else {
+        let Some(group) = response.groups.into_iter().next() else {
             return Ok(None);
         };
-        let told = group.error_message.as_deref();
-        match Refusal::of(group.error_code, told) {
+        let message = group.error_message.as_deref();
+        match Refusal::of(group.error_code, message) {
             None => {}
             Some(refusal) if refusal.code == ErrorCode::GroupIdNotFound => return Ok(None),
             // Kafka 3.7 to 3.9 advertise the API even if the protocol is disabled.
@@ -245,8 +245,11 @@ impl Client {
             group_ids: vec![group_id(name)],
             ..StreamsGroupDescribeRequest::default()
         };
-        let answer = self.ask(To::Broker(coordinator), &request).await.ok()?;
-        let group = answer.groups.into_iter().find(|one| one.error_code == 0)?;
+        let response = self.ask(To::Broker(coordinator), &request).await.ok()?;
+        let group = response
+            .groups
+            .into_iter()
+            .find(|one| one.error_code == 0)?;
         let topology = group.topology?.subtopologies?;
         let members = group.members.into_iter().map(|member| GroupMember {
             id: member.member_id.to_string(),
@@ -278,8 +281,11 @@ impl Client {
                 group_ids: vec![group_id(&group.group)],
                 ..StreamsGroupDescribeRequest::default()
             };
-            let answer = self.ask(To::Broker(group.coordinator), &request).await?;
-            let topologies = answer.groups.iter().filter_map(|one| one.topology.as_ref());
+            let response = self.ask(To::Broker(group.coordinator), &request).await?;
+            let topologies = response
+                .groups
+                .iter()
+                .filter_map(|one| one.topology.as_ref());
             let parts = topologies.flat_map(|one| one.subtopologies.iter().flatten());
             let sources = parts.flat_map(|part| &part.source_topics);
             let sources: BTreeSet<&str> = sources.map(|name| name.as_str()).collect();
@@ -299,8 +305,8 @@ impl Client {
         coordinator: i32,
     ) -> Result<Group, ClientError> {
         let request = DescribeGroupsRequest::default().with_groups(vec![group_id(name)]);
-        let answer = self.ask(To::Broker(coordinator), &request).await?;
-        let group = answer.groups.into_iter().next();
+        let response = self.ask(To::Broker(coordinator), &request).await?;
+        let group = response.groups.into_iter().next();
         let group = group.ok_or_else(|| {
             ClientError::Other(format!("group {name}: missing from the broker's response"))
         })?;
@@ -348,12 +354,12 @@ impl Client {
                 require_stable: stable,
                 ..OffsetFetchRequest::default()
             };
-            let answer = self.ask(To::Broker(coordinator), &request).await?;
-            if let Some(refusal) = Refusal::of(answer.error_code, None) {
+            let response = self.ask(To::Broker(coordinator), &request).await?;
+            if let Some(refusal) = Refusal::of(response.error_code, None) {
                 return Err(refusal.about(format!("group {name}")));
             }
             let mut committed = BTreeMap::new();
-            for topic in answer.topics {
+            for topic in response.topics {
                 let topic_name: Arc<str> = topic.name.as_str().into();
                 for state in topic.partitions {
                     let partition = TopicPartition::new(topic_name.clone(), state.partition_index);
@@ -406,7 +412,7 @@ impl Client {
                 .await
             {
                 Err(error) if patience.outlasts(&error) => {}
-                answer => return answer,
+                response => return response,
             }
             patience.wait().await;
         }
@@ -446,8 +452,8 @@ impl Client {
                 ..OffsetCommitRequest::default()
             };
             let coordinator = self.coordinator(group).await?;
-            let answer = self.ask(To::Broker(coordinator), &request).await?;
-            for topic in answer.topics {
+            let response = self.ask(To::Broker(coordinator), &request).await?;
+            for topic in response.topics {
                 for state in topic.partitions {
                     if let Some(refusal) = Refusal::of(state.error_code, None) {
                         let what = format!("{}-{}", topic.name.as_str(), state.partition_index);
@@ -466,7 +472,7 @@ impl Client {
             loop {
                 match self.delete_group_once(group).await {
                     Err(error) if patience.outlasts(&error) => {}
-                    answer => return answer,
+                    response => return response,
                 }
                 patience.wait().await;
             }
@@ -479,8 +485,8 @@ impl Client {
             groups_names: vec![group_id(group)],
             ..DeleteGroupsRequest::default()
         };
-        let answer = self.ask(To::Broker(coordinator), &request).await?;
-        let mut results = answer.results.iter();
+        let response = self.ask(To::Broker(coordinator), &request).await?;
+        let mut results = response.results.iter();
         let refused = results
             .find_map(|result| Refusal::of(result.error_code, result.error_message.as_deref()));
         refused.map_or(Ok(()), |refusal| {

@@ -94,11 +94,11 @@ use in_process::LocalBroker;
 use versions::{BrokerVersions, Unsupported};
 
 /// A larger response is treated as a protocol error.
-const LARGEST_ANSWER: usize = 512 << 20;
+const MAX_RESPONSE_BYTES: usize = 512 << 20;
 
 /// How long to wait for a new topic's leaders, and how often to check.
-const MADE_WITHIN: Duration = Duration::from_secs(60);
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+const NEW_TOPIC_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// If a request can go to any broker, the next broker is tried after this long without a response.
 const NEXT_AFTER: Duration = Duration::from_secs(5);
@@ -216,24 +216,24 @@ impl Client {
     ) -> Result<(i16, R::Response), ClientError> {
         let link = self.link(to).await?;
         let version = link.supported(link.versions.newest_of_all(R::KEY))?;
-        let answer = self.ask_over(link, request, version).await?;
-        Ok((version, answer))
+        let response = self.ask_over(link, request, version).await?;
+        Ok((version, response))
     }
 
-    /// Uses at most version `most`, for APIs whose newer versions have different semantics.
+    /// Uses at most version `max`, for APIs whose newer versions have different semantics.
     async fn ask_up_to<R: Request>(
         &self,
         to: To,
         request: &R,
-        most: i16,
+        max: i16,
     ) -> Result<R::Response, ClientError> {
         let link = self.link(to).await?;
-        let version = link.supported(link.versions.newest_up_to(R::KEY, most))?;
+        let version = link.supported(link.versions.newest_up_to(R::KEY, max))?;
         self.ask_over(link, request, version).await
     }
 
     /// For a request that waits for other clients, and may therefore take `longer` than usual.
-    async fn ask_patiently<R: Request>(
+    async fn ask_with_extra_time<R: Request>(
         &self,
         to: To,
         request: &R,
@@ -273,8 +273,8 @@ impl Client {
     async fn tell<R: Request>(&self, to: To, request: &R) -> Result<(), ClientError> {
         let mut link = self.link(to).await?;
         let version = link.version::<R>()?;
-        let told = link.connection.tell(request, version).await;
-        told.map_err(|error| link.failed(error))?;
+        let sent = link.connection.tell(request, version).await;
+        sent.map_err(|error| link.failed(error))?;
         self.keep(link);
         Ok(())
     }
@@ -408,8 +408,8 @@ impl Client {
         let client_id = self.options.client_id.clone();
         let local = self.local_broker_at(address);
         let connection = match local {
-            Some(local) => local.connect(client_id, LARGEST_ANSWER).await,
-            None => Connection::open(target, client_id, LARGEST_ANSWER).await,
+            Some(local) => local.connect(client_id, MAX_RESPONSE_BYTES).await,
+            None => Connection::open(target, client_id, MAX_RESPONSE_BYTES).await,
         };
         let mut connection = connection.map_err(failed)?;
         let request = ApiVersionsRequest {
@@ -417,8 +417,8 @@ impl Client {
             client_software_version: StrBytes::from_static_str(env!("CARGO_PKG_VERSION")),
             ..ApiVersionsRequest::default()
         };
-        let answer = connection.ask(&request, API_VERSIONS_VERSION).await;
-        let answer = answer.map_err(failed)?;
+        let response = connection.ask(&request, API_VERSIONS_VERSION).await;
+        let response = response.map_err(failed)?;
         if let Some(login) = &self.options.login {
             let registered = local.map_or(address, |local| &local.address);
             let logged_in = login.log_in(&mut connection, registered).await;
@@ -427,7 +427,7 @@ impl Client {
         Ok(Link {
             address: address.clone(),
             connection,
-            versions: BrokerVersions::of(&answer),
+            versions: BrokerVersions::of(&response),
         })
     }
 
@@ -447,25 +447,25 @@ impl Client {
                 .with_allow_auto_topic_creation(creates);
             let link = self.any_link().await?;
             let are_controllers = link.is_to_controller();
-            let answer = if are_controllers && topics.is_some_and(<[_]>::is_empty) {
+            let response = if are_controllers && topics.is_some_and(<[_]>::is_empty) {
                 self.controllers(link).await?
             } else {
                 let version = link.version::<MetadataRequest>()?;
                 self.ask_over(link, &request, version).await?
             };
-            let brokers = answer.brokers.iter().filter_map(|broker| {
+            let brokers = response.brokers.iter().filter_map(|broker| {
                 let port = u16::try_from(broker.port).ok()?;
                 Some((broker.node_id.0, (broker.host.to_string(), port)))
             });
             let addresses: BTreeMap<i32, Address> = brokers.collect();
-            self.check_apart(answer.cluster_id.as_deref(), &addresses)?;
-            let controller = answer.controller_id.0;
+            self.check_apart(response.cluster_id.as_deref(), &addresses)?;
+            let controller = response.controller_id.0;
             *self.brokers.lock() = Brokers {
                 addresses,
                 controller: (controller >= 0).then_some(controller),
                 are_controllers,
             };
-            Ok(answer)
+            Ok(response)
         })
     }
 
@@ -474,19 +474,19 @@ impl Client {
         const CONTROLLERS: i8 = 2;
         let version = link.version::<DescribeClusterRequest>()?;
         let request = DescribeClusterRequest::default().with_endpoint_type(CONTROLLERS);
-        let answer = self.ask_over(link, &request, version).await?;
-        if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
+        let response = self.ask_over(link, &request, version).await?;
+        if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
             return Err(refusal.about("listing the controllers"));
         }
-        let brokers = answer.brokers.into_iter().map(|one| {
+        let brokers = response.brokers.into_iter().map(|one| {
             MetadataResponseBroker::default()
                 .with_node_id(one.broker_id)
                 .with_host(one.host)
                 .with_port(one.port)
         });
         Ok(MetadataResponse::default()
-            .with_cluster_id(Some(answer.cluster_id))
-            .with_controller_id(answer.controller_id)
+            .with_cluster_id(Some(response.cluster_id))
+            .with_controller_id(response.controller_id)
             .with_brokers(brokers.collect()))
     }
 
@@ -498,7 +498,8 @@ impl Client {
         let Some((id, brokers)) = &self.apart_from else {
             return Ok(());
         };
-        let is_told = |address: &Address| addresses.values().any(|told| told == address);
+        let is_told =
+            |address: &Address| addresses.values().any(|advertised| advertised == address);
         if cluster_id == Some(id.as_str()) && brokers.iter().flatten().any(is_told) {
             let named: Vec<String> = self.options.bootstrap.iter().map(shown).collect();
             return Err(ClientError::Other(format!(
@@ -536,11 +537,11 @@ impl Client {
 
     /// Fetches a topic, auto-creating it if the brokers allow that, and waits until it has leaders.
     pub async fn topic_soon(&self, name: &str) -> Result<MetadataResponseTopic, ClientError> {
-        let deadline = Instant::now() + MADE_WITHIN;
+        let deadline = Instant::now() + NEW_TOPIC_TIMEOUT;
         loop {
             match self.topic(name, true).await {
                 Err(error) if error.is_retriable() && Instant::now() < deadline => {
-                    tokio::time::sleep(LOOK_AGAIN_AFTER).await;
+                    tokio::time::sleep(RETRY_BACKOFF).await;
                 }
                 found => return found,
             }
@@ -554,8 +555,8 @@ impl Client {
         creates: bool,
     ) -> BoxFuture<'a, Result<MetadataResponseTopic, ClientError>> {
         Box::pin(async move {
-            let answer = self.metadata(Some(&[name]), creates).await?;
-            let topic = answer.topics.into_iter().next();
+            let response = self.metadata(Some(&[name]), creates).await?;
+            let topic = response.topics.into_iter().next();
             let topic = topic.ok_or_else(|| {
                 ClientError::Other(format!("topic {name}: missing from the broker's response"))
             })?;

@@ -31,10 +31,10 @@ impl Client {
                 topics,
                 ..DescribeLogDirsRequest::default()
             };
-            let answer = self.ask(To::Broker(broker), &request).await?;
-            match Refusal::of(answer.error_code, None) {
+            let response = self.ask(To::Broker(broker), &request).await?;
+            match Refusal::of(response.error_code, None) {
                 Some(refusal) => Err(refusal.about(format!("broker {broker}"))),
-                None => Ok(answer.results),
+                None => Ok(response.results),
             }
         })
     }

@@ -63,8 +63,8 @@ pub enum LoginError {
     Refused(String),
 }
 
-fn refused(why: impl ToString) -> LoginError {
-    LoginError::Refused(why.to_string())
+fn refused(reason: impl ToString) -> LoginError {
+    LoginError::Refused(reason.to_string())
 }
 
 impl Login {
@@ -84,10 +84,10 @@ impl Login {
                     choose(connection, user.mechanism.name()).await?;
                     let nonce = format!("{:032x}", rand::random::<u128>());
                     let (first, begun) = user.begin(&nonce);
-                    let answer = send(connection, first.into_bytes()).await?;
-                    let (last, expected) = begun.prove(&answer).map_err(refused)?;
-                    let answer = send(connection, last.into_bytes()).await?;
-                    if !is_proven(&expected, &answer) {
+                    let response = send(connection, first.into_bytes()).await?;
+                    let (last, expected) = begun.prove(&response).map_err(refused)?;
+                    let response = send(connection, last.into_bytes()).await?;
+                    if !is_proven(&expected, &response) {
                         return Err(refused(
                             "the broker's SCRAM signature is invalid: it does not hold this user's credential",
                         ));
@@ -129,11 +129,15 @@ async fn choose(connection: &mut Connection, mechanism: &'static str) -> Result<
     const VERSION: i16 = 1;
     let request =
         SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str(mechanism));
-    let answer = connection.ask(&request, VERSION).await?;
-    if answer.error_code == 0 {
+    let response = connection.ask(&request, VERSION).await?;
+    if response.error_code == 0 {
         return Ok(());
     }
-    let known: Vec<&str> = answer.mechanisms.iter().map(|name| name.as_str()).collect();
+    let known: Vec<&str> = response
+        .mechanisms
+        .iter()
+        .map(|name| name.as_str())
+        .collect();
     let known = match known.is_empty() {
         true => "this listener does not use SASL".to_owned(),
         false => format!("this listener accepts {}", known.join(", ")),
@@ -145,16 +149,16 @@ async fn send(connection: &mut Connection, token: Vec<u8>) -> Result<Vec<u8>, Lo
     // Brokers support version 2 from Kafka 2.5 on.
     const VERSION: i16 = 2;
     let request = SaslAuthenticateRequest::default().with_auth_bytes(token.into());
-    let answer = connection.ask(&request, VERSION).await?;
-    match answer.error_code {
+    let response = connection.ask(&request, VERSION).await?;
+    match response.error_code {
         0 => {
-            connection.logged_in_for(answer.session_lifetime_ms);
-            Ok(answer.auth_bytes.to_vec())
+            connection.logged_in_for(response.session_lifetime_ms);
+            Ok(response.auth_bytes.to_vec())
         }
         _ => {
-            let told = answer.error_message;
-            let told = told.as_deref().filter(|told| !told.is_empty());
-            Err(refused(told.unwrap_or("invalid user name or password")))
+            let message = response.error_message;
+            let message = message.as_deref().filter(|message| !message.is_empty());
+            Err(refused(message.unwrap_or("invalid user name or password")))
         }
     }
 }

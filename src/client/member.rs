@@ -44,7 +44,7 @@ pub struct Member<'a> {
 }
 
 /// Whether the group has rebalanced, so that the member must rejoin.
-fn is_outdated(error: &ClientError) -> bool {
+fn needs_rejoin(error: &ClientError) -> bool {
     use ErrorCode::{IllegalGeneration, MemberIdRequired, RebalanceInProgress, UnknownMemberId};
     matches!(
         error.code(),
@@ -106,7 +106,7 @@ impl<'a> Member<'a> {
             let mut failing = None;
             loop {
                 match self.join_once(topics).await {
-                    Err(error) if is_outdated(&error) => failing = None,
+                    Err(error) if needs_rejoin(&error) => failing = None,
                     Err(error) if error.is_retriable() => {
                         if failing.get_or_insert_with(Instant::now).elapsed() > GIVE_UP_AFTER {
                             return Err(error);
@@ -137,7 +137,10 @@ impl<'a> Member<'a> {
             .with_member_id(self.id.clone())
             .with_protocol_type(StrBytes::from_static_str(PROTOCOL_TYPE))
             .with_protocols(vec![protocol.with_metadata(subscription(topics))]);
-        let joined = self.client.ask_patiently(to, &request, longer).await?;
+        let joined = self
+            .client
+            .ask_with_extra_time(to, &request, longer)
+            .await?;
         if !joined.member_id.is_empty() {
             self.id = joined.member_id;
         }
@@ -150,7 +153,10 @@ impl<'a> Member<'a> {
             .with_protocol_type(Some(StrBytes::from_static_str(PROTOCOL_TYPE)))
             .with_protocol_name(Some(StrBytes::from_static_str(ASSIGNOR)))
             .with_assignments(self.assignments(joined.members).await?);
-        let synced = self.client.ask_patiently(to, &request, longer).await?;
+        let synced = self
+            .client
+            .ask_with_extra_time(to, &request, longer)
+            .await?;
         self.check(synced.error_code)?;
         self.beat = Instant::now();
         let unreadable = |_| {
@@ -208,13 +214,13 @@ impl<'a> Member<'a> {
                 .with_group_id(self.group.clone())
                 .with_generation_id(self.generation)
                 .with_member_id(self.id.clone());
-            let answer = self
+            let response = self
                 .client
                 .ask(To::Broker(self.coordinator), &request)
                 .await;
-            match answer.and_then(|answer| self.check(answer.error_code)) {
+            match response.and_then(|response| self.check(response.error_code)) {
                 Ok(()) => Ok(true),
-                Err(error) if is_outdated(&error) || error.is_retriable() => Ok(false),
+                Err(error) if needs_rejoin(&error) || error.is_retriable() => Ok(false),
                 Err(error) => Err(error),
             }
         })
@@ -232,7 +238,7 @@ impl<'a> Member<'a> {
             .await
         {
             Ok(()) => Ok(true),
-            Err(error) if is_outdated(&error) || error.is_retriable() => Ok(false),
+            Err(error) if needs_rejoin(&error) || error.is_retriable() => Ok(false),
             Err(error) => Err(error),
         }
     }

@@ -142,13 +142,13 @@ impl Client {
                     }
                 }
             }
-            let asked = by_leader.into_iter().map(|(leader, partitions)| {
+            let requests = by_leader.into_iter().map(|(leader, partitions)| {
                 let request = list_offsets_request(&partitions, when, asker);
                 async move { (partitions, self.ask(To::Broker(leader), &request).await) }
             });
-            for (partitions, answer) in join_all(asked).await {
+            for (partitions, response) in join_all(requests).await {
                 // The other brokers' results are still useful.
-                if let Err(error @ ClientError::Down { .. }) = &answer {
+                if let Err(error @ ClientError::Down { .. }) = &response {
                     let refusal = Refusal {
                         code: ErrorCode::LeaderNotAvailable,
                         told: Some(error.to_string()),
@@ -160,7 +160,7 @@ impl Client {
                     );
                     continue;
                 }
-                for topic in answer?.topics {
+                for topic in response?.topics {
                     let name: Arc<str> = topic.name.as_str().into();
                     for partition in topic.partitions {
                         let offset = FoundOffset {

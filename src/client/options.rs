@@ -37,10 +37,10 @@ pub struct InvalidOption {
     pub why: String,
 }
 
-fn invalid(option: &str, why: impl ToString) -> InvalidOption {
+fn invalid(option: &str, reason: impl ToString) -> InvalidOption {
     InvalidOption {
         option: option.to_owned(),
-        why: why.to_string(),
+        why: reason.to_string(),
     }
 }
 
@@ -79,7 +79,7 @@ impl ClientOptions {
             let text = || Some(trimmed.to_owned()).filter(|text| !text.is_empty());
             match name.as_str() {
                 "bootstrap.servers" | "metadata.broker.list" => {
-                    options.bootstrap = servers(trimmed).map_err(|why| invalid(name, why))?;
+                    options.bootstrap = servers(trimmed).map_err(|reason| invalid(name, reason))?;
                 }
                 "client.id" => options.client_id = trimmed.to_owned(),
                 "security.protocol" => {
@@ -112,8 +112,8 @@ impl ClientOptions {
             }
         }
         if !has_protocol && (login.jaas.is_some() || login.user.is_some()) {
-            let why = "must be set when credentials are configured: use SASL_SSL, or SASL_PLAINTEXT (unencrypted) on a trusted network";
-            return Err(invalid("security.protocol", why));
+            let reason = "must be set when credentials are configured: use SASL_SSL, or SASL_PLAINTEXT (unencrypted) on a trusted network";
+            return Err(invalid("security.protocol", reason));
         }
         if options.protocol.has_sasl() {
             options.login = Some(login.read()?);
@@ -187,7 +187,7 @@ impl LoginParts {
     fn read(self) -> Result<Login, InvalidOption> {
         const JAAS: &str = "sasl.jaas.config";
         let module = self.jaas.as_deref().map(LoginModule::parse).transpose();
-        let module = module.map_err(|why| invalid(JAAS, why))?;
+        let module = module.map_err(|reason| invalid(JAAS, reason))?;
         let of_module = |name: &str| module.as_ref()?.options.get(name).cloned();
         let mechanism = self.mechanism.as_deref().unwrap_or_else(|| {
             // Kafka defaults to Kerberos, but the login module is a better indication.
@@ -200,9 +200,9 @@ impl LoginParts {
             }
         });
         if mechanism == "GSSAPI" {
-            let why = "dohle's commands and cluster links cannot log in with GSSAPI (Kerberos); use SCRAM with a password or a \
+            let reason = "dohle's commands and cluster links cannot log in with GSSAPI (Kerberos); use SCRAM with a password or a \
                        delegation token, or use Kafka's tools";
-            return Err(invalid("sasl.mechanism", why));
+            return Err(invalid("sasl.mechanism", reason));
         }
         if mechanism == "OAUTHBEARER" {
             return self.bearer();
@@ -216,10 +216,10 @@ impl LoginParts {
             return Ok(Login::Plain { name, password });
         }
         let Some(mechanism) = ScramMechanism::named(mechanism) else {
-            let why = format!(
+            let reason = format!(
                 "expected PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER, got {mechanism}"
             );
-            return Err(invalid("sasl.mechanism", why));
+            return Err(invalid("sasl.mechanism", reason));
         };
         let is_token = of_module("tokenauth").is_some_and(|is| is.eq_ignore_ascii_case("true"));
         Ok(Login::Scram(ScramUser {
@@ -232,14 +232,14 @@ impl LoginParts {
 
     /// Names the missing option in the style that the file already uses: Java's or librdkafka's.
     fn missing_credentials(&self, mechanism: &str) -> InvalidOption {
-        let (option, why) = match (&self.jaas, &self.user, &self.password) {
+        let (option, reason) = match (&self.jaas, &self.user, &self.password) {
             (None, Some(_), _) => ("sasl.password", "a password for sasl.username"),
             (None, None, Some(_)) => ("sasl.username", "a user name for sasl.password"),
             // In Kafka's clients, a file without a mechanism selects Kerberos.
             (None, None, None) if self.mechanism.is_none() => {
-                let why = "no credentials: set this option, or sasl.username and sasl.password; dohle's commands and cluster links \
+                let reason = "no credentials: set this option, or sasl.username and sasl.password; dohle's commands and cluster links \
                            cannot use Kafka's default mechanism, GSSAPI (Kerberos)";
-                return invalid("sasl.jaas.config", why);
+                return invalid("sasl.jaas.config", reason);
             }
             (None, None, None) => (
                 "sasl.jaas.config",
@@ -247,7 +247,7 @@ impl LoginParts {
             ),
             (Some(_), ..) => ("sasl.jaas.config", "username=\"…\" and password=\"…\""),
         };
-        invalid(option, format!("{mechanism} requires {why}"))
+        invalid(option, format!("{mechanism} requires {reason}"))
     }
 
     /// Reads the token from a file, which another program refreshes.

@@ -42,15 +42,15 @@ async fn settled<R: kafka_protocol::protocol::Request>(
     loop {
         let asked = async {
             let to = To::Broker(client.transaction_coordinator(id).await?);
-            let answer = client.ask_up_to(to, request, version).await?;
-            let refusal = Refusal::of(code(&answer), None);
-            refusal.map_or(Ok(answer), |refusal| {
+            let response = client.ask_up_to(to, request, version).await?;
+            let refusal = Refusal::of(code(&response), None);
+            refusal.map_or(Ok(response), |refusal| {
                 Err(refusal.about(format!("transaction {id}")))
             })
         };
         match asked.await {
             Err(error) if error.is_retriable() && Instant::now() < deadline => {}
-            answer => return answer,
+            response => return response,
         }
         sleep(RETRY_AFTER).await;
     }
@@ -63,15 +63,15 @@ impl Transactions {
         let request = InitProducerIdRequest::default()
             .with_transactional_id(Some(id.clone()))
             .with_transaction_timeout_ms(TIMEOUT_MS);
-        let answer = settled(client, name, (&request, i16::MAX), |answer| {
-            answer.error_code
+        let response = settled(client, name, (&request, i16::MAX), |response| {
+            response.error_code
         })
         .await?;
         Ok(Self {
             id,
             producer: (
-                ProducerId(answer.producer_id.0),
-                ProducerEpoch(answer.producer_epoch),
+                ProducerId(response.producer_id.0),
+                ProducerEpoch(response.producer_epoch),
             ),
             partitions: BTreeSet::new(),
         })
@@ -101,8 +101,8 @@ impl Transactions {
             client,
             self.id.as_str(),
             (&request, ADD_VERSION),
-            |answer| {
-                let topics = answer.results_by_topic_v3_and_below.iter();
+            |response| {
+                let topics = response.results_by_topic_v3_and_below.iter();
                 let mut codes = topics
                     .flat_map(|topic| &topic.results_by_partition)
                     .map(|one| one.partition_error_code);
@@ -128,7 +128,7 @@ impl Transactions {
             client,
             self.id.as_str(),
             (&request, END_VERSION),
-            |answer| answer.error_code,
+            |response| response.error_code,
         );
         ended.await.map(drop)
     }

@@ -29,7 +29,7 @@ use dohle_protocol::record_batch::increment_sequence;
 const ENOUGH_BYTES: usize = 128 << 10;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Longer than a typical leader change.
-const TELL_AFTER: Duration = Duration::from_secs(2);
+const REPORT_RETRIES_AFTER: Duration = Duration::from_secs(2);
 /// Kafka's `delivery.timeout.ms`.
 const DELIVER_WITHIN: Duration = Duration::from_secs(120);
 /// How long brokers wait for replicas.
@@ -218,10 +218,10 @@ impl<'a> Producer<'a> {
                 .with_transaction_timeout_ms(i32::MAX);
             let deadline = Instant::now() + DELIVER_WITHIN;
             loop {
-                let answer = self.client.ask(To::Any, &request).await?;
-                let Some(refusal) = Refusal::of(answer.error_code, None) else {
-                    let epoch = ProducerEpoch(answer.producer_epoch);
-                    return Ok(Some((ProducerId(answer.producer_id.0), epoch)));
+                let response = self.client.ask(To::Any, &request).await?;
+                let Some(refusal) = Refusal::of(response.error_code, None) else {
+                    let epoch = ProducerEpoch(response.producer_epoch);
+                    return Ok(Some((ProducerId(response.producer_id.0), epoch)));
                 };
                 match refusal.code {
                     ErrorCode::ClusterAuthorizationFailed => return Ok(None),
@@ -293,7 +293,7 @@ impl<'a> Producer<'a> {
 
     async fn flush_all(&mut self, placed: &mut Vec<Placed>) -> Result<(), ClientError> {
         let mut deadline = Instant::now() + self.delivery_timeout;
-        let (began, mut waits) = (Instant::now(), self.waits);
+        let (started, mut waits) = (Instant::now(), self.waits);
         if let Some(transactions) = &mut self.transactions {
             let partitions = self.waiting.keys().copied().collect();
             transactions
@@ -307,7 +307,7 @@ impl<'a> Producer<'a> {
                 if Instant::now() > deadline {
                     return Err(error);
                 }
-                if let Some(waits) = waits.take_if(|_| began.elapsed() > TELL_AFTER) {
+                if let Some(waits) = waits.take_if(|_| started.elapsed() > REPORT_RETRIES_AFTER) {
                     waits(&error);
                 }
                 sleep(RETRY_AFTER).await;
@@ -346,7 +346,7 @@ impl<'a> Producer<'a> {
                     );
                 }
                 let to = To::Broker(leader);
-                let answer = match options.acks {
+                let response = match options.acks {
                     Acks::None => client.tell(to, &request).await.map(|()| None),
                     _ if request.transactional_id.is_some() => client
                         .ask_up_to(to, &request, PRODUCE_VERSION)
@@ -354,20 +354,20 @@ impl<'a> Producer<'a> {
                         .map(Some),
                     _ => client.ask(to, &request).await.map(Some),
                 };
-                (partitions, answer)
+                (partitions, response)
             }
         });
         let answers = join_all(sent.collect::<Vec<_>>()).await;
         // Every response is processed even after an error, so that `placed` is complete.
         let (mut again, mut failed) = (None, None);
-        for (partitions, answer) in answers {
-            match answer {
+        for (partitions, response) in answers {
+            match response {
                 Ok(None) => {
                     for partition in partitions {
                         placed.extend(self.written(partition, -1));
                     }
                 }
-                Ok(Some(answer)) => match self.take(answer, placed) {
+                Ok(Some(response)) => match self.take(response, placed) {
                     Ok(retriable) => again = retriable.or(again),
                     Err(error) => failed = failed.or(Some(error)),
                 },
@@ -407,11 +407,11 @@ impl<'a> Producer<'a> {
 
     fn take(
         &mut self,
-        answer: ProduceResponse,
+        response: ProduceResponse,
         placed: &mut Vec<Placed>,
     ) -> Result<Option<ClientError>, ClientError> {
         let (mut again, mut failed) = (None, None);
-        let topics = answer.responses.into_iter();
+        let topics = response.responses.into_iter();
         for partition in topics.flat_map(|topic| topic.partition_responses) {
             let index = partition.index;
             match Refusal::of(partition.error_code, partition.error_message.as_deref()) {
@@ -426,7 +426,8 @@ impl<'a> Producer<'a> {
                         ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge
                     ) && self.split(index) => {}
                 Some(refusal) => {
-                    let error = why(refusal, &partition).about(format!("{}-{index}", self.topic));
+                    let error = with_record_error(refusal, &partition)
+                        .about(format!("{}-{index}", self.topic));
                     if error.is_retriable() {
                         again = Some(error);
                     } else if self.refused.is_none() {
@@ -485,11 +486,11 @@ impl<'a> Producer<'a> {
 }
 
 /// The error for the batch, or for the first record that the broker names.
-fn why(refusal: Refusal, answer: &PartitionProduceResponse) -> Refusal {
-    let mut records = answer.record_errors.iter();
-    let told = records.find_map(|record| record.batch_index_error_message.as_ref());
+fn with_record_error(refusal: Refusal, response: &PartitionProduceResponse) -> Refusal {
+    let mut records = response.record_errors.iter();
+    let message = records.find_map(|record| record.batch_index_error_message.as_ref());
     Refusal {
-        told: told.map(ToString::to_string).or(refusal.told),
+        told: message.map(ToString::to_string).or(refusal.told),
         ..refusal
     }
 }

@@ -25,7 +25,7 @@ const MAX_BYTES: i32 = 50 << 20;
 const MAX_PARTITION_BYTES: i32 = 1 << 20;
 
 /// The delay between leader lookups.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// Fail with the last error if no fetch succeeds for this long.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 
@@ -50,7 +50,7 @@ pub enum Read {
     },
 }
 
-type Answer = (i32, Result<FetchResponse, ClientError>);
+type FetchOutcome = (i32, Result<FetchResponse, ClientError>);
 
 pub struct Reader<'a> {
     client: &'a Client,
@@ -60,7 +60,7 @@ pub struct Reader<'a> {
     positions: BTreeMap<TopicPartition, Position>,
     /// The most recently read partition is requested last, because a response has limited space.
     turns: Vec<TopicPartition>,
-    asked: FuturesUnordered<Pin<Box<dyn Future<Output = Answer> + Send + 'a>>>,
+    asked: FuturesUnordered<Pin<Box<dyn Future<Output = FetchOutcome> + Send + 'a>>>,
     busy: Vec<i32>,
     /// When the current series of failures began.
     failing: Option<Instant>,
@@ -138,7 +138,7 @@ impl<'a> Reader<'a> {
     pub fn next(&mut self) -> BoxFuture<'_, Result<Vec<Read>, ClientError>> {
         Box::pin(async move {
             self.ask_all();
-            let Some((leader, answer)) = self.asked.next().await else {
+            let Some((leader, response)) = self.asked.next().await else {
                 // The remaining partitions have no leader.
                 let refusal = Refusal {
                     code: ErrorCode::LeaderNotAvailable,
@@ -146,12 +146,12 @@ impl<'a> Reader<'a> {
                 };
                 let partition = self.turns.first().map(ToString::to_string);
                 let error = refusal.about(partition.unwrap_or_default());
-                return self.look_again(error).await;
+                return self.refresh_leaders(error).await;
             };
             self.busy.retain(|busy| *busy != leader);
-            match answer {
-                Ok(answer) => self.take(answer).await,
-                Err(error) => self.look_again(error).await,
+            match response {
+                Ok(response) => self.take(response).await,
+                Err(error) => self.refresh_leaders(error).await,
             }
         })
     }
@@ -178,14 +178,14 @@ impl<'a> Reader<'a> {
         }
     }
 
-    async fn take(&mut self, answer: FetchResponse) -> Result<Vec<Read>, ClientError> {
-        if let Some(refusal) = Refusal::of(answer.error_code, None) {
-            return self.look_again(refusal.about("reading")).await;
+    async fn take(&mut self, response: FetchResponse) -> Result<Vec<Read>, ClientError> {
+        if let Some(refusal) = Refusal::of(response.error_code, None) {
+            return self.refresh_leaders(refusal.about("reading")).await;
         }
         let mut came = Vec::new();
         let mut failed = None;
         let mut is_withheld = false;
-        for topic in answer.responses {
+        for topic in response.responses {
             let name: std::sync::Arc<str> = topic.topic.as_str().into();
             for data in topic.partitions {
                 let partition = TopicPartition::new(name.clone(), data.partition_index);
@@ -203,7 +203,7 @@ impl<'a> Reader<'a> {
             }
         }
         match failed {
-            Some(error) if came.is_empty() => self.look_again(error).await,
+            Some(error) if came.is_empty() => self.refresh_leaders(error).await,
             Some(error) if !error.is_retriable() => Err(error),
             _ if came.is_empty() && self.ends() => self.wait_for_the_rest(is_withheld),
             _ => {
@@ -273,18 +273,18 @@ impl<'a> Reader<'a> {
     }
 
     /// Refreshes the leaders after a failure.
-    async fn look_again(&mut self, error: ClientError) -> Result<Vec<Read>, ClientError> {
+    async fn refresh_leaders(&mut self, error: ClientError) -> Result<Vec<Read>, ClientError> {
         let since = *self.failing.get_or_insert_with(Instant::now);
         if !error.is_retriable() || since.elapsed() > GIVE_UP_AFTER {
             return Err(error);
         }
-        sleep(LOOK_AGAIN_AFTER).await;
+        sleep(RETRY_BACKOFF).await;
         let mut topics: Vec<&str> = self.positions.keys().map(|key| &*key.topic).collect();
         topics.dedup();
         // A failed metadata request is part of the same outage, so it is not reported separately.
         let looked = self.client.metadata(Some(&topics), false).await;
-        if let Ok(answer) = looked {
-            for topic in answer.topics {
+        if let Ok(response) = looked {
+            for topic in response.topics {
                 let name = topic.name.as_ref().map_or("", |name| name.as_str());
                 if let Some(refusal) = Refusal::of(topic.error_code, None)
                     && !refusal.code.is_retriable()

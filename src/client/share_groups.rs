@@ -45,8 +45,8 @@ fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-fn check(group: &str, code: i16, told: Option<&str>) -> Result<(), ClientError> {
-    let refusal = Refusal::of(code, told);
+fn check(group: &str, code: i16, message: Option<&str>) -> Result<(), ClientError> {
+    let refusal = Refusal::of(code, message);
     refusal.map_or(Ok(()), |one| Err(one.about(format!("group {group}"))))
 }
 
@@ -72,13 +72,13 @@ impl Client {
         let coordinator = self.coordinator(name).await?;
         let request =
             ShareGroupDescribeRequest::default().with_group_ids(vec![GroupId(text(name))]);
-        let answer = match self.ask(To::Broker(coordinator), &request).await {
+        let response = match self.ask(To::Broker(coordinator), &request).await {
             Err(ClientError::Unsupported { .. }) => return Ok(None),
-            answer => answer?,
+            response => response?,
         };
         let is_none = [ErrorCode::GroupIdNotFound, ErrorCode::UnsupportedVersion];
         let is_none = is_none.map(ErrorCode::code);
-        let mut groups = answer.groups.into_iter();
+        let mut groups = response.groups.into_iter();
         let Some(group) = groups.find(|group| !is_none.contains(&group.error_code)) else {
             return Ok(None);
         };
@@ -192,9 +192,9 @@ impl Client {
                 .with_group_id(GroupId(text(name)))
                 .with_topics(topics.collect());
             let coordinator = self.coordinator(name).await?;
-            let answer = self.ask(To::Broker(coordinator), &request).await?;
-            check(name, answer.error_code, answer.error_message.as_deref())?;
-            for topic in &answer.responses {
+            let response = self.ask(To::Broker(coordinator), &request).await?;
+            check(name, response.error_code, response.error_message.as_deref())?;
+            for topic in &response.responses {
                 for one in &topic.partitions {
                     let topic = topic.topic_name.as_str();
                     let what = format!("{name}, {topic}-{}", one.partition_index);

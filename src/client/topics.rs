@@ -40,11 +40,11 @@ impl Client {
                 .with_topics(asked.collect())
                 .with_response_partition_limit(PAGE);
             loop {
-                let answer = match self.ask(To::Any, &request).await {
+                let response = match self.ask(To::Any, &request).await {
                     Err(ClientError::Unsupported { .. }) => return self.by_metadata(names).await,
-                    answer => answer?,
+                    response => response?,
                 };
-                for topic in answer.topics {
+                for topic in response.topics {
                     let name = topic.name.map_or(String::new(), |name| name.to_string());
                     if let Some(refusal) = Refusal::of(topic.error_code, None) {
                         return Err(refusal.about(format!("topic {name}")));
@@ -56,7 +56,7 @@ impl Client {
                     });
                     known.partitions.extend(topic.partitions);
                 }
-                let Some(next) = answer.next_cursor else {
+                let Some(next) = response.next_cursor else {
                     return Ok(found.into_values().collect());
                 };
                 let cursor = Cursor::default()

@@ -37,11 +37,11 @@ impl Client {
             let mut found = Vec::new();
             for broker in self.live_brokers().await? {
                 let id = broker.node_id.0;
-                let answer = self.ask(To::Broker(id), request).await?;
-                if let Some(refusal) = Refusal::of(answer.error_code, None) {
+                let response = self.ask(To::Broker(id), request).await?;
+                if let Some(refusal) = Refusal::of(response.error_code, None) {
                     return Err(refusal.about(format!("listing transactions on broker {id}")));
                 }
-                let states = answer.transaction_states.into_iter();
+                let states = response.transaction_states.into_iter();
                 found.extend(states.map(|state| (id, state)));
             }
             found.sort_by_cached_key(|(_, state)| state.transactional_id.to_string());
@@ -81,7 +81,7 @@ impl Client {
             loop {
                 match self.transaction_once(id).await {
                     Err(error) if patience.outlasts(&error) => {}
-                    answer => return answer,
+                    response => return response,
                 }
                 patience.wait().await;
             }
@@ -92,8 +92,8 @@ impl Client {
         let coordinator = self.transaction_coordinator(id).await?;
         let request = DescribeTransactionsRequest::default()
             .with_transactional_ids(vec![TransactionalId(text(id))]);
-        let answer = self.ask(To::Broker(coordinator), &request).await?;
-        let state = answer.transaction_states.into_iter().next();
+        let response = self.ask(To::Broker(coordinator), &request).await?;
+        let state = response.transaction_states.into_iter().next();
         let state = state.ok_or_else(|| {
             ClientError::Other(format!(
                 "transactional id {id}: missing from the broker's response"

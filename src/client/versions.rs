@@ -31,8 +31,8 @@ pub struct Unsupported {
 }
 
 impl BrokerVersions {
-    pub fn of(answer: &ApiVersionsResponse) -> Self {
-        let apis = answer.api_keys.iter();
+    pub fn of(response: &ApiVersionsResponse) -> Self {
+        let apis = response.api_keys.iter();
         let apis = apis.map(|api| (api.api_key, Versions::new(api.min_version, api.max_version)));
         Self(apis.collect())
     }
@@ -48,11 +48,11 @@ impl BrokerVersions {
         self.newest_up_to(key, i16::MAX)
     }
 
-    pub fn newest_up_to(&self, key: i16, most: i16) -> Result<i16, Unsupported> {
+    pub fn newest_up_to(&self, key: i16, max: i16) -> Result<i16, Unsupported> {
         let ours = schema::api(key).map_or(Versions::NONE, |api| api.request.versions);
-        let most = ours.max.min(most);
+        let max = ours.max.min(max);
         let theirs = self.0.get(&key).copied().unwrap_or(Versions::NONE);
-        let version = most.min(theirs.max);
+        let version = max.min(theirs.max);
         if version >= ours.min && version >= theirs.min && !theirs.is_empty() {
             return Ok(version);
         }
@@ -103,7 +103,7 @@ mod tests {
             let found = of(key, min, max).newest(key);
             match expected {
                 Ok(version) => assert_eq!(found, Ok(version), "{key} {min} {max}"),
-                Err(why) => assert!(found.unwrap_err().to_string().contains(why)),
+                Err(reason) => assert!(found.unwrap_err().to_string().contains(reason)),
             }
         }
         let absent = of(METADATA, 0, 1).newest(FETCH).unwrap_err().to_string();

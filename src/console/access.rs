@@ -128,9 +128,9 @@ fn rights(security: &SecurityImage, find: &str) -> Rights {
     }
 }
 
-fn find(state: &ConsoleState, viewer: &Viewer, asked: &Params) -> Result<Rights, PageError> {
+fn find(state: &ConsoleState, viewer: &Viewer, params: &Params) -> Result<Rights, PageError> {
     viewer.needs_cluster()?;
-    let find = asked.get("find").map_or("", |find| find.trim());
+    let find = params.get("find").map_or("", |find| find.trim());
     let mut found = rights(state.node()?.metadata().security(), find);
     // Require the same permission as the Kafka protocol does.
     if !viewer.may_describe_configs_of_cluster() {
@@ -142,19 +142,19 @@ fn find(state: &ConsoleState, viewer: &Viewer, asked: &Params) -> Result<Rights,
 async fn as_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
-    asked: Params,
+    params: Params,
 ) -> Response {
-    json_response(find(&state, &viewer, &asked))
+    json_response(find(&state, &viewer, &params))
 }
 
 async fn show(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
-    asked: Params,
+    params: Params,
 ) -> Response {
-    let words = asked.get("find").map_or("", |find| find.trim());
+    let words = params.get("find").map_or("", |find| find.trim());
     let is_on = state.node().is_ok_and(|node| node.authorizer.is_on());
-    let made = find(&state, &viewer, &asked);
+    let made = find(&state, &viewer, &params);
     let made = made.map(|found| template(&viewer, &found, (words, is_on)));
     html_response(&viewer, Section::Access, made)
 }

@@ -114,10 +114,10 @@ async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Vec<Broker>, Page
         broker.state = "down";
     }
     let there = found.iter_mut().filter(|broker| broker.state != "down");
-    let asked = there.map(|broker| async {
+    let requests = there.map(|broker| async {
         broker.disks = disks(&client, broker.id).await;
     });
-    join_all(asked).await;
+    join_all(requests).await;
     Ok(found)
 }
 
@@ -131,7 +131,7 @@ async fn all_json(
 async fn all(State(state): State<ConsoleState>, Extension(viewer): Extension<Viewer>) -> Response {
     let made = match find(&state, &viewer).await {
         Ok(found) => show_all(&state, &viewer, found).await,
-        Err(why) => Err(why),
+        Err(reason) => Err(reason),
     };
     html_response(&viewer, Section::Brokers, made)
 }
@@ -270,7 +270,7 @@ async fn options(
                 body,
             ))
         }
-        Err(why) => Err(why),
+        Err(reason) => Err(reason),
     };
     html_response(&viewer, Section::Brokers, made)
 }

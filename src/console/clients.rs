@@ -51,31 +51,31 @@ pub(crate) async fn find(
     Ok((found, client::incomplete(&reports.silent_brokers)))
 }
 
-fn topic(asked: &Params) -> &str {
-    asked.get("topic").map_or("", |topic| topic.trim())
+fn topic(params: &Params) -> &str {
+    params.get("topic").map_or("", |topic| topic.trim())
 }
 
 async fn as_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
-    asked: Params,
+    params: Params,
 ) -> Response {
-    let found = find(&state, &viewer, topic(&asked)).await;
+    let found = find(&state, &viewer, topic(&params)).await;
     json_response(found.map(|(clients, _)| clients))
 }
 
 async fn show(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
-    asked: Params,
+    params: Params,
 ) -> Response {
-    let found = find(&state, &viewer, topic(&asked)).await;
+    let found = find(&state, &viewer, topic(&params)).await;
     let made = found.map(|(found, incomplete)| {
         page(
             &viewer,
             Section::Clients,
             "Clients",
-            html! { (findings::shown(incomplete.as_slice())) (template(&found, topic(&asked))) },
+            html! { (findings::shown(incomplete.as_slice())) (template(&found, topic(&params))) },
         )
     });
     html_response(&viewer, Section::Clients, made)

@@ -48,8 +48,8 @@ pub(crate) async fn of(
     let answer = client.ask(to, &request).await?;
     let mut options = Vec::new();
     for result in answer.results {
-        let told = result.error_message.as_deref();
-        if let Some(refusal) = Refusal::of(result.error_code, told) {
+        let message = result.error_message.as_deref();
+        if let Some(refusal) = Refusal::of(result.error_code, message) {
             return Err(refusal.about(format!("options of {name}")));
         }
         options.extend(result.configs.into_iter().map(|config| {

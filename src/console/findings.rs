@@ -44,7 +44,7 @@ pub(crate) fn routes() -> Router<ConsoleState> {
 const TOPICS: usize = 100;
 
 /// The arguments of `dohle explain`, as path segments.
-type Words = Path<Vec<String>>;
+type PathSegments = Path<Vec<String>>;
 
 /// The brokers and the first partitions without a leader, according to the metadata.
 fn remembered(image: &MetadataImage, viewer: &Viewer) -> (Vec<BrokerFacts>, Vec<PartitionFacts>) {
@@ -199,13 +199,16 @@ async fn explain(
             let found = facts::ask_brokers(&client, brokers).await.pop();
             let found = found.ok_or_else(|| PageError::NotFound(format!("broker {id}")))?;
             let damaged = facts::damage_on_brokers(&client, std::slice::from_ref(&found)).await;
-            let (findings, well) = (broker::explain(&found), broker::well(found.id));
+            let (findings, all_clear) = (broker::explain(&found), broker::well(found.id));
             let findings = with_damage(viewer, damaged, findings);
             let problems = facts::tier_problems_on(&client, found.id).await;
             let found = [found];
             let findings = facts::with_low_space(&client, &found, &[], findings).await;
             let findings = facts::with_stalled_disks(&client, &found, findings).await;
-            Ok(Answer::of(with_tiers(viewer, problems, findings), well))
+            Ok(Answer::of(
+                with_tiers(viewer, problems, findings),
+                all_clear,
+            ))
         }
         ["disk"] => {
             viewer.needs_cluster()?;
@@ -350,7 +353,7 @@ async fn of_group(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<A
 async fn as_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
-    Path(words): Words,
+    Path(words): PathSegments,
 ) -> Response {
     json_response(explain(&state, &viewer, &words).await)
 }
@@ -358,12 +361,12 @@ async fn as_json(
 async fn show(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
-    Path(words): Words,
+    Path(words): PathSegments,
 ) -> Response {
     let made = explain(&state, &viewer, &words).await.map(|found| {
         let body = html! {
             (shown(&found.findings))
-            @if let Some(well) = &found.well { p.note.well { (well) } }
+            @if let Some(all_clear) = &found.well { p.note.well { (all_clear) } }
         };
         let title = format!("Explain {}", words.join(" "));
         page(&viewer, Section::Overview, title.trim_end(), body)

@@ -80,7 +80,7 @@ impl Tone {
     }
 
     /// The tone for a count of problems.
-    pub(crate) fn of_trouble(count: usize) -> Self {
+    pub(crate) fn of_problems(count: usize) -> Self {
         match count {
             0 => Self::Plain,
             _ => Self::Bad,
@@ -110,7 +110,7 @@ pub(crate) fn trouble(count: usize) -> Markup {
 }
 
 /// A live tile for a count of problems, highlighted whenever it is not zero.
-pub(crate) fn trouble_tile(name: &str, count: usize, field: &str) -> Markup {
+pub(crate) fn problem_tile(name: &str, count: usize, field: &str) -> Markup {
     let class = if count > 0 { "tile bad" } else { "tile" };
     html! { div class=(class) data-trouble { dd data-field=(field) { (grouped(count)) } dt { (name) } } }
 }

@@ -8,7 +8,7 @@ use axum::routing::get;
 use maud::{Markup, html};
 use serde::Serialize;
 
-use crate::layout::{Section, Tone, grouped, page, tile, trouble_tile};
+use crate::layout::{Section, Tone, grouped, page, problem_tile, tile};
 use crate::plots::{Unit, plot};
 use crate::response::{PageError, html_response, json_response};
 use crate::state::ConsoleState;
@@ -118,7 +118,7 @@ async fn show(State(state): State<ConsoleState>, Extension(viewer): Extension<Vi
             };
             Ok(template(&viewer, &found, plots, findings))
         }
-        Err(why) => Err(why),
+        Err(reason) => Err(reason),
     };
     html_response(&viewer, Section::Overview, made)
 }
@@ -158,12 +158,12 @@ fn template(viewer: &Viewer, found: &Overview, plots: Markup, findings: Markup) 
         (findings)
         dl.tiles data-live="/overview" {
             (tile("brokers", &grouped(found.brokers), Tone::Plain, "brokers"))
-            (trouble_tile("down", found.fenced_brokers, "fenced_brokers"))
+            (problem_tile("down", found.fenced_brokers, "fenced_brokers"))
             (tile("ensemble leader (node id)", &leader, led, "leader"))
             (tile("topics", &grouped(found.topics), Tone::Plain, "topics"))
             (tile("partitions", &grouped(found.partitions), Tone::Plain, "partitions"))
-            (trouble_tile("without a leader", found.without_leader, "without_leader"))
-            (trouble_tile("under-replicated", found.under_replicated, "under_replicated"))
+            (problem_tile("without a leader", found.without_leader, "without_leader"))
+            (problem_tile("under-replicated", found.under_replicated, "under_replicated"))
         }
         @if there == 0 { p.problem { "No broker is up." } }
         (plots)

@@ -35,11 +35,11 @@ pub(crate) struct ConsoleState {
     /// Caches the schemas of the registry in `schema.registry.url`.
     pub(crate) decoder: Arc<Decoder>,
     pub(crate) traffic: Arc<crate::traffic::Caches>,
-    client: Arc<Mutex<Option<Kept>>>,
+    client: Arc<Mutex<Option<CachedClient>>>,
 }
 
 /// A cached client. It identifies brokers by their process keys, so it is valid only while the same processes are running.
-struct Kept {
+struct CachedClient {
     client: Arc<Client>,
     of: Vec<(NodeId, Zxid)>,
     since: Instant,
@@ -88,7 +88,7 @@ impl ConsoleState {
         let client = node.client();
         let client = client.map_err(|error| ClientError::Other(error.to_string()))?;
         let client = Arc::new(client);
-        *kept = Some(Kept {
+        *kept = Some(CachedClient {
             client: Arc::clone(&client),
             of,
             since: Instant::now(),

@@ -73,8 +73,8 @@ pub(crate) fn partitions(viewer: &Viewer, described: &Topic) -> Markup {
         dl.tiles {
             (tile("partitions", &grouped(all.len()), Tone::Plain, ""))
             (tile("records (upper bound)", &or_dash(records(all)), Tone::Plain, ""))
-            (tile("under-replicated", &grouped(behind), Tone::of_trouble(behind), ""))
-            (tile("without a leader", &grouped(leaderless), Tone::of_trouble(leaderless), ""))
+            (tile("under-replicated", &grouped(behind), Tone::of_problems(behind), ""))
+            (tile("without a leader", &grouped(leaderless), Tone::of_problems(leaderless), ""))
         }
         div.wide { table {
             thead { tr {

@@ -114,8 +114,8 @@ pub(crate) async fn admit(
     next: Next,
 ) -> Response {
     if !request.method().is_safe() && !is_of_own_page(request.headers()) {
-        let told = "cross-site request rejected\n";
-        return (StatusCode::FORBIDDEN, told).into_response();
+        let message = "cross-site request rejected\n";
+        return (StatusCode::FORBIDDEN, message).into_response();
     }
     let shown = request.headers().get(header::AUTHORIZATION);
     let shown = Shown::parse(shown.map(|value| value.as_bytes()));
@@ -143,9 +143,9 @@ pub(crate) async fn admit(
         let host = host.and_then(|host| host.to_str().ok()).unwrap_or_default();
         let image = state.node.get().map(|node| node.metadata());
         if !is_own_name(host, image.as_deref()) {
-            let told = "to open the console under this host name, require login or add the name to advertised.listeners; \
+            let message = "to open the console under this host name, require login or add the name to advertised.listeners; \
              IP addresses, localhost and host names without a dot are always accepted\n";
-            return (StatusCode::FORBIDDEN, told).into_response();
+            return (StatusCode::FORBIDDEN, message).into_response();
         }
     }
     let caller = Caller::new(visitor, from.ip(), Arc::clone(&state.access));

@@ -28,19 +28,19 @@ pub fn alter(
     let mut records = Vec::new();
     // If a partition is listed twice, the second entry is evaluated against the result of the first.
     let mut altered: BTreeMap<(TopicId, PartitionId), PartitionState> = BTreeMap::new();
-    let results = command.partitions.iter().map(|wanted| {
+    let results = command.partitions.iter().map(|requested| {
         let topic = image
-            .topic_by_id(wanted.topic_id)
+            .topic_by_id(requested.topic_id)
             .ok_or(ErrorCode::UnknownTopicId)?;
-        let key = (topic.id, wanted.partition);
+        let key = (topic.id, requested.partition);
         let known = altered
             .get(&key)
-            .or_else(|| topic.partition(wanted.partition));
+            .or_else(|| topic.partition(requested.partition));
         let mut state = known.ok_or(ErrorCode::UnknownTopicOrPartition)?.clone();
-        check(image, command.broker, &state, wanted)?;
+        check(image, command.broker, &state, requested)?;
         let rules = Rules::of(image, settings, topic);
         let is_sidelined = |id| disk_health::is_sidelined(image, &state, id, rules.min_isr);
-        if wanted
+        if requested
             .new_isr
             .iter()
             .any(|replica| is_sidelined(replica.id))
@@ -49,20 +49,20 @@ pub fn alter(
         }
 
         let mut change = PartitionChange::new(&state, rules).with_disk_health(image);
-        let yields = wanted.lacks.map(|_| command.broker);
+        let yields = requested.lacks.map(|_| command.broker);
         if yields.is_some() {
             change.isr.retain(|node| *node != command.broker);
             change.lossy = yields;
-            change.emptied = yields.filter(|_| wanted.lacks == Some(Lack::Certain));
+            change.emptied = yields.filter(|_| requested.lacks == Some(Lack::Certain));
         } else {
-            change.isr = wanted.new_isr.iter().map(|replica| replica.id).collect();
-            change.recovering = wanted.recovering;
-            change.volatile &= wanted.on_disk != Some(true);
+            change.isr = requested.new_isr.iter().map(|replica| replica.id).collect();
+            change.recovering = requested.recovering;
+            change.volatile &= requested.on_disk != Some(true);
         }
         let serves = |node| Some(node) != yields && image.may_lead(&state, node);
-        if let Some(record) = change.decide(topic.id, wanted.partition, &serves) {
+        if let Some(record) = change.decide(topic.id, requested.partition, &serves) {
             let has_heir = record.leader != Some(NodeId::NONE) && record.recovering != Some(true);
-            if wanted.lacks == Some(Lack::Suspected) && !has_heir {
+            if requested.lacks == Some(Lack::Suspected) && !has_heir {
                 return Err(ErrorCode::EligibleLeadersNotAvailable.into());
             }
             let another_leads = record.leader.is_some_and(|leader| leader != command.broker);
@@ -90,25 +90,27 @@ fn check(
     image: &MetadataImage,
     broker: NodeId,
     state: &PartitionState,
-    wanted: &PartitionIsr,
+    requested: &PartitionIsr,
 ) -> Result<(), ErrorCode> {
-    if wanted.leader_epoch > state.leader_epoch || wanted.partition_epoch > state.partition_epoch {
+    if requested.leader_epoch > state.leader_epoch
+        || requested.partition_epoch > state.partition_epoch
+    {
         // The leader has newer metadata than this controller.
         return Err(ErrorCode::NotController);
     }
-    if wanted.leader_epoch < state.leader_epoch {
+    if requested.leader_epoch < state.leader_epoch {
         return Err(ErrorCode::FencedLeaderEpoch);
     }
     if broker != state.leader {
         return Err(ErrorCode::InvalidRequest);
     }
-    if wanted.partition_epoch < state.partition_epoch {
+    if requested.partition_epoch < state.partition_epoch {
         return Err(ErrorCode::InvalidUpdateVersion);
     }
-    if wanted.lacks.is_some() {
+    if requested.lacks.is_some() {
         return Ok(());
     }
-    let isr = &wanted.new_isr;
+    let isr = &requested.new_isr;
     let mut ids: Vec<NodeId> = isr.iter().map(|replica| replica.id).collect();
     ids.sort_unstable();
     let twice = ids.windows(2).any(|pair| pair.first() == pair.last());
@@ -116,7 +118,7 @@ fn check(
         && ids.iter().all(|id| state.replicas.contains(id))
         && ids.contains(&state.leader)
         // A recovering leader must be the only ISR member, and a leader cannot enter recovery on its own.
-        && !(wanted.recovering && (ids.len() > 1 || !state.recovering));
+        && !(requested.recovering && (ids.len() > 1 || !state.recovering));
     if !is_valid {
         return Err(ErrorCode::InvalidRequest);
     }

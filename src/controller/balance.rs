@@ -68,7 +68,7 @@ pub fn plan(
 }
 
 /// An index into the list of brokers.
-type At = usize;
+type BrokerIndex = usize;
 
 struct Member<'a> {
     id: NodeId,
@@ -81,12 +81,12 @@ struct Member<'a> {
     leaders: u32,
 }
 
-struct Placed {
+struct PlacedPartition {
     topic_id: TopicId,
     partition: PartitionId,
     /// The topic's index among all topics.
     topic: usize,
-    replicas: Vec<At>,
+    replicas: Vec<BrokerIndex>,
     bytes: u64,
     /// A reassignment is already in progress.
     moving: bool,
@@ -98,7 +98,7 @@ struct Placed {
     changed: bool,
 }
 
-impl Placed {
+impl PlacedPartition {
     /// Whether the partition stays in place unless its broker is drained.
     fn rests(&self) -> bool {
         self.moving || self.leaderless
@@ -107,7 +107,7 @@ impl Placed {
 
 struct Spread<'a> {
     members: Vec<Member<'a>>,
-    partitions: Vec<Placed>,
+    partitions: Vec<PlacedPartition>,
     /// The replica count for each topic and broker.
     of_topics: Vec<u32>,
 }
@@ -147,7 +147,7 @@ impl<'a> Spread<'a> {
                 let removing = state.removing_replicas();
                 let kept = state.replicas.iter().filter(|id| !removing.contains(id));
                 let at = |id: &NodeId| spread.members.binary_search_by_key(id, |m| m.id).ok();
-                let placed = Placed {
+                let placed = PlacedPartition {
                     topic_id: image.id,
                     partition,
                     topic,
@@ -168,7 +168,7 @@ impl<'a> Spread<'a> {
         spread
     }
 
-    fn count(&mut self, placed: &Placed) {
+    fn count(&mut self, placed: &PlacedPartition) {
         for (position, at) in placed.replicas.iter().enumerate() {
             if let Some(member) = self.members.get_mut(*at) {
                 member.replicas += 1;
@@ -181,13 +181,13 @@ impl<'a> Spread<'a> {
         }
     }
 
-    fn of_topic(&self, topic: usize, at: At) -> u32 {
+    fn of_topic(&self, topic: usize, at: BrokerIndex) -> u32 {
         let index = topic * self.members.len() + at;
         self.of_topics.get(index).copied().unwrap_or(0)
     }
 
     /// Counts the partition's replicas in `rack`, excluding the one at `position`.
-    fn neighbours(&self, placed: &Placed, position: usize, rack: Option<&str>) -> usize {
+    fn neighbours(&self, placed: &PlacedPartition, position: usize, rack: Option<&str>) -> usize {
         let others = placed.replicas.iter().enumerate();
         let others = others.filter(|(other, _)| *other != position);
         let racks = others.filter_map(|(_, at)| self.members.get(*at));
@@ -198,10 +198,10 @@ impl<'a> Spread<'a> {
     /// in that broker's rack, and the broker.
     fn best(
         &self,
-        placed: &Placed,
+        placed: &PlacedPartition,
         position: usize,
-        allowed: impl Fn(At, &Member<'_>) -> bool,
-    ) -> Option<(usize, At)> {
+        allowed: impl Fn(BrokerIndex, &Member<'_>) -> bool,
+    ) -> Option<(usize, BrokerIndex)> {
         let members = self.members.iter().enumerate();
         let free = members.filter(|(at, member)| {
             member.takes && !placed.replicas.contains(at) && allowed(*at, member)
@@ -214,7 +214,7 @@ impl<'a> Spread<'a> {
         rated.min().map(|(neighbours, _, at)| (neighbours, at))
     }
 
-    fn replace(&mut self, index: usize, position: usize, to: At) {
+    fn replace(&mut self, index: usize, position: usize, to: BrokerIndex) {
         let members = self.members.len();
         let Some(placed) = self.partitions.get_mut(index) else {
             return;
@@ -250,7 +250,11 @@ impl<'a> Spread<'a> {
         slots.collect()
     }
 
-    fn slot(&self, index: usize, position: usize) -> Option<(&Placed, At, &Member<'_>)> {
+    fn slot(
+        &self,
+        index: usize,
+        position: usize,
+    ) -> Option<(&PlacedPartition, BrokerIndex, &Member<'_>)> {
         let placed = self.partitions.get(index)?;
         let at = *placed.replicas.get(position)?;
         Some((placed, at, self.members.get(at)?))
@@ -303,7 +307,7 @@ impl<'a> Spread<'a> {
         // First the moves that improve a topic's balance, then those that leave it unchanged.
         for gain in [2, 1] {
             let shares = self.shares(|member| member.replicas);
-            let share = |at: At| shares.get(at).copied().unwrap_or(0);
+            let share = |at: BrokerIndex| shares.get(at).copied().unwrap_or(0);
             for (index, position) in self.slots() {
                 let Some((placed, from, member)) = self.slot(index, position) else {
                     continue;
@@ -331,7 +335,7 @@ impl<'a> Spread<'a> {
     /// The target count of each broker. Targets differ by at most one and minimize movement.
     fn shares(&self, count: impl Fn(&Member<'_>) -> u32) -> Vec<u32> {
         let staying = self.members.iter().enumerate();
-        let mut staying: Vec<(u32, At)> = staying
+        let mut staying: Vec<(u32, BrokerIndex)> = staying
             .filter(|(_, member)| member.stays)
             .map(|(at, member)| (count(member), at))
             .collect();

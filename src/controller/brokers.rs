@@ -95,7 +95,7 @@ fn check_registration(image: &MetadataImage, command: &RegisterBroker) -> Result
             ),
         ));
     }
-    let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidRegistration, why));
+    let invalid = |reason: String| Err(ApiError::new(ErrorCode::InvalidRegistration, reason));
     if command.directories.is_empty() {
         return invalid("No directories specified in request".into());
     }
@@ -274,7 +274,7 @@ pub(crate) fn check_epoch(
     id: NodeId,
     epoch: Zxid,
 ) -> Result<&BrokerRegistration, ApiError> {
-    let stale = |why: String| ApiError::new(ErrorCode::StaleBrokerEpoch, why);
+    let stale = |reason: String| ApiError::new(ErrorCode::StaleBrokerEpoch, reason);
     let broker = image
         .broker(id)
         .ok_or_else(|| stale(format!("No broker registration found for broker id {id}")))?;

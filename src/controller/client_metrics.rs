@@ -39,7 +39,7 @@ const MATCH_PARAMETERS: [&str; 6] = [
 
 /// Errors have Kafka's messages.
 pub fn validate(overrides: &ConfigOverrides) -> Result<(), ApiError> {
-    let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidRequest, why));
+    let invalid = |reason: String| Err(ApiError::new(ErrorCode::InvalidRequest, reason));
     for key in overrides.keys() {
         if !CONFIGS.iter().any(|(known, ..)| *key == **known) {
             return invalid(format!("Unknown client metrics configuration: {key}"));

@@ -41,8 +41,8 @@ pub struct QuotaRecord {
     pub limit: Option<Limit>,
 }
 
-fn invalid<T>(why: impl Into<String>) -> Result<T, ApiError> {
-    Err(ApiError::new(ErrorCode::InvalidRequest, why))
+fn invalid<T>(reason: impl Into<String>) -> Result<T, ApiError> {
+    Err(ApiError::new(ErrorCode::InvalidRequest, reason))
 }
 
 /// Results are in the order of the command.
@@ -186,7 +186,7 @@ mod tests {
     fn quotas_are_checked_in_kafkas_words() {
         let user = &[("user", Some("a"))][..];
         let rate = &[("producer_byte_rate", Some(5.0))][..];
-        let refused = |why: &str| format!("INVALID_REQUEST: {why}");
+        let refused = |reason: &str| format!("INVALID_REQUEST: {reason}");
         assert_eq!(told(user, rate), "1 records");
         assert_eq!(
             told(&[("user", None), ("client-id", None)], rate),

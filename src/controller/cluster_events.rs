@@ -165,13 +165,13 @@ pub fn between(before: &MetadataImage, after: &MetadataImage) -> Vec<Event> {
     let mut changes = Changes::between(before, after);
     let mut events = Vec::new();
     let mut tell = |is_trouble, text| events.push(Event { is_trouble, text });
-    let mut told = BTreeSet::new();
+    let mut reported = BTreeSet::new();
     for broker in before.brokers() {
         let now = after.broker(broker.id).map(Arc::as_ref);
         let Some((is_trouble, fate)) = fate(broker, now) else {
             continue;
         };
-        told.insert(broker.id);
+        reported.insert(broker.id);
         let (lacks_leaders, mut text) = changes.of_led_by(broker.id);
         if now.is_some_and(BrokerRegistration::is_active) {
             text += &match after.partitions_behind(broker.id) {
@@ -204,7 +204,7 @@ pub fn between(before: &MetadataImage, after: &MetadataImage) -> Vec<Event> {
         tell(false, text);
     }
     for (node, partitions) in &changes.fell_behind {
-        if !told.contains(node) && after.is_active(*node) {
+        if !reported.contains(node) && after.is_active(*node) {
             let text = format!(
                 "broker {node} dropped out of the ISR of {partitions}: it is slow or cannot reach the partition leaders"
             );

@@ -224,14 +224,14 @@ fn check_min_insync_replicas(
     if !elr || resource.kind != ConfigResourceType::Broker || key != MIN_INSYNC_REPLICAS {
         return Ok(());
     }
-    let why = if !resource.name.is_empty() {
+    let reason = if !resource.name.is_empty() {
         "Broker-level min.insync.replicas cannot be altered while ELR is enabled."
     } else if value.is_none() {
         "Cluster-level min.insync.replicas cannot be removed while ELR is enabled."
     } else {
         return Ok(());
     };
-    Err(ApiError::new(ErrorCode::InvalidConfig, why))
+    Err(ApiError::new(ErrorCode::InvalidConfig, reason))
 }
 
 /// Checks a change of `remote.storage.enable`: disabling needs consent, and enabling needs a release on every node that supports it.
@@ -268,7 +268,7 @@ pub(crate) fn check_value_sizes(overrides: &ConfigOverrides) -> Result<(), ApiEr
 }
 
 fn check_name(resource: &ConfigResource) -> Result<(), ApiError> {
-    let invalid = |why: &str| Err(ApiError::new(ErrorCode::InvalidRequest, why));
+    let invalid = |reason: &str| Err(ApiError::new(ErrorCode::InvalidRequest, reason));
     let name = resource.name.as_str();
     match resource.kind {
         ConfigResourceType::Topic if name.is_empty() => {

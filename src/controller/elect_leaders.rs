@@ -68,7 +68,7 @@ struct Elections<'a> {
 
 impl Elections<'_> {
     fn by_name(&mut self, name: &str, partition: PartitionId) -> Result<(), ApiError> {
-        let unknown = |why| ApiError::new(ErrorCode::UnknownTopicOrPartition, why);
+        let unknown = |reason| ApiError::new(ErrorCode::UnknownTopicOrPartition, reason);
         let topic = self.image.topic(name);
         let topic = topic.ok_or_else(|| unknown(format!("No such topic as {name}")))?;
         let state = topic.partition(partition);
@@ -83,7 +83,7 @@ impl Elections<'_> {
         partition: PartitionId,
         state: &PartitionState,
     ) -> Result<(), ApiError> {
-        let (election, is_led, code, why) = match self.kind {
+        let (election, is_led, code, reason) = match self.kind {
             ElectionType::Preferred => (
                 Election::Preferred,
                 state.is_preferred_leader(),
@@ -103,17 +103,17 @@ impl Elections<'_> {
         let rules = Rules::of(self.image, self.settings, topic);
         let mut record = decide(self.image, (topic, partition, state), rules, election);
         if record.is_none() && self.are_named && self.kind == ElectionType::Unclean {
-            record = begin_anew(self.image, (topic, partition, state), rules);
+            record = restart_empty(self.image, (topic, partition, state), rules);
         }
-        let record = record.ok_or_else(|| ApiError::new(code, why))?;
+        let record = record.ok_or_else(|| ApiError::new(code, reason))?;
         self.decided.insert((topic.id, partition), record);
         Ok(())
     }
 }
 
 fn not_needed() -> ApiError {
-    let why = "Leader election not needed for topic partition.";
-    ApiError::new(ErrorCode::ElectionNotNeeded, why)
+    let reason = "Leader election not needed for topic partition.";
+    ApiError::new(ErrorCode::ElectionNotNeeded, reason)
 }
 
 fn decide(
@@ -129,7 +129,7 @@ fn decide(
 
 /// Handles the case where all brokers are active but none still has the log's directory: the first ISR or ELR member starts an empty log. That
 /// broker does so only if none of its directories is offline. Otherwise it reports the log as lost.
-fn begin_anew(
+fn restart_empty(
     image: &MetadataImage,
     (topic, partition, state): (&TopicImage, PartitionId, &PartitionState),
     rules: Rules,

@@ -44,7 +44,7 @@ pub(crate) fn on_event(
                 continue;
             }
             let of_topic =
-                *of_topic.get_or_insert_with(|| OfTopic::new(image, event, settings, topic));
+                *of_topic.get_or_insert_with(|| TopicContext::new(image, event, settings, topic));
             let change = decide(image, (topic, index, state), event, of_topic);
             records.extend(change.map(Record::PartitionChange));
         }
@@ -54,13 +54,13 @@ pub(crate) fn on_event(
 
 /// Inputs that all partitions of a topic share.
 #[derive(Debug, Clone, Copy)]
-struct OfTopic {
+struct TopicContext {
     rules: Rules,
     /// Whether everything that the broker's previous process acknowledged is on disk.
     kept_its_word: bool,
 }
 
-impl OfTopic {
+impl TopicContext {
     fn new(
         image: &MetadataImage,
         event: Event<'_>,
@@ -103,7 +103,7 @@ pub(crate) fn on_partition(
     settings: &Settings,
 ) -> Option<PartitionChangeRecord> {
     let (topic, _, state) = partition;
-    let of_topic = concerns(event, state).then(|| OfTopic::new(image, event, settings, topic));
+    let of_topic = concerns(event, state).then(|| TopicContext::new(image, event, settings, topic));
     decide(image, partition, event, of_topic?)
 }
 
@@ -184,7 +184,7 @@ fn decide(
     image: &MetadataImage,
     (topic, partition, state): (&TopicImage, PartitionId, &PartitionState),
     event: Event<'_>,
-    of_topic: OfTopic,
+    of_topic: TopicContext,
 ) -> Option<PartitionChangeRecord> {
     let mut change = PartitionChange::new(state, of_topic.rules).with_disk_health(image);
     let is_gone = |node: NodeId| match event {

@@ -100,10 +100,10 @@ pub fn update(
     let mut levels = Vec::new();
     for update in &command.updates {
         let check = check_update(image, update, &proposed, settings);
-        check.map_err(|why| {
+        check.map_err(|reason| {
             let of_all =
                 "The update failed for all features since the following feature had an error: ";
-            ApiError::new(ErrorCode::InvalidUpdateVersion, format!("{of_all}{why}"))
+            ApiError::new(ErrorCode::InvalidUpdateVersion, format!("{of_all}{reason}"))
         })?;
         // An unchanged level needs no record.
         if image.feature(&update.name) != update.level {
@@ -173,9 +173,9 @@ fn check_update(
         upgrade_type,
     } = update;
     let (level, current) = (*level, image.feature(name));
-    let invalid = |why: &str| {
+    let invalid = |reason: &str| {
         Err(format!(
-            "Invalid update version {level} for feature {name}. {why}"
+            "Invalid update version {level} for feature {name}. {reason}"
         ))
     };
     if ![UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE].contains(upgrade_type) {
@@ -184,8 +184,8 @@ fn check_update(
     if level < 0 {
         return invalid("A feature version cannot be less than 0.");
     }
-    if let Some(why) = reason_not_supported(image, name, level, settings) {
-        return invalid(&why);
+    if let Some(reason) = reason_not_supported(image, name, level, settings) {
+        return invalid(&reason);
     }
     if level < current && *upgrade_type == UPGRADE {
         return invalid(
@@ -199,7 +199,7 @@ fn check_update(
         METADATA_VERSION => check_metadata_version(current, level, *upgrade_type),
         KRAFT_VERSION if level < current => invalid("Can't downgrade the version of this feature."),
         _ => match missing_dependency(name, level, proposed) {
-            Some(why) => invalid(&why),
+            Some(reason) => invalid(&reason),
             None => Ok(()),
         },
     }
@@ -235,13 +235,13 @@ fn check_metadata_version(current: i16, level: i16, upgrade_type: i8) -> Result<
     if !loses {
         return Ok(());
     }
-    let why = if upgrade_type == UNSAFE_DOWNGRADE {
+    let reason = if upgrade_type == UNSAFE_DOWNGRADE {
         "Unsafe metadata downgrade is not supported in this version."
     } else {
         "Refusing to perform the requested downgrade because it might delete metadata information."
     };
     Err(format!(
-        "Unsupported metadata.version downgrade from {current} to {level}. {why}"
+        "Unsupported metadata.version downgrade from {current} to {level}. {reason}"
     ))
 }
 
@@ -359,14 +359,14 @@ mod tests {
             ((METADATA_VERSION, 30, 2), "Unsupported metadata.version downgrade from 33 to 30. Refusing to perform the requested downgrade because it might delete metadata information.".into()),
             ((METADATA_VERSION, 30, 3), "Unsupported metadata.version downgrade from 33 to 30. Unsafe metadata downgrade is not supported in this version.".into()),
         ];
-        for (refused, why) in table {
+        for (refused, reason) in table {
             let fine = (GROUP_VERSION, 0, 2);
             let command = updates(&[fine, refused]);
             let error = update(&image, &command, &SETTINGS).unwrap_err();
             assert_eq!(error.error, ErrorCode::InvalidUpdateVersion, "{refused:?}");
             let of_all =
                 "The update failed for all features since the following feature had an error: ";
-            assert_eq!(error.message.unwrap(), format!("{of_all}{why}"));
+            assert_eq!(error.message.unwrap(), format!("{of_all}{reason}"));
         }
         // Level 31 did not change the metadata format of level 30.
         set(&mut image, &[(METADATA_VERSION, 31)]);
@@ -390,11 +390,11 @@ mod tests {
         );
         commit(&mut image, &[minimum("", None), minimum("2", Some("5"))]);
         let on = (ELIGIBLE_LEADER_REPLICAS, 1, 1);
-        let why = update(&image, &updates(&[on]), &SETTINGS)
+        let reason = update(&image, &updates(&[on]), &SETTINGS)
             .unwrap_err()
             .message
             .unwrap();
-        assert!(why.ends_with("eligible.leader.replicas.version could not be set to 1 because it depends on metadata.version level 23"), "{why}");
+        assert!(reason.ends_with("eligible.leader.replicas.version could not be set to 1 because it depends on metadata.version level 23"), "{reason}");
         let both = updates(&[on, (METADATA_VERSION, 33, 1)]);
         let records = update(&image, &both, &SETTINGS).unwrap();
         assert_eq!(records[..2], [minimum("", Some("1")), minimum("2", None)]);

@@ -38,7 +38,7 @@ pub fn patience_ms(image: &MetadataImage, session_timeout_ms: i64) -> i64 {
 
 /// An outstanding renewal request: its number, and when it was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Question {
+struct PendingRequest {
     number: u64,
     asked: Tick,
 }
@@ -46,7 +46,7 @@ struct Question {
 #[derive(Debug)]
 pub struct Lease {
     lasts_ms: i64,
-    open: VecDeque<Question>,
+    open: VecDeque<PendingRequest>,
     /// Granted renewals: when each was requested, and the zxid that must be applied before it takes effect.
     answered: VecDeque<(Tick, Zxid)>,
     due: Tick,
@@ -83,8 +83,8 @@ impl Lease {
         self.due = now.plus_ms((self.lasts_ms / QUESTIONS).max(1));
         let lasts_ms = self.lasts_ms;
         self.open.retain(|open| open.asked.plus_ms(lasts_ms) > now);
-        let asked = number.map(|number| Question { number, asked: now });
-        self.open.extend(asked);
+        let requested_at = number.map(|number| PendingRequest { number, asked: now });
+        self.open.extend(requested_at);
     }
 
     pub fn on_answer(&mut self, number: u64, committed: Zxid) {
@@ -104,8 +104,10 @@ impl Lease {
     /// Returns the new expiry time if the lease was extended.
     pub fn on_applied(&mut self, applied: Zxid) -> Option<Tick> {
         let mut since = None;
-        while let Some((asked, _)) = self.answered.pop_front_if(|(_, after)| *after <= applied) {
-            since = Some(asked);
+        while let Some((requested_at, _)) =
+            self.answered.pop_front_if(|(_, after)| *after <= applied)
+        {
+            since = Some(requested_at);
         }
         Some(since?.plus_ms(self.lasts_ms))
     }

@@ -137,8 +137,8 @@ pub struct Report {
     pub trouble: PartitionTrouble,
 }
 
-fn refuse<T>(why: impl Into<String>) -> Result<T, ApiError> {
-    Err(ApiError::new(ErrorCode::InvalidRequest, why))
+fn refuse<T>(reason: impl Into<String>) -> Result<T, ApiError> {
+    Err(ApiError::new(ErrorCode::InvalidRequest, reason))
 }
 
 fn known<'a>(image: &'a MetadataImage, link: &str) -> Result<&'a Arc<Link>, ApiError> {
@@ -169,12 +169,12 @@ pub fn decide(
             known(image, &notes.link)?;
             Ok(vec![Record::Link(LinkRecord::Notes(notes.clone()))])
         }
-        LinkCommand::Bring(bring) => access::bring(image, bring),
+        LinkCommand::Bring(bring) => access::sync_grants(image, bring),
         LinkCommand::HasCopies(topic) => Ok(vec![copies(topic, None)]),
         LinkCommand::Reverse(reverse) => self::reverse(image, reverse),
         LinkCommand::ImportTopic(topic) => import(image, topic, env),
         LinkCommand::ImportProducerIds(next) => {
-            Ok(producer_ids::go_on_from(image, *next).into_iter().collect())
+            Ok(producer_ids::advance_to(image, *next).into_iter().collect())
         }
     }
 }
@@ -194,12 +194,12 @@ fn create(
     if image.links().link(name).is_some() {
         return refuse(format!("Cluster link {name} already exists"));
     }
-    if let Err(why) = TopicPattern::new(&link.topics) {
+    if let Err(reason) = TopicPattern::new(&link.topics) {
         let advice = match link.topics.contains('*') {
             true => ". To match any characters, use '.*' instead of '*'",
             false => "",
         };
-        return refuse(format!("--topics {}: {why}{advice}", link.topics));
+        return refuse(format!("--topics {}: {reason}{advice}", link.topics));
     }
     let mut records = vec![Record::Link(LinkRecord::Link(link.clone()))];
     // Mirrored batches keep their producer ids, which must not collide with this cluster's.

@@ -168,7 +168,7 @@ pub(crate) fn add_to_topic(
 }
 
 /// The replicas and the initial ISR.
-pub(crate) type Placed = (NodeList, NodeList);
+pub(crate) type ReplicasAndIsr = (NodeList, NodeList);
 
 pub(crate) enum EvenlyError {
     Placement(PlacementError),
@@ -181,7 +181,7 @@ pub(crate) fn place_evenly(
     count: usize,
     replication_factor: i16,
     seed: TopicId,
-) -> Result<Vec<Placed>, EvenlyError> {
+) -> Result<Vec<ReplicasAndIsr>, EvenlyError> {
     let factor = i32::from(replication_factor);
     let placed = placement::place(image, existing, count, factor, seed.0.as_u128())
         .map_err(EvenlyError::Placement)?;
@@ -206,7 +206,7 @@ pub(crate) fn with_isr(
     image: &MetadataImage,
     replicas: NodeList,
     none_active: impl FnOnce() -> ApiError,
-) -> Result<Placed, ApiError> {
+) -> Result<ReplicasAndIsr, ApiError> {
     let active = replicas.iter().filter(|node| image.is_active(**node));
     let isr: NodeList = active.copied().collect();
     if isr.is_empty() {
@@ -229,7 +229,7 @@ pub(crate) fn check_manual_assignment(
     replicas: &[NodeId],
     replication_factor: Option<usize>,
 ) -> Result<(), ApiError> {
-    let refuse = |why: String| Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, why));
+    let refuse = |reason: String| Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, reason));
     if replicas.is_empty() {
         return refuse("The manual partition assignment includes an empty replica list.".into());
     }
@@ -272,7 +272,7 @@ pub(crate) fn check_manual_assignment(
 pub fn records(
     topic_id: TopicId,
     first: usize,
-    placed: impl IntoIterator<Item = Placed>,
+    placed: impl IntoIterator<Item = ReplicasAndIsr>,
 ) -> Vec<Record> {
     let numbers = (first as i32..).map(PartitionId);
     let partitions = placed.into_iter().zip(numbers);

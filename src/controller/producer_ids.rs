@@ -23,7 +23,7 @@ pub(crate) fn leave_to_others(image: &MetadataImage, chance: uuid::Uuid) -> Opti
     let is_common = image.next_producer_id().0 >> BITS_OF_RANGE == 0;
     let range = i64::try_from(chance.as_u128() % RANGES).unwrap_or(0) + 1;
     let next = ProducerId(range << BITS_OF_RANGE);
-    is_common.then(|| go_on_from(image, next)).flatten()
+    is_common.then(|| advance_to(image, next)).flatten()
 }
 
 /// More ids than a cluster issues under one leader.
@@ -37,11 +37,11 @@ pub fn skip_ahead(image: &MetadataImage, chance: u64) -> Option<Record> {
     let blocks = (chance % (1 << BITS_OF_SKIP)) as i64 / i64::from(BLOCK_SIZE);
     let skipped = (MIN_SKIPPED / i64::from(BLOCK_SIZE) + blocks) * i64::from(BLOCK_SIZE);
     let next = image.next_producer_id().0.checked_add(skipped)?;
-    go_on_from(image, ProducerId(next))
+    advance_to(image, ProducerId(next))
 }
 
 /// Marks all ids below `next` as issued. `None` if they already are.
-pub(crate) fn go_on_from(image: &MetadataImage, next: ProducerId) -> Option<Record> {
+pub(crate) fn advance_to(image: &MetadataImage, next: ProducerId) -> Option<Record> {
     (next > image.next_producer_id()).then_some(Record::ProducerIds(ProducerIdsRecord {
         broker: dohle_base::types::NodeId::NONE,
         broker_epoch: dohle_base::types::Zxid::ZERO,

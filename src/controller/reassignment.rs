@@ -36,8 +36,14 @@ pub(crate) fn alter_within(
     let mut records = Vec::new();
     let change_factor = command.allow_replication_factor_change;
     let throttled = command.throttled.unwrap_or(false);
-    let results = command.partitions.iter().map(|wanted| {
-        let record = alter_one(&image, wanted, (change_factor, throttled), settings, policy)?;
+    let results = command.partitions.iter().map(|requested| {
+        let record = alter_one(
+            &image,
+            requested,
+            (change_factor, throttled),
+            settings,
+            policy,
+        )?;
         replay_on_scratch(&mut image, record.as_slice());
         records.extend(record);
         Ok(())
@@ -48,13 +54,13 @@ pub(crate) fn alter_within(
 
 fn alter_one(
     image: &MetadataImage,
-    wanted: &Reassignment,
+    requested: &Reassignment,
     (allow_replication_factor_change, throttled): (bool, bool),
     settings: &Settings,
     policy: &Policy,
 ) -> Result<Option<Record>, ApiError> {
-    let (name, partition) = (&wanted.topic, wanted.partition);
-    let unknown = |why| ApiError::new(ErrorCode::UnknownTopicOrPartition, why);
+    let (name, partition) = (&requested.topic, requested.partition);
+    let unknown = |reason| ApiError::new(ErrorCode::UnknownTopicOrPartition, reason);
     let topic = image.topic(name);
     let topic = topic.ok_or_else(|| unknown(format!("Unable to find a topic named {name}.")))?;
     let state = topic.partition(partition);
@@ -62,7 +68,7 @@ fn alter_one(
         state.ok_or_else(|| unknown(format!("Unable to find partition {name}:{partition}.")))?;
     let rules = Rules::of(image, settings, topic);
     let mut change = PartitionChange::new(state, rules).with_disk_health(image);
-    match &wanted.replicas {
+    match &requested.replicas {
         Some(replicas) => {
             check_manual_assignment(image, replicas, None)?;
             if !allow_replication_factor_change {
@@ -77,10 +83,10 @@ fn alter_one(
         None => {
             let lossy = revert(&mut change);
             if lossy && !rules.unclean {
-                let why = format!(
+                let reason = format!(
                     "Unable to revert partition assignment for {name}:{partition} because it would require an unclean leader election."
                 );
-                return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, why));
+                return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, reason));
             }
         }
     }
@@ -88,24 +94,24 @@ fn alter_one(
     Ok(record.map(Record::PartitionChange))
 }
 
-fn check_factor(state: &PartitionState, wanted: usize) -> Result<(), ApiError> {
+fn check_factor(state: &PartitionState, requested: usize) -> Result<(), ApiError> {
     let staying = state.replicas.iter();
     let staying = staying.filter(|node| !state.removing_replicas().contains(node));
     let factor = staying.count();
-    if factor == wanted {
+    if factor == requested {
         return Ok(());
     }
-    let why = format!("The replication factor is changed from {factor} to {wanted}");
-    Err(ApiError::new(ErrorCode::InvalidReplicationFactor, why))
+    let reason = format!("The replication factor is changed from {factor} to {requested}");
+    Err(ApiError::new(ErrorCode::InvalidReplicationFactor, reason))
 }
 
-fn begin(change: &mut PartitionChange<'_>, wanted: &[NodeId]) {
+fn begin(change: &mut PartitionChange<'_>, requested: &[NodeId]) {
     let current: BTreeSet<NodeId> = change.replicas.iter().copied().collect();
-    let target: BTreeSet<NodeId> = wanted.iter().copied().collect();
+    let target: BTreeSet<NodeId> = requested.iter().copied().collect();
     let awaited = |node: &&NodeId| !current.contains(node) || change.adding.contains(node);
     change.adding = target.iter().filter(awaited).copied().collect();
     change.removing = current.difference(&target).copied().collect();
-    change.replicas = wanted.iter().chain(&change.removing).copied().collect();
+    change.replicas = requested.iter().chain(&change.removing).copied().collect();
 }
 
 /// Restores the original replicas. Returns true if none of them is known to have all records, in which case the first one is declared in sync.

@@ -7,17 +7,17 @@ use crate::image::MetadataImage;
 use dohle_base::types::{NodeId, Zxid};
 
 /// How often to check whether the target broker is still alive.
-pub const LOOK_EVERY_MS: u64 = 100;
+pub const POLL_INTERVAL_MS: u64 = 100;
 
 /// The broker process to which a request is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Addressee {
+pub struct RequestTarget {
     id: NodeId,
     /// `None` if the broker was already unavailable when the request was sent.
     epoch: Option<Zxid>,
 }
 
-impl Addressee {
+impl RequestTarget {
     pub fn of(image: &MetadataImage, id: NodeId) -> Self {
         let broker = image.broker(id).filter(|broker| !broker.fenced);
         let epoch = broker.map(|broker| broker.epoch);
@@ -25,7 +25,7 @@ impl Addressee {
     }
 
     /// False if the broker is fenced or has restarted. The request must then go to another broker.
-    pub fn is_there(self, image: &MetadataImage) -> bool {
+    pub fn is_live(self, image: &MetadataImage) -> bool {
         self.epoch.is_some() && Self::of(image, self.id) == self
     }
 }
@@ -39,7 +39,7 @@ mod tests {
     #[test]
     fn a_broker_answers_until_it_is_fenced_or_another_process() {
         let mut image = cluster_of(&[(1, None), (2, None)]);
-        let [first, second, unknown] = [1, 2, 3].map(|id| Addressee::of(&image, NodeId(id)));
+        let [first, second, unknown] = [1, 2, 3].map(|id| RequestTarget::of(&image, NodeId(id)));
         let stops = ChangeBroker {
             id: NodeId(2),
             epoch: image.broker(NodeId(2)).unwrap().epoch,
@@ -51,16 +51,16 @@ mod tests {
         };
         run(&mut image, Command::ChangeBroker(stops));
         assert!(!image.is_active(NodeId(2)));
-        assert!(second.is_there(&image));
+        assert!(second.is_live(&image));
         fence(&mut image, 2);
-        assert!(!second.is_there(&image));
-        assert!(!Addressee::of(&image, NodeId(2)).is_there(&image));
-        assert!(!unknown.is_there(&image));
+        assert!(!second.is_live(&image));
+        assert!(!RequestTarget::of(&image, NodeId(2)).is_live(&image));
+        assert!(!unknown.is_live(&image));
 
-        assert!(first.is_there(&image));
+        assert!(first.is_live(&image));
         let directories = image.broker(NodeId(1)).unwrap().directories.clone();
         restarted(&mut image, 1, directories);
-        assert!(!first.is_there(&image));
-        assert!(Addressee::of(&image, NodeId(1)).is_there(&image));
+        assert!(!first.is_live(&image));
+        assert!(RequestTarget::of(&image, NodeId(1)).is_live(&image));
     }
 }

@@ -113,7 +113,7 @@ fn create_acls(image: &SecurityImage, acls: &[Acl]) -> (Vec<SecurityRecord>, Sec
 }
 
 fn check_acl(acl: &Acl) -> Result<(), ApiError> {
-    let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidRequest, why));
+    let invalid = |reason: String| Err(ApiError::new(ErrorCode::InvalidRequest, reason));
     if acl.name.is_empty() {
         return invalid("Resource name should not be empty".to_owned());
     }
@@ -130,14 +130,14 @@ fn delete_acls(
     image: &SecurityImage,
     filters: &[AclFilter],
 ) -> (Vec<SecurityRecord>, SecurityReply) {
-    let mut gone = BTreeSet::new();
+    let mut removed = BTreeSet::new();
     let matching = filters.iter().map(|filter| {
         let matching: Vec<Acl> = image.acls().matching(filter).into_iter().cloned().collect();
-        gone.extend(matching.iter().cloned());
+        removed.extend(matching.iter().cloned());
         matching
     });
     let matching = matching.collect();
-    let records = gone.into_iter().map(SecurityRecord::RemoveAcl).collect();
+    let records = removed.into_iter().map(SecurityRecord::RemoveAcl).collect();
     (records, SecurityReply::DeleteAcls(matching))
 }
 
@@ -152,8 +152,8 @@ fn alter_scram(
     let mut results: BTreeMap<&str, Result<(), ApiError>> = BTreeMap::new();
     let mut records = Vec::new();
     // Deletions are checked first, and the first error for each user is the one returned.
-    let (gone, set): (Vec<_>, Vec<_>) = changes.iter().partition(|c| c.credential.is_none());
-    for change in gone.into_iter().chain(set) {
+    let (removed, set): (Vec<_>, Vec<_>) = changes.iter().partition(|c| c.credential.is_none());
+    for change in removed.into_iter().chain(set) {
         let user = change.user.as_str();
         let checked = check_scram(image, change).and_then(|record| {
             if times.get(user).is_some_and(|times| *times > 1) {
@@ -177,18 +177,18 @@ fn alter_scram(
 }
 
 fn check_scram(image: &SecurityImage, change: &ScramChange) -> Result<ScramRecord, ApiError> {
-    let unacceptable = |why| Err(ApiError::new(ErrorCode::UnacceptableCredential, why));
+    let unacceptable = |reason| Err(ApiError::new(ErrorCode::UnacceptableCredential, reason));
     if change.user.is_empty() {
         return unacceptable("Username must not be empty");
     }
     let Some(mechanism) = ScramMechanism::from_code(change.mechanism) else {
-        let why = "Unknown SCRAM mechanism";
-        return Err(ApiError::new(ErrorCode::UnsupportedSaslMechanism, why));
+        let reason = "Unknown SCRAM mechanism";
+        return Err(ApiError::new(ErrorCode::UnsupportedSaslMechanism, reason));
     };
     match &change.credential {
         None if image.scram(&change.user, mechanism).is_none() => {
-            let why = "Attempt to delete a user credential that does not exist";
-            return Err(ApiError::new(ErrorCode::ResourceNotFound, why));
+            let reason = "Attempt to delete a user credential that does not exist";
+            return Err(ApiError::new(ErrorCode::ResourceNotFound, reason));
         }
         Some(new) if new.iterations < MIN_ITERATIONS => return unacceptable("Too few iterations"),
         Some(new) if new.iterations > MAX_ITERATIONS => return unacceptable("Too many iterations"),

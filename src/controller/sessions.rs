@@ -26,9 +26,9 @@ const GATHER_MS: i64 = 10;
 const SHARE_OF_LEADER_BEFORE: i64 = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Life {
+enum Liveness {
     /// This process is connected.
-    Lives(Uuid),
+    Alive(Uuid),
     /// The node counts as dead from this time, which may be in the future.
     Gone(Tick),
 }
@@ -36,9 +36,9 @@ enum Life {
 /// One node's view of which other nodes are alive.
 #[derive(Debug, Default)]
 pub struct Sessions {
-    heard: BTreeMap<NodeId, Life>,
+    liveness: BTreeMap<NodeId, Liveness>,
     /// Set while this node is the active controller: the deadline for brokers that it has not heard from.
-    patience: Option<Tick>,
+    grace_until: Option<Tick>,
     /// The previous controller and, once this node is the active controller, the deadline for hearing from it.
     before: Option<(NodeId, Option<Tick>)>,
     /// The nodes that have sent a message since this node became the active controller.
@@ -48,7 +48,7 @@ pub struct Sessions {
 impl Sessions {
     /// Peer connections are tracked on every node, so a new controller knows which brokers failed along with the old one.
     pub fn on_connected(&mut self, node: NodeId, incarnation: Uuid) {
-        self.heard.insert(node, Life::Lives(incarnation));
+        self.liveness.insert(node, Liveness::Alive(incarnation));
     }
 
     /// Called when a node starts to follow this one, or is heard from again.
@@ -64,19 +64,19 @@ impl Sessions {
     }
 
     pub fn on_closed(&mut self, node: NodeId, now: Tick) {
-        if !matches!(self.heard.get(&node), Some(Life::Gone(_))) {
-            self.heard.insert(node, Life::Gone(now));
+        if !matches!(self.liveness.get(&node), Some(Liveness::Gone(_))) {
+            self.liveness.insert(node, Liveness::Gone(now));
         }
     }
 
     /// Called when the peer connection ended without the peer closing it. The peer may be alive and serve its partitions until `until`.
     pub fn on_lost(&mut self, node: NodeId, until: Tick) {
-        self.heard.insert(node, Life::Gone(until));
+        self.liveness.insert(node, Liveness::Gone(until));
     }
 
     /// Brokers get `timeout_ms` to find the new controller. The previous controller has already been silent for `missed_ms`.
     pub fn on_leading(&mut self, me: NodeId, now: Tick, timeout_ms: i64, missed_ms: i64) {
-        self.patience = Some(now.plus_ms(timeout_ms));
+        self.grace_until = Some(now.plus_ms(timeout_ms));
         let left_ms = timeout_ms.saturating_sub(missed_ms);
         let until = now.plus_ms(left_ms.max(timeout_ms / SHARE_OF_LEADER_BEFORE));
         self.before = self.before.map(|(node, _)| (node, Some(until)));
@@ -84,7 +84,7 @@ impl Sessions {
     }
 
     pub fn on_led_by_another(&mut self) {
-        self.patience = None;
+        self.grace_until = None;
         // Once this node has been the controller, the earlier controller no longer gets a shorter deadline.
         self.before = self.before.filter(|(_, until)| until.is_none());
         self.spoke.clear();
@@ -97,22 +97,25 @@ impl Sessions {
 
     /// The next time at which the result of `due` may change.
     pub fn next_deadline(&self, now: Tick) -> Option<Tick> {
-        let patience = self.patience?;
+        let patience = self.grace_until?;
         let before = self.before.and_then(|(_, until)| until);
-        let gathered = self.heard.values().filter_map(|life| match life {
-            Life::Gone(since) => Some(since.plus_ms(GATHER_MS)),
-            Life::Lives(_) => None,
-        });
+        let gathered = self
+            .liveness
+            .values()
+            .filter_map(|liveness| match liveness {
+                Liveness::Gone(since) => Some(since.plus_ms(GATHER_MS)),
+                Liveness::Alive(_) => None,
+            });
         let deadlines = gathered.chain(before).chain([patience]);
         deadlines.filter(|until| *until > now).min()
     }
 
     fn is_patient(&self, now: Tick) -> bool {
-        self.patience.is_some_and(|until| until > now)
+        self.grace_until.is_some_and(|until| until > now)
     }
 
-    fn patience_with(&self, node: NodeId) -> Option<Tick> {
-        let all = self.patience?;
+    fn grace_deadline(&self, node: NodeId) -> Option<Tick> {
+        let all = self.grace_until?;
         match self.before {
             Some((before, Some(until))) if before == node => Some(until.min(all)),
             _ => Some(all),
@@ -120,29 +123,29 @@ impl Sessions {
     }
 
     /// Whether a broker is alive, or `None` if that is not known yet.
-    fn lives(&self, broker: &BrokerRegistration, now: Tick) -> Option<bool> {
-        let patience = self.patience_with(broker.id)?;
-        match self.heard.get(&broker.id) {
-            Some(Life::Lives(incarnation)) if *incarnation == broker.incarnation => {
+    fn is_alive(&self, broker: &BrokerRegistration, now: Tick) -> Option<bool> {
+        let patience = self.grace_deadline(broker.id)?;
+        match self.liveness.get(&broker.id) {
+            Some(Liveness::Alive(incarnation)) if *incarnation == broker.incarnation => {
                 Some(now < patience || self.spoke.contains(&broker.id))
             }
             // A new process ends the previous session itself when it registers.
-            Some(Life::Lives(_)) => None,
-            Some(Life::Gone(since)) => (now >= *since).then_some(false),
+            Some(Liveness::Alive(_)) => None,
+            Some(Liveness::Gone(since)) => (now >= *since).then_some(false),
             None => (now >= patience).then_some(false),
         }
     }
 
     /// Whether the broker failed so recently that others may still fail with it.
     fn may_have_company(&self, broker: NodeId, now: Tick) -> bool {
-        let life = self.heard.get(&broker);
-        matches!(life, Some(Life::Gone(since)) if now < since.plus_ms(GATHER_MS))
+        let liveness = self.liveness.get(&broker);
+        matches!(liveness, Some(Liveness::Gone(since)) if now < since.plus_ms(GATHER_MS))
     }
 
     /// The commands that fence dead brokers and unfence live ones. Empty unless this node is the active controller.
     pub fn due(&self, image: &MetadataImage, now: Tick) -> Vec<Command> {
         let known = image.brokers().filter_map(|broker| {
-            let lives = self.lives(broker, now)?;
+            let lives = self.is_alive(broker, now)?;
             (lives == broker.fenced).then_some((broker, lives))
         });
         let (back, mut gone): (Vec<_>, Vec<_>) = known.partition(|(_, lives)| *lives);

@@ -41,8 +41,8 @@ impl ConfigSchema for TwoKeys {
                 _ => false,
             };
             if !valid {
-                let why = format!("Invalid {key}");
-                return Err(ApiError::new(ErrorCode::InvalidConfig, why));
+                let reason = format!("Invalid {key}");
+                return Err(ApiError::new(ErrorCode::InvalidConfig, reason));
             }
         }
         Ok(())

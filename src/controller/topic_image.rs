@@ -40,11 +40,11 @@ pub struct PartitionState {
     /// The number of earlier epochs in the current leadership term.
     past_epochs: u16,
     /// Fields that few partitions use.
-    rare: Option<Box<Rare>>,
+    rare: Option<Box<RareFields>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Rare {
+struct RareFields {
     elr: NodeList,
     last_known_elr: NodeList,
     adding_replicas: NodeList,
@@ -56,7 +56,7 @@ struct Rare {
     mirrored: bool,
 }
 
-static NO_RARE: Rare = Rare {
+static NO_RARE: RareFields = RareFields {
     elr: NodeList::EMPTY,
     last_known_elr: NodeList::EMPTY,
     adding_replicas: NodeList::EMPTY,
@@ -162,7 +162,7 @@ impl PartitionState {
         state
     }
 
-    fn rare(&self) -> &Rare {
+    fn rare(&self) -> &RareFields {
         self.rare.as_deref().unwrap_or(&NO_RARE)
     }
 
@@ -219,7 +219,7 @@ impl PartitionState {
         self.rare().mirrored
     }
 
-    fn set_rare(&mut self, rare: Rare) {
+    fn set_rare(&mut self, rare: RareFields) {
         self.rare = (rare != NO_RARE).then(|| Box::new(rare));
     }
 
@@ -237,7 +237,7 @@ impl PartitionState {
             past_epochs: past_epochs.map_or(0, |past| u16::try_from(past).unwrap_or(0)),
             rare: None,
         };
-        state.set_rare(Rare {
+        state.set_rare(RareFields {
             elr: list(&record.elr),
             last_known_elr: list(&record.last_known_elr),
             adding_replicas: list(&record.adding_replicas),

@@ -12,7 +12,7 @@ use crate::delta::ConfigResource;
 use crate::image::MetadataImage;
 use crate::node_list::NodeList;
 use crate::partitions::{
-    self, EvenlyError, MAX_PARTITIONS_PER_REQUEST, Placed, check_manual_assignment,
+    self, EvenlyError, MAX_PARTITIONS_PER_REQUEST, ReplicasAndIsr, check_manual_assignment,
     no_active_replica, place_evenly, replay_on_scratch, with_isr,
 };
 use crate::records::{ConfigRecord, ConfigResourceType, Record, RemoveTopicRecord, TopicRecord};
@@ -194,7 +194,7 @@ fn place_new(
     topic: &CreatableTopic,
     id: TopicId,
     env: &Environment<'_>,
-) -> Result<Vec<Placed>, ApiError> {
+) -> Result<Vec<ReplicasAndIsr>, ApiError> {
     let factor = match topic.replication_factor {
         -1 => env.settings.default_replication_factor,
         factor if factor <= 0 => {
@@ -224,8 +224,11 @@ fn place_new(
     })
 }
 
-fn place_by_hand(image: &MetadataImage, topic: &CreatableTopic) -> Result<Vec<Placed>, ApiError> {
-    let invalid = |why: &str| Err(ApiError::new(ErrorCode::InvalidRequest, why));
+fn place_by_hand(
+    image: &MetadataImage,
+    topic: &CreatableTopic,
+) -> Result<Vec<ReplicasAndIsr>, ApiError> {
+    let invalid = |reason: &str| Err(ApiError::new(ErrorCode::InvalidRequest, reason));
     if topic.replication_factor != -1 {
         return invalid(
             "A manual partition assignment was specified, but replication factor was not set to -1.",
@@ -236,7 +239,7 @@ fn place_by_hand(image: &MetadataImage, topic: &CreatableTopic) -> Result<Vec<Pl
             "A manual partition assignment was specified, but numPartitions was not set to -1.",
         );
     }
-    let mut placed: BTreeMap<i32, Placed> = BTreeMap::new();
+    let mut placed: BTreeMap<i32, ReplicasAndIsr> = BTreeMap::new();
     let mut replication_factor = None;
     for ReplicaAssignment { partition, brokers } in &topic.assignments {
         if placed.contains_key(partition) {

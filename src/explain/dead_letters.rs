@@ -38,9 +38,9 @@ pub enum TopicState {
 /// Checks the requirements in the same order as the broker.
 pub fn explain(facts: &DeadLetterFacts) -> Option<Finding> {
     let DeadLetterFacts { group, topic, .. } = facts;
-    let drops = |why: &str, next: String| {
+    let drops = |reason: &str, next: String| {
         Some(Finding {
-            cause: format!("{group} drops failed records: its dead-letter topic {topic} {why}"),
+            cause: format!("{group} drops failed records: its dead-letter topic {topic} {reason}"),
             evidence: vec![
                 r#"dropped records are counted in dohle_dead_letters_total{result="lost"}"#
                     .to_owned(),
@@ -95,7 +95,12 @@ pub fn explain(facts: &DeadLetterFacts) -> Option<Finding> {
 fn unavailable(facts: &DeadLetterFacts, partitions: &[PartitionFacts]) -> Option<Finding> {
     let problems = partitions.iter().filter_map(|it| Some((it, problem(it)?)));
     let (names, evidence): (Vec<String>, Vec<String>) = problems
-        .map(|(it, why)| (it.partition.to_string(), format!("{}: {why}", it.partition)))
+        .map(|(it, reason)| {
+            (
+                it.partition.to_string(),
+                format!("{}: {reason}", it.partition),
+            )
+        })
         .unzip();
     let first = names.first()?;
     Some(Finding {

@@ -259,7 +259,7 @@ pub fn explain_shared(facts: &GroupFacts) -> Vec<Finding> {
 
 fn not_ready(facts: &GroupFacts) -> Finding {
     let missing = facts.rebalance.as_ref().map(|lacks| &lacks.waits_for);
-    let (why, next) = match missing.filter(|missing| !missing.is_empty()) {
+    let (reason, next) = match missing.filter(|missing| !missing.is_empty()) {
         Some(missing) => (
             format!("source topics are missing: {}", listed(missing)),
             "create each missing topic with `dohle topics create TOPIC`",
@@ -270,7 +270,7 @@ fn not_ready(facts: &GroupFacts) -> Finding {
         ),
     };
     Finding {
-        cause: format!("{} has no tasks: {why}", facts.group),
+        cause: format!("{} has no tasks: {reason}", facts.group),
         evidence: vec![format!("state {}", facts.state)],
         next: next.to_owned(),
     }

@@ -52,9 +52,12 @@ pub struct Answer {
 }
 
 impl Answer {
-    pub fn of(findings: Vec<Finding>, well: String) -> Self {
-        let well = findings.is_empty().then_some(well);
-        Self { findings, well }
+    pub fn of(findings: Vec<Finding>, all_clear: String) -> Self {
+        let all_clear = findings.is_empty().then_some(all_clear);
+        Self {
+            findings,
+            well: all_clear,
+        }
     }
 }
 

@@ -108,7 +108,7 @@ fn without_leader(facts: &PartitionFacts) -> Finding {
         if whole.len() == 1 { "has" } else { "have" },
     );
     let (causes, remedies) = outages(facts, &whole);
-    let why = causes.join(", while ");
+    let reason = causes.join(", while ");
     // One replica with all records is enough for an election.
     let mut next = format!("{}; no records will be lost", remedies.join(", or "));
     if !others.is_empty() {
@@ -119,7 +119,7 @@ fn without_leader(facts: &PartitionFacts) -> Finding {
     }
     Finding {
         cause: format!(
-            "{name} has no leader: only {waits_for} {has} all of its records, and {why}"
+            "{name} has no leader: only {waits_for} {has} all of its records, and {reason}"
         ),
         evidence,
         next,

@@ -13,14 +13,15 @@ use dohle_base::types::TimestampMs;
 pub(crate) const MIN_INTERVAL_MS: i64 = 100;
 
 pub(crate) fn no_member(member_id: &str, group_id: &str) -> Refusal {
-    let why = format!("Member {member_id} is not a member of group {group_id}.");
-    Refusal::new(ErrorCode::UnknownMemberId, why)
+    let reason = format!("Member {member_id} is not a member of group {group_id}.");
+    Refusal::new(ErrorCode::UnknownMemberId, reason)
 }
 
 /// `kind` is the group's type.
 pub(crate) fn full(kind: &str, max_size: usize) -> Refusal {
-    let why = format!("The {kind} group has reached its maximum capacity of {max_size} members.");
-    Refusal::new(ErrorCode::GroupMaxSizeReached, why)
+    let reason =
+        format!("The {kind} group has reached its maximum capacity of {max_size} members.");
+    Refusal::new(ErrorCode::GroupMaxSizeReached, reason)
 }
 
 pub(crate) fn fenced_epoch(kind: &str, received: i32, known: i32) -> Refusal {
@@ -28,10 +29,10 @@ pub(crate) fn fenced_epoch(kind: &str, received: i32, known: i32) -> Refusal {
         true => "greater",
         false => "smaller",
     };
-    let why = format!(
+    let reason = format!(
         "The {kind} group member has a {relation} member epoch ({received}) than the one known by the group coordinator ({known}). The member must abandon all its partitions and rejoin."
     );
-    Refusal::new(ErrorCode::FencedMemberEpoch, why)
+    Refusal::new(ErrorCode::FencedMemberEpoch, reason)
 }
 
 /// Returns `owner`, the member that has the instance ID, if the request came from it.
@@ -41,24 +42,24 @@ pub(crate) fn static_member<M, C>(
     member_id: &str,
 ) -> Result<Arc<Member<M, C>>, Refusal> {
     let Some(owner) = owner else {
-        let why = format!("Instance id {instance_id} is unknown.");
-        return Err(Refusal::new(ErrorCode::UnknownMemberId, why));
+        let reason = format!("Instance id {instance_id} is unknown.");
+        return Err(Refusal::new(ErrorCode::UnknownMemberId, reason));
     };
     if *owner.member_id != *member_id {
-        let why = format!(
+        let reason = format!(
             "Static member {member_id} with instance id {instance_id} was fenced by member {}.",
             owner.member_id
         );
-        return Err(Refusal::new(ErrorCode::FencedInstanceId, why));
+        return Err(Refusal::new(ErrorCode::FencedInstanceId, reason));
     }
     Ok(owner.clone())
 }
 
 pub(crate) fn unreleased_instance(member_id: &str, instance_id: &str, owner: &str) -> Refusal {
-    let why = format!(
+    let reason = format!(
         "Static member {member_id} with instance id {instance_id} cannot join the group because the instance id is owned by {owner} member."
     );
-    Refusal::new(ErrorCode::UnreleasedInstanceId, why)
+    Refusal::new(ErrorCode::UnreleasedInstanceId, reason)
 }
 
 /// The milliseconds until the assignment after `last` may be computed.
@@ -72,7 +73,7 @@ pub(crate) fn assigns_in_ms(last: TargetMetadata, interval_ms: i32, now: Timesta
 }
 
 /// The time since the group last changed.
-pub(crate) fn at_rest_ms(changed_at: Tick, now: Tick) -> i64 {
+pub(crate) fn unchanged_ms(changed_at: Tick, now: Tick) -> i64 {
     i64::try_from(now.0.saturating_sub(changed_at.0)).unwrap_or(i64::MAX)
 }
 

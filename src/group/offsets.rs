@@ -221,8 +221,8 @@ fn fetched(
 }
 
 /// If both ids are known and differ, the topic was recreated under the same name.
-fn may_be_same_topic(stored: TopicId, asked: TopicId) -> bool {
-    stored.is_zero() || asked.is_zero() || stored == asked
+fn may_be_same_topic(stored: TopicId, requested: TopicId) -> bool {
+    stored.is_zero() || requested.is_zero() || stored == requested
 }
 
 pub(crate) fn delete(

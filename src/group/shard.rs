@@ -190,14 +190,14 @@ impl GroupCoordinatorShard {
                 return out;
             }
             Request::SyncGroup(sync) => {
-                match consumer::lives(hard, &sync.group_id) {
+                match consumer::nonempty_consumer_group(hard, &sync.group_id) {
                     Some(_) => self.sync_consumer_group(hard, token, &sync, (&mut out, now)),
                     None => self.sync(token, sync, &mut out, now),
                 }
                 return out;
             }
             Request::Heartbeat(heartbeat) => {
-                let error = match consumer::lives(hard, &heartbeat.group_id) {
+                let error = match consumer::nonempty_consumer_group(hard, &heartbeat.group_id) {
                     Some(_) => self.heartbeat_to_consumer_group(hard, &heartbeat, (&mut out, now)),
                     None => self.heartbeat(&heartbeat, &mut out, now),
                 };
@@ -492,7 +492,7 @@ impl GroupCoordinatorShard {
 
     fn unload(&mut self, now: Now) -> GroupDecision {
         let out = self.for_each(now, |group, turn| {
-            classic::answer_everybody(group, turn, ErrorCode::NotCoordinator);
+            classic::fail_all_waiters(group, turn, ErrorCode::NotCoordinator);
         });
         self.reset();
         out
@@ -525,7 +525,7 @@ impl GroupCoordinatorShard {
                 }
                 if let (Some(group), mut turn) = self.parts(&group_id, &mut out, now) {
                     let error = append_error_for_clients(error);
-                    classic::answer_everybody(group, &mut turn, error);
+                    classic::fail_all_waiters(group, &mut turn, error);
                 }
                 self.groups.remove(&group_id);
             }
@@ -547,7 +547,7 @@ impl GroupCoordinatorShard {
             (Pending::Downgraded(group_id), Outcome::NotAppended(error)) => {
                 if let (Some(group), mut turn) = self.parts(&group_id, &mut out, now) {
                     let error = append_error_for_clients(error);
-                    classic::answer_everybody(group, &mut turn, error);
+                    classic::fail_all_waiters(group, &mut turn, error);
                 }
                 self.groups.remove(&group_id);
                 if let Some(group) = hard.consumer_group(&group_id) {

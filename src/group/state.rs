@@ -25,7 +25,7 @@ type ByPartition<T> = BTreeMap<i32, T>;
 type ByTopic<T> = BTreeMap<Arc<str>, ByPartition<T>>;
 
 /// A group, a topic, and the group's entries for that topic.
-pub type OfTopic<'a, T> = (&'a Arc<str>, &'a Arc<str>, &'a ByPartition<T>);
+pub type TopicEntries<'a, T> = (&'a Arc<str>, &'a Arc<str>, &'a ByPartition<T>);
 
 /// A value for each group, topic and partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,7 +69,7 @@ impl<T> Offsets<T> {
     }
 
     /// The entries in these topics, or in all topics, in group and topic order.
-    pub fn in_topics(&self, names: Option<&BTreeSet<Arc<str>>>) -> Vec<OfTopic<'_, T>> {
+    pub fn in_topics(&self, names: Option<&BTreeSet<Arc<str>>>) -> Vec<TopicEntries<'_, T>> {
         let mut found = Vec::new();
         let Some(names) = names else {
             for (group, topics) in &self.by_group {

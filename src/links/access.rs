@@ -25,7 +25,7 @@ use dohle_security::acl::AclCodes;
 use dohle_security::quota::Limit;
 use dohle_security::scram::ScramMechanism;
 
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const ANY: i8 = 1;
 
 /// The output of `dohle link access`.
@@ -38,7 +38,7 @@ pub struct Access {
 }
 
 #[derive(Default)]
-struct Found {
+struct SourceAccess {
     grants: BTreeSet<Grant>,
     by_hand: Vec<String>,
     /// The source cluster did not return all of its ACLs and quotas.
@@ -55,7 +55,7 @@ pub(super) async fn run(node: &Node, client: &Client, link: &Link) -> ClientErro
         if let Some(error) = LinkState::of(node).record_outcome(link, Part::Access, outcome) {
             return error;
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -69,12 +69,14 @@ pub(super) async fn follow(
     if link.copies_access != Some(true) {
         return Ok(notes);
     }
-    let found = look(node, client, link).await?;
+    let found = read_source_access(node, client, link).await?;
     let image = node.metadata();
     let follows = !image.links().has_promoted(&link.name);
     if follows && let Some(bring) = access::changes(&image, &link.name, &found.grants) {
         let refused = submit(node, LinkCommand::Bring(bring)).await.err();
-        notes.extend(refused.map(|why| Note::Fails(format!("cannot copy ACLs and quotas: {why}"))));
+        notes.extend(
+            refused.map(|reason| Note::Fails(format!("cannot copy ACLs and quotas: {reason}"))),
+        );
     }
     let brought = image.links().brought(&link.name);
     let revoked = brought.filter(|grant| !found.grants.contains(grant));
@@ -103,7 +105,7 @@ pub async fn of(node: &Arc<Node>, name: &str, applies: bool) -> Result<Access, S
     let link = image.links().link(name);
     let link = link.ok_or_else(|| format!("Cluster link {name} does not exist"))?;
     let client = source_client(node, &image, link)?;
-    let found = look(node, &client, link).await;
+    let found = read_source_access(node, &client, link).await;
     let found = found.map_err(|error| error.to_string())?;
     let here = access::here(&node.metadata());
     let new: Vec<Grant> = found.grants.difference(&here).cloned().collect();
@@ -125,8 +127,12 @@ pub async fn of(node: &Arc<Node>, name: &str, applies: bool) -> Result<Access, S
     Ok(shown)
 }
 
-async fn look(node: &Node, client: &Client, link: &Link) -> Result<Found, ClientError> {
-    let mut found = Found::default();
+async fn read_source_access(
+    node: &Node,
+    client: &Client,
+    link: &Link,
+) -> Result<SourceAccess, ClientError> {
+    let mut found = SourceAccess::default();
     let steps = [
         ("ACLs", acls(client, &mut found).await),
         ("quotas", quotas(client, &mut found).await),
@@ -136,7 +142,7 @@ async fn look(node: &Node, client: &Client, link: &Link) -> Result<Found, Client
     ];
     let image = node.metadata();
     for (what, step) in steps {
-        let why = match step {
+        let reason = match step {
             Ok(()) => continue,
             Err(error) if error.is_retriable() => return Err(error),
             Err(ClientError::Refused { refusal, .. }) => refusal.to_string(),
@@ -145,7 +151,7 @@ async fn look(node: &Node, client: &Client, link: &Link) -> Result<Found, Client
             }
             Err(error) => return Err(error),
         };
-        found.by_hand.push(format!("{what}: {why}"));
+        found.by_hand.push(format!("{what}: {reason}"));
         found.is_partial |= matches!(what, "ACLs" | "quotas");
         // Grants that the source cluster no longer lets us read have not necessarily been removed.
         let brought = image.links().brought(&link.name);
@@ -155,22 +161,23 @@ async fn look(node: &Node, client: &Client, link: &Link) -> Result<Found, Client
         });
         found.grants.extend(unknown.cloned());
     }
-    let Found {
+    let SourceAccess {
         grants, by_hand, ..
     } = &mut found;
     if matches!(grants.first(), Some(Grant::Acl(_))) && !node.authorizer.is_on() {
-        let told = "ACLs are not enforced on this cluster: set authorizer.class.name on every node";
-        by_hand.push(told.to_owned());
+        let message =
+            "ACLs are not enforced on this cluster: set authorizer.class.name on every node";
+        by_hand.push(message.to_owned());
     }
     grants.retain(|grant| {
         let refused = access::records(&image, grant, true).err();
-        by_hand.extend(refused.iter().map(|why| format!("{grant}: {why}")));
+        by_hand.extend(refused.iter().map(|reason| format!("{grant}: {reason}")));
         refused.is_none()
     });
     Ok(found)
 }
 
-async fn acls(client: &Client, found: &mut Found) -> Result<(), ClientError> {
+async fn acls(client: &Client, found: &mut SourceAccess) -> Result<(), ClientError> {
     let request = DescribeAclsRequest::default()
         .with_resource_type_filter(ANY)
         .with_resource_name_filter(None)
@@ -179,8 +186,8 @@ async fn acls(client: &Client, found: &mut Found) -> Result<(), ClientError> {
         .with_host_filter(None)
         .with_operation(ANY)
         .with_permission_type(ANY);
-    let answer = client.ask(To::Any, &request).await?;
-    match Refusal::of(answer.error_code, answer.error_message.as_deref()) {
+    let response = client.ask(To::Any, &request).await?;
+    match Refusal::of(response.error_code, response.error_message.as_deref()) {
         None => {}
         // The source cluster has no authorizer.
         Some(refusal) if refusal.code == ErrorCode::SecurityDisabled => return Ok(()),
@@ -194,7 +201,7 @@ async fn acls(client: &Client, found: &mut Found) -> Result<(), ClientError> {
             return Err(refusal.about("ACLs"));
         }
     }
-    for resource in answer.resources {
+    for resource in response.resources {
         for acl in resource.acls {
             let codes = AclCodes {
                 resource: resource.resource_type,
@@ -217,13 +224,13 @@ async fn acls(client: &Client, found: &mut Found) -> Result<(), ClientError> {
     Ok(())
 }
 
-async fn quotas(client: &Client, found: &mut Found) -> Result<(), ClientError> {
+async fn quotas(client: &Client, found: &mut SourceAccess) -> Result<(), ClientError> {
     let request = DescribeClientQuotasRequest::default();
-    let answer = client.ask(To::Any, &request).await?;
-    if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
+    let response = client.ask(To::Any, &request).await?;
+    if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
         return Err(refusal.about("quotas"));
     }
-    for entry in answer.entries.unwrap_or_default() {
+    for entry in response.entries.unwrap_or_default() {
         let entity = entry.entity.iter().map(|one| {
             let name = one.entity_name.as_ref().map(|name| name.to_string());
             (one.entity_type.to_string(), name)
@@ -241,17 +248,17 @@ async fn quotas(client: &Client, found: &mut Found) -> Result<(), ClientError> {
 }
 
 /// Passwords cannot be copied.
-async fn users(node: &Node, client: &Client, found: &mut Found) -> Result<(), ClientError> {
+async fn users(node: &Node, client: &Client, found: &mut SourceAccess) -> Result<(), ClientError> {
     // An empty list also means all users. With a null list, Kafka fails while denying the request, and never responds.
     let request = DescribeUserScramCredentialsRequest::default().with_users(Some(Vec::new()));
-    let answer = client.ask(To::Any, &request).await?;
-    if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
+    let response = client.ask(To::Any, &request).await?;
+    if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
         return Err(refusal.about("SCRAM users"));
     }
     let image = node.metadata();
     let here = image.security().scram_users();
     let here: BTreeSet<(&str, i8)> = here.map(|(user, by, _)| (user, by.code())).collect();
-    for result in answer.results.iter().filter(|of| of.error_code == 0) {
+    for result in response.results.iter().filter(|of| of.error_code == 0) {
         let user = result.user.as_str();
         let told = result.credential_infos.iter();
         for mechanism in told.filter_map(|info| ScramMechanism::from_code(info.mechanism)) {
@@ -267,7 +274,7 @@ async fn users(node: &Node, client: &Client, found: &mut Found) -> Result<(), Cl
 }
 
 /// Lists the share groups of a Kafka release that cannot report their offsets.
-async fn share_groups(client: &Client, found: &mut Found) -> Result<(), ClientError> {
+async fn share_groups(client: &Client, found: &mut SourceAccess) -> Result<(), ClientError> {
     let mut groups = client.groups().await?;
     groups.retain(offset_lookup::is_share_group);
     let Some(first) = groups.first() else {
@@ -286,21 +293,25 @@ async fn share_groups(client: &Client, found: &mut Found) -> Result<(), ClientEr
 }
 
 /// Lists groups that have config overrides only on the source cluster, and client metrics subscriptions.
-async fn options(node: &Node, client: &Client, found: &mut Found) -> Result<(), ClientError> {
+async fn options(
+    node: &Node,
+    client: &Client,
+    found: &mut SourceAccess,
+) -> Result<(), ClientError> {
     let request = ListConfigResourcesRequest::default();
-    let answer = match client.ask(To::Any, &request).await {
+    let response = match client.ask(To::Any, &request).await {
         // A Kafka release this old has neither.
         Err(error) if error.is_unsupported() => return Ok(()),
-        answer => answer?,
+        response => response?,
     };
-    match Refusal::of(answer.error_code, None) {
+    match Refusal::of(response.error_code, None) {
         Some(refusal) if refusal.code != ErrorCode::UnsupportedVersion => {
             return Err(refusal.about("group configs"));
         }
         _ => {}
     }
     let image = node.metadata();
-    for resource in answer.config_resources {
+    for resource in response.config_resources {
         let (kind, word) = match ConfigResourceType::from_code(resource.resource_type) {
             Some(kind @ ConfigResourceType::Group) => (kind, "group"),
             Some(kind @ ConfigResourceType::ClientMetrics) => (kind, "client-metrics"),

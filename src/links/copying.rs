@@ -36,8 +36,8 @@ use dohle_runtime::storage::checkpoints::Beginning;
 use dohle_runtime::{monotonic_clock, wall_clock};
 
 /// How often the source's metadata is refreshed. A fetch error brings the refresh forward.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(200);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+const REFRESH_BACKOFF: Duration = Duration::from_millis(200);
 /// How often this cluster's metadata is checked.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The size of one fetch response.
@@ -46,10 +46,10 @@ const MAX_CONCURRENT_COMMANDS: usize = 200;
 /// From this version, Fetch uses topic ids, so a response cannot belong to a recreated topic.
 const BY_IDS: i16 = 13;
 
-type Answered = (i32, Result<(i16, FetchResponse), ClientError>);
+type FetchOutcome = (i32, Result<(i16, FetchResponse), ClientError>);
 
 /// A partition that this node mirrors.
-struct Followed {
+struct MirroredPartition {
     partition: Arc<Partition>,
     /// The leader on the source.
     leader: Leader,
@@ -63,9 +63,9 @@ struct Followed {
     fails: Option<String>,
 }
 
-impl Followed {
+impl MirroredPartition {
     /// The position to send to the source.
-    fn told(&mut self, position: Position) -> Position {
+    fn source_position(&mut self, position: Position) -> Position {
         self.here = position.leader_epoch;
         self.for_source(position)
     }
@@ -87,15 +87,15 @@ pub(super) struct Copying {
     client: Arc<Client>,
     link: Arc<Link>,
     source: Source,
-    look_at: Instant,
+    refresh_at: Instant,
     allowance: Allowance,
     /// The metadata from which `followed` was computed.
     image: Option<Arc<MetadataImage>>,
-    followed: HashMap<FollowedPartition, Followed>,
+    followed: HashMap<FollowedPartition, MirroredPartition>,
     /// Local topic ids, by their ids on the source.
     here: HashMap<TopicId, TopicId>,
     brokers: BTreeMap<i32, SourceBroker>,
-    answers: FuturesUnordered<Pin<Box<dyn Future<Output = Answered> + Send>>>,
+    answers: FuturesUnordered<Pin<Box<dyn Future<Output = FetchOutcome> + Send>>>,
 }
 
 /// The follow-up work of a fetch response.
@@ -113,7 +113,7 @@ impl Copying {
             client: Arc::clone(client),
             link: Arc::clone(link),
             source: Source::default(),
-            look_at: Instant::now(),
+            refresh_at: Instant::now(),
             allowance: Allowance::default(),
             image: None,
             followed: HashMap::new(),
@@ -126,7 +126,7 @@ impl Copying {
     /// Runs until an error that is not retriable.
     pub(super) async fn run(mut self) -> ClientError {
         loop {
-            if Instant::now() >= self.look_at
+            if Instant::now() >= self.refresh_at
                 && let Err(error) = self.look().await
             {
                 if !error.is_retriable() {
@@ -142,8 +142,8 @@ impl Copying {
             }
             self.ask_all();
             tokio::select! {
-                Some((broker, answer)) = self.answers.next() => match answer {
-                    Ok((version, answer)) => self.take(broker, version, answer).await,
+                Some((broker, response)) = self.answers.next() => match response {
+                    Ok((version, response)) => self.take(broker, version, response).await,
                     Err(error) if error.is_retriable() => self.lose(broker, &error),
                     Err(error) => return error,
                 },
@@ -154,11 +154,11 @@ impl Copying {
 
     fn unreachable(&mut self, error: &ClientError) {
         LinkState::of(&self.node).fail(&self.link, Part::Copying, error);
-        self.look_soon();
+        self.refresh_soon();
     }
 
-    fn look_soon(&mut self) {
-        self.look_at = self.look_at.min(Instant::now() + LOOK_AGAIN_AFTER);
+    fn refresh_soon(&mut self) {
+        self.refresh_at = self.refresh_at.min(Instant::now() + REFRESH_BACKOFF);
     }
 
     fn lose(&mut self, broker: i32, error: &ClientError) {
@@ -176,7 +176,7 @@ impl Copying {
 
     /// Refreshes the source's metadata, and updates the link's status.
     async fn look(&mut self) -> Result<(), ClientError> {
-        self.look_at = Instant::now() + LOOK_EVERY;
+        self.refresh_at = Instant::now() + REFRESH_INTERVAL;
         // Read first, so that a topic created in between is not reported as deleted on the source.
         let image = self.node.metadata();
         self.source = Source::look(&self.client).await?;
@@ -196,7 +196,7 @@ impl Copying {
         }
         LinkState::of(&self.node).set_notes(&self.link, Part::Copying, notes);
         self.find_lags().await;
-        self.tell_lags();
+        self.publish_lags();
         self.raise_epochs().await;
         self.image = None;
         Ok(())
@@ -293,7 +293,7 @@ impl Copying {
         if known.is_some_and(|known| known.here == position.leader_epoch) {
             return;
         }
-        let mut followed = Followed {
+        let mut followed = MirroredPartition {
             partition,
             leader,
             here: position.leader_epoch,
@@ -301,7 +301,7 @@ impl Copying {
             lag: known.map_or(0, |known| known.lag),
             fails: None,
         };
-        let position = followed.told(position);
+        let position = followed.source_position(position);
         let broker = self.brokers.entry(leader.0).or_default();
         broker.fetcher.follow(key, position);
         self.followed.insert(key, followed);
@@ -344,27 +344,30 @@ impl Copying {
         })
     }
 
-    async fn take(&mut self, broker: i32, version: i16, answer: FetchResponse) {
-        let all = answer.responses.iter().flat_map(|topic| &topic.partitions);
+    async fn take(&mut self, broker: i32, version: i16, response: FetchResponse) {
+        let all = response
+            .responses
+            .iter()
+            .flat_map(|topic| &topic.partitions);
         let bytes = all.map(|data| data.records.as_ref().map_or(0, |records| records.len()));
         self.allowance.spend(bytes.sum());
-        let is_same = version >= BY_IDS || self.names_mean_the_same(&answer).await;
+        let is_same = version >= BY_IDS || self.names_mean_the_same(&response).await;
         let Some(asked) = self.brokers.get_mut(&broker) else {
             return;
         };
         (asked.is_asked, asked.fails) = (false, None);
         asked
             .quota
-            .on_response(answer.throttle_time_ms, monotonic_clock());
-        if answer.error_code != 0 || !is_same {
+            .on_response(response.throttle_time_ms, monotonic_clock());
+        if response.error_code != 0 || !is_same {
             // The session was evicted, or a topic was recreated.
             asked.fetcher.begin_again();
-            self.look_soon();
+            self.refresh_soon();
             return;
         }
-        asked.fetcher.answered(answer.session_id);
+        asked.fetcher.answered(response.session_id);
         let mut work = Work::default();
-        for topic in answer.responses {
+        for topic in response.responses {
             let here = match version >= BY_IDS {
                 true => self.here.get(&TopicId(topic.topic_id)).copied(),
                 false => self.node.metadata().topic_id(&topic.topic),
@@ -399,7 +402,7 @@ impl Copying {
             let name = TopicPartition::new(Arc::clone(&of.partition.topic), key.1.0);
             (name, of)
         });
-        let refused: Vec<(TopicPartition, &mut Followed)> = refused.collect();
+        let refused: Vec<(TopicPartition, &mut MirroredPartition)> = refused.collect();
         let leaders = refused.iter().map(|(name, of)| (name.clone(), of.leader.0));
         let leaders = leaders.collect();
         let ends = self.client.offsets(&leaders, When::End, false).await;
@@ -412,7 +415,7 @@ impl Copying {
     }
 
     /// Publishes the lags for the metrics.
-    fn tell_lags(&self) {
+    fn publish_lags(&self) {
         let followed = self.followed.iter();
         let lags = followed.map(|((_, index), followed)| {
             let partition = TopicPartition {
@@ -426,10 +429,10 @@ impl Copying {
     }
 
     /// For a source that responds with topic names: checks that no topic in the response was recreated.
-    async fn names_mean_the_same(&mut self, answer: &FetchResponse) -> bool {
+    async fn names_mean_the_same(&mut self, response: &FetchResponse) -> bool {
         let has_records =
             |data: &PartitionData| data.records.as_ref().is_some_and(|r| !r.is_empty());
-        let topics = answer.responses.iter();
+        let topics = response.responses.iter();
         let topics = topics.filter(|topic| topic.partitions.iter().any(has_records));
         let names: Vec<&str> = topics.map(|topic| topic.topic.as_str()).collect();
         if names.is_empty() {
@@ -444,10 +447,10 @@ impl Copying {
         })
     }
 
-    fn fail(&mut self, key: FollowedPartition, why: &dyn std::fmt::Display) {
+    fn fail(&mut self, key: FollowedPartition, reason: &dyn std::fmt::Display) {
         if let Some(followed) = self.followed.get_mut(&key) {
             let topic = &followed.partition.topic;
-            followed.fails = Some(format!("cannot mirror {topic}: {why}"));
+            followed.fails = Some(format!("cannot mirror {topic}: {reason}"));
         }
     }
 
@@ -464,7 +467,9 @@ impl Copying {
         if let Some(followed) = self.followed.get_mut(&key)
             && let Some(broker) = self.brokers.get_mut(&followed.leader.0)
         {
-            broker.fetcher.moved(key, followed.told(position));
+            broker
+                .fetcher
+                .moved(key, followed.source_position(position));
         }
     }
 
@@ -485,7 +490,7 @@ impl Copying {
             return;
         };
         let broker = self.brokers.get(&followed.leader.0);
-        let Some(asked) = broker.and_then(|broker| broker.fetcher.asked(key)) else {
+        let Some(requested) = broker.and_then(|broker| broker.fetcher.asked(key)) else {
             return;
         };
         let partition = &followed.partition;
@@ -499,9 +504,9 @@ impl Copying {
             let own = partition.with_log(|log| log.end_offset_for_epoch(leaders.epoch));
             (leaders, own)
         });
-        match mirroring::next(asked, error, diverging) {
+        match mirroring::next(requested, error, diverging) {
             Next::Take => {
-                let sent = from(&data, (followed.here, asked.offset));
+                let sent = from(&data, (followed.here, requested.offset));
                 match partition.append_from_source(sent, wall_clock()) {
                     Ok(position) => {
                         self.moved(key, position);
@@ -515,7 +520,7 @@ impl Copying {
             }
             Next::LookAgain => {
                 self.refuse(key);
-                self.look_soon();
+                self.refresh_soon();
             }
             Next::FindEnds => work.outside.push(key),
             Next::Rest => {
@@ -544,8 +549,8 @@ impl Copying {
                     partition: key.1,
                     epoch,
                 };
-                if let Err(why) = submit(&self.node, LinkCommand::RaiseEpoch(raise)).await {
-                    self.fail(key, &why);
+                if let Err(reason) = submit(&self.node, LinkCommand::RaiseEpoch(raise)).await {
+                    self.fail(key, &reason);
                 }
             }
             MirrorError::BeginsWithin(offset) => {
@@ -664,8 +669,8 @@ impl Copying {
                 trouble.what()
             );
             let report = Report { topic, trouble };
-            if let Err(why) = submit(&self.node, LinkCommand::Report(report)).await {
-                self.fail(key, &why);
+            if let Err(reason) = submit(&self.node, LinkCommand::Report(report)).await {
+                self.fail(key, &reason);
             }
         }
         if trouble.stops() {

@@ -30,7 +30,7 @@ use dohle_replication::mirrored_commits::{Commit, Forward, is_returned, needs_re
 use dohle_replication::mirrored_offsets::Owner;
 use dohle_runtime::Node;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a round, as a multiple of its duration, which limits the load with many groups.
 const LOOKING_SHARE: u32 = 4;
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
@@ -41,7 +41,7 @@ const UNLISTED_GROUPS: &str = "groups may be missing: the source cluster lists o
     To see the others, grant that user Describe on the cluster";
 
 /// Offsets by group and partition.
-type Known = HashMap<(Arc<str>, TopicPartition), i64>;
+type KnownOffsets = HashMap<(Arc<str>, TopicPartition), i64>;
 /// The offsets below which both clusters have the same records.
 type Common = BTreeMap<TopicPartition, i64>;
 
@@ -53,10 +53,10 @@ pub(super) struct Groups {
     there: HashMap<(Arc<str>, TopicPartition), Commit>,
     listed: BTreeMap<Arc<str>, ListedGroup>,
     /// The local offsets that the link last saw or wrote. Those of share groups are separate, because they are read only on demand.
-    here: Known,
-    shared: Known,
+    here: KnownOffsets,
+    shared: KnownOffsets,
     /// Local offsets that have disappeared since the previous round.
-    missed: Known,
+    missed: KnownOffsets,
     /// Groups that a local client has used, until the metadata records that.
     read: BTreeSet<Arc<str>>,
 }
@@ -73,8 +73,8 @@ fn is_promoted(image: &MetadataImage, topic: &str) -> bool {
 
 /// Retriable errors are not reported.
 fn not_taken(group: &str, error: &ClientError) -> Option<Note> {
-    let why = format!("cannot copy the offsets of group {group}: {error}");
-    (!error.is_retriable()).then_some(Note::Fails(why))
+    let reason = format!("cannot copy the offsets of group {group}: {error}");
+    (!error.is_retriable()).then_some(Note::Fails(reason))
 }
 
 /// Reports the groups that the link's user may not describe.
@@ -101,9 +101,9 @@ impl Groups {
             link: Arc::clone(link),
             there: HashMap::new(),
             listed: BTreeMap::new(),
-            here: Known::new(),
-            shared: Known::new(),
-            missed: Known::new(),
+            here: KnownOffsets::new(),
+            shared: KnownOffsets::new(),
+            missed: KnownOffsets::new(),
             read: BTreeSet::new(),
         }
     }
@@ -121,7 +121,7 @@ impl Groups {
             {
                 return error;
             }
-            let pause = (started.elapsed() * LOOKING_SHARE).clamp(LOOK_EVERY, LONGEST_PAUSE);
+            let pause = (started.elapsed() * LOOKING_SHARE).clamp(POLL_INTERVAL, LONGEST_PAUSE);
             let until = Instant::now() + pause;
             sleep(HURRY).await;
             while Instant::now() < until && !self.is_waited_for() {
@@ -208,7 +208,7 @@ impl Groups {
             notes.push(Note::Lacks(UNLISTED_GROUPS.to_owned()));
         }
         if !groups.is_empty() && image.topic(CONSUMER_OFFSETS).is_none() {
-            notes.extend(self.make_offsets_topic(&image).await);
+            notes.extend(self.create_offsets_topic(&image).await);
             return Ok(notes);
         }
         let ours = self.groups_to_ask_for(groups).await;
@@ -311,7 +311,7 @@ impl Groups {
     }
 
     /// Creates `__consumer_offsets`, which otherwise exists only after a client has looked for a coordinator.
-    async fn make_offsets_topic(&self, image: &MetadataImage) -> Vec<Note> {
+    async fn create_offsets_topic(&self, image: &MetadataImage) -> Vec<Note> {
         if !is_coordinator(image, self.node.id) {
             return Vec::new();
         }
@@ -539,7 +539,7 @@ impl Groups {
             }
             _ => "",
         };
-        let why = format!("cannot copy the offsets of group {group}: {error}{advice}");
-        Some(Note::Fails(why))
+        let reason = format!("cannot copy the offsets of group {group}: {error}{advice}");
+        Some(Note::Fails(reason))
     }
 }

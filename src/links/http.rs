@@ -28,13 +28,13 @@ use dohle_net::http_caller::{AUTHENTICATED_READS_HEADER, Caller, Denied, Describ
 use dohle_net::http_routes::{Authorization, Routes};
 
 /// The timeout for requests to the source cluster.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 const NEEDS_AUTHENTICATED_READS: &str = "cannot start the promotion: this node hides topic names from anonymous requests, \
     so this client may be unable to follow the promotion. Use `dohle link promote` from version 0.2.0 or later. \
     In a script, read /links with credentials, and add the header `Dohle-Authenticated-Reads: true` to this request\n";
 
-type Words = BTreeMap<String, String>;
+type QueryParams = BTreeMap<String, String>;
 
 pub(crate) fn routes() -> Routes {
     let router = Router::new()
@@ -72,7 +72,7 @@ async fn submit(state: &HttpState, command: LinkCommand) -> Response {
 async fn create(
     State(state): State<HttpState>,
     Path(name): Path<String>,
-    Query(mut words): Query<Words>,
+    Query(mut words): Query<QueryParams>,
 ) -> Response {
     let Some(bootstrap) = words.remove("from") else {
         return (StatusCode::BAD_REQUEST, "expected ?from=host:port\n").into_response();
@@ -85,14 +85,15 @@ async fn create(
         returns: None,
         copies_access: Some(words.get("access").is_none_or(|access| access != "false")),
     };
-    if let Err(why) = dohle_client::servers(&link.bootstrap) {
-        return (StatusCode::BAD_REQUEST, format!("from: {why}\n")).into_response();
+    if let Err(reason) = dohle_client::servers(&link.bootstrap) {
+        return (StatusCode::BAD_REQUEST, format!("from: {reason}\n")).into_response();
     }
     if let Some(node) = state.node.get() {
         let image = node.metadata();
-        let checked = tokio::time::timeout(ANSWER_WITHIN, node.links.check_source(&image, &link));
-        if let Ok(Err(why)) = checked.await {
-            return (StatusCode::CONFLICT, format!("{why}\n")).into_response();
+        let checked =
+            tokio::time::timeout(RESPONSE_TIMEOUT, node.links.check_source(&image, &link));
+        if let Ok(Err(reason)) = checked.await {
+            return (StatusCode::CONFLICT, format!("{reason}\n")).into_response();
         }
     }
     submit(&state, LinkCommand::Create(link)).await
@@ -141,10 +142,11 @@ async fn promote(
             let message = NEEDS_AUTHENTICATED_READS.to_owned();
             return Err((StatusCode::BAD_REQUEST, message));
         }
-        let checked = tokio::time::timeout(ANSWER_WITHIN, promotion::check(node, &promote)).await;
+        let checked =
+            tokio::time::timeout(RESPONSE_TIMEOUT, promotion::check(node, &promote)).await;
         let silent = "the source cluster is not responding. If it is permanently unavailable, use --as-it-is";
         let checked = checked.unwrap_or_else(|_| Err(silent.to_owned()));
-        checked.map_err(|why| (StatusCode::CONFLICT, format!("{why}\n")))
+        checked.map_err(|reason| (StatusCode::CONFLICT, format!("{reason}\n")))
     };
     let check_access = || authorize(&caller, &node.metadata(), &promote);
     let outcome = while_authorized(check_access, preconditions).await;
@@ -191,7 +193,7 @@ fn may_poll_anonymously(promote: &Promote, headers: &HeaderMap) -> bool {
 async fn reverse(
     State(state): State<HttpState>,
     Path(link): Path<String>,
-    Query(words): Query<Words>,
+    Query(words): Query<QueryParams>,
 ) -> Response {
     let returns = match words.get("on").map(String::as_str) {
         Some("true") => Returns::Running,
@@ -210,7 +212,7 @@ async fn access(
     _: DescribesAll,
     State(state): State<HttpState>,
     Path(link): Path<String>,
-    Query(words): Query<Words>,
+    Query(words): Query<QueryParams>,
 ) -> Response {
     let Some(node) = state.node.get() else {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
@@ -218,7 +220,7 @@ async fn access(
     let applies = words.get("apply").is_some_and(|apply| apply == "true");
     match access::of(node, &link, applies).await {
         Ok(shown) => Json(shown).into_response(),
-        Err(why) => (StatusCode::CONFLICT, format!("{why}\n")).into_response(),
+        Err(reason) => (StatusCode::CONFLICT, format!("{reason}\n")).into_response(),
     }
 }
 

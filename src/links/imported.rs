@@ -16,12 +16,12 @@ use dohle_controller::links::LinkCommand;
 use dohle_replication::link_lifecycle::is_coordinator;
 use dohle_runtime::Node;
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(node: Arc<Node>) {
     let mut seen = None;
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         let image = node.metadata();
         let is_new = seen != Some(image.applied());
         if !is_new || image.brokers().count() < 2 || !is_coordinator(&image, node.id) {

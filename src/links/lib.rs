@@ -56,11 +56,11 @@ use dohle_replication::link_lifecycle::is_same_link;
 use dohle_runtime::Node;
 use dohle_service::{Context, Service, Stop, Task};
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause after an error that needs an operator, such as a failed login.
 const CONNECT_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// The minimum interval between two writes of a node's notes to the metadata.
-const TELL_EVERY: Duration = Duration::from_millis(500);
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
 /// Per task.
 const MOST_NOTES: usize = 20;
 const MAX_COMMANDS_IN_FLIGHT: usize = 200;
@@ -123,7 +123,7 @@ struct LinkState {
     clients: Mutex<BTreeMap<String, (Link, Arc<Client>)>>,
     /// The lag of each mirror partition that this node leads.
     lags: Mutex<BTreeMap<String, BTreeMap<TopicPartition, i64>>>,
-    shown: status::Shown,
+    shown: status::StatusCache,
 }
 
 impl LinkState {
@@ -142,7 +142,7 @@ impl LinkState {
     /// The first error that a task of the link has reported on this node.
     fn error_of(&self, link: &str) -> Option<String> {
         self.notes_of(link).into_iter().find_map(|note| match note {
-            Note::Fails(why) => Some(why),
+            Note::Fails(reason) => Some(reason),
             Note::Waits(_) | Note::Lacks(_) => None,
         })
     }
@@ -259,14 +259,14 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
                 for part in Part::ALL {
                     tasks.spawn(keep_going(Arc::clone(&node), Arc::clone(link), part));
                 }
-                tasks.spawn(tell(Arc::clone(&node), link.name.clone()));
+                tasks.spawn(publish_notes(Arc::clone(&node), link.name.clone()));
                 let link = Arc::clone(link);
                 let name = link.name.clone();
                 running.insert(name, Running { link, files, tasks });
             }
         }
         tokio::select! {
-            () = sleep(LOOK_EVERY) => {}
+            () = sleep(POLL_INTERVAL) => {}
             // A dropped sender also means shutdown.
             _ = shutdown.wait_for(|stopping| *stopping) => return,
         }
@@ -278,7 +278,7 @@ async fn keep_going(node: Arc<Node>, link: Arc<Link>, part: Part) {
     loop {
         let error = match source_client(&node, &node.metadata(), &link) {
             Ok(client) => work(&node, &client, &link, part).await.to_string(),
-            Err(why) => why,
+            Err(reason) => reason,
         };
         LinkState::of(&node).fail(&link, part, &error);
         // The file with the client options may have changed.
@@ -300,9 +300,9 @@ async fn work(node: &Arc<Node>, client: &Arc<Client>, link: &Arc<Link>, part: Pa
 }
 
 /// Stores this node's notes in the metadata, so that every node can show them.
-async fn tell(node: Arc<Node>, link: String) {
+async fn publish_notes(node: Arc<Node>, link: String) {
     loop {
-        sleep(TELL_EVERY).await;
+        sleep(PUBLISH_INTERVAL).await;
         let notes = LinkState::of(&node).notes_of(&link);
         if node.metadata().links().notes(&link, node.id) != notes {
             let notes = Notes {

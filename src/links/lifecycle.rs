@@ -88,7 +88,7 @@ impl Driver<'_> {
                 if is_first {
                     self.offset_copy = OffsetCopy::new(self.node, self.source, self.link);
                 }
-                Response::ReturnGroups(self.offset_copy.tell_all(is_last).await?)
+                Response::ReturnGroups(self.offset_copy.commit_all(is_last).await?)
             }
         })
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::commits::{self, Commits};
 use super::groups::is_of_link;
 use super::offset_lookup::{self, Positions};
-use super::reverse_link::{self, Noted, digests, is_compacted};
+use super::reverse_link::{self, WrittenPositions, digests, is_compacted};
 use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError, ListedGroup, Position};
 use dohle_controller::image::MetadataImage;
@@ -24,7 +24,7 @@ pub(super) struct OffsetCopy<'a> {
     /// Each group's last translated offset, in this cluster and in the source cluster.
     translated: BTreeMap<(String, TopicPartition), Written>,
     /// The offsets last committed to the source cluster.
-    told: BTreeMap<(String, TopicPartition), Commit>,
+    copied: BTreeMap<(String, TopicPartition), Commit>,
     /// The groups whose offsets on the source were checked since the reverse link began to finish.
     verified: BTreeSet<String>,
 }
@@ -36,13 +36,13 @@ impl<'a> OffsetCopy<'a> {
             there,
             link,
             translated: BTreeMap::new(),
-            told: BTreeMap::new(),
+            copied: BTreeMap::new(),
             verified: BTreeSet::new(),
         }
     }
 
     /// Returns a note for each group that was not copied. With `is_last`, a group must have no members on this cluster.
-    pub(super) async fn tell_all(&mut self, is_last: bool) -> Result<Vec<Note>, ClientError> {
+    pub(super) async fn commit_all(&mut self, is_last: bool) -> Result<Vec<Note>, ClientError> {
         let here = offset_lookup::own_client(self.node)?;
         let noted = reverse_link::noted(self.node, self.there, self.link).await?;
         let groups = offset_lookup::groups(&here).await?;
@@ -50,7 +50,7 @@ impl<'a> OffsetCopy<'a> {
         let names: BTreeSet<&str> = groups.iter().map(|group| group.group.as_str()).collect();
         let is_there = |group: &String| names.contains(group.as_str());
         self.translated.retain(|(group, _), _| is_there(group));
-        self.told.retain(|(group, _), _| is_there(group));
+        self.copied.retain(|(group, _), _| is_there(group));
         self.verified.retain(|group| is_last && is_there(group));
         let image = self.node.metadata();
         let mut notes: Vec<Note> = Vec::new();
@@ -66,19 +66,19 @@ impl<'a> OffsetCopy<'a> {
                 continue;
             }
             let offsets = self.translate(&here, (group, positions), &noted).await?;
-            match self.tell((&image, &noted), &listed, offsets, is_last).await {
+            match self.commit_on_source((&image, &noted), &listed, offsets, is_last).await {
                 Ok(None) => {}
                 Ok(Some(partition)) => notes.push(Note::Lacks(format!(
                     "group {group} keeps its offset for {partition} on the source cluster, because that offset is beyond the records \
                      that were copied back"
                 ))),
                 Err(error) if error.is_unsupported() => {
-                    let why = format!("the source cluster does not support group {group}: {error}");
-                    notes.push(Note::Lacks(why));
+                    let reason = format!("the source cluster does not support group {group}: {error}");
+                    notes.push(Note::Lacks(reason));
                 }
                 Err(error @ ClientError::Refused { .. }) => {
-                    let why = format!("the source cluster rejected a group's offsets: {error}");
-                    notes.push(Note::Fails(why));
+                    let reason = format!("the source cluster rejected a group's offsets: {error}");
+                    notes.push(Note::Fails(reason));
                 }
                 Err(error) => return Err(error),
             }
@@ -91,7 +91,7 @@ impl<'a> OffsetCopy<'a> {
         &mut self,
         here: &Client,
         (group, positions): (&str, Positions),
-        noted: &Noted,
+        noted: &WrittenPositions,
     ) -> Result<Commits, ClientError> {
         let image = self.node.metadata();
         let mut offsets = BTreeMap::new();
@@ -141,9 +141,9 @@ impl<'a> OffsetCopy<'a> {
     }
 
     /// Commits a group's offsets on the source. Returns the first partition in which the group was not rewound.
-    async fn tell(
+    async fn commit_on_source(
         &mut self,
-        (image, noted): (&MetadataImage, &Noted),
+        (image, noted): (&MetadataImage, &WrittenPositions),
         listed: &ListedGroup,
         mut offsets: Commits,
         is_last: bool,
@@ -153,7 +153,8 @@ impl<'a> OffsetCopy<'a> {
         // An unchanged offset may have expired on the source, so each group is checked once more at the end.
         let verifies = is_last && !self.verified.contains(group);
         offsets.retain(|partition, here| {
-            verifies || mirrored_commits::Reverse::has_changed(here, self.told.get(&key(partition)))
+            verifies
+                || mirrored_commits::Reverse::has_changed(here, self.copied.get(&key(partition)))
         });
         if offsets.is_empty() {
             return Ok(None);
@@ -181,14 +182,14 @@ impl<'a> OffsetCopy<'a> {
             let decision = to_return(&mirrored_commits::Reverse {
                 here: &here,
                 there: there.map(commits::from_client).as_ref(),
-                sent: self.told.get(&key(&partition)),
+                sent: self.copied.get(&key(&partition)),
                 owner: owner(image, &self.link.name, group),
                 is_promoted: linked.is_some_and(|topic| topic.state == MirrorState::Own),
                 is_last,
             });
             match decision {
                 Return::Skip => {}
-                Return::InSync => self.told.extend([(key(&partition), here)]),
+                Return::InSync => self.copied.extend([(key(&partition), here)]),
                 Return::Commit => changed.push((partition, here)),
                 Return::Renew => renewed.push((partition, here)),
             }
@@ -205,7 +206,7 @@ impl<'a> OffsetCopy<'a> {
             self.there.set_share_offsets(group, &starts).await?;
         }
         let sent = changed.into_iter().chain(renewed);
-        self.told
+        self.copied
             .extend(sent.map(|(partition, commit)| (key(&partition), commit)));
         self.verified.extend(is_last.then(|| group.to_owned()));
         Ok(kept)

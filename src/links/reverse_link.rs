@@ -32,7 +32,7 @@ use dohle_replication::reverse_batches::{Placement, Round, RoundSize};
 use dohle_replication::reverse_link::{self, Digest, Promotion, Written, behind_others, recognize};
 use dohle_runtime::Node;
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a stopped partition is retried.
 const TRY_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// How often all checkpoints are committed again, so that they do not expire.
@@ -48,11 +48,15 @@ const RECORD_OVERHEAD_BYTES: usize = 32;
 const HEADER_OVERHEAD_BYTES: usize = 10;
 
 /// The promoted partitions that this node leads.
-type Own = BTreeMap<TopicPartition, Promotion>;
-pub(super) type Noted = BTreeMap<TopicPartition, Written>;
+type LedPromotions = BTreeMap<TopicPartition, Promotion>;
+pub(super) type WrittenPositions = BTreeMap<TopicPartition, Written>;
 
 /// The checkpoints on the source: how far each partition is copied back.
-pub(super) async fn noted(node: &Node, there: &Client, link: &Link) -> Result<Noted, ClientError> {
+pub(super) async fn noted(
+    node: &Node,
+    there: &Client,
+    link: &Link,
+) -> Result<WrittenPositions, ClientError> {
     let group = format!("{NOTES}{}", link.name);
     let coordinator = there.coordinator(&group).await?;
     let committed = there.committed(&group, coordinator).await?.into_iter();
@@ -72,9 +76,9 @@ pub(super) fn is_compacted(node: &Node, partition: &TopicPartition) -> bool {
 }
 
 /// The partitions that this node must currently copy back.
-fn own(node: &Node, link: &Link) -> Own {
+fn own(node: &Node, link: &Link) -> LedPromotions {
     let image = node.metadata();
-    let mut found = Own::new();
+    let mut found = LedPromotions::new();
     if !current(node, link).is_some_and(|link| link.writes_back()) {
         return found;
     }
@@ -125,13 +129,13 @@ pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError
             .retain(|partition, _| own.contains_key(partition));
         if own.is_empty() {
             LinkState::of(node).set_notes(link, Part::Returning, Vec::new());
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             continue;
         }
         // A former leader stops at once, even during a retry, because its successor writes the same records.
         let changed = async {
             while own == self::own(node, link) {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         let mut writing = Writing {
@@ -139,7 +143,7 @@ pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError
             there,
             link,
             own: &own,
-            written: Noted::new(),
+            written: WrittenPositions::new(),
             stopped: BTreeMap::new(),
             history: &mut history,
             compared: BTreeSet::new(),
@@ -155,7 +159,7 @@ pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError
                 return error;
             }
             LinkState::of(node).fail(link, Part::Returning, &error);
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -164,9 +168,9 @@ struct Writing<'a> {
     node: &'a Node,
     there: &'a Client,
     link: &'a Link,
-    own: &'a Own,
+    own: &'a LedPromotions,
     /// The position of each running partition.
-    written: Noted,
+    written: WrittenPositions,
     /// The reason for each stopped partition.
     stopped: BTreeMap<TopicPartition, String>,
     history: &'a mut History,
@@ -181,7 +185,7 @@ impl<'a> Writing<'a> {
     async fn run(&mut self) -> Result<(), ClientError> {
         let here = offset_lookup::own_client(self.node)?;
         self.begin(&here).await?;
-        let began = Instant::now();
+        let started = Instant::now();
         let mut positions = BTreeMap::new();
         for (partition, written) in &self.written {
             let position = Position {
@@ -196,7 +200,7 @@ impl<'a> Writing<'a> {
         loop {
             self.report_notes();
             if self.is_overtaken {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
                 return Ok(());
             }
             // Finishing waits for the checkpoints, and a late commit of the previous leader may have replaced one.
@@ -205,11 +209,11 @@ impl<'a> Writing<'a> {
                 true => NOTE_AGAIN_AFTER,
                 false => TRY_AGAIN_AFTER,
             };
-            if began.elapsed() > lasts || self.history.rejections.is_due(Instant::now()) {
+            if started.elapsed() > lasts || self.history.rejections.is_due(Instant::now()) {
                 return Ok(());
             }
             if self.written.is_empty() {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
                 continue;
             }
             let reads = reader.next().await?;
@@ -236,8 +240,8 @@ impl<'a> Writing<'a> {
         let errors = self.history.errors.iter();
         let errors = errors.filter(|(partition, _)| !self.stopped.contains_key(*partition));
         let stopped = self.stopped.iter().chain(errors);
-        let stopped = stopped.map(|(partition, why)| {
-            format!("cannot copy {partition} back to the source cluster: {why}")
+        let stopped = stopped.map(|(partition, reason)| {
+            format!("cannot copy {partition} back to the source cluster: {reason}")
         });
         let lost = self.history.lost.iter().map(|(partition, before)| {
             format!("{partition}: records before offset {before} were deleted before they could be copied back to the source cluster")
@@ -255,8 +259,8 @@ impl<'a> Writing<'a> {
         let ends = self.there.offsets(&leaders, When::End, false).await?;
         self.history.rejections.on_restart(Instant::now());
         for (partition, promotion) in own {
-            if let Some(why) = self.history.rejections.reason(partition) {
-                self.stopped.insert(partition.clone(), why.to_owned());
+            if let Some(reason) = self.history.rejections.reason(partition) {
+                self.stopped.insert(partition.clone(), reason.to_owned());
                 continue;
             }
             let known = noted.get(partition).copied();
@@ -281,7 +285,7 @@ impl<'a> Writing<'a> {
             }
             match resumed {
                 Ok(written) => self.written.extend([(partition.clone(), written)]),
-                Err(why) => self.stopped.extend([(partition.clone(), why)]),
+                Err(reason) => self.stopped.extend([(partition.clone(), reason)]),
             }
         }
         self.note(&self.written).await
@@ -348,7 +352,7 @@ impl<'a> Writing<'a> {
 
     /// Whether a partition of this round has grown on the source. Compacted partitions are exempt, because they continue after such records.
     async fn has_unknown_records(&self, reads: &[Read]) -> Result<bool, ClientError> {
-        let mut positions = Noted::new();
+        let mut positions = WrittenPositions::new();
         for read in reads {
             if let Read::Records(fetched) = read
                 && let Some(written) = self.written.get(&fetched.partition)
@@ -373,9 +377,9 @@ impl<'a> Writing<'a> {
         &mut self,
         reads: Vec<Read>,
         producers: &mut BTreeMap<Arc<str>, Producer<'a>>,
-    ) -> Result<Noted, ClientError> {
+    ) -> Result<WrittenPositions, ClientError> {
         let mut by_topic: BTreeMap<Arc<str>, Vec<Fetched>> = BTreeMap::new();
-        let mut moved = Noted::new();
+        let mut moved = WrittenPositions::new();
         for read in reads {
             match read {
                 Read::Records(fetched) => {
@@ -414,7 +418,7 @@ impl<'a> Writing<'a> {
         producer: &mut Producer<'_>,
         all: &[Fetched],
         round: &mut Round,
-    ) -> Result<Noted, ClientError> {
+    ) -> Result<WrittenPositions, ClientError> {
         let mut sent = Vec::new();
         for fetched in all {
             round.next_partition();
@@ -444,7 +448,7 @@ impl<'a> Writing<'a> {
                 Some((rejected, error))
             }
         };
-        let mut moved = Noted::new();
+        let mut moved = WrittenPositions::new();
         for (partition, before, added) in sent {
             let written = self.settle((partition, before), added, &placed, failure.as_ref());
             if let Some(written) = written.await? {
@@ -500,14 +504,16 @@ impl<'a> Writing<'a> {
                 self.out_of_turn(partition, there).await?;
             }
             Some((rejected, error)) if rejected.is_none_or(|rejected| rejected == index) => {
-                let why = explain(error, rejected.is_some());
-                self.history.errors.insert(partition.clone(), why.clone());
+                let reason = explain(error, rejected.is_some());
+                self.history
+                    .errors
+                    .insert(partition.clone(), reason.clone());
                 if rejected.is_some() {
                     let retry_at = Instant::now() + TRY_AGAIN_AFTER;
                     let rejections = &mut self.history.rejections;
-                    rejections.add(partition.clone(), why.clone(), retry_at);
+                    rejections.add(partition.clone(), reason.clone(), retry_at);
                 }
-                self.stop(partition, why);
+                self.stop(partition, reason);
             }
             // Another partition's rejection interrupted the flush, and some batches may have been written.
             _ => self.is_overtaken = true,
@@ -539,9 +545,9 @@ impl<'a> Writing<'a> {
         Ok(found)
     }
 
-    fn stop(&mut self, partition: &TopicPartition, why: String) {
+    fn stop(&mut self, partition: &TopicPartition, reason: String) {
         self.written.remove(partition);
-        self.stopped.insert(partition.clone(), why);
+        self.stopped.insert(partition.clone(), reason);
     }
 
     /// Handles OUT_OF_ORDER_SEQUENCE_NUMBER. If the source's log still ends at `there`, no other leader has written, and the sequence has a gap.
@@ -563,7 +569,7 @@ impl<'a> Writing<'a> {
         Ok(())
     }
 
-    async fn note(&self, written: &Noted) -> Result<(), ClientError> {
+    async fn note(&self, written: &WrittenPositions) -> Result<(), ClientError> {
         let checkpoints = written.iter().filter_map(|(partition, written)| {
             Some((
                 partition.clone(),

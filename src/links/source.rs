@@ -25,19 +25,19 @@ struct Topic {
 impl Source {
     /// All topics that the link's user may see, except the cluster's internal ones.
     pub(super) async fn look(client: &Client) -> Result<Self, ClientError> {
-        let answer = client.metadata(None, false).await?;
-        Ok(Self::of(answer))
+        let response = client.metadata(None, false).await?;
+        Ok(Self::of(response))
     }
 
     /// Like `look`, for specific topics.
     pub(super) async fn look_at(client: &Client, topics: &[&str]) -> Result<Self, ClientError> {
-        let answer = client.metadata(Some(topics), false).await?;
-        Ok(Self::of(answer))
+        let response = client.metadata(Some(topics), false).await?;
+        Ok(Self::of(response))
     }
 
-    fn of(answer: MetadataResponse) -> Self {
+    fn of(response: MetadataResponse) -> Self {
         let mut topics = BTreeMap::new();
-        for topic in answer.topics {
+        for topic in response.topics {
             let Some(name) = topic.name.filter(|_| !topic.is_internal) else {
                 continue;
             };
@@ -116,13 +116,13 @@ mod tests {
                 .with_topic_id(Uuid::from_u128(1))
                 .with_partitions(partitions.collect())
         };
-        let answer = MetadataResponse::default().with_topics(vec![
+        let response = MetadataResponse::default().with_topics(vec![
             topic("whole", &[(1, -1), (0, 3)]),
             topic("half", &[(1, 2)]),
             topic("kept", &[(0, 2)]).with_is_internal(true),
             topic("unsure", &[(0, 2)]).with_error_code(5),
         ]);
-        let source = Source::of(answer);
+        let source = Source::of(response);
         assert_eq!(source.topics().len(), 1);
         let leader = |index| source.leader("whole", PartitionId(index));
         assert_eq!(leader(0), Some((3, LeaderEpoch(7))));

@@ -8,13 +8,13 @@ use tokio::sync::Mutex;
 
 use super::offset_lookup::{self, Ends};
 use super::promotion::is_at_source;
-use super::reverse_link::{self, Noted};
+use super::reverse_link::{self, WrittenPositions};
 use super::source::Source;
 use super::{LinkState, source_client};
 use dohle_base::types::{TopicPartition, Zxid};
 use dohle_client::ClientError;
 use dohle_controller::image::MetadataImage;
-use dohle_controller::links::source::{absent, why_taken};
+use dohle_controller::links::source::{absent, name_conflict};
 use dohle_controller::links::{Link, LinkedTopic, MirrorState, Note, Returns, Trouble};
 use dohle_replication::cutover::SourceEnd;
 use dohle_replication::link_lifecycle::blocker::Blocker;
@@ -23,14 +23,14 @@ use dohle_replication::reverse_link::Written;
 use dohle_runtime::Node;
 
 /// An unresponsive source cluster must not block the rest of the status.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a status is cached, because each refresh queries the source cluster.
 const FRESH_FOR: Duration = Duration::from_millis(100);
 const MAX_NAMED_TOPICS: usize = 10;
 
 /// The cached status, with its time and metadata zxid.
 #[derive(Debug, Default)]
-pub(super) struct Shown(Mutex<Option<(Instant, Zxid, Vec<LinkStatus>)>>);
+pub(super) struct StatusCache(Mutex<Option<(Instant, Zxid, Vec<LinkStatus>)>>);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkStatus {
@@ -78,12 +78,12 @@ pub struct TopicStatus {
 }
 
 /// The state of a link's topics in both clusters.
-struct Asked {
+struct TopicEnds {
     source: Source,
     there: Ends<SourceEnd>,
     here: Ends<i64>,
     /// Set if there is a reverse link.
-    noted: Option<Noted>,
+    noted: Option<WrittenPositions>,
 }
 
 /// The status of all links, sorted by name.
@@ -107,7 +107,7 @@ pub async fn of(node: &Arc<Node>) -> Vec<LinkStatus> {
 }
 
 async fn of_link(node: &Node, link: &Link) -> LinkStatus {
-    let asked = tokio::time::timeout(ANSWER_WITHIN, ask(node, link)).await;
+    let asked = tokio::time::timeout(RESPONSE_TIMEOUT, ask(node, link)).await;
     let silent = || {
         Err(format!(
             "source cluster {} is not responding",
@@ -141,7 +141,10 @@ async fn of_link(node: &Node, link: &Link) -> LinkStatus {
     let asked = asked.ok();
     if let Some(asked) = &asked {
         let absent = absent(&image, link, &asked.source.topics());
-        let taken = absent.taken.iter().map(|topic| why_taken(&image, topic));
+        let taken = absent
+            .taken
+            .iter()
+            .map(|topic| name_conflict(&image, topic));
         shown.remarks.extend(taken);
         shown.coming = Some(absent.coming);
         if link.writes_back() {
@@ -167,10 +170,10 @@ async fn of_link(node: &Node, link: &Link) -> LinkStatus {
     shown
 }
 
-async fn ask(node: &Node, link: &Link) -> Result<Asked, String> {
+async fn ask(node: &Node, link: &Link) -> Result<TopicEnds, String> {
     let client = source_client(node, &node.metadata(), link)?;
-    let said = |error: ClientError| error.to_string();
-    let source = Source::look(&client).await.map_err(said)?;
+    let to_message = |error: ClientError| error.to_string();
+    let source = Source::look(&client).await.map_err(to_message)?;
     let image = node.metadata();
     let topics = image.links().topics_of(&link.name);
     let names: Vec<&str> = topics.map(|topic| topic.name.as_str()).collect();
@@ -181,14 +184,16 @@ async fn ask(node: &Node, link: &Link) -> Result<Asked, String> {
         Some(_) => Some(
             reverse_link::noted(node, &client, link)
                 .await
-                .map_err(said)?,
+                .map_err(to_message)?,
         ),
         None => None,
     };
     let partitions = offset_lookup::partitions_of(node, names);
-    Ok(Asked {
-        there: there.map_err(said)?,
-        here: offset_lookup::here(node, partitions).await.map_err(said)?,
+    Ok(TopicEnds {
+        there: there.map_err(to_message)?,
+        here: offset_lookup::here(node, partitions)
+            .await
+            .map_err(to_message)?,
         source,
         noted,
     })
@@ -237,7 +242,7 @@ fn has_raced(topic: &LinkedTopic, key: &TopicPartition, written: Written) -> boo
     })
 }
 
-fn of_topic(image: &MetadataImage, topic: &LinkedTopic, asked: Option<&Asked>) -> TopicStatus {
+fn of_topic(image: &MetadataImage, topic: &LinkedTopic, asked: Option<&TopicEnds>) -> TopicStatus {
     let partitions = image.topic(&topic.name).map_or(0, |t| t.partition_count());
     let keys = (0..).take(partitions);
     let keys = keys.map(|index| TopicPartition::new(topic.name.as_str(), index));

@@ -29,7 +29,7 @@ use dohle_protocol::messages::{DescribeConfigsRequest, StrBytes};
 use dohle_replication::link_lifecycle::is_coordinator;
 use dohle_runtime::Node;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const OPTIONS_EVERY: Duration = Duration::from_secs(10);
 /// The pause between polls is this multiple of a poll's duration, so many topics are polled less often.
 const LOOKING_SHARE: u32 = 4;
@@ -115,7 +115,7 @@ pub(super) async fn run(node: &Node, client: &Client, link: &Link) -> ClientErro
         if let Some(error) = LinkState::of(node).record_outcome(link, Part::Topics, outcome) {
             return error;
         }
-        let pause = (started.elapsed() * LOOKING_SHARE).clamp(LOOK_EVERY, OPTIONS_EVERY);
+        let pause = (started.elapsed() * LOOKING_SHARE).clamp(POLL_INTERVAL, OPTIONS_EVERY);
         sleep(pause).await;
     }
 }
@@ -127,7 +127,7 @@ async fn look(
     link: &Link,
     of_options: &mut (Instant, Vec<Note>),
 ) -> Result<Vec<Note>, ClientError> {
-    let mut notes = bring(node, client, link).await?;
+    let mut notes = mirror_changes(node, client, link).await?;
     if Instant::now() >= of_options.0 {
         let image = node.metadata();
         let topics = image.links().topics_of(&link.name);
@@ -141,7 +141,11 @@ async fn look(
 }
 
 /// Submits the source cluster's topic changes to the controller.
-async fn bring(node: &Node, client: &Client, link: &Link) -> Result<Vec<Note>, ClientError> {
+async fn mirror_changes(
+    node: &Node,
+    client: &Client,
+    link: &Link,
+) -> Result<Vec<Note>, ClientError> {
     let source = Source::look(client).await?;
     let commands = news(&node.metadata(), link, &source.topics());
     let mut names = Vec::new();
@@ -214,7 +218,7 @@ pub(super) async fn follow_options(
         Ok(_) => None,
         Err(error) => Some(error.to_string()),
     };
-    notes.extend(refused.map(|why| Note::Fails(format!("cannot copy topic configs: {why}"))));
+    notes.extend(refused.map(|reason| Note::Fails(format!("cannot copy topic configs: {reason}"))));
     Ok(notes)
 }
 

@@ -67,28 +67,28 @@ impl ClientCertVerifier for ClientCertificates {
         let checked = self.check(shown, chain, now);
         checked
             .map(|()| ClientCertVerified::assertion())
-            .map_err(|why| {
-                tls::note_refused(shown, why);
-                why.into()
+            .map_err(|reason| {
+                tls::note_refused(shown, reason);
+                reason.into()
             })
     }
 
     fn verify_tls12_signature(
         &self,
-        said: &[u8],
+        message: &[u8],
         shown: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        certificate::verify_tls12(said, shown, signature)
+        certificate::verify_tls12(message, shown, signature)
     }
 
     fn verify_tls13_signature(
         &self,
-        said: &[u8],
+        message: &[u8],
         shown: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        certificate::verify_tls13(said, shown, signature)
+        certificate::verify_tls13(message, shown, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

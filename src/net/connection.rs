@@ -179,7 +179,7 @@ pub(crate) struct Connection {
     /// A certificate login is audited only once the client is known not to be a node, because nodes also present a certificate first.
     has_unaudited_certificate: bool,
     /// The client exceeded a quota. None of its requests start before this time.
-    rests_until: Option<Instant>,
+    muted_until: Option<Instant>,
     last_produce_response: Option<Instant>,
 }
 
@@ -212,7 +212,7 @@ impl Connection {
             broker_hosts,
             principal,
             login,
-            rests_until: None,
+            muted_until: None,
             last_produce_response: None,
             limits,
             inbox: BytesMut::new(),
@@ -327,8 +327,8 @@ impl Connection {
                     self.adapt_room();
                 }
                 _ = shutdown.changed(), if !stopping => {}
-                () = rest(self.rests_until), if self.rests_until.is_some() => {
-                    self.rests_until = None;
+                () = rest(self.muted_until), if self.muted_until.is_some() => {
+                    self.muted_until = None;
                 }
                 () = &mut idle => {
                     if self.login.due().is_some_and(|due| opened + due <= Instant::now()) {
@@ -380,7 +380,7 @@ impl Connection {
 
     /// The client has closed its side. Its complete requests are still executed, which is all that `acks=0` needs, but get no responses.
     async fn finish_after_client_closed(&mut self) -> Result<Closed, Closed> {
-        self.rests_until = None;
+        self.muted_until = None;
         loop {
             self.start_what_is_here().await;
             if let Some(refused) = self.refused.take() {
@@ -398,7 +398,7 @@ impl Connection {
 
     /// Whether the next request may start, judging by the bytes received so far.
     fn may_start(&self) -> bool {
-        if self.rests_until.is_some() {
+        if self.muted_until.is_some() {
             return false;
         }
         let key = self.inbox.get(4..).and_then(|rest| rest.first_chunk());
@@ -423,7 +423,10 @@ impl Connection {
             return Ok(false);
         };
         let len = frame.len();
-        let frame = match self.login.hear(&self.node, self.transport.peer, frame)? {
+        let frame = match self
+            .login
+            .on_frame(&self.node, self.transport.peer, frame)?
+        {
             FrameOutcome::Request(frame) => frame,
             FrameOutcome::Answered(answered) => {
                 if let Some(is) = answered.is {
@@ -510,7 +513,7 @@ impl Connection {
             if response.rest_ms > 0 {
                 self.activity.rested(response.rest_ms);
                 let until = Instant::now() + Duration::from_millis(response.rest_ms);
-                self.rests_until = self.rests_until.max(Some(until));
+                self.muted_until = self.muted_until.max(Some(until));
             }
             if !response.parts.is_empty() {
                 if done.api.key == produce::KEY {
@@ -550,8 +553,8 @@ impl Connection {
         let Some(len) = self.frame_len() else {
             return Ok(None);
         };
-        let most = self.login.limit().unwrap_or(self.limits.request_bytes);
-        if len < 0 || len > most {
+        let max = self.login.limit().unwrap_or(self.limits.request_bytes);
+        if len < 0 || len > max {
             return Err(Closed::Frame {
                 len,
                 problem: if len < 0 {

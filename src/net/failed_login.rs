@@ -16,9 +16,9 @@ pub struct FailedLogin {
 }
 
 impl FailedLogin {
-    pub(crate) fn new(why: &'static str) -> Self {
+    pub(crate) fn new(reason: &'static str) -> Self {
         Self {
-            why,
+            why: reason,
             ..Self::default()
         }
     }

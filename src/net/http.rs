@@ -207,8 +207,8 @@ async fn check_access(
     if state.access.is_open()
         && super::same_site::is_of_another_site(request.headers(), image.as_deref())
     {
-        let told = "cross-site request rejected\n";
-        return (StatusCode::FORBIDDEN, told).into_response();
+        let message = "cross-site request rejected\n";
+        return (StatusCode::FORBIDDEN, message).into_response();
     }
     let user = match &shown {
         Shown::Basic { user, .. } => Some(failed_login::shown(user)),
@@ -314,8 +314,8 @@ async fn in_sync(State(state): State<HttpState>) -> Response {
             (StatusCode::SERVICE_UNAVAILABLE, message).into_response()
         }
         Ok((behind, _)) => {
-            let told = format!("partitions not in sync: {behind}\n");
-            (StatusCode::SERVICE_UNAVAILABLE, told).into_response()
+            let text = format!("partitions not in sync: {behind}\n");
+            (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
         }
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
@@ -363,8 +363,8 @@ async fn pause_balance(
     Query(query): Query<BTreeMap<String, String>>,
 ) -> Response {
     let Some(Ok(paused)) = query.get("paused").map(|paused| paused.parse()) else {
-        let told = "expected ?paused=true or ?paused=false\n";
-        return (StatusCode::BAD_REQUEST, told).into_response();
+        let message = "expected ?paused=true or ?paused=false\n";
+        return (StatusCode::BAD_REQUEST, message).into_response();
     };
     match state.ensemble.get() {
         Some(metadata) => changed(balance_status::pause(metadata, paused, state.spreads)).await,
@@ -414,8 +414,8 @@ pub async fn changed(change: impl Future<Output = Result<(), ApiError>>) -> Resp
             (StatusCode::CONFLICT, format!("{message}\n")).into_response()
         }
         Err(_) => {
-            let told = "the ensemble leader did not respond; the change may or may not be applied once a leader is available\n";
-            (StatusCode::SERVICE_UNAVAILABLE, told).into_response()
+            let text = "the ensemble leader did not respond; the change may or may not be applied once a leader is available\n";
+            (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
         }
     }
 }
@@ -442,8 +442,8 @@ async fn set_level(
     if state.log_levels.set(&logger, &level.to_ascii_uppercase()) {
         "set\n".into_response()
     } else {
-        let told = "expected ?level=LEVEL, where LEVEL is trace, debug, info, warn or error\n";
-        (StatusCode::BAD_REQUEST, told).into_response()
+        let message = "expected ?level=LEVEL, where LEVEL is trace, debug, info, warn or error\n";
+        (StatusCode::BAD_REQUEST, message).into_response()
     }
 }
 
@@ -562,9 +562,9 @@ mod tests {
         assert_eq!(served.status("PUT", path).await, 401);
         for (token, status) in [("hus", 401), ("hush", 200)] {
             let line = format!("Authorization: bearer {token}\r\n");
-            let began = Instant::now();
+            let started = Instant::now();
             assert_eq!(served.ask_with("PUT", path, &line).await.0, status);
-            let is_late = began.elapsed() >= Duration::from_millis(300);
+            let is_late = started.elapsed() >= Duration::from_millis(300);
             assert!(is_late || status == 200, "who guesses gets on slowly");
         }
     }

@@ -71,11 +71,11 @@ pub trait Users: Send + Sync {
     /// Like `allow_topic`, for any resource type.
     fn allow_on(
         &self,
-        asker: Requester<'_>,
+        requester: Requester<'_>,
         operation: Operation,
         (kind, name): (ResourceType, &str),
     ) -> bool {
-        kind == ResourceType::Topic && self.allow_topic(asker, operation, name)
+        kind == ResourceType::Topic && self.allow_topic(requester, operation, name)
     }
     /// Like `allow_on`, but ignores `allow.everyone.if.no.acl.found`.
     #[doc(hidden)]
@@ -107,7 +107,7 @@ pub enum Visitor {
     User(Principal),
 }
 
-struct Known {
+struct KnownCredentials {
     owners_token: String,
     users: Arc<dyn Users>,
 }
@@ -135,7 +135,7 @@ pub struct Access {
     /// Whether other machines can reach a listener.
     is_reached: bool,
     /// Set once the node has its metadata.
-    known: OnceLock<Known>,
+    known: OnceLock<KnownCredentials>,
     /// Limits a flood of password checks to one core.
     at_once: Arc<Semaphore>,
 }
@@ -187,7 +187,7 @@ impl Access {
             owners_token.as_bytes(),
         )?;
         // This is called only once per node.
-        let _ = self.known.set(Known {
+        let _ = self.known.set(KnownCredentials {
             owners_token,
             users,
         });
@@ -278,14 +278,14 @@ impl Access {
     /// Whether the cluster's ACLs allow the operation.
     pub fn allows(
         &self,
-        asker: Requester<'_>,
+        requester: Requester<'_>,
         operation: Operation,
         resource: (ResourceType, &str),
     ) -> bool {
         let known = self.known.get();
         known.is_some_and(|known| match self.audit.requires_acl(operation, resource) {
-            true => known.users.allow_explicitly(asker, operation, resource),
-            false => known.users.allow_on(asker, operation, resource),
+            true => known.users.allow_explicitly(requester, operation, resource),
+            false => known.users.allow_on(requester, operation, resource),
         })
     }
 
@@ -303,7 +303,7 @@ impl Access {
         let listeners = self.listeners()?;
         let identity = logins(&listeners)
             .filter_map(|sasl| sasl.bearers.as_deref())
-            .filter(|authority| !authority.is_nobody())
+            .filter(|authority| !authority.is_unsecured())
             .find_map(|authority| check_bearer(authority, token).ok())?;
         Some(identity.principal)
     }
@@ -478,25 +478,25 @@ impl Users for NodeUsers {
 
     fn allow(&self, principal: &Principal, host: IpAddr, operation: Operation) -> bool {
         let image = self.metadata.image();
-        let asker = Requester { principal, host };
+        let requester = Requester { principal, host };
         let cluster = (ResourceType::Cluster, CLUSTER);
         self.authorizer
-            .allows(image.security().acls(), asker, operation, cluster)
+            .allows(image.security().acls(), requester, operation, cluster)
     }
 
-    fn allow_topic(&self, asker: Requester<'_>, operation: Operation, topic: &str) -> bool {
-        self.allow_on(asker, operation, (ResourceType::Topic, topic))
+    fn allow_topic(&self, requester: Requester<'_>, operation: Operation, topic: &str) -> bool {
+        self.allow_on(requester, operation, (ResourceType::Topic, topic))
     }
 
     fn allow_on(
         &self,
-        asker: Requester<'_>,
+        requester: Requester<'_>,
         operation: Operation,
         resource: (ResourceType, &str),
     ) -> bool {
         let image = self.metadata.image();
         self.authorizer
-            .allows(image.security().acls(), asker, operation, resource)
+            .allows(image.security().acls(), requester, operation, resource)
     }
 
     fn allow_explicitly(
@@ -558,19 +558,19 @@ impl Refused {
     }
 
     pub fn response(self) -> Response {
-        const ASKS: [(header::HeaderName, &str); 1] = [(
+        const AUTH_CHALLENGE: [(header::HeaderName, &str); 1] = [(
             header::WWW_AUTHENTICATE,
             "Basic realm=\"dohle\", charset=\"UTF-8\"",
         )];
-        let (status, told) = match self {
+        let (status, message) = match self {
             Self::NeedsCertificate => (
                 StatusCode::UNAUTHORIZED,
                 "a client certificate is required (listener.name.http.ssl.client.auth)\n",
             ),
             Self::ShowsNothing => {
-                let told =
+                let message =
                     "authentication required: use http.token, or log in as an authorized user\n";
-                return (StatusCode::UNAUTHORIZED, ASKS, told).into_response();
+                return (StatusCode::UNAUTHORIZED, AUTH_CHALLENGE, message).into_response();
             }
             Self::NeedsToken => (
                 StatusCode::UNAUTHORIZED,
@@ -578,8 +578,8 @@ impl Refused {
             ),
             Self::WrongToken => (StatusCode::UNAUTHORIZED, "invalid token\n"),
             Self::WrongPassword => {
-                let told = "invalid user name or password\n";
-                return (StatusCode::UNAUTHORIZED, ASKS, told).into_response();
+                let message = "invalid user name or password\n";
+                return (StatusCode::UNAUTHORIZED, AUTH_CHALLENGE, message).into_response();
             }
             Self::PasswordAlone => (
                 StatusCode::UNAUTHORIZED,
@@ -598,7 +598,7 @@ impl Refused {
                 "cannot log in until this node has joined the cluster\n",
             ),
         };
-        (status, told).into_response()
+        (status, message).into_response()
     }
 }
 
@@ -935,10 +935,10 @@ mod tests {
         }
         fn allow(&self, principal: &Principal, host: IpAddr, operation: Operation) -> bool {
             let super_users = Authorizer::standard("User:admin;Server:1", false);
-            let asker = Requester { principal, host };
+            let requester = Requester { principal, host };
             let cluster = (ResourceType::Cluster, CLUSTER);
             assert!(!principal.is_server());
-            super_users.allows(&AclSet::default(), asker, operation, cluster)
+            super_users.allows(&AclSet::default(), requester, operation, cluster)
         }
     }
 

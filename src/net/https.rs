@@ -21,11 +21,11 @@ use dohle_runtime::clients::audit::Audit;
 const AT_ONCE: usize = 64;
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-type Handshaken = (TlsStream<TcpStream>, Peer);
+type TlsConnection = (TlsStream<TcpStream>, Peer);
 
 pub(crate) struct HttpsListener {
     address: SocketAddr,
-    shaken: mpsc::Receiver<Handshaken>,
+    shaken: mpsc::Receiver<TlsConnection>,
 }
 
 impl HttpsListener {
@@ -46,7 +46,7 @@ async fn shake_hands(
     socket: TcpListener,
     security: Arc<ListenerSecurity>,
     audit: Audit,
-    shaken: mpsc::Sender<Handshaken>,
+    shaken: mpsc::Sender<TlsConnection>,
 ) {
     let places = Arc::new(Semaphore::new(AT_ONCE));
     while let Ok(place) = Arc::clone(&places).acquire_owned().await {
@@ -86,7 +86,7 @@ impl axum::serve::Listener for HttpsListener {
     type Io = TlsStream<TcpStream>;
     type Addr = Peer;
 
-    async fn accept(&mut self) -> Handshaken {
+    async fn accept(&mut self) -> TlsConnection {
         match self.shaken.recv().await {
             Some(shaken) => shaken,
             None => std::future::pending().await,

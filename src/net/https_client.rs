@@ -21,7 +21,7 @@ pub fn dial(config: &BrokerConfig, stream: TcpStream) -> io::Result<Dialled> {
     shake_hands_with(
         config,
         stream,
-        Some(Known::of(config)),
+        Some(NodeVerifier::of(config)),
         own_key(config).ok(),
     )
 }
@@ -39,10 +39,10 @@ pub fn dial_without_key(config: &BrokerConfig, stream: TcpStream) -> io::Result<
     shake_hands_with(config, stream, known, None)
 }
 
-fn known_elsewhere(config: &BrokerConfig, stream: &TcpStream) -> io::Result<Option<Known>> {
+fn known_elsewhere(config: &BrokerConfig, stream: &TcpStream) -> io::Result<Option<NodeVerifier>> {
     let (ours, theirs) = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
     let is_here = theirs.is_loopback() || theirs == ours;
-    Ok((!is_here).then(|| Known::of(config)))
+    Ok((!is_here).then(|| NodeVerifier::of(config)))
 }
 
 pub type Dialled = StreamOwned<ClientConnection, TcpStream>;
@@ -50,7 +50,7 @@ pub type Dialled = StreamOwned<ClientConnection, TcpStream>;
 fn shake_hands_with(
     config: &BrokerConfig,
     mut stream: TcpStream,
-    known: Option<Known>,
+    known: Option<NodeVerifier>,
     own: Option<Arc<CertifiedKey>>,
 ) -> io::Result<Dialled> {
     let mut client = client_tls(None).map_err(io::Error::other)?;
@@ -87,13 +87,13 @@ fn host(config: &BrokerConfig) -> &str {
 
 /// Verifies the node, which must present either the key store's certificate or a server certificate from a trusted CA.
 #[derive(Debug)]
-struct Known {
+struct NodeVerifier {
     own: Option<CertificateDer<'static>>,
     host: String,
     authorities: Authorities,
 }
 
-impl Known {
+impl NodeVerifier {
     fn of(config: &BrokerConfig) -> Self {
         let own = own_key(config).ok();
         Self {
@@ -116,7 +116,7 @@ impl Known {
     }
 }
 
-impl ServerTrust for Known {
+impl ServerTrust for NodeVerifier {
     fn judge(
         &self,
         shown: &CertificateDer<'_>,
@@ -162,7 +162,7 @@ mod tests {
                 "http.tls=true".to_owned(),
                 format!("ssl.truststore.location={store}"),
             ];
-            let known = Known::of(&dohle_base::config::load(None, &set).unwrap());
+            let known = NodeVerifier::of(&dohle_base::config::load(None, &set).unwrap());
             let told = known.check(shown, &[], UnixTime::now());
             told.err().unwrap_or_default()
         };

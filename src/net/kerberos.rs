@@ -154,10 +154,10 @@ struct Options {
     rules_option: String,
 }
 
-fn fault(option: &str, why: impl fmt::Display) -> ListenerSecurityError {
+fn fault(option: &str, reason: impl fmt::Display) -> ListenerSecurityError {
     ListenerSecurityError::Option {
         option: option.to_owned(),
-        why: why.to_string(),
+        why: reason.to_string(),
     }
 }
 
@@ -183,10 +183,10 @@ impl Options {
             services.sasl_kerberos_service_name,
         ) {
             (Some(in_jaas), Some(name)) if *in_jaas != name => {
-                let why = format!(
+                let reason = format!(
                     "{name} conflicts with serviceName=\"{in_jaas}\" in {jaas_option}; remove one of them"
                 );
-                return Err(fault(&full_name(SERVICE_NAME), why));
+                return Err(fault(&full_name(SERVICE_NAME), reason));
             }
             (in_jaas, name) => name.or_else(|| in_jaas.cloned()),
         };
@@ -200,7 +200,7 @@ impl Options {
         if let Some(path) = services.sasl_kerberos_krb5_conf.or_else(system_file) {
             let mut remaining_files = MAX_KRB5_CONF_FILES;
             apply_krb5_conf(&path, &mut settings, &mut remaining_files)
-                .map_err(|why| fault(&full_name(KRB5_CONF), why))?;
+                .map_err(|reason| fault(&full_name(KRB5_CONF), reason))?;
         }
         Ok(Self {
             keytab,
@@ -211,10 +211,10 @@ impl Options {
         })
     }
 
-    fn keytab_fault(&self, why: impl fmt::Display) -> ListenerSecurityError {
+    fn keytab_fault(&self, reason: impl fmt::Display) -> ListenerSecurityError {
         fault(
             &self.jaas_option,
-            format!("{}: {why}", self.keytab.display()),
+            format!("{}: {reason}", self.keytab.display()),
         )
     }
 
@@ -224,9 +224,9 @@ impl Options {
     }
 
     fn service(&self, keytab: &[u8]) -> Result<Service, ListenerSecurityError> {
-        let rules =
-            ShortNameRules::parse(&self.rules).map_err(|why| fault(&self.rules_option, why))?;
-        Service::new(keytab, &self.settings, rules).map_err(|why| self.keytab_fault(why))
+        let rules = ShortNameRules::parse(&self.rules)
+            .map_err(|reason| fault(&self.rules_option, reason))?;
+        Service::new(keytab, &self.settings, rules).map_err(|reason| self.keytab_fault(reason))
     }
 
     /// Clients request a ticket for `SERVICE/HOST`. Returns a warning if the listener would reject that ticket.
@@ -365,8 +365,8 @@ fn login_module(
                     "the value must begin with com.sun.security.auth.module.Krb5LoginModule",
                 ));
             }
-            Err(why) if is_for_kerberos || text.text().contains("Krb5LoginModule") => {
-                return Err(fault(&option, why));
+            Err(reason) if is_for_kerberos || text.text().contains("Krb5LoginModule") => {
+                return Err(fault(&option, reason));
             }
             _ => {}
         }

@@ -30,10 +30,10 @@ use dohle_security::{Principal, peer_login};
 
 /// The pause in accepting when the process runs out of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-const LOOK_UP_WITHIN: Duration = Duration::from_secs(1);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Above this many connections, a client that exceeds its connection rate is disconnected immediately instead of after a delay.
-const TURNED_AWAY_SLOWLY: usize = 5000;
+const MAX_DELAYED_REJECTIONS: usize = 5000;
 
 /// The connection counts, in total and by address. Shared by all listeners.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ struct Admission {
 }
 
 async fn addresses(host: String) -> Vec<IpAddr> {
-    let found = tokio::time::timeout(LOOK_UP_WITHIN, lookup_host((host, 0))).await;
+    let found = tokio::time::timeout(LOOKUP_TIMEOUT, lookup_host((host, 0))).await;
     let found = found.ok().and_then(Result::ok).into_iter().flatten();
     found.map(|at| at.ip().to_canonical()).collect()
 }
@@ -173,7 +173,7 @@ impl Drop for Admission {
 pub struct Listener {
     /// The name in `listeners`.
     pub name: Arc<str>,
-    pub socket: Entrance,
+    pub socket: ConnectionSource,
     pub node: Arc<Node>,
     pub counts: Arc<ConnectionCounts>,
     pub security: Arc<ListenerSecurity>,
@@ -181,13 +181,13 @@ pub struct Listener {
 }
 
 /// The source of a listener's connections.
-pub enum Entrance {
+pub enum ConnectionSource {
     Own(TcpListener),
     /// The ensemble's port, which passes on connections that use the Kafka protocol.
     Ensemble(Box<MetadataHandle>),
 }
 
-impl Entrance {
+impl ConnectionSource {
     async fn accept(&self) -> std::io::Result<(TcpStream, SocketAddr)> {
         let metadata = match self {
             Self::Own(socket) => return socket.accept().await,
@@ -215,7 +215,7 @@ impl Listener {
     pub async fn run(self, mut shutdown: watch::Receiver<bool>, drain: Duration) {
         let mut connections = JoinSet::new();
         let metrics = &self.node.metrics;
-        if matches!(self.socket, Entrance::Own(_)) {
+        if matches!(self.socket, ConnectionSource::Own(_)) {
             metrics.show_listener(&self.name, &self.own.open);
         }
         loop {
@@ -294,7 +294,7 @@ impl Listener {
                 .metrics
                 .connection_refused("connection_creation_rate");
             self.count(-1.0);
-            if connections.len() < TURNED_AWAY_SLOWLY {
+            if connections.len() < MAX_DELAYED_REJECTIONS {
                 // Delay the close, or the client would reconnect immediately.
                 connections.spawn(async move {
                     tokio::time::sleep(Duration::from_millis(wait_ms)).await;
@@ -330,7 +330,7 @@ impl Listener {
         };
         let broker_hosts = match BrokerHosts::told(&config, meeting, Networks::now) {
             // This port is not part of any broker registration.
-            BrokerHosts::Registered if matches!(self.socket, Entrance::Ensemble(_)) => {
+            BrokerHosts::Registered if matches!(self.socket, ConnectionSource::Ensemble(_)) => {
                 BrokerHosts::Reached(self.node.id, meeting.here)
             }
             told => told,

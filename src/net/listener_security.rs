@@ -81,29 +81,32 @@ pub struct ListenerSecurity {
 
 /// The listener and mechanism for which options are resolved.
 #[derive(Clone, Copy)]
-struct Of<'a> {
+struct ListenerScope<'a> {
     config: &'a BrokerConfig,
     listener: &'a str,
     mechanism: Option<&'a str>,
 }
 
-impl Of<'_> {
+impl ListenerScope<'_> {
     fn options(&self) -> BrokerOptions {
         self.config.for_listener(self.listener, self.mechanism)
     }
 
     /// An error about an option in this scope. If the option is unset, its name does not show the listener, so the message adds it.
-    fn fault(&self, option: &str, why: impl Display) -> ListenerSecurityError {
+    fn fault(&self, option: &str, reason: impl Display) -> ListenerSecurityError {
         let name = self
             .config
             .name_where_set(self.listener, self.mechanism, option);
         let is_set = name != option || self.config.origin(option).is_some();
-        let why = match (is_set, self.listener) {
-            (true, _) => why.to_string(),
-            (false, PAGES) => format!("{why} (for http.tls)"),
-            (false, listener) => format!("{why} (for listener {listener})"),
+        let reason = match (is_set, self.listener) {
+            (true, _) => reason.to_string(),
+            (false, PAGES) => format!("{reason} (for http.tls)"),
+            (false, listener) => format!("{reason} (for listener {listener})"),
         };
-        ListenerSecurityError::Option { option: name, why }
+        ListenerSecurityError::Option {
+            option: name,
+            why: reason,
+        }
     }
 
     fn tls_fault(&self, error: TlsError) -> ListenerSecurityError {
@@ -114,7 +117,7 @@ impl Of<'_> {
 /// Converts a TLS error, using the option's name for this listener.
 pub fn named(config: &BrokerConfig, listener: &str, error: TlsError) -> ListenerSecurityError {
     let mechanism = None;
-    let of = Of {
+    let of = ListenerScope {
         config,
         listener,
         mechanism,
@@ -154,14 +157,14 @@ impl ListenerSecurity {
         name: &str,
         protocol: SecurityProtocol,
     ) -> Result<Self, ListenerSecurityError> {
-        let of = Of {
+        let of = ListenerScope {
             config,
             listener: name,
             mechanism: None,
         };
         let options = of.options();
         let mapping = PrincipalMapping::parse(&options.ssl_principal_mapping_rules);
-        let mapping = mapping.map_err(|why| of.fault(RULES, why))?;
+        let mapping = mapping.map_err(|reason| of.fault(RULES, reason))?;
         let sasl = protocol.has_sasl().then(|| sasl(of, &options));
         let login_within = millis(options.login_timeout_ms);
         let tls = match protocol.has_tls() {
@@ -185,17 +188,17 @@ impl ListenerSecurity {
     /// Checks that a running listener can switch to a changed config. A replacement key store must identify the same server.
     pub fn check_change(
         served: &Secured,
-        wanted: &BrokerConfig,
+        new_config: &BrokerConfig,
         name: &str,
     ) -> Result<(), ListenerSecurityError> {
-        let own = Self::new(wanted, name)?;
+        let own = Self::new(new_config, name)?;
         let mut served = served.iter().filter(|(listener, _)| listener == name);
         let before = served.find_map(|(_, security)| security.tls.as_ref());
         let Some((before, _)) = before.filter(|_| own.tls.is_some()) else {
             return Ok(());
         };
-        let checked = before.check_next(&wanted.for_listener(name, None));
-        checked.map_err(|error| named(wanted, name, error))
+        let checked = before.check_next(&new_config.for_listener(name, None));
+        checked.map_err(|error| named(new_config, name, error))
     }
 
     /// All errors that prevent a listener from being set up as configured.
@@ -204,7 +207,7 @@ impl ListenerSecurity {
         name: &str,
         protocol: SecurityProtocol,
     ) -> Vec<ListenerSecurityError> {
-        let of = Of {
+        let of = ListenerScope {
             config,
             listener: name,
             mechanism: None,
@@ -212,7 +215,7 @@ impl ListenerSecurity {
         let options = of.options();
         let rules = PrincipalMapping::parse(&options.ssl_principal_mapping_rules);
         let mut faults: Vec<ListenerSecurityError> = Vec::new();
-        faults.extend(rules.err().map(|why| of.fault(RULES, why)));
+        faults.extend(rules.err().map(|reason| of.fault(RULES, reason)));
         if protocol.has_tls() {
             let tls = tls::faults(&options, visitors(config, name));
             faults.extend(tls.into_iter().map(|error| of.tls_fault(error)));
@@ -270,7 +273,7 @@ impl ListenerSecurity {
         let Some(sasl) = sasl else {
             return Ok(false);
         };
-        let of = Of {
+        let of = ListenerScope {
             config,
             listener: name,
             mechanism: None,
@@ -319,27 +322,30 @@ impl ListenerSecurity {
     pub fn principal(&self, stream: &TlsStream<TcpStream>) -> Result<Principal, Closed> {
         let (_, session) = stream.get_ref();
         let certificates = session.peer_certificates();
-        self.who_shows(certificates.and_then(|chain| chain.first()))
+        self.principal_of_certificate(certificates.and_then(|chain| chain.first()))
     }
 
-    fn who_shows(&self, certificate: Option<&CertificateDer<'_>>) -> Result<Principal, Closed> {
+    fn principal_of_certificate(
+        &self,
+        certificate: Option<&CertificateDer<'_>>,
+    ) -> Result<Principal, Closed> {
         let certificate = certificate.filter(|_| !self.protocol.has_sasl());
         let Some(certificate) = certificate else {
             return Ok(Principal::anonymous());
         };
         let name = certificate::parse(certificate);
         let name = name.and_then(|shown| subject::name(shown.subject().as_raw()));
-        let kept_out = |name: Option<&str>, why| {
+        let kept_out = |name: Option<&str>, reason| {
             Closed::Login(Box::new(FailedLogin {
                 certificate: name.map(failed_login::shown),
-                ..FailedLogin::new(why)
+                ..FailedLogin::new(reason)
             }))
         };
         let name =
             name.ok_or_else(|| kept_out(None, "the client certificate has no subject name"))?;
         let user = self.mapping.apply(&name);
-        let why = "no rule in ssl.principal.mapping.rules matches the client certificate";
-        let user = user.ok_or_else(|| kept_out(Some(&name), why))?;
+        let reason = "no rule in ssl.principal.mapping.rules matches the client certificate";
+        let user = user.ok_or_else(|| kept_out(Some(&name), reason))?;
         Ok(Principal::user(&user))
     }
 }
@@ -363,9 +369,9 @@ fn visitors(config: &BrokerConfig, listener: &str) -> ListenerUsers {
     }
 }
 
-fn plain_users(of: Of<'_>) -> Result<PlainUsers, ListenerSecurityError> {
+fn plain_users(of: ListenerScope<'_>) -> Result<PlainUsers, ListenerSecurityError> {
     let mechanism = Some(Mechanism::Plain.name());
-    let of = Of { mechanism, ..of };
+    let of = ListenerScope { mechanism, ..of };
     let options = of.options();
     let Some(jaas) = &options.sasl_jaas_config else {
         let listener = of.listener.to_lowercase();
@@ -374,7 +380,7 @@ fn plain_users(of: Of<'_>) -> Result<PlainUsers, ListenerSecurityError> {
             why: "required for the PLAIN mechanism".to_owned(),
         });
     };
-    let users = PlainUsers::parse(jaas.text()).map_err(|why| of.fault(JAAS, why))?;
+    let users = PlainUsers::parse(jaas.text()).map_err(|reason| of.fault(JAAS, reason))?;
     match users.is_empty() {
         true => Err(of.fault(
             JAAS,
@@ -384,12 +390,12 @@ fn plain_users(of: Of<'_>) -> Result<PlainUsers, ListenerSecurityError> {
     }
 }
 
-fn authority(of: Of<'_>) -> Result<Authority, ListenerSecurityError> {
+fn authority(of: ListenerScope<'_>) -> Result<Authority, ListenerSecurityError> {
     let mechanism = Some(Mechanism::OauthBearer.name());
-    let of = Of { mechanism, ..of };
+    let of = ListenerScope { mechanism, ..of };
     let options = of.options();
     let jaas = options.sasl_jaas_config.as_ref().map(Password::text);
-    let tls = ClientTls::of_provider(jaas, &options).map_err(|why| of.fault(JAAS, why))?;
+    let tls = ClientTls::of_provider(jaas, &options).map_err(|reason| of.fault(JAAS, reason))?;
     let url = options.sasl_oauthbearer_jwks_endpoint_url.as_deref();
     if url.is_some_and(|url| has_scheme(url, "https")) {
         tls.load()
@@ -405,11 +411,11 @@ fn authority(of: Of<'_>) -> Result<Authority, ListenerSecurityError> {
     );
     Authority::new(&options, Some(tls))
         .map(|authority| authority.with_group_claim(group_claim))
-        .map_err(|(option, why)| of.fault(option, why))
+        .map_err(|(option, reason)| of.fault(option, reason))
 }
 
 /// Checks each mechanism separately, so that one error does not hide another.
-fn faults_of_logins(of: Of<'_>, options: &BrokerOptions) -> Vec<ListenerSecurityError> {
+fn faults_of_logins(of: ListenerScope<'_>, options: &BrokerOptions) -> Vec<ListenerSecurityError> {
     let enabled = &options.sasl_enabled_mechanisms;
     let alone = enabled.iter().map(|mechanism| BrokerOptions {
         sasl_enabled_mechanisms: vec![mechanism.clone()],
@@ -421,7 +427,7 @@ fn faults_of_logins(of: Of<'_>, options: &BrokerOptions) -> Vec<ListenerSecurity
     }
 }
 
-fn sasl(of: Of<'_>, options: &BrokerOptions) -> Result<Sasl, ListenerSecurityError> {
+fn sasl(of: ListenerScope<'_>, options: &BrokerOptions) -> Result<Sasl, ListenerSecurityError> {
     const ENABLED: &str = "sasl.enabled.mechanisms";
     let mut enabled = Vec::new();
     for name in &options.sasl_enabled_mechanisms {
@@ -449,7 +455,7 @@ fn sasl(of: Of<'_>, options: &BrokerOptions) -> Result<Sasl, ListenerSecurityErr
     };
     let max_reauth = enabled.iter().map(|mechanism| {
         let name = Some(mechanism.name());
-        let options = Of {
+        let options = ListenerScope {
             mechanism: name,
             ..of
         }
@@ -524,7 +530,7 @@ mod tests {
                 _ => SecurityProtocol::SaslSsl,
             };
             let shown = shown.map(certificate);
-            let who = security.who_shows(shown.as_ref());
+            let who = security.principal_of_certificate(shown.as_ref());
             who.map(|who| who.to_string()).unwrap_or_default()
         };
         let (tls, login) = (SecurityProtocol::Plaintext, SecurityProtocol::SaslPlaintext);

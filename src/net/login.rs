@@ -45,7 +45,7 @@ enum Stage {
     Open,
     Outside,
     Tokens(Tokens),
-    Inside(Inside),
+    Inside(Authenticated),
 }
 
 /// A login in progress.
@@ -54,11 +54,11 @@ struct Tokens {
     /// The tokens arrive in SaslAuthenticate requests.
     framed: bool,
     /// The previous login, during re-authentication.
-    again: Option<Inside>,
+    again: Option<Authenticated>,
 }
 
 #[derive(Clone)]
-struct Inside {
+struct Authenticated {
     mechanism: SaslMechanism,
     is: Principal,
     /// The name in the ticket, before it was mapped to a user name.
@@ -83,10 +83,10 @@ pub(crate) struct Login {
 pub(crate) enum FrameOutcome {
     /// An ordinary request.
     Request(Bytes),
-    Answered(Answered),
+    Answered(LoginResponse),
 }
 
-pub(crate) struct Answered {
+pub(crate) struct LoginResponse {
     pub(crate) api: &'static Api,
     pub(crate) version: i16,
     pub(crate) served: ServedRequest,
@@ -241,7 +241,7 @@ impl Login {
     }
 
     /// Builds the login failure, with what the client has claimed so far.
-    pub(crate) fn kept_out(&self, why: &'static str) -> Closed {
+    pub(crate) fn kept_out(&self, reason: &'static str) -> Closed {
         let (mechanism, user) = match &self.stage {
             Stage::Open | Stage::Outside => (None, None),
             Stage::Tokens(Tokens { exchange, .. }) => {
@@ -257,12 +257,12 @@ impl Login {
             detail: failure.and_then(|failure| failure.detail.clone()),
             user: user.map(failed_login::shown),
             mechanism: mechanism.map(|mechanism| mechanism.name().to_owned()),
-            ..FailedLogin::new(why)
+            ..FailedLogin::new(reason)
         }))
     }
 
     /// Intercepts each frame before it is handled as a request.
-    pub(crate) fn hear(
+    pub(crate) fn on_frame(
         &mut self,
         node: &Node,
         from: SocketAddr,
@@ -362,7 +362,7 @@ impl Login {
             }
         }
         let response = api::answer(api, version, header.correlation_id, &response)?;
-        Ok(FrameOutcome::Answered(Answered {
+        Ok(FrameOutcome::Answered(LoginResponse {
             api,
             version,
             served: ready(response),
@@ -453,7 +453,7 @@ impl Login {
             (Some(limit), Some(shown)) => Some(limit.min(shown)),
             (limit, shown) => limit.or(shown),
         };
-        self.stage = Stage::Inside(Inside {
+        self.stage = Stage::Inside(Authenticated {
             mechanism,
             is: is.principal.clone(),
             kerberos_principal,
@@ -493,14 +493,14 @@ impl Login {
             }
             Err(refusal) => {
                 response.error_code = ErrorCode::SaslAuthenticationFailed.code();
-                let told = refusal.told.unwrap_or_else(|| self.told());
-                response.error_message = Some(StrBytes::from_string(told));
+                let message = refusal.told.unwrap_or_else(|| self.generic_failure());
+                response.error_message = Some(StrBytes::from_string(message));
                 refused = Some(self.kept_out(refusal.why));
                 delay = self.security.sasl.as_ref().map(|sasl| sasl.failure_delay);
             }
         }
         let response = api::answer(api, version, header.correlation_id, &response)?;
-        Ok(FrameOutcome::Answered(Answered {
+        Ok(FrameOutcome::Answered(LoginResponse {
             api,
             version,
             served: match delay {
@@ -513,7 +513,7 @@ impl Login {
     }
 
     /// Kafka's generic failure message, which reveals no details.
-    fn told(&self) -> String {
+    fn generic_failure(&self) -> String {
         let (word, mechanism) = match &self.stage {
             Stage::Tokens(tokens) => (
                 match tokens.again {
@@ -548,7 +548,7 @@ impl Login {
         let mut answer = BytesMut::with_capacity(4 + step.answer.len());
         answer.put_u32(u32::try_from(step.answer.len()).unwrap_or(0));
         answer.put_slice(&step.answer);
-        Ok(FrameOutcome::Answered(Answered {
+        Ok(FrameOutcome::Answered(LoginResponse {
             api,
             version: 0,
             served: match is_silent {

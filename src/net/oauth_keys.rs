@@ -29,7 +29,7 @@ pub use crate::http_client::ClientTls as Roots;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a key file is checked for changes.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A file's inode, length and change time; `None` if the file is missing.
 type Stamp = Option<(u64, u64, i64, i64)>;
@@ -80,9 +80,9 @@ impl Authority {
         let source = match &options.sasl_oauthbearer_jwks_endpoint_url {
             _ if is_unsecured => Source::Nobody,
             None => {
-                let why = "required for OAUTHBEARER, to fetch the token issuer's keys; to accept unsecured tokens instead, set \
+                let reason = "required for OAUTHBEARER, to fetch the token issuer's keys; to accept unsecured tokens instead, set \
                     sasl.server.callback.handler.class";
-                return Err(("sasl.oauthbearer.jwks.endpoint.url", why.to_owned()));
+                return Err(("sasl.oauthbearer.jwks.endpoint.url", reason.to_owned()));
             }
             Some(url) => source(url)?,
         };
@@ -102,10 +102,10 @@ impl Authority {
                 "required for OAUTHBEARER unless sasl.oauthbearer.allow.unverified.issuer=true",
             ),
         ];
-        if let Some((option, _, why)) = needed.iter().find(|(_, is_missing, _)| *is_missing)
+        if let Some((option, _, reason)) = needed.iter().find(|(_, is_missing, _)| *is_missing)
             && !is_unsecured
         {
-            return Err((option, (*why).to_owned()));
+            return Err((option, (*reason).to_owned()));
         }
         let authority = Self {
             source,
@@ -130,7 +130,7 @@ impl Authority {
         // A missing file is a configuration error, but an endpoint may start later.
         if matches!(authority.source, Source::File(..)) {
             let read = authority.refresh();
-            read.map_err(|why| ("sasl.oauthbearer.jwks.endpoint.url", why))?;
+            read.map_err(|reason| ("sasl.oauthbearer.jwks.endpoint.url", reason))?;
         }
         Ok(authority)
     }
@@ -142,14 +142,14 @@ impl Authority {
         }
     }
 
-    pub fn is_nobody(&self) -> bool {
+    pub fn is_unsecured(&self) -> bool {
         matches!(self.source, Source::Nobody)
     }
 
     /// The issuer, if tokens are signed and the issuer is a URL that OpenID Connect discovery can use.
     pub(crate) fn issuer_url(&self) -> Option<&str> {
         let issuer = self.rules.issuer.as_deref();
-        issuer.filter(|issuer| !self.is_nobody() && is_http_url(issuer))
+        issuer.filter(|issuer| !self.is_unsecured() && is_http_url(issuer))
     }
 
     pub(crate) fn tls(&self) -> &ClientTls {
@@ -187,14 +187,14 @@ impl Authority {
 
     /// The time until the next call of `refresh` is due.
     pub fn wait(&self) -> Duration {
-        if self.is_nobody() {
+        if self.is_unsecured() {
             return Duration::MAX;
         }
         let lacks_key = self.lacks_key.load(Ordering::Relaxed);
         let schedule = self.schedule.lock();
         let wait = Duration::from_millis(schedule.wait_ms(monotonic_clock(), lacks_key));
         match self.source {
-            Source::File(..) => wait.min(LOOK_EVERY),
+            Source::File(..) => wait.min(CHECK_INTERVAL),
             Source::Nobody | Source::Url(_) => wait,
         }
     }
@@ -210,14 +210,14 @@ impl Authority {
             return Ok(false);
         }
         self.lacks_key.store(false, Ordering::Relaxed);
-        let asked = self.ask_now();
+        let asked = self.fetch_now();
         self.schedule
             .lock()
             .on_answer(monotonic_clock(), asked.is_ok());
         asked
     }
 
-    fn ask_now(&self) -> Result<bool, String> {
+    fn fetch_now(&self) -> Result<bool, String> {
         let (from, found) = match &self.source {
             Source::Nobody => return Ok(false),
             Source::File(path, read) => {
@@ -238,7 +238,7 @@ impl Authority {
             Source::Url(url) => (url_credentials::hide(url), self.fetch(url)),
         };
         let keys = found.and_then(|json| KeySet::parse(&json).map_err(str::to_owned));
-        let keys = keys.map_err(|why| format!("{from}: {why}"))?;
+        let keys = keys.map_err(|reason| format!("{from}: {reason}"))?;
         let is_new = self.keys.load().as_deref() != Some(&keys);
         self.keys.store(Some(Arc::new(keys)));
         Ok(is_new)
@@ -266,8 +266,8 @@ fn source(url: &str) -> Result<Source, (&'static str, String)> {
         return Ok(Source::Url(url.to_owned()));
     }
     let url = url_credentials::hide(url);
-    let why = format!("{url} must start with file:, https:// or http://");
-    Err(("sasl.oauthbearer.jwks.endpoint.url", why))
+    let reason = format!("{url} must start with file:, https:// or http://");
+    Err(("sasl.oauthbearer.jwks.endpoint.url", reason))
 }
 
 impl Bearers for Authority {
@@ -277,7 +277,7 @@ impl Bearers for Authority {
             return Err("the token was issued for a console login, not for a Kafka client");
         }
         let keys = self.keys.load();
-        if !self.is_nobody() {
+        if !self.is_unsecured() {
             let keys = keys
                 .as_deref()
                 .ok_or("the token verification keys have not been loaded yet")?;
@@ -336,7 +336,7 @@ mod tests {
         };
         assert!(believed("stolen") && believed("good"));
         assert!(!authority.refresh().unwrap(), "nothing has changed");
-        assert!(authority.wait() <= LOOK_EVERY);
+        assert!(authority.wait() <= CHECK_INTERVAL);
         publish(&[("good", "AAAA")]);
         assert!(authority.refresh().unwrap());
         assert!(!believed("stolen") && believed("good"));

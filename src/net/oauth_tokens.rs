@@ -45,10 +45,10 @@ fn value<'a>(pairs: &'a [(String, String)], name: &str) -> Option<&'a str> {
     Some(value.trim()).filter(|value| !value.is_empty())
 }
 
-fn invalid(option: &str, why: impl ToString) -> InvalidOption {
+fn invalid(option: &str, reason: impl ToString) -> InvalidOption {
     InvalidOption {
         option: option.to_owned(),
-        why: why.to_string(),
+        why: reason.to_string(),
     }
 }
 
@@ -86,7 +86,7 @@ impl TokenEndpoint {
     ) -> Result<Self, InvalidOption> {
         let jaas = value(pairs, JAAS);
         let module = jaas.map(LoginModule::parse).transpose();
-        let module = module.map_err(|why| invalid(JAAS, why))?;
+        let module = module.map_err(|reason| invalid(JAAS, reason))?;
         let in_jaas = module.map(|module| module.options).unwrap_or_default();
         let option = |suffix: &str| value(pairs, &format!("sasl.oauthbearer.{suffix}"));
         let credential = |part: &str, jaas_name: &str| {
@@ -94,8 +94,9 @@ impl TokenEndpoint {
             let found = option(&java_name).or_else(|| option(&format!("client.{part}")));
             let found = found.or_else(|| Some(in_jaas.get(jaas_name)?.trim()));
             found.ok_or_else(|| {
-                let why = format!("required for a token endpoint, unless {JAAS} sets {jaas_name}");
-                invalid(&format!("sasl.oauthbearer.{java_name}"), why)
+                let reason =
+                    format!("required for a token endpoint, unless {JAAS} sets {jaas_name}");
+                invalid(&format!("sasl.oauthbearer.{java_name}"), reason)
             })
         };
         let client_id = credential("id", "clientId")?;
@@ -106,7 +107,7 @@ impl TokenEndpoint {
             }
             _ => http_login::basic(client_id, secret),
         };
-        let tls = ClientTls::of_provider(jaas, shared).map_err(|why| invalid(JAAS, why))?;
+        let tls = ClientTls::of_provider(jaas, shared).map_err(|reason| invalid(JAAS, reason))?;
         if has_scheme(url, "https") {
             tls.load()
                 .map_err(|error| match tls.is_from_jaas(error.option) {
@@ -138,7 +139,7 @@ impl TokenEndpoint {
         }
         let fetched = self.fetch();
         let (token, lifetime) =
-            fetched.map_err(|why| format!("cannot fetch a token from {URL}: {why}"))?;
+            fetched.map_err(|reason| format!("cannot fetch a token from {URL}: {reason}"))?;
         *self.cached.lock() = Some(CachedToken {
             token: token.clone(),
             requested_at: now,

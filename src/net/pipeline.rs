@@ -42,7 +42,7 @@ enum State {
 
 /// A completed request, and its response if it has one.
 #[derive(Debug)]
-pub(crate) struct Answered {
+pub(crate) struct CompletedRequest {
     pub(crate) api: &'static Api,
     pub(crate) version: i16,
     pub(crate) took: Duration,
@@ -133,14 +133,14 @@ impl Pipeline {
     }
 
     /// Removes the oldest request if it is finished. No request follows an error.
-    pub(crate) fn pop(&mut self) -> Option<Result<Answered, RequestError>> {
+    pub(crate) fn pop(&mut self) -> Option<Result<CompletedRequest, RequestError>> {
         let is_finished = |one: &mut InFlight| matches!(one.state, State::Finished(_));
         let done = self.in_flight.pop_front_if(is_finished)?;
         let State::Finished(outcome) = done.state else {
             return None;
         };
         let took = done.started.elapsed();
-        Some(outcome.map(|response| Answered {
+        Some(outcome.map(|response| CompletedRequest {
             api: done.api,
             version: done.version,
             took,
@@ -160,10 +160,10 @@ impl InFlight {
     /// Returns whether the request is finished.
     fn poll(&mut self, cx: &mut Context<'_>) -> bool {
         if let State::Waiting(served) = &mut self.state {
-            let began = self.busy.map(|_| Instant::now());
+            let started = self.busy.map(|_| Instant::now());
             let polled = served.as_mut().poll(cx);
-            if let (Some(busy), Some(began)) = (&mut self.busy, began) {
-                *busy += began.elapsed();
+            if let (Some(busy), Some(started)) = (&mut self.busy, started) {
+                *busy += started.elapsed();
             }
             match polled {
                 Poll::Ready(outcome) => {

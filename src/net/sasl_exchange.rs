@@ -63,7 +63,10 @@ impl Exchange {
         kerberos: Option<&Kerberos>,
         nonce: &Nonce,
     ) -> Result<Step, Refusal> {
-        let refusal = |why| Refusal { why, told: None };
+        let refusal = |reason| Refusal {
+            why: reason,
+            told: None,
+        };
         match &mut *self.state {
             State::Other(login) => {
                 let outcome = login.step(token, accounts, nonce);

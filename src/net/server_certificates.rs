@@ -38,7 +38,7 @@ fn system_authorities() -> Result<Vec<CertificateDer<'static>>, String> {
     )?;
     let read = std::fs::read(&path).map_err(|error| error.to_string());
     let read = read.and_then(|pem| read_pem(&pem, ""));
-    let read = read.map_err(|why| format!("{}: {why}", path.display()))?;
+    let read = read.map_err(|reason| format!("{}: {reason}", path.display()))?;
     Ok(read.trusted)
 }
 
@@ -93,14 +93,14 @@ impl Authorities {
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         let checked = trusted.check_server(shown, above, now);
         let option = self.option;
-        checked.map_err(|why| match why {
+        checked.map_err(|reason| match reason {
             CertificateRejection::Unknown if !self.has_store => {
                 format!("the certificate is not signed by any of the system's CAs: set {option} to trust another CA")
             }
             CertificateRejection::Unknown => {
                 format!("the certificate is not signed by any CA in {option}")
             }
-            why => why.to_string(),
+            reason => reason.to_string(),
         })?;
         let Some(host) = host else {
             return Ok(());
@@ -140,29 +140,29 @@ impl<J: ServerTrust> ServerCertVerifier for TrustVerifier<J> {
         let judged = self.0.judge(shown, above, name, now);
         judged
             .map(|()| ServerCertVerified::assertion())
-            .map_err(|why| {
-                let why = format!("server certificate rejected: {why}");
-                let why: Box<dyn StdError + Send + Sync> = why.into();
-                Error::Other(OtherError(why.into()))
+            .map_err(|reason| {
+                let reason = format!("server certificate rejected: {reason}");
+                let reason: Box<dyn StdError + Send + Sync> = reason.into();
+                Error::Other(OtherError(reason.into()))
             })
     }
 
     fn verify_tls12_signature(
         &self,
-        said: &[u8],
+        message: &[u8],
         shown: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        certificate::verify_tls12(said, shown, signature)
+        certificate::verify_tls12(message, shown, signature)
     }
 
     fn verify_tls13_signature(
         &self,
-        said: &[u8],
+        message: &[u8],
         shown: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        certificate::verify_tls13(said, shown, signature)
+        certificate::verify_tls13(message, shown, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -202,7 +202,7 @@ pub(crate) fn config_builder(
     };
     let builder = ClientConfig::builder_with_provider(Arc::new(provider(options)?))
         .with_protocol_versions(&versions(options)?)
-        .map_err(|why| error("ssl.enabled.protocols", why))?
+        .map_err(|reason| error("ssl.enabled.protocols", reason))?
         .dangerous();
     Ok(builder.with_custom_certificate_verifier(Arc::new(TrustVerifier(trust))))
 }

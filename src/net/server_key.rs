@@ -53,7 +53,7 @@ fn contents(options: &BrokerOptions) -> Result<Contents, TlsError> {
     };
     let chain = text(&options.ssl_keystore_certificate_chain).unwrap_or("");
     let pem = format!("{inline}\n{chain}");
-    keystore::read_pem(pem.as_bytes(), key).map_err(|why| error("ssl.keystore.key", why))
+    keystore::read_pem(pem.as_bytes(), key).map_err(|reason| error("ssl.keystore.key", reason))
 }
 
 impl ServerKey {
@@ -68,11 +68,11 @@ impl ServerKey {
             .filter_map(certificate::parse)
             .collect();
         let is_its_key = |other: &X509Certificate<'_>| signing_key(key.clone_key(), other).is_ok();
-        let signs = signing_key(key.clone_key(), &known).map_err(|why| {
+        let signs = signing_key(key.clone_key(), &known).map_err(|reason| {
             match above.iter().any(is_its_key) {
                 true => "the certificate for the private key must come first in the chain, before the CA certificates"
                     .to_owned(),
-                false => why,
+                false => reason,
             }
         })?;
         let ends = |of: &X509Certificate<'_>| of.validity().not_after.timestamp();
@@ -121,22 +121,22 @@ impl ServerKeys {
                     true => "only keys without an alias".to_owned(),
                     false => names.join(", "),
                 };
-                let why = format!("{alias} is not in the key store, which contains {names}");
-                return Err(error("ssl.keystore.alias", why));
+                let cause = format!("{alias} is not in the key store, which contains {names}");
+                return Err(error("ssl.keystore.alias", cause));
             }
         }
         let is_alone = entries.len() == 1;
-        let mut why = Vec::new();
+        let mut cause = Vec::new();
         let mut keys: Vec<ServerKey> = Vec::new();
         for entry in entries {
             let alias = entry.alias.clone();
             match ServerKey::of(entry) {
                 Ok(key) => keys.push(key),
                 Err(reason) if is_alone => return Err(error(STORE, reason)),
-                Err(reason) => why.push(format!("{alias}: {reason}")),
+                Err(reason) => cause.push(format!("{alias}: {reason}")),
             }
         }
-        Self::choose(keys, &why).ok_or_else(|| error(STORE, why.join("; ")))
+        Self::choose(keys, &cause).ok_or_else(|| error(STORE, cause.join("; ")))
     }
 
     /// Chooses the first key of each type.
@@ -149,7 +149,7 @@ impl ServerKeys {
         }
         let mut notes: Vec<String> = unusable
             .iter()
-            .map(|why| format!("ignoring an unusable key: {why}"))
+            .map(|reason| format!("ignoring an unusable key: {reason}"))
             .collect();
         if all.len() > 1 {
             let names: Vec<&str> = shown.iter().map(|key| key.alias.as_str()).collect();
@@ -249,10 +249,10 @@ impl ServerKeys {
         for key in self.certificates().iter().filter_map(certificate::parse) {
             let issuer = key.issuer();
             if named(&before, issuer) && !named(&own, issuer) {
-                let why = format!(
+                let reason = format!(
                     "the certificate chain no longer includes the intermediate CA {issuer}, which clients need to verify the certificate"
                 );
-                return Err(error(STORE, why));
+                return Err(error(STORE, reason));
             }
         }
         Ok(())
@@ -269,18 +269,18 @@ impl ServerKeys {
             let mut same = before.iter().filter(is_same).peekable();
             let subject = own.subject();
             if same.peek().is_none() {
-                let why = format!(
+                let reason = format!(
                     "the new certificate's subject ({subject}) differs from the previous one; set ssl.allow.dn.changes=true to allow this"
                 );
-                return Err(error(STORE, why));
+                return Err(error(STORE, reason));
             }
             let mut same = same.filter(|_| !options.ssl_allow_san_changes).peekable();
             if same.peek().is_some() && !same.any(|other| names::has_other_names_of(&own, other)) {
-                let why = format!(
+                let reason = format!(
                     "the new certificate ({subject}) lacks a subjectAltName that the previous one had; set \
                      ssl.allow.san.changes=true to allow this"
                 );
-                return Err(error(STORE, why));
+                return Err(error(STORE, reason));
             }
         }
         Ok(())
@@ -292,11 +292,11 @@ impl ServerKeys {
         for own in self.all().filter(|own| !is_valid(own)) {
             let mut same = before.all().filter(|other| other.kind() == own.kind());
             if is_valid(same.next().unwrap_or(&before.first)) {
-                let why = match own.valid.1 < now {
+                let reason = match own.valid.1 < now {
                     true => own.ended(),
                     false => "the certificate is not valid yet".to_owned(),
                 };
-                return Err(error(STORE, why));
+                return Err(error(STORE, reason));
             }
         }
         Ok(())

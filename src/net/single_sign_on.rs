@@ -76,17 +76,20 @@ impl Registration {
 
 /// Checks the `http.oidc` options. A node without listeners has no users, and ignores them.
 pub fn check_options(config: &BrokerConfig) -> Result<(), ListenerSecurityError> {
-    let invalid = |option: &str, why: &str| {
-        let (option, why) = (option.to_owned(), why.to_owned());
-        Err(ListenerSecurityError::Option { option, why })
+    let invalid = |option: &str, reason: &str| {
+        let (option, reason) = (option.to_owned(), reason.to_owned());
+        Err(ListenerSecurityError::Option {
+            option,
+            why: reason,
+        })
     };
     if config.services().http_oidc_client_id.is_none() || config.listeners.is_empty() {
         return Ok(());
     }
     if external_url(config).is_some_and(|url| !is_safe_origin(&url)) {
-        let why =
+        let reason =
             "expected https://HOST[:PORT] without a path; http:// is allowed only for localhost";
-        return invalid("http.oidc.external.url", why);
+        return invalid("http.oidc.external.url", reason);
     }
     let mechanism = Mechanism::OauthBearer.name();
     let has_provider = config.listeners.iter().any(|listener| {
@@ -102,8 +105,8 @@ pub fn check_options(config: &BrokerConfig) -> Result<(), ListenerSecurityError>
             && issuer.is_some_and(is_http_url)
     });
     if !has_provider {
-        let why = "single sign-on requires a listener that accepts signed OAUTHBEARER tokens, with the provider's URL in sasl.oauthbearer.expected.issuer";
-        return invalid("http.oidc.client.id", why);
+        let reason = "single sign-on requires a listener that accepts signed OAUTHBEARER tokens, with the provider's URL in sasl.oauthbearer.expected.issuer";
+        return invalid("http.oidc.client.id", reason);
     }
     Ok(())
 }

@@ -14,12 +14,12 @@ pub(crate) fn throttle(api: &Api, version: i16, response: &mut Response, ms: u64
     if ms == 0 && !PAID.contains(&api.key) {
         return;
     }
-    let told = tell(api, version, response, ms).unwrap_or(ms);
-    response.rest_ms = response.rest_ms.max(told);
+    let throttle_ms = set_throttle_time(api, version, response, ms).unwrap_or(ms);
+    response.rest_ms = response.rest_ms.max(throttle_ms);
 }
 
 /// Updates the response's throttle time and returns it. Returns `None` if the response has no such field.
-fn tell(api: &Api, version: i16, response: &mut Response, ms: u64) -> Option<u64> {
+fn set_throttle_time(api: &Api, version: i16, response: &mut Response, ms: u64) -> Option<u64> {
     let ResponsePart::Bytes(first) = response.parts.first_mut()? else {
         return None;
     };
@@ -31,15 +31,15 @@ fn tell(api: &Api, version: i16, response: &mut Response, ms: u64) -> Option<u64
     let body = first.get(header..)?;
     let at = header + guard::throttle_time(&schema.response, version, body)?;
     let before = i32::from_be_bytes(*first.get(at..)?.first_chunk()?);
-    let told = i32::try_from(ms).unwrap_or(i32::MAX).max(before);
-    if told != before {
+    let throttle_ms = i32::try_from(ms).unwrap_or(i32::MAX).max(before);
+    if throttle_ms != before {
         let mut bytes = BytesMut::from(&first[..]);
         bytes
             .get_mut(at..at + 4)?
-            .copy_from_slice(&told.to_be_bytes());
+            .copy_from_slice(&throttle_ms.to_be_bytes());
         *first = bytes.freeze();
     }
-    u64::try_from(told).ok()
+    u64::try_from(throttle_ms).ok()
 }
 
 #[cfg(test)]

@@ -38,10 +38,10 @@ pub struct TlsError {
     pub why: String,
 }
 
-pub(crate) fn error(option: &'static str, why: impl ToString) -> TlsError {
+pub(crate) fn error(option: &'static str, reason: impl ToString) -> TlsError {
     TlsError {
         option,
-        why: why.to_string(),
+        why: reason.to_string(),
     }
 }
 
@@ -49,7 +49,7 @@ pub(crate) fn error(option: &'static str, why: impl ToString) -> TlsError {
 type Stamp = Option<(SystemTime, u64)>;
 
 /// The inputs from which a listener's TLS config was built.
-struct Made {
+struct TlsInputs {
     options: BrokerOptions,
     stamps: [Stamp; 2],
     /// When to reload the files even if they are unchanged, in seconds since the Unix epoch. By then, a new certificate has become valid, or
@@ -70,7 +70,7 @@ pub struct Tls {
     /// `ssl.kernel.enable`
     kernel_may: AtomicBool,
     visitors: ListenerUsers,
-    made: Mutex<Made>,
+    made: Mutex<TlsInputs>,
 }
 
 impl Tls {
@@ -80,7 +80,7 @@ impl Tls {
             served: ArcSwap::from_pointee(served(&options, visitors)?),
             kernel_may: AtomicBool::new(options.ssl_kernel_enable),
             visitors,
-            made: Mutex::new(Made {
+            made: Mutex::new(TlsInputs {
                 options,
                 stamps,
                 again_at: None,
@@ -132,7 +132,7 @@ impl Tls {
         if !is_written && !is_due && made.options == options {
             return Ok(false);
         }
-        *made = Made {
+        *made = TlsInputs {
             options,
             stamps,
             again_at: None,
@@ -159,7 +159,7 @@ impl Tls {
         let shaken = async {
             let shaken = self.shake_hands(tcp, kernel_may).await;
             shaken.map_err(|error| match REFUSED.with(Cell::take) {
-                Some(why) => io::Error::new(error.kind(), why),
+                Some(reason) => io::Error::new(error.kind(), reason),
                 None => explained(error),
             })
         };
@@ -209,36 +209,36 @@ tokio::task_local! {
 }
 
 /// Records that the current handshake has rejected the client's certificate.
-pub(crate) fn note_refused(shown: &CertificateDer<'_>, why: CertificateRejection) {
+pub(crate) fn note_refused(shown: &CertificateDer<'_>, reason: CertificateRejection) {
     let shown = certificate::parse(shown);
     let told = |name: Option<String>| failed_login::shown(name.as_deref().unwrap_or("unnamed"));
     let issuer = shown.as_ref().map(|shown| shown.issuer().as_raw());
     let name = shown.as_ref().map(|shown| shown.subject().as_raw());
     let name = told(name.and_then(subject::name));
     // Name the issuer. Otherwise, a client that omits an intermediate CA looks like one from an unknown CA.
-    let why = match why {
+    let reason = match reason {
         CertificateRejection::Unknown => format!(
-            "{why}; its issuer is {}",
+            "{reason}; its issuer is {}",
             told(issuer.and_then(subject::name))
         ),
-        why => why.to_string(),
+        reason => reason.to_string(),
     };
     // There is no handshake when checking whether other brokers would be accepted.
     let _ = REFUSED
-        .try_with(|refused| refused.set(Some(format!("rejected certificate ({name}): {why}"))));
+        .try_with(|refused| refused.set(Some(format!("rejected certificate ({name}): {reason}"))));
 }
 
 /// Rewrites a handshake error in plain words, if it is a known one.
 pub(crate) fn explained(error: io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    let why = match cause {
+    let reason = match cause {
         Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
             "the remote end is not using TLS".to_owned()
         }
-        Some(rustls::Error::Other(why)) => why.to_string(),
+        Some(rustls::Error::Other(reason)) => reason.to_string(),
         _ => return error,
     };
-    io::Error::new(error.kind(), why)
+    io::Error::new(error.kind(), reason)
 }
 
 fn stamps(options: &BrokerOptions) -> [Stamp; 2] {
@@ -263,9 +263,10 @@ pub(crate) fn read(
     path: &PathBuf,
     passwords: Passwords<'_>,
 ) -> Result<Contents, TlsError> {
-    let of_file = |why: &dyn std::fmt::Display| error(option, format!("{}: {why}", path.display()));
+    let of_file =
+        |reason: &dyn std::fmt::Display| error(option, format!("{}: {reason}", path.display()));
     let bytes = std::fs::read(path).map_err(|error| of_file(&error))?;
-    keystore::read(&bytes, passwords).map_err(|why| of_file(&why))
+    keystore::read(&bytes, passwords).map_err(|reason| of_file(&reason))
 }
 
 const KEY_STORE: &str = "ssl.keystore.location";
@@ -284,7 +285,7 @@ pub(crate) fn authorities(
                 return Ok(None);
             };
             keystore::read_pem(inline.as_bytes(), "")
-                .map_err(|why| error("ssl.truststore.certificates", why))?
+                .map_err(|reason| error("ssl.truststore.certificates", reason))?
         }
     };
     Ok(Some(contents.trusted))
@@ -298,14 +299,14 @@ fn client_certificates(
 ) -> Result<ClientCertificates, TlsError> {
     let mut trusted = authorities(options)?.unwrap_or_default();
     if trusted.is_empty() {
-        let why = match options.ssl_truststore_location {
+        let reason = match options.ssl_truststore_location {
             Some(_) => {
                 "ssl.client.auth requires a trusted CA certificate, but the file contains none: it must be PKCS#12, JKS, or PEM \
                  with BEGIN CERTIFICATE"
             }
             None => "ssl.client.auth requires a trusted CA certificate",
         };
-        return Err(error(TRUST_STORE, why));
+        return Err(error(TRUST_STORE, reason));
     }
     trusted.extend(more);
     // An HTTP client without a certificate either has a token, or gets its error from `http`.
@@ -313,7 +314,7 @@ fn client_certificates(
         options.ssl_client_auth == ClientAuth::Required && visitors != ListenerUsers::Probes;
     let takes_weak = options.ssl_weak_certificates_allowed;
     let known = ClientCertificates::new(&trusted, is_mandatory, takes_weak);
-    known.map_err(|why| error(TRUST_STORE, why))
+    known.map_err(|reason| error(TRUST_STORE, reason))
 }
 
 /// Versions that Java knows but disables by default. Config files list them alongside newer ones.
@@ -323,8 +324,8 @@ pub(crate) fn versions(
     options: &BrokerOptions,
 ) -> Result<Vec<&'static SupportedProtocolVersion>, TlsError> {
     let refused = |names: &str| {
-        let why = format!("{names} is not supported; use TLSv1.2 or TLSv1.3");
-        error("ssl.enabled.protocols", why)
+        let reason = format!("{names} is not supported; use TLSv1.2 or TLSv1.3");
+        error("ssl.enabled.protocols", reason)
     };
     let mut versions = Vec::new();
     for name in &options.ssl_enabled_protocols {
@@ -382,7 +383,7 @@ pub(crate) enum ListenerUsers {
 fn served(options: &BrokerOptions, visitors: ListenerUsers) -> Result<Served, TlsError> {
     let builder = ServerConfig::builder_with_provider(Arc::new(provider(options)?))
         .with_protocol_versions(&versions(options)?)
-        .map_err(|why| error("ssl.enabled.protocols", why))?;
+        .map_err(|reason| error("ssl.enabled.protocols", reason))?;
     let mut keys = ServerKeys::of(options)?;
     let mut note = missing_authority(options, &keys);
     let builder = match options.ssl_client_auth {
@@ -394,8 +395,8 @@ fn served(options: &BrokerOptions, visitors: ListenerUsers) -> Result<Served, Tl
             };
             let believed = client_certificates(options, visitors, own)?;
             match (visitors, refused_broker(&believed, &keys)) {
-                (ListenerUsers::Brokers, Some(why)) => return Err(error(KEY_STORE, why)),
-                (ListenerUsers::PerhapsBrokers, Some(why)) => note = Some(why),
+                (ListenerUsers::Brokers, Some(reason)) => return Err(error(KEY_STORE, reason)),
+                (ListenerUsers::PerhapsBrokers, Some(reason)) => note = Some(reason),
                 _ => {}
             }
             builder.with_client_cert_verifier(Arc::new(believed))
@@ -433,9 +434,9 @@ fn missing_authority(options: &BrokerOptions, keys: &ServerKeys) -> Option<Strin
 fn refused_broker(believed: &ClientCertificates, keys: &ServerKeys) -> Option<String> {
     let key = keys.first();
     let (own, above) = key.cert.split_first()?;
-    let why = believed.check(own, above, UnixTime::now()).err()?;
+    let reason = believed.check(own, above, UnixTime::now()).err()?;
     Some(format!(
-        "brokers present this certificate to each other, but client authentication (ssl.client.auth) would reject it: {why}"
+        "brokers present this certificate to each other, but client authentication (ssl.client.auth) would reject it: {reason}"
     ))
 }
 

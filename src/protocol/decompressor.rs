@@ -79,7 +79,7 @@ impl<'a> Decompressor<'a> {
         self.bytes.copy_within(self.start..self.end, 0);
         self.end -= self.start;
         self.start = 0;
-        let mut room = Room {
+        let mut room = OutputWindow {
             bytes: &mut self.bytes,
             end: self.end,
             left: self.limit - self.made,
@@ -115,7 +115,7 @@ impl<'a> Decompressor<'a> {
 }
 
 /// The output buffer of one step.
-struct Room<'a> {
+struct OutputWindow<'a> {
     bytes: &'a mut Vec<u8>,
     end: usize,
     /// The bytes remaining before the limit.
@@ -123,7 +123,7 @@ struct Room<'a> {
     limit: usize,
 }
 
-impl Room<'_> {
+impl OutputWindow<'_> {
     fn too_large(&self) -> DecompressError {
         DecompressError::TooLarge { limit: self.limit }
     }
@@ -179,7 +179,7 @@ impl<'a> Gzip<'a> {
         Self(Some(flate2::bufread::GzDecoder::new(input)))
     }
 
-    fn step(&mut self, room: &mut Room<'_>) -> Result<bool, DecompressError> {
+    fn step(&mut self, room: &mut OutputWindow<'_>) -> Result<bool, DecompressError> {
         while let Some(decoder) = &mut self.0 {
             if room.read("gzip", decoder)? {
                 return Ok(true);
@@ -216,7 +216,7 @@ impl<'a> Snappy<'a> {
         })
     }
 
-    fn step(&mut self, room: &mut Room<'_>) -> Result<bool, DecompressError> {
+    fn step(&mut self, room: &mut OutputWindow<'_>) -> Result<bool, DecompressError> {
         match self {
             Snappy::Raw([]) => Ok(false),
             Snappy::Raw(block) => {
@@ -246,7 +246,7 @@ impl<'a> Snappy<'a> {
     }
 }
 
-fn snappy_block(block: &[u8], room: &mut Room<'_>) -> Result<(), DecompressError> {
+fn snappy_block(block: &[u8], room: &mut OutputWindow<'_>) -> Result<(), DecompressError> {
     let invalid = |error| DecompressError::invalid("snappy", error);
     let claimed = snap::raw::decompress_len(block).map_err(invalid)?;
     if claimed > room.left {
@@ -343,7 +343,7 @@ impl<'a> Lz4<'a> {
         Ok(u32::from_le_bytes(*word))
     }
 
-    fn step(&mut self, room: &mut Room<'_>) -> Result<bool, DecompressError> {
+    fn step(&mut self, room: &mut OutputWindow<'_>) -> Result<bool, DecompressError> {
         if self.ended {
             return Ok(false);
         }
@@ -375,7 +375,7 @@ impl<'a> Lz4<'a> {
         Ok(true)
     }
 
-    fn block(&self, block: &[u8], room: &mut Room<'_>) -> Result<(), DecompressError> {
+    fn block(&self, block: &[u8], room: &mut OutputWindow<'_>) -> Result<(), DecompressError> {
         // One input byte yields at most 255 output bytes. This bound keeps allocating and zeroing the buffer linear in the input size.
         let most = self
             .max_block

@@ -133,18 +133,18 @@ impl RecordsSink for Count {
 }
 
 /// The response without its records, and the positions at which the records belong.
-struct Cuts {
+struct ResponseSkeleton {
     bytes: BytesMut,
     at: Vec<usize>,
 }
 
-impl Sink for Cuts {
+impl Sink for ResponseSkeleton {
     fn put(&mut self, bytes: &[u8]) {
         self.bytes.put_slice(bytes);
     }
 }
 
-impl RecordsSink for Cuts {
+impl RecordsSink for ResponseSkeleton {
     fn records(&mut self, length: usize) {
         if length > 0 {
             self.at.push(self.bytes.len());
@@ -183,7 +183,7 @@ impl<T: HasLength> FetchResponse<T> {
             .filter_map(|p| p.records.as_ref())
             .map(T::length)
             .sum();
-        let mut cuts = Cuts {
+        let mut cuts = ResponseSkeleton {
             bytes: BytesMut::with_capacity(total - foreign),
             at: Vec::new(),
         };
@@ -237,12 +237,12 @@ impl<T: HasLength> FetchResponse<T> {
             out.varint(1);
             out.tagged(crate::durable_offsets::TAG, &[])?;
         } else if flexible {
-            let told = if version >= 16 {
+            let endpoints = if version >= 16 {
                 &self.node_endpoints[..]
             } else {
                 &[]
             };
-            write_endpoints(out, told)?;
+            write_endpoints(out, endpoints)?;
         }
         Ok(())
     }

@@ -196,12 +196,12 @@ impl ProduceResponse {
         })?;
         out.put(&self.throttle_time_ms.to_be_bytes());
         if flexible {
-            let told = if version >= 10 {
+            let endpoints = if version >= 10 {
                 &self.node_endpoints[..]
             } else {
                 &[]
             };
-            write_endpoints(out, told)?;
+            write_endpoints(out, endpoints)?;
         }
         Ok(())
     }

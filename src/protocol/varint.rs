@@ -26,9 +26,9 @@ pub fn read_u64(bytes: &[u8]) -> Option<(u64, usize)> {
     }
 }
 
-fn read_long(bytes: &[u8], most: usize) -> Option<(u64, usize)> {
+fn read_long(bytes: &[u8], max: usize) -> Option<(u64, usize)> {
     let mut value = 0u64;
-    for (position, byte) in bytes.iter().enumerate().take(most) {
+    for (position, byte) in bytes.iter().enumerate().take(max) {
         value |= u64::from(byte & 0x7f) << (7 * position);
         if *byte < 0x80 {
             return Some((value, position + 1));

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::access::Rights;
-use crate::peer::{self, PATIENCE};
+use crate::peer::{self, RETRY_TIMEOUT};
 use crate::replica::Snapshot;
 use crate::{Registry, blocking, owner, starting};
 use dohle_audit_events::Via;
@@ -236,7 +236,7 @@ async fn execute(
     }
     let snapshot = match current {
         Some(snapshot) => snapshot,
-        None => registry.current(node, PATIENCE).await?,
+        None => registry.current(node, RETRY_TIMEOUT).await?,
     };
     let exists = snapshot.topic_id.is_some();
     match serve_locally(registry, snapshot, rights, request).await? {

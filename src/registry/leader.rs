@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::peer::{Failure, PATIENCE};
+use crate::peer::{Failure, RETRY_TIMEOUT};
 use crate::{Registry, TOPIC, blocking, owner, unavailable};
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
@@ -103,7 +103,7 @@ pub(crate) async fn write(
             .await;
         owner::require_writable(&image).map_err(Failure::Final)?;
     }
-    let tip = timeout(PATIENCE, registry.tip.lock()).await;
+    let tip = timeout(RETRY_TIMEOUT, registry.tip.lock()).await;
     let mut tip = tip.map_err(|_| Failure::retriable("earlier changes are still in progress"))?;
     let partition = node
         .partition_by_name(TOPIC, PARTITION)
@@ -121,7 +121,7 @@ pub(crate) async fn write(
                 .await
                 .map_err(Failure::retriable)?;
             let snapshot = registry
-                .current(node, PATIENCE)
+                .current(node, RETRY_TIMEOUT)
                 .await
                 .map_err(Failure::Final)?;
             if snapshot.topic_id != Some(partition.topic_id) || snapshot.state.next_offset != end.0
@@ -163,7 +163,7 @@ async fn committed(commit: Commit) -> CommitOutcome {
     let Some(commit) = commit else {
         return Ok(());
     };
-    let outcome = timeout(PATIENCE, commit)
+    let outcome = timeout(RETRY_TIMEOUT, commit)
         .await
         .map_err(|_| ErrorCode::RequestTimedOut)?;
     outcome.unwrap_or(Err(ErrorCode::NotLeaderOrFollower))

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use crate::peer::{self, PATIENCE};
+use crate::peer::{self, RETRY_TIMEOUT};
 use crate::{Registry, TOPIC, unavailable};
 use dohle_base::config::schema_options::{SchemaOptions, WRITABLE};
 use dohle_base::config::topic;
@@ -62,7 +62,7 @@ pub(crate) async fn serve(
     node: &Arc<Node>,
     wanted: Option<bool>,
 ) -> Result<String, Error> {
-    let snapshot = registry.current(node, PATIENCE).await?;
+    let snapshot = registry.current(node, RETRY_TIMEOUT).await?;
     // Includes a hand-over or promotion that happened a moment ago at another broker.
     let image = node.metadata_with(|_| false).await;
     if let (Some(writable), Some(_)) = (wanted, snapshot.topic_id) {

@@ -18,7 +18,7 @@ use dohle_runtime::schema_hook::TAG;
 use dohle_subjects::{Change, Error};
 
 /// How long a request is retried. Longer than a failover takes.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(50);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -98,13 +98,13 @@ pub(crate) async fn read(
     }
 }
 
-/// Returns once the change is committed. Follows leader changes for up to `PATIENCE`.
+/// Returns once the change is committed. Follows leader changes for up to `RETRY_TIMEOUT`.
 pub(crate) async fn write(
     registry: &Arc<Registry>,
     node: &Arc<Node>,
     change: &Change,
 ) -> Result<String, Error> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let failure = match write_once(registry, node, change).await {
             Ok(response) => return Ok(response),

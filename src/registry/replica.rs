@@ -21,7 +21,7 @@ use dohle_subjects::{Error, State};
 
 pub(crate) const MAX_DECOMPRESSED_BYTES: usize = 64 << 20;
 /// The wait of a caller that can continue with the last known state.
-const SHORT_PATIENCE: Duration = Duration::from_millis(500);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
 const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -198,7 +198,7 @@ impl Registry {
         if failed_at > synced_at && failed_at.is_some_and(|at| at.elapsed() < PAUSE) {
             return None;
         }
-        self.current(node, SHORT_PATIENCE).await.ok()
+        self.current(node, SHORT_TIMEOUT).await.ok()
     }
 
     /// Catches up without making the caller wait. A failure also keeps `current_if_reachable` from waiting.
@@ -208,7 +208,7 @@ impl Registry {
         }
         let (registry, node) = (Arc::clone(self), Arc::clone(node));
         tokio::spawn(async move {
-            let _ = registry.current(&node, SHORT_PATIENCE).await;
+            let _ = registry.current(&node, SHORT_TIMEOUT).await;
             registry
                 .replica
                 .is_refreshing

@@ -26,7 +26,7 @@ const MAX_REPORTED_RECORDS: usize = 100;
 const MAX_ACCEPTED_IDS: usize = 32;
 /// Older state is refreshed before use, so that deletions take effect. At half this age, it is refreshed in the background.
 const MAX_AGE: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_secs(3);
+const MAX_WAIT: Duration = Duration::from_secs(3);
 /// The time that one batch may take. The limits of `dohle_schema` apply to one value, but a batch can have thousands of costly values.
 const MAX_BATCH_TIME: Duration = Duration::from_secs(5);
 
@@ -62,7 +62,7 @@ pub(crate) async fn validate(
     let mut findings = inspect(&registry, snapshot, &batch).await?;
     if findings.has_unknown_id && !is_current {
         let snapshot = registry
-            .current(&node, PATIENCE)
+            .current(&node, MAX_WAIT)
             .await
             .map_err(|error| Rejection {
                 code: ErrorCode::NotEnoughReplicas,

@@ -173,8 +173,8 @@ impl FetchSession {
         }
     }
 
-    fn update(&mut self, wanted: Vec<(FetchKey, FetchPartition)>, forgotten: &[FetchKey]) {
-        for (key, request) in wanted {
+    fn update(&mut self, requested: Vec<(FetchKey, FetchPartition)>, forgotten: &[FetchKey]) {
+        for (key, request) in requested {
             match self.partitions.get_mut(&key) {
                 Some(cached) => cached.request = request,
                 None => {

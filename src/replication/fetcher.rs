@@ -25,14 +25,14 @@ pub struct Position {
 }
 
 /// The initial and maximum backoff after an error.
-const FIRST_REST_MS: i64 = 10;
-const LONGEST_REST_MS: i64 = 1_000;
+const FIRST_BACKOFF_MS: i64 = 10;
+const MAX_BACKOFF_MS: i64 = 1_000;
 
 #[derive(Debug, Default)]
-struct Followed {
+struct PartitionFetchState {
     position: Option<Position>,
     /// The position that the leader's session has.
-    told: Option<Position>,
+    session_position: Option<Position>,
     /// The leader's last reported high watermark.
     high_watermark: Option<Offset>,
     refusals: u32,
@@ -51,7 +51,7 @@ pub struct NextFetch {
 
 #[derive(Debug, Default)]
 pub struct Fetcher {
-    followed: BTreeMap<FollowedPartition, Followed>,
+    followed: BTreeMap<FollowedPartition, PartitionFetchState>,
     /// The partitions whose current position the session does not have.
     changed: BTreeSet<FollowedPartition>,
     /// The partitions to remove from the session, because they are no longer followed or are backing off.
@@ -101,7 +101,8 @@ impl Fetcher {
     #[doc(hidden)]
     pub fn realign(&mut self, partition: FollowedPartition, log: Position) -> bool {
         let followed = self.followed.get(&partition);
-        let believed = followed.and_then(|followed| followed.told.or(followed.position));
+        let believed =
+            followed.and_then(|followed| followed.session_position.or(followed.position));
         let end = |position: Position| (position.offset, position.last_fetched_epoch);
         let is_stale = believed.is_some_and(|believed| end(believed) != end(log));
         if is_stale {
@@ -112,14 +113,14 @@ impl Fetcher {
 
     /// The position that was last sent to the leader.
     pub fn asked(&self, partition: FollowedPartition) -> Option<Position> {
-        self.followed.get(&partition)?.told
+        self.followed.get(&partition)?.session_position
     }
 
     pub fn unfollow(&mut self, partition: FollowedPartition) {
         self.resting.cancel(&partition);
         self.changed.remove(&partition);
         let followed = self.followed.remove(&partition);
-        if followed.is_some_and(|followed| followed.told.is_some()) {
+        if followed.is_some_and(|followed| followed.session_position.is_some()) {
             self.forgotten.insert(partition);
         }
     }
@@ -130,13 +131,15 @@ impl Fetcher {
             return;
         };
         let epoch = |position: Option<Position>| position.map(|position| position.leader_epoch);
-        if followed.told.is_some() && epoch(followed.told) < epoch(followed.position) {
+        if followed.session_position.is_some()
+            && epoch(followed.session_position) < epoch(followed.position)
+        {
             self.changed.insert(partition);
             return;
         }
-        let rest = FIRST_REST_MS << followed.refusals.min(16);
+        let rest = FIRST_BACKOFF_MS << followed.refusals.min(16);
         followed.refusals += 1;
-        self.hold_back(partition, now.plus_ms(rest.min(LONGEST_REST_MS)));
+        self.hold_back(partition, now.plus_ms(rest.min(MAX_BACKOFF_MS)));
     }
 
     /// Records the leader's high watermark.
@@ -164,7 +167,7 @@ impl Fetcher {
         };
         self.resting.schedule(partition, until);
         self.changed.remove(&partition);
-        if followed.told.take().is_some() {
+        if followed.session_position.take().is_some() {
             self.forgotten.insert(partition);
         }
     }
@@ -189,9 +192,9 @@ impl Fetcher {
                 continue;
             };
             if let Some(position) = followed.position
-                && followed.told != Some(position)
+                && followed.session_position != Some(position)
             {
-                followed.told = Some(position);
+                followed.session_position = Some(position);
                 self.forgotten.remove(&partition);
                 partitions.push((partition, position));
             }
@@ -204,7 +207,7 @@ impl Fetcher {
         }
         // Without a request, the session must still be told later what to forget.
         let mut followed = self.followed.values();
-        let is_needed = followed.any(|followed| followed.told.is_some());
+        let is_needed = followed.any(|followed| followed.session_position.is_some());
         is_needed.then(|| NextFetch {
             session_id: self.session_id,
             session_epoch: self.session_epoch,
@@ -232,7 +235,7 @@ impl Fetcher {
         (self.session_id, self.session_epoch) = (0, INITIAL_EPOCH);
         self.forgotten.clear();
         for (partition, followed) in &mut self.followed {
-            followed.told = None;
+            followed.session_position = None;
             if self.resting.deadline(partition).is_none() {
                 self.changed.insert(*partition);
             }

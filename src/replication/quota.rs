@@ -120,11 +120,11 @@ impl Meter {
         self.forget(now, windows);
         let size = windows.size_ms.max(1);
         match self.windows.back_mut() {
-            Some((began, sum)) if now.0 < began.0 + size => *sum += bytes,
+            Some((started, sum)) if now.0 < started.0 + size => *sum += bytes,
             // Windows are aligned back to back, but empty ones are not stored.
-            Some((began, _)) => {
-                let began = Tick(now.0 - (now.0 - began.0) % size);
-                self.windows.push_back((began, bytes));
+            Some((started, _)) => {
+                let started = Tick(now.0 - (now.0 - started.0) % size);
+                self.windows.push_back((started, bytes));
             }
             None => self.windows.push_back((now, bytes)),
         }
@@ -132,8 +132,8 @@ impl Meter {
 
     fn forget(&mut self, now: Tick, windows: Windows) {
         let span = windows.count.max(1).saturating_mul(windows.size_ms);
-        while let Some((began, _)) = self.windows.front()
-            && began.0.saturating_add(span) <= now.0
+        while let Some((started, _)) = self.windows.front()
+            && started.0.saturating_add(span) <= now.0
         {
             self.windows.pop_front();
         }
@@ -143,16 +143,16 @@ impl Meter {
     /// because limits can change.
     fn exceeded_until(&mut self, now: Tick, limit: u64, windows: Windows) -> Option<Tick> {
         self.forget(now, windows);
-        let (began, _) = *self.windows.front()?;
+        let (started, _) = *self.windows.front()?;
         let size = windows.size_ms.max(1);
-        let elapsed_ms = (now.0 - began.0).max(size);
+        let elapsed_ms = (now.0 - started.0).max(size);
         let bytes: u64 = self.windows.iter().map(|(_, sum)| sum).sum();
         let allowed_ms = u128::from(bytes) * 1000 / u128::from(limit.max(1));
         if limit > 0 && allowed_ms <= u128::from(elapsed_ms) || bytes == 0 {
             return None;
         }
         let kept_again = u64::try_from(allowed_ms).unwrap_or(u64::MAX);
-        let kept_again = began.0.saturating_add(kept_again);
+        let kept_again = started.0.saturating_add(kept_again);
         Some(Tick(kept_again.clamp(now.0 + 1, now.0 + size)))
     }
 }

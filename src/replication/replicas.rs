@@ -59,7 +59,7 @@ pub struct Replicas {
     /// The controller must be notified once all in-sync replicas acknowledge only flushed records.
     is_proof_due: bool,
     /// The ISR that was requested from the controller and, as far as this broker knows, may have been granted.
-    asked: Option<NodeList>,
+    pending_isr: Option<NodeList>,
     /// The controller's response is pending.
     is_awaited: bool,
     /// A follower that has not caught up for this long is out of sync.
@@ -80,7 +80,7 @@ impl Replicas {
             moving_to: moving_to(state),
             partition_epoch: state.partition_epoch,
             is_proof_due: is_proof_due(state),
-            asked: None,
+            pending_isr: None,
             is_awaited: false,
             lag_ms,
             since: now,
@@ -92,7 +92,7 @@ impl Replicas {
     /// Starts a new leader epoch within the same leadership term.
     pub fn epoch_begins(&mut self) {
         let followers = self.followers.iter_mut();
-        followers.for_each(|follower| follower.is_heard = false);
+        followers.for_each(|follower| follower.has_fetched = false);
     }
 
     /// Applies a committed change of the ISR or the replicas within the same leadership term.
@@ -104,7 +104,7 @@ impl Replicas {
         for follower in &mut self.followers {
             if self.isr.contains(&follower.node) && !state.isr.contains(&follower.node) {
                 // Only a new fetch lets it rejoin, or makes the high watermark wait for it.
-                follower.is_heard = false;
+                follower.has_fetched = false;
                 follower.forget_catching_up();
             }
         }
@@ -141,10 +141,10 @@ impl Replicas {
 
     /// The replicas that could be elected without this leader's knowledge.
     pub fn heirs(&self) -> impl Iterator<Item = NodeId> {
-        let asked = self.asked.as_deref().unwrap_or_default();
+        let pending_isr = self.pending_isr.as_deref().unwrap_or_default();
         let nodes = self.followers.iter().map(|follower| follower.node);
         nodes.filter(|node| {
-            self.isr.contains(node) || self.eligible.contains(node) || asked.contains(node)
+            self.isr.contains(node) || self.eligible.contains(node) || pending_isr.contains(node)
         })
     }
 
@@ -160,7 +160,7 @@ impl Replicas {
     }
 
     /// The possible successors that have not fetched for `silent_ms`.
-    pub fn silent_heirs(&self, now: Tick, silent_ms: i64) -> Vec<NodeId> {
+    pub fn silent_successors(&self, now: Tick, silent_ms: i64) -> Vec<NodeId> {
         let is_silent = |node: &NodeId| {
             let follower = self.followers.iter().find(|known| known.node == *node);
             let last_fetch = follower.and_then(|follower| follower.last_fetch);
@@ -246,9 +246,11 @@ impl Replicas {
                 .is_some_and(|at| now <= at.plus_ms(lag_ms));
             recent && follower.acknowledged.is_some() && !is_away(follower.node)
         };
-        let asked = self.asked.as_deref().unwrap_or_default();
+        let pending_isr = self.pending_isr.as_deref().unwrap_or_default();
         let counts = move |follower: &&Follower| {
-            self.isr.contains(&follower.node) || asked.contains(&follower.node) || joins(follower)
+            self.isr.contains(&follower.node)
+                || pending_isr.contains(&follower.node)
+                || joins(follower)
         };
         self.followers.iter().filter(counts).map(|follower| {
             let reached = follower.acknowledged.unwrap_or(Offset(-1));
@@ -329,7 +331,7 @@ impl Replicas {
         if self.is_awaited {
             return None;
         }
-        let mut changed = self.asked.is_some() || self.can_prove(log);
+        let mut changed = self.pending_isr.is_some() || self.can_prove(log);
         let mut wanted = vec![(self.leader, -1)];
         for follower in &self.followers {
             let is_in = self.isr.contains(&follower.node);
@@ -372,23 +374,23 @@ impl Replicas {
         let others = isr.iter().filter(|node| **node != self.leader);
         let mut heard = others.map(|node| {
             let mut followers = self.followers.iter().filter(|f| f.node == *node);
-            followers.any(|f| f.is_heard && f.acknowledged >= Some(log.high_watermark))
+            followers.any(|f| f.has_fetched && f.acknowledged >= Some(log.high_watermark))
         });
         log.is_on_disk && heard.all(|is_heard| is_heard)
     }
 
     /// Records that this ISR was requested from the controller.
     pub fn asked(&mut self, isr: &[(NodeId, i64)]) {
-        let before = self.asked.take().unwrap_or(NodeList::EMPTY);
+        let before = self.pending_isr.take().unwrap_or(NodeList::EMPTY);
         let wanted = isr.iter().map(|(node, _)| *node);
         let others = wanted.filter(|node| !before.contains(node));
-        self.asked = Some(before.iter().copied().chain(others).collect());
+        self.pending_isr = Some(before.iter().copied().chain(others).collect());
         self.is_awaited = true;
     }
 
     /// Records that the controller has responded, and that the resulting ISR is known locally.
     pub fn answered(&mut self) {
-        self.asked = None;
+        self.pending_isr = None;
         self.is_awaited = false;
     }
 

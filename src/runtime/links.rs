@@ -44,7 +44,7 @@ impl Links {
     pub async fn check_source(&self, image: &MetadataImage, link: &Link) -> Result<(), String> {
         let client = self.new_client(image, link)?;
         match client.metadata(Some(&[]), false).await {
-            Err(ClientError::Other(why)) => Err(why),
+            Err(ClientError::Other(reason)) => Err(reason),
             _ => Ok(()),
         }
     }

@@ -166,11 +166,11 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn work_that_is_given_up_takes_its_first_step_and_ends() {
-        let (began, has_begun) = oneshot::channel();
+        let (started, has_begun) = oneshot::channel();
         let (alive, has_ended) = oneshot::channel::<()>();
         let work = run(async move {
             let _alive = alive;
-            began.send(()).unwrap();
+            started.send(()).unwrap();
             std::future::pending::<()>().await;
         });
         assert_eq!(futures_util::FutureExt::now_or_never(work), None);

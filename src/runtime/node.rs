@@ -110,7 +110,7 @@ pub struct Node {
     pub(crate) replicas_to_copy: AtomicUsize,
     pub brokers: BrokerPool,
     pub isolated: IsolatedPartitions,
-    pub(crate) share_questions: crate::coordinators::share_state::Questions,
+    pub(crate) share_questions: crate::coordinators::share_state::StateRequests,
     pub links: Links,
     pub own_keys: OwnKeys,
     /// Disabled until the startup code assigns the handle that the HTTP server already uses.

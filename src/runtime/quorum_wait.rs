@@ -85,7 +85,7 @@ mod tests {
             (false, false, ELECTION),
         ];
         for (row, (has_leader, decides, took)) in table.into_iter().enumerate() {
-            let began = Instant::now();
+            let started = Instant::now();
             let outcome = match decides {
                 true => patience.wait(|| has_leader, ready(Ok(()))).await,
                 false => {
@@ -93,7 +93,7 @@ mod tests {
                     patience.wait(|| has_leader, never).await
                 }
             };
-            assert_eq!(began.elapsed(), took, "row {row}");
+            assert_eq!(started.elapsed(), took, "row {row}");
             assert_eq!(outcome.is_ok(), decides && row != 3, "row {row}");
         }
     }
@@ -106,10 +106,10 @@ mod tests {
             Ok(())
         };
         assert!(patience.wait(|| true, slow).await.is_ok());
-        let began = Instant::now();
-        let leads = || began.elapsed() < SILENCE + ELECTION;
+        let started = Instant::now();
+        let leads = || started.elapsed() < SILENCE + ELECTION;
         let never = pending::<Result<(), _>>();
         assert!(patience.wait(leads, never).await.is_err());
-        assert_eq!(began.elapsed(), SILENCE * 2, "it has stepped down");
+        assert_eq!(started.elapsed(), SILENCE * 2, "it has stepped down");
     }
 }

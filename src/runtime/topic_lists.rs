@@ -42,7 +42,7 @@ pub struct ListKey {
 }
 
 #[derive(Debug)]
-struct Kept {
+struct CachedList {
     key: ListKey,
     image: Arc<MetadataImage>,
     /// The nodes that were lost when the list was built, or `None` if that changed during the build.
@@ -54,7 +54,7 @@ struct Kept {
 
 #[derive(Debug)]
 pub struct TopicLists {
-    kept: ArcSwap<Vec<Arc<Kept>>>,
+    kept: ArcSwap<Vec<Arc<CachedList>>>,
     making: Semaphore,
 }
 
@@ -83,7 +83,7 @@ impl Node {
             return list;
         }
         let node = Arc::clone(self);
-        let made = tokio::task::spawn_blocking(move || node.make_list(key, make));
+        let made = tokio::task::spawn_blocking(move || node.build_list(key, make));
         // The task is canceled only when the process exits.
         made.await.unwrap_or_default()
     }
@@ -98,7 +98,7 @@ impl Node {
         is_current.then(|| Arc::clone(&found.list))
     }
 
-    fn make_list(
+    fn build_list(
         &self,
         key: ListKey,
         make: impl FnOnce(&MetadataImage) -> TopicList,
@@ -112,7 +112,7 @@ impl Node {
         let mut kept = Vec::clone(&self.topic_lists.kept.load());
         kept.retain(|other| other.key != key);
         kept.truncate(LISTS - 1);
-        let made = Kept {
+        let made = CachedList {
             key,
             image,
             lost,

@@ -338,13 +338,13 @@ impl AclSet {
     }
 
     /// A deny ACL overrides all allow ACLs.
-    pub fn verdict(&self, asked: &Asked<'_>, resource: ResourceType, name: &str) -> Verdict {
-        self.verdict_with_groups(asked, &UserGroups::default(), resource, name)
+    pub fn verdict(&self, request: &Asked<'_>, resource: ResourceType, name: &str) -> Verdict {
+        self.verdict_with_groups(request, &UserGroups::default(), resource, name)
     }
 
     pub(crate) fn verdict_with_groups(
         &self,
-        asked: &Asked<'_>,
+        request: &Asked<'_>,
         groups: &UserGroups,
         resource: ResourceType,
         name: &str,
@@ -359,7 +359,7 @@ impl AclSet {
             if verdict == Verdict::Unknown {
                 verdict = Verdict::Denied;
             }
-            for acl in acls.iter().filter(|acl| applies(acl, asked, groups)) {
+            for acl in acls.iter().filter(|acl| applies(acl, request, groups)) {
                 match acl.permission {
                     Permission::Deny => return Verdict::Denied,
                     Permission::Allow => verdict = Verdict::Allowed,
@@ -372,7 +372,7 @@ impl AclSet {
     /// The decision of the ACLs that match `name`, apply to the request, and have a name that starts with `namespace`. `None` if there are none.
     pub(crate) fn decide_within(
         &self,
-        (asked, groups): (&Asked<'_>, &UserGroups),
+        (request, groups): (&Asked<'_>, &UserGroups),
         resource: ResourceType,
         namespace: &str,
         name: &str,
@@ -382,26 +382,26 @@ impl AclSet {
         let prefixed = names(PatternType::Prefixed).flat_map(|names| names.prefixes(name));
         let acls = literal.chain(prefixed).flat_map(|acls| acls.iter());
         let relevant =
-            acls.filter(|acl| acl.name.starts_with(namespace) && applies(acl, asked, groups));
+            acls.filter(|acl| acl.name.starts_with(namespace) && applies(acl, request, groups));
         relevant
             .map(|acl| acl.permission == Permission::Allow)
             .min()
     }
 
     /// Whether the operation is allowed on at least one resource of this type, whatever its name.
-    pub fn allows_any(&self, asked: &Asked<'_>, resource: ResourceType) -> bool {
-        self.allows_any_with_groups(asked, &UserGroups::default(), resource)
+    pub fn allows_any(&self, request: &Asked<'_>, resource: ResourceType) -> bool {
+        self.allows_any_with_groups(request, &UserGroups::default(), resource)
     }
 
     pub(crate) fn allows_any_with_groups(
         &self,
-        asked: &Asked<'_>,
+        request: &Asked<'_>,
         groups: &UserGroups,
         resource: ResourceType,
     ) -> bool {
         let of_type = || {
             let acls = self.iter().filter(|acl| acl.resource == resource);
-            acls.filter(|acl| applies(acl, asked, groups))
+            acls.filter(|acl| applies(acl, request, groups))
         };
         let denied: Vec<&Acl> = of_type()
             .filter(|acl| acl.permission == Permission::Deny)
@@ -424,21 +424,21 @@ impl AclSet {
 }
 
 /// Whether the ACL matches the request's user or one of the user's groups, its operation and its host.
-fn applies(acl: &Acl, asked: &Asked<'_>, groups: &UserGroups) -> bool {
+fn applies(acl: &Acl, request: &Asked<'_>, groups: &UserGroups) -> bool {
     let of_user = acl.principal == ANY_USER
-        || acl.principal == asked.principal
+        || acl.principal == request.principal
         || groups.match_acl(&acl.principal);
-    of_user && covers(acl, asked.operation) && is_from(&acl.host, asked.host)
+    of_user && covers(acl, request.operation) && is_from(&acl.host, request.host)
 }
 
 /// Allowing a principal to use or change a resource also allows describing it. Denying those operations does not deny describing it.
-fn covers(acl: &Acl, asked: Operation) -> bool {
+fn covers(acl: &Acl, requested: Operation) -> bool {
     use Operation::*;
-    if acl.operation == All || acl.operation == asked {
+    if acl.operation == All || acl.operation == requested {
         return true;
     }
     acl.permission == Permission::Allow
-        && match asked {
+        && match requested {
             Describe => matches!(acl.operation, Read | Write | Delete | Alter),
             DescribeConfigs => acl.operation == AlterConfigs,
             _ => false,
@@ -475,8 +475,8 @@ pub fn is_host(text: &str) -> bool {
     match text.split_once('/') {
         None => text == WILDCARD || is_address(text),
         Some((network, bits)) => {
-            let most = if network.contains(':') { 128 } else { 32 };
-            is_address(network) && bits.parse::<u32>().is_ok_and(|bits| bits <= most)
+            let max = if network.contains(':') { 128 } else { 32 };
+            is_address(network) && bits.parse::<u32>().is_ok_and(|bits| bits <= max)
         }
     }
 }

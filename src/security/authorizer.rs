@@ -163,18 +163,25 @@ impl Authorizer {
     pub fn allows(
         &self,
         acls: &AclSet,
-        asker: Requester<'_>,
+        requester: Requester<'_>,
         operation: Operation,
         resource: (ResourceType, &str),
     ) -> bool {
         let (kind, name) = resource;
-        self.judge(asker, operation, |asked, allow_where_no_acl| {
-            match acls.verdict_with_groups(asked, asker.principal.groups(), kind, name) {
+        self.judge(
+            requester,
+            operation,
+            |request, allow_where_no_acl| match acls.verdict_with_groups(
+                request,
+                requester.principal.groups(),
+                kind,
+                name,
+            ) {
                 Verdict::Allowed => true,
                 Verdict::Denied => false,
                 Verdict::Unknown => allow_where_no_acl,
-            }
-        })
+            },
+        )
     }
 
     /// Authorizes a schema registry subject. The ACLs of the topic resource `subject:NAME` apply, and for `T-key` and `T-value` also those of the topic `T`.
@@ -183,7 +190,7 @@ impl Authorizer {
     pub fn allows_subject(
         &self,
         acls: &AclSet,
-        asker: Requester<'_>,
+        requester: Requester<'_>,
         operation: Operation,
         subject: &str,
     ) -> bool {
@@ -193,8 +200,8 @@ impl Authorizer {
             .strip_suffix("-value")
             .or_else(|| subject.strip_suffix("-key"));
         let topic = topic.filter(|topic| !topic.contains(':'));
-        self.judge(asker, operation, |asked, _| {
-            let user = (asked, asker.principal.groups());
+        self.judge(requester, operation, |request, _| {
+            let user = (request, requester.principal.groups());
             let denies =
                 |name: &str| acls.decide_within(user, ResourceType::Topic, "", name) == Some(false);
             if denies("*") || topic.is_some_and(denies) {
@@ -204,7 +211,7 @@ impl Authorizer {
             decision.unwrap_or_else(|| {
                 self.allows(
                     acls,
-                    asker,
+                    requester,
                     operation,
                     (ResourceType::Topic, topic.unwrap_or(own.as_str())),
                 )
@@ -216,20 +223,20 @@ impl Authorizer {
     pub fn allows_any(
         &self,
         acls: &AclSet,
-        asker: Requester<'_>,
+        requester: Requester<'_>,
         operation: Operation,
         resource: ResourceType,
     ) -> bool {
         // Like Kafka, first try a name that no resource has.
-        self.allows(acls, asker, operation, (resource, "hardcode"))
-            || self.judge(asker, operation, |asked, _| {
-                acls.allows_any_with_groups(asked, asker.principal.groups(), resource)
+        self.allows(acls, requester, operation, (resource, "hardcode"))
+            || self.judge(requester, operation, |request, _| {
+                acls.allows_any_with_groups(request, requester.principal.groups(), resource)
             })
     }
 
     fn judge(
         &self,
-        asker: Requester<'_>,
+        requester: Requester<'_>,
         operation: Operation,
         by_acls: impl FnOnce(&Asked<'_>, bool) -> bool,
     ) -> bool {
@@ -240,34 +247,34 @@ impl Authorizer {
         else {
             return true;
         };
-        if asker.principal.is_server() {
+        if requester.principal.is_server() {
             return true;
         }
-        let principal = asker.principal.to_string();
-        let groups = asker.principal.groups();
+        let principal = requester.principal.to_string();
+        let groups = requester.principal.groups();
         let has_super_group =
             !groups.is_empty() && super_users.iter().any(|entry| groups.contains(entry));
         if has_super_group || super_users.contains(&principal) {
             return true;
         }
-        let asked = Asked {
+        let request = Asked {
             principal: &principal,
-            host: asker.host,
+            host: requester.host,
             operation,
         };
-        by_acls(&asked, *allow_where_no_acl)
+        by_acls(&request, *allow_where_no_acl)
     }
 
     /// The bit field of KIP-430: bit n is operation n.
     pub fn authorized_operations(
         &self,
         acls: &AclSet,
-        asker: Requester<'_>,
+        requester: Requester<'_>,
         resource: (ResourceType, &str),
     ) -> i32 {
         let operations = resource.0.operations().iter();
         operations
-            .filter(|operation| self.allows(acls, asker, **operation, resource))
+            .filter(|operation| self.allows(acls, requester, **operation, resource))
             .fold(0, |bits, operation| bits | 1 << operation.code())
     }
 }
@@ -281,13 +288,13 @@ mod tests {
 
     #[test]
     fn allowed_operations_are_a_bit_each() {
-        let asker = Requester {
+        let requester = Requester {
             principal: &Principal::anonymous(),
             host: HOST,
         };
         let resource = (ResourceType::TransactionalId, "t");
         let all = Authorizer::AllowAll;
-        let bits = all.authorized_operations(&AclSet::default(), asker, resource);
+        let bits = all.authorized_operations(&AclSet::default(), requester, resource);
         assert_eq!(bits, 1 << 8 | 1 << 4);
     }
 
@@ -329,12 +336,12 @@ mod tests {
             permission: Permission::Allow,
         });
         let may = |authorizer: &Authorizer, principal: Principal, topic| {
-            let asker = Requester {
+            let requester = Requester {
                 principal: &principal,
                 host: HOST,
             };
             let topic = (ResourceType::Topic, topic);
-            authorizer.allows(&acls, asker, Operation::Read, topic)
+            authorizer.allows(&acls, requester, Operation::Read, topic)
         };
         let strict = Authorizer::standard("User:admin; User:other", false);
         assert!(may(&strict, Principal::user("a"), "t"));

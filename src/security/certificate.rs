@@ -25,7 +25,7 @@ pub fn schemes() -> Vec<SignatureScheme> {
 
 /// Verifies a TLS 1.2 handshake signature with the certificate's key.
 pub fn verify_tls12(
-    said: &[u8],
+    message: &[u8],
     certificate: &CertificateDer<'_>,
     signature: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
@@ -33,7 +33,7 @@ pub fn verify_tls12(
     let signed = Signed::of_handshake(signature.scheme);
     let is_signed = signed.is_some_and(|signed| {
         let key = certificate.public_key();
-        signature::verify(key, signed, said, signature.signature())
+        signature::verify(key, signed, message, signature.signature())
     });
     match is_signed {
         true => Ok(HandshakeSignatureValid::assertion()),
@@ -43,13 +43,13 @@ pub fn verify_tls12(
 
 /// Verifies a TLS 1.3 handshake signature. In TLS 1.3, each curve has one digest, and RSA uses only PSS padding.
 pub fn verify_tls13(
-    said: &[u8],
+    message: &[u8],
     certificate: &CertificateDer<'_>,
     signature: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
     let parsed = parse(certificate).ok_or(CertificateError::BadEncoding)?;
     match signature::fits(parsed.public_key(), signature.scheme) {
-        true => verify_tls12(said, certificate, signature),
+        true => verify_tls12(message, certificate, signature),
         false => Err(CertificateError::BadSignature.into()),
     }
 }

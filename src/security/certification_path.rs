@@ -59,8 +59,8 @@ pub enum CertificateRejection {
 
 /// The peer receives only a TLS alert. The details are for the log.
 impl From<CertificateRejection> for Error {
-    fn from(why: CertificateRejection) -> Self {
-        match why {
+    fn from(reason: CertificateRejection) -> Self {
+        match reason {
             CertificateRejection::Unreadable => CertificateError::BadEncoding.into(),
             CertificateRejection::Unknown => CertificateError::UnknownIssuer.into(),
             CertificateRejection::Early => CertificateError::NotValidYet.into(),
@@ -73,7 +73,7 @@ impl From<CertificateRejection> for Error {
             | CertificateRejection::NoAuthority
             | CertificateRejection::Name
             | CertificateRejection::Policy
-            | CertificateRejection::Weak => Error::Other(OtherError(Arc::new(why))),
+            | CertificateRejection::Weak => Error::Other(OtherError(Arc::new(reason))),
         }
     }
 }
@@ -178,7 +178,7 @@ impl Search<'_> {
             };
             match check_path(path, &anchor, self.now, trusted.takes_weak) {
                 Ok(()) => return true,
-                Err(why) => self.why = why,
+                Err(reason) => self.why = reason,
             }
         }
         if path.len() >= LONGEST {
@@ -210,11 +210,11 @@ impl Search<'_> {
         let signed =
             signed.filter(|_| below.tbs_certificate.signature == below.signature_algorithm);
         signed.is_some_and(|signed| {
-            let said = below.tbs_certificate.as_ref();
+            let message = below.tbs_certificate.as_ref();
             signature::verify(
                 above.public_key(),
                 signed,
-                said,
+                message,
                 &below.signature_value.data,
             )
         })
@@ -283,7 +283,7 @@ fn is_signed_weakly(certificate: &X509Certificate<'_>) -> bool {
 }
 
 /// The constraints that issuers impose on the certificates below them.
-struct Left<'a> {
+struct PathConstraints<'a> {
     /// How many more intermediate CAs are allowed.
     authorities: Option<u32>,
     names: Vec<&'a NameConstraints<'a>>,
@@ -305,7 +305,7 @@ fn check_path(
     if is_weak && !takes_weak {
         return Err(CertificateRejection::Weak);
     }
-    let mut left = Left {
+    let mut left = PathConstraints {
         authorities: None,
         names: constraints(anchor).into_iter().collect(),
         policies: Policies::default(),
@@ -335,7 +335,7 @@ fn check_path(
 fn authority<'a>(
     certificate: &'a X509Certificate<'_>,
     is_its_own: bool,
-    left: &mut Left<'a>,
+    left: &mut PathConstraints<'a>,
 ) -> Result<(), CertificateRejection> {
     if certificate.version() != X509Version::V3 || !is_authority(certificate) {
         return Err(CertificateRejection::NoAuthority);

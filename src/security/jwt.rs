@@ -95,13 +95,16 @@ impl KeySet {
         self.0.iter().any(|key| key.is_named(id))
     }
 
-    fn verifies(&self, header: &Header, said: &[u8], signature: &[u8]) -> bool {
+    fn verifies(&self, header: &Header, signing_input: &[u8], signature: &[u8]) -> bool {
         let mut named = self
             .0
             .iter()
             .filter(|key| key.is_named(header.key.as_deref()));
         // As in Kafka, the algorithm that a key declares is ignored. Any algorithm that suits the key type is accepted.
-        named.any(|key| key.material.verifies(&header.algorithm, said, signature))
+        named.any(|key| {
+            key.material
+                .verifies(&header.algorithm, signing_input, signature)
+        })
     }
 }
 
@@ -147,9 +150,9 @@ impl Key {
 
 impl Material {
     /// Verification fails if the algorithm is for another key type.
-    fn verifies(&self, algorithm: &str, said: &[u8], signature: &[u8]) -> bool {
+    fn verifies(&self, algorithm: &str, signing_input: &[u8], signature: &[u8]) -> bool {
         let by_point = |of: &'static dyn VerificationAlgorithm, point: &[u8]| {
-            UnparsedPublicKey::new(of, point).verify(said, signature)
+            UnparsedPublicKey::new(of, point).verify(signing_input, signature)
         };
         let verified = match self {
             Self::Rsa { n, e } => {
@@ -162,12 +165,12 @@ impl Material {
                     "PS512" => &signature::RSA_PSS_2048_8192_SHA512,
                     _ => return false,
                 };
-                RsaPublicKeyComponents { n, e }.verify(algorithm, said, signature)
+                RsaPublicKeyComponents { n, e }.verify(algorithm, signing_input, signature)
             }
             Self::Curve { name, point } => match (algorithm, name.as_str()) {
                 ("ES256", "P-256") => by_point(&signature::ECDSA_P256_SHA256_FIXED, point),
                 ("ES384", "P-384") => by_point(&signature::ECDSA_P384_SHA384_FIXED, point),
-                ("ES512", "P-521") => return is_signed_by_p521(point, said, signature),
+                ("ES512", "P-521") => return is_signed_by_p521(point, signing_input, signature),
                 _ => return false,
             },
             Self::Edwards(point) if algorithm == "EdDSA" => by_point(&signature::ED25519, point),
@@ -177,10 +180,10 @@ impl Material {
     }
 }
 
-fn is_signed_by_p521(point: &[u8], said: &[u8], signature: &[u8]) -> bool {
+fn is_signed_by_p521(point: &[u8], signing_input: &[u8], signature: &[u8]) -> bool {
     let key = p521::ecdsa::VerifyingKey::from_sec1_bytes(point);
     let signature = p521::ecdsa::Signature::from_slice(signature);
-    matches!((key, signature), (Ok(key), Ok(signature)) if key.verify(said, &signature).is_ok())
+    matches!((key, signature), (Ok(key), Ok(signature)) if key.verify(signing_input, &signature).is_ok())
 }
 
 #[derive(Debug)]
@@ -194,7 +197,7 @@ struct Header {
 pub struct Token<'a> {
     header: Header,
     claims: Map<String, Value>,
-    said: &'a str,
+    signing_input: &'a str,
     signature: Vec<u8>,
 }
 
@@ -265,8 +268,8 @@ fn is_text(object: &Map<String, Value>, name: &str) -> bool {
 impl<'a> Token<'a> {
     pub fn parse(token: &'a str) -> Result<Self, Refused> {
         const REFUSED: Refused = "the token is not a signed JSON Web Token";
-        let (said, signature) = token.trim().rsplit_once('.').ok_or(REFUSED)?;
-        let (header, claims) = said.split_once('.').ok_or(REFUSED)?;
+        let (signing_input, signature) = token.trim().rsplit_once('.').ok_or(REFUSED)?;
+        let (header, claims) = signing_input.split_once('.').ok_or(REFUSED)?;
         let header = json(header)?;
         // No critical extensions are supported (RFC 7515, 4.1.11).
         let asked = header
@@ -285,7 +288,7 @@ impl<'a> Token<'a> {
                 key: text(&header, "kid").map(str::to_owned),
             },
             claims: json(claims)?,
-            said,
+            signing_input,
             signature: decode(signature).ok_or(REFUSED)?,
         })
     }
@@ -301,7 +304,7 @@ impl<'a> Token<'a> {
     }
 
     pub(crate) fn is_signed_by(&self, keys: &KeySet) -> bool {
-        keys.verifies(&self.header, self.said.as_bytes(), &self.signature)
+        keys.verifies(&self.header, self.signing_input.as_bytes(), &self.signature)
     }
 
     /// The user that the token names, whether or not the token is valid.

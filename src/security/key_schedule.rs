@@ -4,7 +4,7 @@
 use dohle_base::state_machine::Tick;
 
 /// The minimum interval between refreshes triggered by tokens with unknown keys.
-const ASK_AGAIN_MS: u64 = 10_000;
+const MIN_REFRESH_INTERVAL_MS: u64 = 10_000;
 
 #[derive(Debug, Clone)]
 pub struct KeySchedule {
@@ -12,7 +12,7 @@ pub struct KeySchedule {
     /// The initial backoff after a failure. It doubles with each further failure.
     pub backoff_ms: u64,
     pub max_backoff_ms: u64,
-    asked: Option<Tick>,
+    requested_at: Option<Tick>,
     failures: u32,
 }
 
@@ -22,18 +22,18 @@ impl KeySchedule {
             every_ms,
             backoff_ms,
             max_backoff_ms,
-            asked: None,
+            requested_at: None,
             failures: 0,
         }
     }
 
     /// The time until the keys should be fetched. 0 means now.
     pub fn wait_ms(&self, now: Tick, lacks_key: bool) -> u64 {
-        let Some(asked) = self.asked else {
+        let Some(requested_at) = self.requested_at else {
             return 0;
         };
         let pause_ms = match self.failures {
-            0 if lacks_key => ASK_AGAIN_MS.min(self.every_ms),
+            0 if lacks_key => MIN_REFRESH_INTERVAL_MS.min(self.every_ms),
             0 => self.every_ms,
             failures => {
                 let doubled = 2u64.saturating_pow(failures - 1);
@@ -41,11 +41,14 @@ impl KeySchedule {
                 pause_ms.min(self.max_backoff_ms)
             }
         };
-        asked.0.saturating_add(pause_ms).saturating_sub(now.0)
+        requested_at
+            .0
+            .saturating_add(pause_ms)
+            .saturating_sub(now.0)
     }
 
     pub fn on_answer(&mut self, now: Tick, is_good: bool) {
-        self.asked = Some(now);
+        self.requested_at = Some(now);
         self.failures = match is_good {
             true => 0,
             false => self.failures.saturating_add(1),
@@ -70,7 +73,7 @@ mod tests {
         }
         schedule.on_answer(Tick(now), true);
         assert_eq!(schedule.wait_ms(Tick(now), false), 60_000);
-        assert_eq!(schedule.wait_ms(Tick(now), true), ASK_AGAIN_MS);
+        assert_eq!(schedule.wait_ms(Tick(now), true), MIN_REFRESH_INTERVAL_MS);
         schedule.on_answer(Tick(now), false);
         assert_eq!(schedule.wait_ms(Tick(now), false), 100);
     }

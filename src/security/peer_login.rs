@@ -56,33 +56,39 @@ fn parse_hello(message: &[u8]) -> Option<(Nonce, NodeId)> {
     Some((*nonce, NodeId(i32::from_be_bytes(node.try_into().ok()?))))
 }
 
-fn said(who: &[u8], client: &Nonce, server: &Nonce, node: NodeId) -> Vec<u8> {
+fn transcript(who: &[u8], client: &Nonce, server: &Nonce, node: NodeId) -> Vec<u8> {
     [who, client, server, &node.0.to_be_bytes()].concat()
 }
 
-fn sign(key: &[u8], said: &[u8]) -> hmac::Tag {
-    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), said)
+fn sign(key: &[u8], signed: &[u8]) -> hmac::Tag {
+    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), signed)
 }
 
-fn is_signed(key: &[u8], said: &[u8], proof: &[u8]) -> bool {
-    hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, key), said, proof).is_ok()
+fn is_signed(key: &[u8], signed: &[u8], proof: &[u8]) -> bool {
+    hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, key), signed, proof).is_ok()
 }
 
 /// The accepting node's state between its response and the client's proof.
 #[derive(Debug)]
 pub struct Awaited {
     node: NodeId,
-    said: Vec<u8>,
+    transcript: Vec<u8>,
 }
 
 /// The second message, or `None` if the first is malformed.
 pub fn answer(key: &[u8], message: &[u8], nonce: &Nonce) -> Option<(Vec<u8>, Awaited)> {
     let (theirs, node) = parse_hello(message)?;
-    let proof = sign(key, &said(b"server", &theirs, nonce, node));
+    let proof = sign(key, &transcript(b"server", &theirs, nonce, node));
     let mut answer = nonce.to_vec();
     answer.extend(proof.as_ref());
-    let said = said(b"client", &theirs, nonce, node);
-    Some((answer, Awaited { node, said }))
+    let signed = transcript(b"client", &theirs, nonce, node);
+    Some((
+        answer,
+        Awaited {
+            node,
+            transcript: signed,
+        },
+    ))
 }
 
 /// A node that has proved that it has a key of the cluster. There is no other way to construct this type.
@@ -98,17 +104,17 @@ impl ProvenServer {
 impl Awaited {
     /// `None`: the client does not have the key.
     pub fn check(&self, key: &[u8], proof: &[u8]) -> Option<ProvenServer> {
-        is_signed(key, &self.said, proof).then_some(ProvenServer(self.node))
+        is_signed(key, &self.transcript, proof).then_some(ProvenServer(self.node))
     }
 }
 
 /// The third message, or `None` if the server did not prove that it belongs to the cluster.
 pub fn prove(key: &[u8], me: NodeId, nonce: &Nonce, answer: &[u8]) -> Option<Vec<u8>> {
     let (theirs, proof): (&Nonce, _) = answer.split_first_chunk()?;
-    let is_one =
-        proof.len() == PROOF_BYTES && is_signed(key, &said(b"server", nonce, theirs, me), proof);
+    let is_one = proof.len() == PROOF_BYTES
+        && is_signed(key, &transcript(b"server", nonce, theirs, me), proof);
     is_one.then(|| {
-        sign(key, &said(b"client", nonce, theirs, me))
+        sign(key, &transcript(b"client", nonce, theirs, me))
             .as_ref()
             .to_vec()
     })
@@ -160,13 +166,13 @@ pub struct End<'a> {
 }
 
 impl End<'_> {
-    fn said(&self, who: &[u8], (client, server): (&Nonce, &Nonce), node: NodeId) -> Vec<u8> {
-        let said = said(who, client, server, node);
-        [&b"dohle server "[..], &said, self.binding].concat()
+    fn transcript(&self, who: &[u8], (client, server): (&Nonce, &Nonce), node: NodeId) -> Vec<u8> {
+        let signed = transcript(who, client, server, node);
+        [&b"dohle server "[..], &signed, self.binding].concat()
     }
 
-    fn sign(&self, said: &[u8]) -> Vec<u8> {
-        self.own.0.sign(said).as_ref().to_vec()
+    fn sign(&self, signed: &[u8]) -> Vec<u8> {
+        self.own.0.sign(signed).as_ref().to_vec()
     }
 
     /// The first message.
@@ -188,11 +194,11 @@ impl End<'_> {
             return Some((Vec::new(), None));
         }
         let nonces = (&theirs, nonce);
-        let signature = self.sign(&self.said(b"server", nonces, node));
+        let signature = self.sign(&self.transcript(b"server", nonces, node));
         let awaited = AwaitedSignature {
             node,
             key: key.to_vec(),
-            said: self.said(b"client", nonces, node),
+            transcript: self.transcript(b"client", nonces, node),
         };
         Some(([&nonce[..], &signature].concat(), Some(awaited)))
     }
@@ -201,10 +207,10 @@ impl End<'_> {
     pub fn prove(&self, me: NodeId, nonce: &Nonce, answer: &[u8], key: &[u8]) -> Option<Vec<u8>> {
         let (theirs, signature): (&Nonce, _) = answer.split_first_chunk()?;
         let nonces = (nonce, theirs);
-        let said = self.said(b"server", nonces, me);
-        let checked = UnparsedPublicKey::new(&ED25519, key).verify(&said, signature);
+        let signed = self.transcript(b"server", nonces, me);
+        let checked = UnparsedPublicKey::new(&ED25519, key).verify(&signed, signature);
         checked.ok()?;
-        Some(self.sign(&self.said(b"client", nonces, me)))
+        Some(self.sign(&self.transcript(b"client", nonces, me)))
     }
 }
 
@@ -213,14 +219,14 @@ impl End<'_> {
 pub struct AwaitedSignature {
     node: NodeId,
     key: Vec<u8>,
-    said: Vec<u8>,
+    transcript: Vec<u8>,
 }
 
 impl AwaitedSignature {
     /// `None`: the client does not have the key.
     pub fn check(&self, signature: &[u8]) -> Option<ProvenServer> {
         let key = UnparsedPublicKey::new(&ED25519, &self.key);
-        let checked = key.verify(&self.said, signature);
+        let checked = key.verify(&self.transcript, signature);
         checked.ok().map(|()| ProvenServer(self.node))
     }
 }
@@ -257,7 +263,7 @@ mod tests {
             match here.prove(ME, &ours, &answer, server.public()) {
                 None => "passed on",
                 Some(proof) => {
-                    let by_another = end(&other, sessions.0).sign(&awaited.said);
+                    let by_another = end(&other, sessions.0).sign(&awaited.transcript);
                     assert_eq!(awaited.check(&by_another), None);
                     assert_eq!(awaited.check(&proof), Some(ProvenServer(ME)));
                     "in"

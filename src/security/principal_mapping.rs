@@ -81,8 +81,8 @@ pub fn doubts(text: &str) -> Vec<String> {
         ];
     }
     let doubts = grammar.rules(text).filter_map(|rule| {
-        let told = grammar.read(rule).ok()?.doubt()?;
-        Some(format!("{rule} {told}"))
+        let warning = grammar.read(rule).ok()?.doubt()?;
+        Some(format!("{rule} {warning}"))
     });
     doubts.collect()
 }
@@ -158,7 +158,7 @@ impl Grammar {
         if part(1) == "DEFAULT" {
             return Ok(Rule::Default);
         }
-        let pattern = JavaRegex::new(part(2)).map_err(|why| format!("{}: {why}", part(2)))?;
+        let pattern = JavaRegex::new(part(2)).map_err(|reason| format!("{}: {reason}", part(2)))?;
         Ok(Rule::Pattern {
             replacement: self.with_literal_references(part(3), pattern.groups()),
             pattern: Box::new(pattern),

@@ -90,13 +90,19 @@ pub const SHOWS_OLD_KEY: Refusal = Refusal::quiet(
 );
 
 impl Refusal {
-    const fn quiet(why: &'static str) -> Self {
-        Self { why, told: None }
+    const fn quiet(reason: &'static str) -> Self {
+        Self {
+            why: reason,
+            told: None,
+        }
     }
 
-    fn told(why: &'static str) -> Self {
-        let told = Some(format!("Authentication failed: {why}"));
-        Self { why, told }
+    fn disclosed(reason: &'static str) -> Self {
+        let message = Some(format!("Authentication failed: {reason}"));
+        Self {
+            why: reason,
+            told: message,
+        }
     }
 }
 
@@ -240,14 +246,14 @@ impl Login {
                         check_acts_for(&response.acts_for, is.principal.name())?;
                         Ok(Step::done(Vec::new(), is))
                     }
-                    Err(why) => {
-                        self.state = State::TokenRefused(why);
+                    Err(reason) => {
+                        self.state = State::TokenRefused(reason);
                         Ok(Step::more(INVALID_TOKEN.into()))
                     }
                 }
             }
-            (_, State::TokenRefused(why)) => Err(Refusal {
-                why,
+            (_, State::TokenRefused(reason)) => Err(Refusal {
+                why: reason,
                 told: Some(INVALID_TOKEN.to_owned()),
             }),
             (Mechanism::ServerKey, State::First) => {
@@ -302,13 +308,13 @@ fn plain(token: &[u8], users: &PlainUsers, claimed: &mut Option<String>) -> Resu
     };
     *claimed = Some(user.to_owned());
     if user.is_empty() {
-        return Err(Refusal::told("username not specified"));
+        return Err(Refusal::disclosed("username not specified"));
     }
     if password.is_empty() {
-        return Err(Refusal::told("password not specified"));
+        return Err(Refusal::disclosed("password not specified"));
     }
     if !users.accepts(user, password) {
-        return Err(Refusal::told("Invalid username or password"));
+        return Err(Refusal::disclosed("Invalid username or password"));
     }
     check_acts_for(acts_for, user)?;
     Ok(Step::done(Vec::new(), Principal::user(user)))
@@ -329,7 +335,7 @@ fn check_acts_for(acts_for: &str, user: &str) -> Result<(), Refusal> {
     if acts_for.is_empty() || acts_for == user {
         return Ok(());
     }
-    Err(Refusal::told(
+    Err(Refusal::disclosed(
         "Client requested an authorization id that is different from username",
     ))
 }
@@ -528,7 +534,7 @@ mod tests {
             .unwrap_err();
         assert_eq!(refusal.told, None);
         assert_eq!(login.claimed.as_deref(), Some("a"), "the log is");
-        for (first, user, why) in [
+        for (first, user, reason) in [
             ("n,,n=old,r=x,tokenauth=true", Some("old"), "has expired"),
             (
                 "n,,n=x,r=x,tokenauth=true",
@@ -542,7 +548,7 @@ mod tests {
             let mut login = Login::new(Mechanism::Scram(ScramMechanism::Sha256));
             let refused = login.step(first.as_bytes(), &accounts(), &[0; 32]);
             let refusal = refused.unwrap_err();
-            assert!(refusal.why.contains(why), "{refusal:?}");
+            assert!(refusal.why.contains(reason), "{refusal:?}");
             assert_eq!((login.claimed.as_deref(), refusal.told), (user, None));
         }
     }

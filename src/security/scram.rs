@@ -219,7 +219,7 @@ impl<'a> ClientFirst<'a> {
             credential,
             doubled_nonce: format!("{}{nonce}", self.nonce),
             nonce,
-            said: format!("{},{answer}", self.bare),
+            auth_message: format!("{},{answer}", self.bare),
         };
         (answer, awaited)
     }
@@ -233,7 +233,7 @@ pub struct AwaitedProof {
     nonce: String,
     /// The duplicated nonce that librdkafka before 2.6.1 sends.
     doubled_nonce: String,
-    said: String,
+    auth_message: String,
 }
 
 /// Why a client's final message is rejected.
@@ -270,9 +270,11 @@ impl AwaitedProof {
         if nonce != self.nonce && !doubled_nonce {
             return Err(ProofError::Nonce);
         }
-        let said = format!("{},{without_proof}", self.said);
+        let auth_message = format!("{},{without_proof}", self.auth_message);
         let credential = &self.credential;
-        let signature = self.mechanism.hmac(&credential.stored_key, said.as_bytes());
+        let signature = self
+            .mechanism
+            .hmac(&credential.stored_key, auth_message.as_bytes());
         let signature = signature.as_ref();
         if proof.len() != signature.len() {
             return Err(ProofError::Wrong);
@@ -282,7 +284,9 @@ impl AwaitedProof {
         if !is_same(stored.as_ref(), &credential.stored_key) {
             return Err(ProofError::Wrong);
         }
-        let signature = self.mechanism.hmac(&credential.server_key, said.as_bytes());
+        let signature = self
+            .mechanism
+            .hmac(&credential.server_key, auth_message.as_bytes());
         Ok(Proven {
             answer: format!("v={}", BASE64.encode(signature.as_ref())),
             doubled_nonce,

@@ -31,7 +31,7 @@ impl std::fmt::Debug for ScramUser {
 pub struct Begun<'a> {
     user: &'a ScramUser,
     nonce: &'a str,
-    said: String,
+    auth_message: String,
 }
 
 impl ScramUser {
@@ -39,12 +39,12 @@ impl ScramUser {
     pub fn begin<'a>(&'a self, nonce: &'a str) -> (String, Begun<'a>) {
         let name = self.name.replace('=', "=3D").replace(',', "=2C");
         let token = if self.is_token { ",tokenauth=true" } else { "" };
-        let said = format!("n={name},r={nonce}{token}");
-        let first = format!("n,,{said}");
+        let auth_message = format!("n={name},r={nonce}{token}");
+        let first = format!("n,,{auth_message}");
         let begun = Begun {
             user: self,
             nonce,
-            said,
+            auth_message,
         };
         (first, begun)
     }
@@ -77,12 +77,12 @@ impl Begun<'_> {
         let stored_key = mechanism.hash(client_key.as_ref());
         // "biws" is "n,,": no channel binding.
         let without_proof = format!("c=biws,r={nonce}");
-        let said = format!("{},{answer},{without_proof}", self.said);
-        let signature = mechanism.hmac(stored_key.as_ref(), said.as_bytes());
+        let auth_message = format!("{},{answer},{without_proof}", self.auth_message);
+        let signature = mechanism.hmac(stored_key.as_ref(), auth_message.as_bytes());
         let signed = client_key.as_ref().iter().zip(signature.as_ref());
         let proof: Vec<u8> = signed.map(|(a, b)| a ^ b).collect();
         let server_key: hmac::Tag = mechanism.hmac(&salted, b"Server Key");
-        let expected = mechanism.hmac(server_key.as_ref(), said.as_bytes());
+        let expected = mechanism.hmac(server_key.as_ref(), auth_message.as_bytes());
         Ok((
             format!("{without_proof},p={}", BASE64.encode(proof)),
             format!("v={}", BASE64.encode(expected.as_ref())),

@@ -323,18 +323,18 @@ mod tests {
             subject: "CN=alice",
             node: NodeId(4),
         };
-        let told = |right, user, why| {
+        let told = |right, user, reason| {
             let refused = Refused {
                 shown,
                 user,
                 right,
-                why,
+                why: reason,
             };
             refused.to_string()
         };
         let by_acl = "dohle acls allow 'User:";
         let by_list = "add its host to ensemble.tls.hosts";
-        for (right, user, why, has) in [
+        for (right, user, reason, has) in [
             (
                 Right::Refused,
                 Some("alice"),
@@ -362,7 +362,7 @@ mod tests {
                 [false, false],
             ),
         ] {
-            let told = told(right, user, why);
+            let told = told(right, user, reason);
             assert_eq!(
                 [by_acl, by_list].map(|way| told.contains(way)),
                 has,

@@ -48,13 +48,13 @@ impl Hash {
         all.find(|(_, known)| *known == oid).map(|(hash, _)| *hash)
     }
 
-    fn of(self, said: &[u8]) -> Vec<u8> {
+    fn of(self, message: &[u8]) -> Vec<u8> {
         match self {
-            Self::Sha1 => Sha1::digest(said).to_vec(),
-            Self::Sha224 => Sha224::digest(said).to_vec(),
-            Self::Sha256 => Sha256::digest(said).to_vec(),
-            Self::Sha384 => Sha384::digest(said).to_vec(),
-            Self::Sha512 => Sha512::digest(said).to_vec(),
+            Self::Sha1 => Sha1::digest(message).to_vec(),
+            Self::Sha224 => Sha224::digest(message).to_vec(),
+            Self::Sha256 => Sha256::digest(message).to_vec(),
+            Self::Sha384 => Sha384::digest(message).to_vec(),
+            Self::Sha512 => Sha512::digest(message).to_vec(),
         }
     }
 }
@@ -210,7 +210,7 @@ macro_rules! verified_by {
 fn is_verified_fast(
     key: &SubjectPublicKeyInfo<'_>,
     signed: Signed,
-    said: &[u8],
+    message: &[u8],
     signature: &[u8],
 ) -> bool {
     let curve = curve(key);
@@ -229,7 +229,7 @@ fn is_verified_fast(
         _ => return false,
     };
     let point = &*key.subject_public_key.data;
-    let verified = fast::UnparsedPublicKey::new(way, point).verify(said, signature);
+    let verified = fast::UnparsedPublicKey::new(way, point).verify(message, signature);
     verified.is_ok()
 }
 
@@ -237,7 +237,7 @@ fn is_verified_fast(
 pub fn verify(
     key: &SubjectPublicKeyInfo<'_>,
     signed: Signed,
-    said: &[u8],
+    message: &[u8],
     signature: &[u8],
 ) -> bool {
     let point = &*key.subject_public_key.data;
@@ -251,11 +251,11 @@ pub fn verify(
                 Hash::Sha384 => Pkcs1v15Sign::new::<Sha384>(),
                 Hash::Sha512 => Pkcs1v15Sign::new::<Sha512>(),
             };
-            key.verify(padding, &hash.of(said), signature).ok()
+            key.verify(padding, &hash.of(message), signature).ok()
         }
         Signed::Pss(hash, salt) => {
             let key = rsa::PublicKey::from_pkcs1_der(point).ok()?;
-            let digest = hash.of(said);
+            let digest = hash.of(message);
             let verified = match hash {
                 Hash::Sha1 => key.verify(Pss::<Sha1>::new_with_salt(salt), &digest, signature),
                 Hash::Sha224 => key.verify(Pss::<Sha224>::new_with_salt(salt), &digest, signature),
@@ -266,7 +266,7 @@ pub fn verify(
             verified.ok()
         }
         Signed::Ecdsa(hash) => {
-            let digest = hash.of(said);
+            let digest = hash.of(message);
             match curve(key)?.as_str() {
                 P_256 => verified_by!(p256, point, &digest, signature),
                 P_384 => verified_by!(p384, point, &digest, signature),
@@ -277,5 +277,5 @@ pub fn verify(
         // ring has already checked this signature.
         Signed::Ed25519 => None,
     };
-    is_verified_fast(key, signed, said, signature) || verified().is_some()
+    is_verified_fast(key, signed, message, signature) || verified().is_some()
 }

@@ -6,14 +6,14 @@
 use super::app::{self};
 use crate::app::request_of;
 use crate::history::{Floor, Observation, RequestId, Violation};
-use crate::server::Asked;
+use crate::server::ClientRequest;
 use crate::world::{Event, NO_WORDS, World};
 use dohle_base::types::NodeId;
 use dohle_zab::Request;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Client {
-    wish: Option<Wish>,
+    wish: Option<ClientOperation>,
     /// Counts attempts across all of the client's requests.
     attempt: u64,
     /// When the current attempt times out.
@@ -23,7 +23,7 @@ pub(crate) struct Client {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wish {
+pub(crate) enum ClientOperation {
     Write(RequestId),
     Read(Floor),
 }
@@ -46,8 +46,8 @@ impl World {
             }
             None if self.faults_over || self.clients[client].is_content => return Ok(()),
             None => {
-                let wish = self.next_wish();
-                self.clients[client].wish = Some(wish);
+                let operation = self.next_wish();
+                self.clients[client].wish = Some(operation);
             }
             Some(_) => {}
         }
@@ -56,13 +56,13 @@ impl World {
         self.ask(client, node)
     }
 
-    fn next_wish(&mut self) -> Wish {
+    fn next_wish(&mut self) -> ClientOperation {
         if self.chance.permille(200) {
-            return Wish::Read(self.history.floor());
+            return ClientOperation::Read(self.history.floor());
         }
         let request = self.next_request;
         self.next_request += 1;
-        Wish::Write(request)
+        ClientOperation::Write(request)
     }
 
     /// Sends one last write to every node after the faults have ended.
@@ -79,7 +79,7 @@ impl World {
         let request = self.next_request;
         self.next_request += 1;
         self.clients.push(Client {
-            wish: Some(Wish::Write(request)),
+            wish: Some(ClientOperation::Write(request)),
             is_content: true,
             ..Client::default()
         });
@@ -93,46 +93,48 @@ impl World {
         let state = &mut self.clients[client];
         state.attempt += 1;
         state.deadline = self.now + patience;
-        if let Some(Wish::Read(before)) = state.wish.as_mut() {
+        if let Some(ClientOperation::Read(before)) = state.wish.as_mut() {
             *before = floor;
         }
-        let Some(wish) = state.wish else {
+        let Some(operation) = state.wish else {
             return Ok(());
         };
         let (attempt, deadline) = (state.attempt, state.deadline);
         self.schedule(deadline, Event::Client(client));
-        let asked = Asked {
+        let request = ClientRequest {
             client,
             attempt,
-            wish,
+            wish: operation,
         };
-        self.asked(node, asked)
+        self.asked(node, request)
     }
 
     /// Delivers a request to a node. A busy node receives it later, and a node that is down never does.
-    pub(crate) fn asked(&mut self, node: NodeId, asked: Asked) -> Result<(), Violation> {
+    pub(crate) fn asked(&mut self, node: NodeId, pending: ClientRequest) -> Result<(), Violation> {
         let server = &self.servers[&node];
         if server.running.is_some() && server.is_busy(self.now) {
             let at = server.paused_until.max(self.now + self.plan.disk_latency);
-            self.schedule(at, Event::Ask(node, asked));
+            self.schedule(at, Event::Ask(node, pending));
             return Ok(());
         }
-        let Asked {
+        let ClientRequest {
             client,
             attempt,
-            wish,
-        } = asked;
-        self.note(|| format!("client {client} asks {node} for {wish:?}"));
+            wish: operation,
+        } = pending;
+        self.note(|| format!("client {client} asks {node} for {operation:?}"));
         let padding = self.chance.between(0, self.plan.padding) as usize;
         // A globally unique id for the attempt.
         let seq = (client as u64) << 32 | attempt;
         let Some(running) = self.running(node) else {
             return Ok(());
         };
-        running.asked.insert(seq, asked);
-        let sent = match wish {
-            Wish::Write(request) => running.peer.request(seq, app::payload(request, padding)),
-            Wish::Read(_) => running.peer.sync(seq),
+        running.asked.insert(seq, pending);
+        let sent = match operation {
+            ClientOperation::Write(request) => {
+                running.peer.request(seq, app::payload(request, padding))
+            }
+            ClientOperation::Read(_) => running.peer.sync(seq),
         };
         if sent.is_err() {
             // The client gets an error, and later retries at another node.
@@ -166,19 +168,25 @@ impl World {
     }
 
     /// A response must be correct even if its attempt has timed out.
-    pub(crate) fn answered(&mut self, node: NodeId, asked: Asked) -> Result<(), Violation> {
-        match asked.wish {
-            Wish::Write(request) => self.observe(Observation::Acknowledged { request })?,
-            Wish::Read(floor) => {
+    pub(crate) fn answered(
+        &mut self,
+        node: NodeId,
+        pending: ClientRequest,
+    ) -> Result<(), Violation> {
+        match pending.wish {
+            ClientOperation::Write(request) => {
+                self.observe(Observation::Acknowledged { request })?
+            }
+            ClientOperation::Read(floor) => {
                 self.stats.reads += 1;
                 self.observe(Observation::Read { node, floor })?;
             }
         }
-        let client = &mut self.clients[asked.client];
-        if client.attempt == asked.attempt {
+        let client = &mut self.clients[pending.client];
+        if client.attempt == pending.attempt {
             client.wish = None;
             let at = self.now + self.chance.latency(self.plan.think_time);
-            self.schedule(at, Event::Client(asked.client));
+            self.schedule(at, Event::Client(pending.client));
         }
         Ok(())
     }

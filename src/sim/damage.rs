@@ -11,7 +11,7 @@ use crate::app::App;
 use crate::chance::Chance;
 use crate::disk::{CrashOutcome, SimDisk};
 use crate::history::{Property, Violation, violated};
-use crate::plan::{Beginning, Fault, Plan};
+use crate::plan::{Fault, InitialCluster, Plan};
 use crate::run::Run;
 use crate::server::DIR;
 use crate::world::{Event, World};
@@ -80,7 +80,7 @@ impl World {
             }
         }
         if founds {
-            plan.beginning = Beginning::Founded;
+            plan.beginning = InitialCluster::Founded;
         }
         plan.faults_until += 20 * plan.settings.timeout_ms * 1000;
         let mut world = Self::of(plan, chance, run.mutation, traced);

@@ -37,7 +37,7 @@ enum Change {
 }
 
 #[derive(Debug, Clone)]
-enum Naming {
+enum DirOperation {
     Link(PathBuf, usize),
     MakeDir(PathBuf),
     Rename(PathBuf, PathBuf),
@@ -65,7 +65,7 @@ struct Disk {
     contents: Vec<Content>,
     names: Names,
     durable_names: Names,
-    unsynced_names: Vec<Naming>,
+    unsynced_names: Vec<DirOperation>,
     /// The number of changes until the disk stops.
     left: Option<usize>,
 }
@@ -100,14 +100,14 @@ impl Change {
     }
 }
 
-impl Naming {
+impl DirOperation {
     fn apply(&self, Names { files, dirs }: &mut Names) {
         match self {
-            Naming::Link(path, content) => {
+            DirOperation::Link(path, content) => {
                 files.insert(path.clone(), *content);
             }
-            Naming::MakeDir(path) => dirs.extend(path.ancestors().map(Path::to_owned)),
-            Naming::Rename(from, to) => {
+            DirOperation::MakeDir(path) => dirs.extend(path.ancestors().map(Path::to_owned)),
+            DirOperation::Rename(from, to) => {
                 let is_moved = |path: &Path| path.starts_with(from);
                 let moved = |path: &Path| match path.strip_prefix(from).unwrap() {
                     rest if rest == Path::new("") => to.clone(),
@@ -118,10 +118,10 @@ impl Naming {
                 let below: Vec<_> = dirs.extract_if(.., |path| is_moved(path)).collect();
                 dirs.extend(below.iter().map(|path| moved(path)));
             }
-            Naming::Remove(path) => {
+            DirOperation::Remove(path) => {
                 files.remove(path);
             }
-            Naming::RemoveDir(dir) => {
+            DirOperation::RemoveDir(dir) => {
                 files.retain(|path, _| !path.starts_with(dir));
                 dirs.retain(|path| !path.starts_with(dir));
             }
@@ -130,11 +130,11 @@ impl Naming {
 
     fn path(&self) -> &Path {
         match self {
-            Naming::Link(path, _)
-            | Naming::MakeDir(path)
-            | Naming::Rename(path, _)
-            | Naming::Remove(path)
-            | Naming::RemoveDir(path) => path,
+            DirOperation::Link(path, _)
+            | DirOperation::MakeDir(path)
+            | DirOperation::Rename(path, _)
+            | DirOperation::Remove(path)
+            | DirOperation::RemoveDir(path) => path,
         }
     }
 }
@@ -172,13 +172,13 @@ impl Disk {
         }
     }
 
-    fn rename(&mut self, naming: Naming) -> io::Result<()> {
+    fn rename(&mut self, naming: DirOperation) -> io::Result<()> {
         self.may_change()?;
         self.rename_at_once(naming);
         Ok(())
     }
 
-    fn rename_at_once(&mut self, naming: Naming) {
+    fn rename_at_once(&mut self, naming: DirOperation) {
         naming.apply(&mut self.names);
         self.unsynced_names.push(naming);
     }
@@ -222,7 +222,7 @@ impl SimDisk {
     pub(crate) fn replace(&self, path: &Path) {
         let mut guard = self.0.lock();
         let disk = &mut *guard;
-        let is_here = |naming: &mut Naming| root(naming.path()) == root(path);
+        let is_here = |naming: &mut DirOperation| root(naming.path()) == root(path);
         disk.unsynced_names.extract_if(.., is_here).for_each(drop);
         for names in [&mut disk.names, &mut disk.durable_names] {
             names.files.retain(|file, _| root(file) != root(path));
@@ -231,9 +231,9 @@ impl SimDisk {
     }
 
     /// The disk's contents after a restart. Files opened before the crash have no access to it.
-    pub(crate) fn after_crash(&self, luck: CrashOutcome, chance: &mut Chance) -> Self {
+    pub(crate) fn after_crash(&self, outcome: CrashOutcome, chance: &mut Chance) -> Self {
         let mut disk = self.0.lock();
-        let mut survives = || match luck {
+        let mut survives = || match outcome {
             CrashOutcome::Everything => true,
             CrashOutcome::Nothing => false,
             CrashOutcome::Some => chance.permille(500),
@@ -245,7 +245,7 @@ impl SimDisk {
             if lost.contains(&root) {
                 continue;
             }
-            if matches!(naming, Naming::MakeDir(_)) || survives() {
+            if matches!(naming, DirOperation::MakeDir(_)) || survives() {
                 naming.apply(&mut names);
             } else {
                 lost.insert(root);
@@ -295,7 +295,7 @@ impl Storage for SimDisk {
                     return Err(not_found(path));
                 }
                 let content = disk.contents.len();
-                disk.rename(Naming::Link(path.to_owned(), content))?;
+                disk.rename(DirOperation::Link(path.to_owned(), content))?;
                 disk.contents.push(Content::default());
                 content
             }
@@ -330,7 +330,7 @@ impl Storage for SimDisk {
         let mut disk = self.0.lock();
         disk.may_change()?;
         if !disk.names.dirs.contains(dir) {
-            disk.rename_at_once(Naming::MakeDir(dir.to_owned()));
+            disk.rename_at_once(DirOperation::MakeDir(dir.to_owned()));
         }
         Ok(())
     }
@@ -340,7 +340,7 @@ impl Storage for SimDisk {
         if !disk.names.has(from) {
             return Err(not_found(from));
         }
-        disk.rename(Naming::Rename(from.to_owned(), to.to_owned()))
+        disk.rename(DirOperation::Rename(from.to_owned(), to.to_owned()))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
@@ -348,7 +348,7 @@ impl Storage for SimDisk {
         if !disk.names.files.contains_key(path) {
             return Err(not_found(path));
         }
-        disk.rename(Naming::Remove(path.to_owned()))
+        disk.rename(DirOperation::Remove(path.to_owned()))
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
@@ -356,7 +356,7 @@ impl Storage for SimDisk {
         if !disk.names.dirs.contains(dir) {
             return Err(not_found(dir));
         }
-        disk.rename(Naming::RemoveDir(dir.to_owned()))
+        disk.rename(DirOperation::RemoveDir(dir.to_owned()))
     }
 
     fn exists(&self, path: &Path) -> bool {
@@ -368,7 +368,7 @@ impl Storage for SimDisk {
         let mut guard = self.0.lock();
         let disk = &mut *guard;
         disk.may_change()?;
-        let is_here = |naming: &mut Naming| root(naming.path()) == root(dir);
+        let is_here = |naming: &mut DirOperation| root(naming.path()) == root(dir);
         for naming in disk.unsynced_names.extract_if(.., is_here) {
             naming.apply(&mut disk.durable_names);
         }

@@ -3,7 +3,7 @@
 use crate::disk::CrashOutcome;
 use crate::history::{Property, Violation, violated};
 use crate::network::Notice;
-use crate::plan::{Beginning, Fault};
+use crate::plan::{Fault, InitialCluster};
 use crate::server::Server;
 use crate::world::{Event, World};
 use dohle_base::types::NodeId;
@@ -114,7 +114,7 @@ impl World {
                     self.reconfigure()?;
                 }
             }
-            Fault::Wipe if self.plan.beginning != Beginning::Given => self.exchange_disk(node),
+            Fault::Wipe if self.plan.beginning != InitialCluster::Given => self.exchange_disk(node),
             Fault::Wipe => self.wipe(node),
         }
         Ok(())
@@ -132,24 +132,24 @@ impl World {
     }
 
     pub(crate) fn cut_power(&mut self, node: NodeId) {
-        let luck = [
+        let outcome = [
             CrashOutcome::Some,
             CrashOutcome::Some,
             CrashOutcome::Nothing,
             CrashOutcome::Everything,
         ];
-        let luck = self.chance.pick(&luck).expect("there are some");
-        self.crash(node, luck);
+        let outcome = self.chance.pick(&outcome).expect("there are some");
+        self.crash(node, outcome);
     }
 
-    pub(crate) fn crash(&mut self, node: NodeId, luck: CrashOutcome) {
+    pub(crate) fn crash(&mut self, node: NodeId, outcome: CrashOutcome) {
         if self.servers[&node].running.is_none() {
             return;
         }
         self.stats.crashes += 1;
-        self.note(|| format!("{node} crashes, of what was not synced is left: {luck:?}"));
+        self.note(|| format!("{node} crashes, of what was not synced is left: {outcome:?}"));
         let mut chance = self.chance.clone();
-        self.server(node).crash(luck, &mut chance);
+        self.server(node).crash(outcome, &mut chance);
         self.chance = chance;
         let notice = self.notice();
         self.network.crash(node, notice, self.now, &mut self.chance);
@@ -348,14 +348,14 @@ impl World {
             (None, Some((_, before))) if before == elections => self.settled = true,
             (None, Some(_)) => return violated(Property::Progress, "an election for no reason"),
             (Some(what), Some(_)) => {
-                let why = format!("all was well, and then: {what}");
-                return violated(Property::Progress, why);
+                let reason = format!("all was well, and then: {what}");
+                return violated(Property::Progress, reason);
             }
             (Some(what), None) => {
                 let standings = self.standings();
                 self.note(|| format!("not yet: {what}; {standings}"));
                 self.schedule(self.now + timeout / 4, Event::Look);
-                let is_given = self.plan.beginning == Beginning::Given;
+                let is_given = self.plan.beginning == InitialCluster::Given;
                 if is_given && self.nodes().iter().any(|node| self.is_refused(*node)) {
                     self.schedule(self.now, Event::Reconfigure);
                 }

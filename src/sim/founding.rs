@@ -6,7 +6,7 @@
 
 use crate::disk::CrashOutcome;
 use crate::history::{History, Violation};
-use crate::plan::Beginning;
+use crate::plan::InitialCluster;
 use crate::run::Run;
 use crate::world::{Event, World};
 use dohle_base::types::{NodeId, Zxid};
@@ -26,7 +26,7 @@ pub(crate) const BY_SCENARIO: Mutation = Mutation::DiskExchangedAtOnce;
 impl World {
     /// Starts some nodes much later than others.
     pub(crate) fn begin_late(&mut self) {
-        if self.plan.beginning == Beginning::Given {
+        if self.plan.beginning == InitialCluster::Given {
             return;
         }
         let timeout = self.plan.settings.timeout_ms * 1000;
@@ -38,9 +38,9 @@ impl World {
             }
         }
         match self.plan.beginning {
-            Beginning::Grown { at } => self.schedule(at, Event::Grow),
-            Beginning::Refounded { at } => self.schedule(at, Event::Refound),
-            Beginning::Given | Beginning::Founded => {}
+            InitialCluster::Grown { at } => self.schedule(at, Event::Grow),
+            InitialCluster::Refounded { at } => self.schedule(at, Event::Refound),
+            InitialCluster::Given | InitialCluster::Founded => {}
         }
     }
 
@@ -52,7 +52,7 @@ impl World {
 
     /// If the first node stopped before its first proposal reached any disk, no cluster ever existed, and its epoch may be reused.
     pub(crate) fn forget_false_start(&mut self, node: NodeId) {
-        let is_grown = matches!(self.plan.beginning, Beginning::Grown { .. });
+        let is_grown = matches!(self.plan.beginning, InitialCluster::Grown { .. });
         let mut running = self.servers.values().filter_map(|one| one.running.as_ref());
         let is_first = is_grown && node == NodeId(1) && self.history.is_false_start_of(node);
         if is_first && running.all(|one| one.peer.is_new()) {
@@ -63,22 +63,25 @@ impl World {
     /// `ensemble.voters` of a node that starts now.
     pub(crate) fn configured_at(&self, node: NodeId) -> Voters {
         match self.plan.beginning {
-            Beginning::Grown { at } if node == NodeId(1) && self.now < at => Voters::of([node]),
+            InitialCluster::Grown { at } if node == NodeId(1) && self.now < at => {
+                Voters::of([node])
+            }
             _ => self.configured.clone(),
         }
     }
 
-    /// With `Beginning::Given`, nodes reject a voter whose disk has changed, as the previous release did. An operator then restores its vote.
+    /// With `InitialCluster::Given`, nodes reject a voter whose disk has changed, as the previous release did. An operator then restores its vote.
     pub(crate) fn keeps_out(&self, peer: &Peer, hello: &Hello) -> Option<String> {
         let recorded = peer.voters().get(hello.node)?.directory?;
-        let is_kept_out = self.plan.beginning == Beginning::Given && recorded != hello.directory;
+        let is_kept_out =
+            self.plan.beginning == InitialCluster::Given && recorded != hello.directory;
         is_kept_out.then(|| "its disk is another one".to_owned())
     }
 
     /// Passes the other node's hello to `node` when their connection opens.
     pub(crate) fn meet(&mut self, node: NodeId, other: NodeId) {
         let hello = self.hello(other);
-        let asks = self.plan.beginning != Beginning::Given;
+        let asks = self.plan.beginning != InitialCluster::Given;
         if let Some(running) = self.running(node).filter(|_| asks) {
             running.peer.meet(&hello);
             running.hellos.insert(other, hello);
@@ -87,7 +90,7 @@ impl World {
 
     /// Notifies whichever of the two nodes is running that the other is unreachable.
     pub(crate) fn miss(&mut self, a: NodeId, b: NodeId) -> Result<(), Violation> {
-        if self.plan.beginning == Beginning::Given {
+        if self.plan.beginning == InitialCluster::Given {
             return Ok(());
         }
         for (at, other) in [(a, b), (b, a)] {
@@ -134,7 +137,7 @@ impl World {
     pub(crate) fn is_quorum_lost(&self) -> bool {
         let peers = self.servers.values().filter_map(|s| s.running.as_ref());
         let peers: Vec<&Peer> = peers.map(|running| &running.peer).collect();
-        if self.plan.beginning == Beginning::Given || peers.iter().all(|peer| peer.is_new()) {
+        if self.plan.beginning == InitialCluster::Given || peers.iter().all(|peer| peer.is_new()) {
             return false;
         }
         let voting = peers.into_iter().filter(|peer| peer.is_voter());

@@ -56,9 +56,12 @@ impl fmt::Display for Violation {
     }
 }
 
-pub(crate) fn violated<T>(property: Property, why: impl Into<String>) -> Result<T, Violation> {
-    let why = why.into();
-    Err(Violation { property, why })
+pub(crate) fn violated<T>(property: Property, reason: impl Into<String>) -> Result<T, Violation> {
+    let reason = reason.into();
+    Err(Violation {
+        property,
+        why: reason,
+    })
 }
 
 /// Identifies a client request across retries.
@@ -167,8 +170,8 @@ impl History {
                 let before = self.delivered_by(node);
                 self.on_state(node, zxid, state)?;
                 if self.delivered_by(node) < before {
-                    let why = format!("{node} goes back to {zxid:#x}");
-                    return violated(Property::TotalOrder, why);
+                    let reason = format!("{node} goes back to {zxid:#x}");
+                    return violated(Property::TotalOrder, reason);
                 }
                 Ok(())
             }
@@ -188,16 +191,17 @@ impl History {
                 if self.requests.contains_key(&request) {
                     return Ok(());
                 }
-                let why = format!("request {request} was acknowledged and never delivered");
-                violated(Property::NothingCommittedLost, why)
+                let reason = format!("request {request} was acknowledged and never delivered");
+                violated(Property::NothingCommittedLost, reason)
             }
             Observation::Read { node, floor } => {
                 let (seen, floor) = (self.delivered_by(node), floor.0);
                 if seen >= floor {
                     return Ok(());
                 }
-                let why = format!("{node} read {seen} changes where {floor} had been seen before");
-                violated(Property::CurrentReads, why)
+                let reason =
+                    format!("{node} read {seen} changes where {floor} had been seen before");
+                violated(Property::CurrentReads, reason)
             }
         }
     }
@@ -243,11 +247,11 @@ impl History {
         let before = self.delivered_ever.get(&node).copied().unwrap_or(0);
         match before.checked_sub(1).and_then(|at| self.order.get(at)) {
             Some(delivered) if delivered.zxid > last => {
-                let why = format!(
+                let reason = format!(
                     "{node} had delivered {:#x}, and has {last:#x}",
                     delivered.zxid
                 );
-                violated(Property::NothingCommittedLost, why)
+                violated(Property::NothingCommittedLost, reason)
             }
             _ => Ok(()),
         }
@@ -276,12 +280,12 @@ impl History {
             return Ok(());
         }
         let Ok(at) = self.position(zxid) else {
-            let why = format!("{node} has the state at {zxid:#x}, which nobody delivered");
-            return violated(Property::Integrity, why);
+            let reason = format!("{node} has the state at {zxid:#x}, which nobody delivered");
+            return violated(Property::Integrity, reason);
         };
         if self.order[at].state != state {
-            let why = format!("{node} has another state at {zxid:#x} than was delivered");
-            return violated(Property::Agreement, why);
+            let reason = format!("{node} has another state at {zxid:#x} than was delivered");
+            return violated(Property::Agreement, reason);
         }
         self.set_delivered(node, at + 1);
         Ok(())
@@ -296,23 +300,23 @@ impl History {
         let epoch = Zxid::new(zxid.epoch(), 0)..=Zxid::new(zxid.epoch(), u32::MAX);
         let mut in_epoch = self.broadcasts.range(epoch);
         if let Some((_, other)) = in_epoch.next().filter(|(_, other)| other.node != node) {
-            let why = format!("{node} broadcasts {zxid:#x} in the epoch of {}", other.node);
-            return violated(Property::OneLeaderPerEpoch, why);
+            let reason = format!("{node} broadcasts {zxid:#x} in the epoch of {}", other.node);
+            return violated(Property::OneLeaderPerEpoch, reason);
         }
         if let Some(before) = self.broadcasts.get(&zxid) {
             if before.content == content {
                 return Ok(());
             }
-            let why = format!("{node} broadcasts two things as {zxid:#x}");
-            return violated(Property::Integrity, why);
+            let reason = format!("{node} broadcasts two things as {zxid:#x}");
+            return violated(Property::Integrity, reason);
         }
         let earlier = self
             .order
             .partition_point(|at| at.zxid.epoch() < zxid.epoch());
         if self.delivered_by(node) < earlier {
             let missing = self.order[self.delivered_by(node)].zxid;
-            let why = format!("{node} broadcasts {zxid:#x} and has not delivered {missing:#x}");
-            return violated(Property::PrimaryIntegrity, why);
+            let reason = format!("{node} broadcasts {zxid:#x} and has not delivered {missing:#x}");
+            return violated(Property::PrimaryIntegrity, reason);
         }
         self.broadcasts.insert(zxid, Broadcast { node, content });
         Ok(())
@@ -321,19 +325,19 @@ impl History {
     fn on_established(&mut self, node: NodeId, epoch: u32) -> Result<(), Violation> {
         let first = self.order.first().map(|first| first.zxid.epoch());
         if self.delivered_by(node) == 0 && first.is_some_and(|first| first <= epoch) {
-            let why = format!("{node} founds a cluster in epoch {epoch}, and there is one");
-            return violated(Property::OneCluster, why);
+            let reason = format!("{node} founds a cluster in epoch {epoch}, and there is one");
+            return violated(Property::OneCluster, reason);
         }
         let leader = *self.established.entry(epoch).or_insert(node);
         if leader != node {
-            let why = format!("{leader} and {node} are both established in epoch {epoch}");
-            return violated(Property::OneLeaderPerEpoch, why);
+            let reason = format!("{leader} and {node} are both established in epoch {epoch}");
+            return violated(Property::OneLeaderPerEpoch, reason);
         }
         let earlier = self.order.partition_point(|at| at.zxid.epoch() < epoch);
         if self.delivered_by(node) < earlier {
             let missing = self.order[self.delivered_by(node)].zxid;
-            let why = format!("epoch {epoch} of {node} begins without {missing:#x}");
-            return violated(Property::NothingCommittedLost, why);
+            let reason = format!("epoch {epoch} of {node} begins without {missing:#x}");
+            return violated(Property::NothingCommittedLost, reason);
         }
         Ok(())
     }
@@ -347,12 +351,12 @@ impl History {
         match self.broadcasts.get(&zxid) {
             Some(broadcast) if broadcast.content == content => {}
             Some(_) => {
-                let why = format!("{node} delivers as {zxid:#x} what was not broadcast so");
-                return violated(Property::Integrity, why);
+                let reason = format!("{node} delivers as {zxid:#x} what was not broadcast so");
+                return violated(Property::Integrity, reason);
             }
             None => {
-                let why = format!("{node} delivers {zxid:#x}, which nobody broadcast");
-                return violated(Property::Integrity, why);
+                let reason = format!("{node} delivers {zxid:#x}, which nobody broadcast");
+                return violated(Property::Integrity, reason);
             }
         }
         let at = self.delivered_by(node);
@@ -375,25 +379,25 @@ impl History {
     ) -> Result<(), Violation> {
         let last = at.checked_sub(1).map(|last| self.order[last].zxid);
         if last.is_some_and(|last| last.epoch() > zxid.epoch()) {
-            let why = format!("{node} delivers {zxid:#x} behind a later epoch");
-            return violated(Property::GlobalPrimaryOrder, why);
+            let reason = format!("{node} delivers {zxid:#x} behind a later epoch");
+            return violated(Property::GlobalPrimaryOrder, reason);
         }
         match self.position(zxid) {
             Ok(found) if found < at => {
-                let why = format!("{node} delivers {zxid:#x} a second time");
-                violated(Property::TotalOrder, why)
+                let reason = format!("{node} delivers {zxid:#x} a second time");
+                violated(Property::TotalOrder, reason)
             }
             Ok(_) if next.epoch() == zxid.epoch() => {
-                let why = format!("{node} delivers {zxid:#x} without {next:#x}");
-                violated(Property::LocalPrimaryOrder, why)
+                let reason = format!("{node} delivers {zxid:#x} without {next:#x}");
+                violated(Property::LocalPrimaryOrder, reason)
             }
             Ok(_) => {
-                let why = format!("{node} delivers {zxid:#x} without {next:#x}");
-                violated(Property::TotalOrder, why)
+                let reason = format!("{node} delivers {zxid:#x} without {next:#x}");
+                violated(Property::TotalOrder, reason)
             }
             Err(_) => {
-                let why = format!("{node} delivers {zxid:#x} where others delivered {next:#x}");
-                violated(Property::Agreement, why)
+                let reason = format!("{node} delivers {zxid:#x} where others delivered {next:#x}");
+                violated(Property::Agreement, reason)
             }
         }
     }
@@ -402,34 +406,35 @@ impl History {
     fn extend(&mut self, node: NodeId, zxid: Zxid, content: Content) -> Result<(), Violation> {
         let last = self.last();
         if let Ok(found) = self.position(zxid) {
-            let why = format!("{node} delivers {zxid:#x} a second time, it was number {found}");
-            return violated(Property::TotalOrder, why);
+            let reason = format!("{node} delivers {zxid:#x} a second time, it was number {found}");
+            return violated(Property::TotalOrder, reason);
         }
         if last.epoch() > zxid.epoch() {
-            let why = format!("{node} delivers {zxid:#x} behind {last:#x}");
-            return violated(Property::GlobalPrimaryOrder, why);
+            let reason = format!("{node} delivers {zxid:#x} behind {last:#x}");
+            return violated(Property::GlobalPrimaryOrder, reason);
         }
         let first_of_epoch = Zxid::new(zxid.epoch(), 0);
         let before = self.broadcasts.range(first_of_epoch..zxid).next_back();
         if before.is_some_and(|(before, _)| *before != last) || last > zxid {
-            let why = format!("{node} delivers {zxid:#x} directly behind {last:#x}");
-            return violated(Property::LocalPrimaryOrder, why);
+            let reason = format!("{node} delivers {zxid:#x} directly behind {last:#x}");
+            return violated(Property::LocalPrimaryOrder, reason);
         }
         let later = Zxid::new(zxid.epoch(), u32::MAX);
         if let Some((later, primary)) = self.broadcasts.range(later..).next() {
             let primary = primary.node;
-            let why = format!("{node} delivers {zxid:#x}; {primary} had not, at {later:#x}");
-            return violated(Property::PrimaryIntegrity, why);
+            let reason = format!("{node} delivers {zxid:#x}; {primary} had not, at {later:#x}");
+            return violated(Property::PrimaryIntegrity, reason);
         }
         if let Some((later, leader)) = self.established.range(zxid.epoch() + 1..).next() {
-            let why = format!("{node} delivers {zxid:#x}; epoch {later} of {leader} is without it");
-            return violated(Property::NothingDroppedReappears, why);
+            let reason =
+                format!("{node} delivers {zxid:#x}; epoch {later} of {leader} is without it");
+            return violated(Property::NothingDroppedReappears, reason);
         }
         if let Some(request) = content.request
             && let Some(before) = self.requests.insert(request, zxid)
         {
-            let why = format!("request {request} is at {before:#x} and at {zxid:#x}");
-            return violated(Property::AppliedOnce, why);
+            let reason = format!("request {request} is at {before:#x} and at {zxid:#x}");
+            return violated(Property::AppliedOnce, reason);
         }
         let state = self.order.last().map_or(0, |last| last.state);
         self.order.push(Delivery {

@@ -13,7 +13,7 @@ use crate::app::{self, App};
 use crate::chance::Chance;
 use crate::disk::SimDisk;
 use crate::history::RequestId;
-use crate::plan::{Beginning, Fault, Plan};
+use crate::plan::{Fault, InitialCluster, Plan};
 use crate::server::{DIR, Running};
 use crate::world::World;
 use dohle_base::types::{NodeId, Zxid};
@@ -33,7 +33,7 @@ impl MetadataWorld {
     fn new(seed: u64, observers: i32) -> Self {
         let mut chance = Chance::new(seed);
         let mut plan = Plan::of_a_cluster(3, &mut chance);
-        (plan.beginning, plan.observers) = (Beginning::Founded, observers);
+        (plan.beginning, plan.observers) = (InitialCluster::Founded, observers);
         for (fault, weight) in Fault::ALL.iter().zip(&mut plan.weights) {
             if *fault == Fault::Reconfigure {
                 *weight = 0;
@@ -51,7 +51,10 @@ impl MetadataWorld {
     }
 
     fn step(&mut self) -> Result<(), String> {
-        self.world.step().map(drop).map_err(|why| why.to_string())
+        self.world
+            .step()
+            .map(drop)
+            .map_err(|reason| reason.to_string())
     }
 
     fn running(&self, node: NodeId) -> Option<&Running> {
@@ -109,7 +112,9 @@ impl MetadataWorld {
         {
             running.proposed.insert(request, zxid);
         }
-        self.world.settle(leader).map_err(|why| why.to_string())?;
+        self.world
+            .settle(leader)
+            .map_err(|reason| reason.to_string())?;
         Ok(request)
     }
 

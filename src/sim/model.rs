@@ -13,7 +13,7 @@ use stateright::{Checker, Model, Property};
 use crate::app::{App, content_of, payload};
 use crate::history::Property::Sanity;
 use crate::history::{History, Observation, Violation, violated};
-use crate::network::Heard;
+use crate::network::NetworkEvent;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_zab::mutation::Mutation;
@@ -27,7 +27,7 @@ const DELIVERED: &str = "a request is delivered by all";
 
 /// The remaining budget for each kind of event.
 #[derive(Debug, Clone, Copy)]
-struct Left {
+struct EventBudget {
     requests: u8,
     crashes: u8,
     resets: u8,
@@ -57,12 +57,12 @@ struct Node {
 struct State {
     nodes: BTreeMap<NodeId, Node>,
     /// From, to.
-    ways: BTreeMap<(NodeId, NodeId), VecDeque<Heard<Message>>>,
+    ways: BTreeMap<(NodeId, NodeId), VecDeque<NetworkEvent<Message>>>,
     /// By (sender, receiver): whether the sender has yet to learn that the connection was replaced.
     stale: BTreeMap<(NodeId, NodeId), bool>,
     history: History,
     violation: Option<Violation>,
-    left: Left,
+    left: EventBudget,
     mutation: Mutation,
 }
 
@@ -81,7 +81,7 @@ enum Action {
 }
 
 struct Ensemble {
-    left: Left,
+    left: EventBudget,
     /// The deliberate bug in the peers.
     mutation: Mutation,
     /// Start with a leader and two followers. Elections affect only progress, so each then takes a single course. Once the crash budget is
@@ -155,7 +155,7 @@ fn peer(node: NodeId, recovered: Recovered, mutation: Mutation) -> Peer {
 }
 
 impl State {
-    fn new(left: Left, mutation: Mutation) -> Self {
+    fn new(left: EventBudget, mutation: Mutation) -> Self {
         let node = |node| Node {
             peer: peer(node, Recovered::default(), mutation),
             disk: Disk::default(),
@@ -177,7 +177,9 @@ impl State {
         }
         for from in voters() {
             for to in voters().filter(|to| *to != from) {
-                state.ways.insert((from, to), [Heard::Connected].into());
+                state
+                    .ways
+                    .insert((from, to), [NetworkEvent::Connected].into());
             }
         }
         state
@@ -205,8 +207,9 @@ impl State {
 
     /// Performs the next step whose timing does not matter.
     fn cut_short(&mut self) -> bool {
-        let is_election =
-            |heard: &Heard<Message>| matches!(heard, Heard::Message(Message::Notification(_)));
+        let is_election = |event: &NetworkEvent<Message>| {
+            matches!(event, NetworkEvent::Message(Message::Notification(_)))
+        };
         let mut ways = self.ways.iter();
         let way = ways.find(|(_, way)| way.front().is_some_and(is_election));
         if let Some((from, to)) = way.map(|(way, _)| *way) {
@@ -316,19 +319,21 @@ impl State {
             return;
         }
         if let Some(way) = self.ways.get_mut(&(from, to)) {
-            way.push_back(Heard::Message(message));
+            way.push_back(NetworkEvent::Message(message));
         }
     }
 
     fn hear(&mut self, from: NodeId, to: NodeId) {
-        let heard = self.ways.get_mut(&(from, to)).and_then(VecDeque::pop_front);
-        match heard {
-            Some(Heard::Connected) => {
+        let event = self.ways.get_mut(&(from, to)).and_then(VecDeque::pop_front);
+        match event {
+            Some(NetworkEvent::Connected) => {
                 self.stale.remove(&(to, from));
                 self.input(to, Input::Connected(from));
             }
-            Some(Heard::Message(message)) => self.input(to, Input::Message { from, message }),
-            Some(Heard::Disconnected) => self.input(to, Input::Disconnected(from)),
+            Some(NetworkEvent::Message(message)) => {
+                self.input(to, Input::Message { from, message })
+            }
+            Some(NetworkEvent::Disconnected) => self.input(to, Input::Disconnected(from)),
             None => {}
         }
     }
@@ -346,9 +351,9 @@ impl State {
     fn relink(&mut self, from: NodeId, to: NodeId, was_up: bool) {
         let mut heard = VecDeque::new();
         if was_up {
-            heard.push_back(Heard::Disconnected);
+            heard.push_back(NetworkEvent::Disconnected);
         }
-        heard.push_back(Heard::Connected);
+        heard.push_back(NetworkEvent::Connected);
         self.ways.insert((from, to), heard);
         self.stale.insert((to, from), true);
     }
@@ -470,7 +475,7 @@ impl Model for Ensemble {
     }
 }
 
-fn check(is_established: bool, left: Left, states: usize) -> impl Checker<Ensemble> {
+fn check(is_established: bool, left: EventBudget, states: usize) -> impl Checker<Ensemble> {
     let checker = Ensemble {
         left,
         mutation: Mutation::None,
@@ -491,7 +496,7 @@ fn check(is_established: bool, left: Left, states: usize) -> impl Checker<Ensemb
     checker
 }
 
-const NONE: Left = Left {
+const NONE: EventBudget = EventBudget {
     requests: 0,
     crashes: 0,
     resets: 0,
@@ -502,12 +507,12 @@ const NONE: Left = Left {
 #[test]
 fn everything_behind_an_established_leader() {
     let table = [
-        Left {
+        EventBudget {
             requests: 2,
             resets: 1,
             ..NONE
         },
-        Left {
+        EventBudget {
             requests: 1,
             crashes: 1,
             ..NONE
@@ -526,7 +531,7 @@ fn what_is_broken_is_found() {
         Mutation::DeliverBeforeDurable,
         Mutation::DuplicateProposeTaken,
     ] {
-        let left = Left {
+        let left = EventBudget {
             requests: 1,
             crashes: 1,
             ..NONE
@@ -544,7 +549,7 @@ fn what_is_broken_is_found() {
 /// Explores the possible orders of the first messages.
 #[test]
 fn much_from_the_beginning() {
-    let left = Left {
+    let left = EventBudget {
         requests: 1,
         crashes: 1,
         ..NONE
@@ -568,7 +573,7 @@ fn as_much_as_there_is_time_for() {
         (1, 1, 0, 1),
     ];
     for (requests, crashes, resets, timers) in faults {
-        let left = Left {
+        let left = EventBudget {
             requests,
             crashes,
             resets,

@@ -11,7 +11,7 @@ use dohle_base::types::NodeId;
 
 /// An event at one end of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Heard<M> {
+pub(crate) enum NetworkEvent<M> {
     Connected,
     Message(M),
     Disconnected,
@@ -19,7 +19,7 @@ pub(crate) enum Heard<M> {
 
 /// One direction of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Way {
+pub(crate) struct LinkDirection {
     link: u64,
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
@@ -39,7 +39,7 @@ pub(crate) enum Notice {
 #[derive(Debug)]
 struct Stream<M> {
     /// The events with their delivery times, which never decrease.
-    queue: VecDeque<(u64, Heard<M>)>,
+    queue: VecDeque<(u64, NetworkEvent<M>)>,
 }
 
 #[derive(Debug)]
@@ -49,7 +49,7 @@ pub(crate) struct Network<M> {
     open: BTreeMap<(NodeId, NodeId), u64>,
     /// The connection that each end believes to be current.
     ends: BTreeMap<(NodeId, NodeId), u64>,
-    streams: BTreeMap<Way, Stream<M>>,
+    streams: BTreeMap<LinkDirection, Stream<M>>,
     /// From, to.
     cuts: BTreeSet<(NodeId, NodeId)>,
     /// The slowdown factor, by (sender, receiver).
@@ -57,7 +57,7 @@ pub(crate) struct Network<M> {
     /// In microseconds.
     latency: u64,
     /// The delivery times that the scheduler has yet to collect.
-    wakeups: Vec<(u64, Way)>,
+    wakeups: Vec<(u64, LinkDirection)>,
 }
 
 fn pair(a: NodeId, b: NodeId) -> (NodeId, NodeId) {
@@ -79,7 +79,7 @@ impl<M> Network<M> {
     }
 
     /// Returns the deliveries that have been scheduled since the last call.
-    pub(crate) fn take_wakeups(&mut self) -> Vec<(u64, Way)> {
+    pub(crate) fn take_wakeups(&mut self) -> Vec<(u64, LinkDirection)> {
         std::mem::take(&mut self.wakeups)
     }
 
@@ -102,8 +102,8 @@ impl<M> Network<M> {
         self.next_link += 1;
         self.open.insert(pair(a, b), link);
         for (from, to) in [(a, b), (b, a)] {
-            let way = Way { link, from, to };
-            self.push(way, Heard::Connected, now, chance);
+            let way = LinkDirection { link, from, to };
+            self.push(way, NetworkEvent::Connected, now, chance);
         }
     }
 
@@ -111,8 +111,8 @@ impl<M> Network<M> {
     pub(crate) fn refuse(&mut self, a: NodeId, b: NodeId, now: u64, chance: &mut Chance) {
         for (from, to) in [(a, b), (b, a)] {
             if let Some(link) = self.ends.get(&(to, from)).copied() {
-                let way = Way { link, from, to };
-                self.push(way, Heard::Disconnected, now, chance);
+                let way = LinkDirection { link, from, to };
+                self.push(way, NetworkEvent::Disconnected, now, chance);
             }
         }
     }
@@ -130,21 +130,23 @@ impl<M> Network<M> {
             return;
         };
         for (from, to, notice) in [(b, a, notices[0]), (a, b, notices[1])] {
-            let way = Way { link, from, to };
+            let way = LinkDirection { link, from, to };
             let Some(stream) = self.streams.get_mut(&way) else {
                 continue;
             };
             let kept = chance.between(0, stream.queue.len() as u64) as usize;
             stream.queue.truncate(kept);
             let is_heard_of = self.ends.get(&(to, from)) == Some(&link)
-                || matches!(stream.queue.front(), Some((_, Heard::Connected)));
+                || matches!(stream.queue.front(), Some((_, NetworkEvent::Connected)));
             if !is_heard_of {
                 self.streams.remove(&way);
                 continue;
             }
             match notice {
-                Notice::Soon => self.push(way, Heard::Disconnected, now, chance),
-                Notice::After(time) => self.push(way, Heard::Disconnected, now + time, chance),
+                Notice::Soon => self.push(way, NetworkEvent::Disconnected, now, chance),
+                Notice::After(time) => {
+                    self.push(way, NetworkEvent::Disconnected, now + time, chance)
+                }
                 Notice::Never => {}
             }
         }
@@ -178,48 +180,48 @@ impl<M> Network<M> {
             return;
         };
         if self.open.get(&pair(from, to)) == Some(&link) {
-            let way = Way { link, from, to };
-            self.push(way, Heard::Message(message), now, chance);
+            let way = LinkDirection { link, from, to };
+            self.push(way, NetworkEvent::Message(message), now, chance);
         }
     }
 
-    fn push(&mut self, way: Way, heard: Heard<M>, now: u64, chance: &mut Chance) {
+    fn push(&mut self, way: LinkDirection, event: NetworkEvent<M>, now: u64, chance: &mut Chance) {
         let slow = self.slow.get(&(way.from, way.to)).copied().unwrap_or(1);
         let queue = VecDeque::new();
         let stream = self.streams.entry(way).or_insert(Stream { queue });
         let after = stream.queue.back().map_or(0, |(at, _)| *at);
         let at = after.max(now + chance.latency(self.latency) * slow);
-        stream.queue.push_back((at, heard));
+        stream.queue.push_back((at, event));
         if stream.queue.len() == 1 {
             self.wakeups.push((at, way));
         }
     }
 
     /// Returns the next event if it is due and the connection is not cut. Schedules a wakeup for the following event.
-    pub(crate) fn hear(&mut self, way: Way, now: u64) -> Option<Heard<M>> {
+    pub(crate) fn hear(&mut self, way: LinkDirection, now: u64) -> Option<NetworkEvent<M>> {
         if self.is_cut(way.from, way.to) {
             return None;
         }
         let stream = self.streams.get_mut(&way)?;
-        let (_, heard) = stream.queue.pop_front_if(|(at, _)| *at <= now)?;
+        let (_, event) = stream.queue.pop_front_if(|(at, _)| *at <= now)?;
         if let Some((at, _)) = stream.queue.front() {
             self.wakeups.push((*at, way));
         }
-        match heard {
-            Heard::Connected => {
+        match event {
+            NetworkEvent::Connected => {
                 self.ends.insert((way.to, way.from), way.link);
-                let is_older = |other: &Way| {
+                let is_older = |other: &LinkDirection| {
                     (other.from, other.to) == (way.from, way.to) && other.link < way.link
                 };
                 self.streams.retain(|other, _| !is_older(other));
             }
-            Heard::Disconnected => {
+            NetworkEvent::Disconnected => {
                 self.ends.remove(&(way.to, way.from));
                 self.streams.remove(&way);
             }
-            Heard::Message(_) => {}
+            NetworkEvent::Message(_) => {}
         }
-        Some(heard)
+        Some(event)
     }
 
     pub(crate) fn cut(&mut self, from: NodeId, to: NodeId) {
@@ -249,7 +251,7 @@ impl<M> Network<M> {
     }
 
     /// Spurious wakeups are harmless.
-    fn wake(&mut self, which: impl Fn(&Way) -> bool) {
+    fn wake(&mut self, which: impl Fn(&LinkDirection) -> bool) {
         for (way, stream) in self.streams.iter().filter(|(way, _)| which(way)) {
             if let Some((at, _)) = stream.queue.front() {
                 self.wakeups.push((*at, *way));
@@ -266,7 +268,7 @@ mod tests {
     const B: NodeId = NodeId(2);
 
     /// Delivers all events, in wakeup order.
-    fn drain(network: &mut Network<u32>) -> Vec<(NodeId, Heard<u32>)> {
+    fn drain(network: &mut Network<u32>) -> Vec<(NodeId, NetworkEvent<u32>)> {
         let mut heard = Vec::new();
         loop {
             let mut wakeups = network.take_wakeups();
@@ -280,7 +282,7 @@ mod tests {
         }
     }
 
-    fn at_b(heard: &[(NodeId, Heard<u32>)]) -> Vec<Heard<u32>> {
+    fn at_b(heard: &[(NodeId, NetworkEvent<u32>)]) -> Vec<NetworkEvent<u32>> {
         let at_b = heard.iter().filter(|(at, _)| *at == B);
         at_b.map(|(_, what)| what.clone()).collect()
     }
@@ -299,7 +301,7 @@ mod tests {
         for number in 0..50 {
             network.send(A, B, number, 0, &mut chance);
         }
-        let expected: Vec<_> = (0..50).map(Heard::Message).collect();
+        let expected: Vec<_> = (0..50).map(NetworkEvent::Message).collect();
         assert_eq!(at_b(&drain(&mut network)), expected);
     }
 
@@ -309,9 +311,9 @@ mod tests {
         network.cut(A, B);
         network.send(A, B, 1, 0, &mut chance);
         network.send(B, A, 2, 0, &mut chance);
-        assert_eq!(drain(&mut network), [(A, Heard::Message(2))]);
+        assert_eq!(drain(&mut network), [(A, NetworkEvent::Message(2))]);
         network.heal(A, B);
-        assert_eq!(drain(&mut network), [(B, Heard::Message(1))]);
+        assert_eq!(drain(&mut network), [(B, NetworkEvent::Message(1))]);
     }
 
     #[test]
@@ -327,8 +329,8 @@ mod tests {
             network.send(A, B, 3, 0, &mut chance);
             let heard = at_b(&drain(&mut network));
             let (last, before) = heard.split_last().unwrap();
-            assert_eq!(last, &Heard::Disconnected);
-            assert!([Heard::Message(1), Heard::Message(2)].starts_with(before));
+            assert_eq!(last, &NetworkEvent::Disconnected);
+            assert!([NetworkEvent::Message(1), NetworkEvent::Message(2)].starts_with(before));
             lost += usize::from(before.is_empty());
             kept += usize::from(before.len() == 2);
             network.send(A, B, 4, 0, &mut chance);
@@ -346,7 +348,9 @@ mod tests {
             network.connect(A, B, 0, &mut chance);
             network.send(A, B, 2, 0, &mut chance);
             let heard = at_b(&drain(&mut network));
-            let newer = heard.iter().rposition(|what| *what == Heard::Connected);
+            let newer = heard
+                .iter()
+                .rposition(|what| *what == NetworkEvent::Connected);
             assert_eq!(newer, Some(heard.len() - 1), "{heard:?}");
         }
     }
@@ -356,7 +360,7 @@ mod tests {
         let (mut network, mut chance) = connected();
         network.crash(A, Notice::Never, 0, &mut chance);
         assert_eq!(drain(&mut network), []);
-        for heard in [vec![(B, Heard::Disconnected)], vec![]] {
+        for heard in [vec![(B, NetworkEvent::Disconnected)], vec![]] {
             network.refuse(A, B, 10, &mut chance);
             assert_eq!(drain(&mut network), heard);
         }
@@ -370,6 +374,6 @@ mod tests {
         let woken = network.take_wakeups();
         assert!(woken.iter().any(|(at, way)| *at > 5_000_000 && way.to == B));
         network.wake_up(B);
-        assert_eq!(drain(&mut network), [(B, Heard::Disconnected)]);
+        assert_eq!(drain(&mut network), [(B, NetworkEvent::Disconnected)]);
     }
 }

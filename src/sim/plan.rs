@@ -9,7 +9,7 @@ use dohle_zab::Settings;
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
     /// How the ensemble bootstraps, and whether it can lose essential disks.
-    pub(crate) beginning: Beginning,
+    pub(crate) beginning: InitialCluster,
     pub(crate) voters: i32,
     pub(crate) observers: i32,
     pub(crate) clients: usize,
@@ -35,7 +35,7 @@ pub(crate) struct Plan {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Beginning {
+pub(crate) enum InitialCluster {
     /// All voters know in advance that they bootstrap together.
     Given,
     /// The voters discover each other as they start. Any disk may be wiped or restored at any time.
@@ -143,7 +143,7 @@ impl Plan {
             _ => chance.between(1, 10),
         });
         Self {
-            beginning: Beginning::Given,
+            beginning: InitialCluster::Given,
             voters,
             observers: if voters == 1 {
                 0
@@ -181,9 +181,9 @@ impl Plan {
             return plan.refounded(chance);
         }
         let beginning = if grows {
-            Beginning::Grown { at }
+            InitialCluster::Grown { at }
         } else {
-            Beginning::Founded
+            InitialCluster::Founded
         };
         Self { beginning, ..plan }
     }
@@ -196,7 +196,7 @@ impl Plan {
         }
         let at = chance.between(self.faults_until / 4, self.faults_until / 2);
         Self {
-            beginning: Beginning::Refounded { at },
+            beginning: InitialCluster::Refounded { at },
             observers: self.observers.max(1),
             ..self
         }

@@ -11,10 +11,10 @@ use uuid::Uuid;
 use crate::disk::CrashOutcome;
 use crate::history::{History, Observation, Property, Violation, violated};
 use crate::network::Notice;
-use crate::plan::Beginning;
+use crate::plan::InitialCluster;
 use crate::world::{Event, World};
 use dohle_base::types::NodeId;
-use dohle_zab::admission::{Belonging, is_of_same_founding, why_link_ends};
+use dohle_zab::admission::{Belonging, disconnect_reason, is_of_same_founding};
 use dohle_zab::mutation::Mutation;
 use dohle_zab::{Hello, PROTOCOL_VERSION};
 
@@ -23,7 +23,7 @@ const CLUSTER_ID: &str = "the-same";
 
 /// The original cluster.
 #[derive(Debug, Default)]
-pub(crate) struct Former {
+pub(crate) struct FormerCluster {
     history: History,
     /// The nodes whose disks still belong to it.
     servers: BTreeSet<NodeId>,
@@ -83,13 +83,13 @@ impl World {
                 if self.former.servers.contains(&node) =>
             {
                 self.former.history.observe(observation).or_else(|found| {
-                    let why = format!("{node} takes another cluster for its own: {}", found.why);
-                    violated(Property::OneCluster, why)
+                    let reason = format!("{node} takes another cluster for its own: {}", found.why);
+                    violated(Property::OneCluster, reason)
                 })
             }
             Observation::Read { node, .. } if self.former.servers.contains(&node) => {
-                let why = format!("{node} answers a client by the leader of another cluster");
-                violated(Property::OneCluster, why)
+                let reason = format!("{node} answers a client by the leader of another cluster");
+                violated(Property::OneCluster, reason)
             }
             _ => self.history.observe(observation),
         }
@@ -100,7 +100,7 @@ impl World {
         let server = &self.servers[&node];
         let running = server.running.as_ref();
         let is_new = running.and_then(|r| r.peer.hello(Uuid::nil()).is_new);
-        let is_named = matches!(self.plan.beginning, Beginning::Refounded { .. });
+        let is_named = matches!(self.plan.beginning, InitialCluster::Refounded { .. });
         // Both clusters may have the same first request. Keep their marks distinct, as real random marks would be.
         let is_former = u64::from(self.former.servers.contains(&node));
         let founding = server.founding.map(|first| 2 * first + is_former);
@@ -119,7 +119,7 @@ impl World {
 
     /// Closes connections that are no longer acceptable, as the real driver does before it sends anything.
     pub(crate) fn judge_links_again(&mut self, node: NodeId) {
-        let is_named = matches!(self.plan.beginning, Beginning::Refounded { .. });
+        let is_named = matches!(self.plan.beginning, InitialCluster::Refounded { .. });
         if !is_named || self.mutation == Mutation::LinksJudgedOnce {
             return;
         }
@@ -133,7 +133,7 @@ impl World {
             leads: running.peer.is_elected(),
             voters: running.peer.voters(),
         };
-        let ends = |_: &NodeId, theirs: &mut Hello| why_link_ends(theirs, own).is_some();
+        let ends = |_: &NodeId, theirs: &mut Hello| disconnect_reason(theirs, own).is_some();
         let ended: Vec<_> = running.hellos.extract_if(.., ends).collect();
         for (other, _) in ended {
             self.note(|| format!("{node} ends its link to {other}"));

@@ -57,14 +57,18 @@ impl Run {
                 Ok(Ok(false)) => break None,
                 Ok(Err(violation)) => break Some(violation),
                 Err(panic) => {
-                    let why = panic
+                    let reason = panic
                         .downcast_ref::<String>()
                         .cloned()
-                        .or_else(|| panic.downcast_ref::<&str>().map(|why| (*why).to_owned()))
+                        .or_else(|| {
+                            panic
+                                .downcast_ref::<&str>()
+                                .map(|reason| (*reason).to_owned())
+                        })
                         .unwrap_or_default();
                     break Some(Violation {
                         property: Property::Sanity,
-                        why,
+                        why: reason,
                     });
                 }
             }

@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use crate::app::App;
 use crate::chance::Chance;
-use crate::clients::Wish;
+use crate::clients::ClientOperation;
 use crate::disk::{CrashOutcome, SimDisk};
 use crate::history::RequestId;
 use dohle_base::disk::storage::Storage;
@@ -66,10 +66,10 @@ pub(crate) struct Running {
     /// The requests that this leader has proposed but not applied.
     pub(crate) proposed: BTreeMap<RequestId, Zxid>,
     /// The pending client requests.
-    pub(crate) asked: BTreeMap<u64, Asked>,
+    pub(crate) asked: BTreeMap<u64, ClientRequest>,
     /// Responses that are sent once their zxid is applied.
-    pub(crate) parked: Vec<(Zxid, Asked)>,
-    pub(crate) taking: Option<Taking>,
+    pub(crate) parked: Vec<(Zxid, ClientRequest)>,
+    pub(crate) taking: Option<PendingSnapshot>,
     /// The next wakeup time.
     pub(crate) timer: Option<u64>,
     /// Whether a peer is waiting for a snapshot.
@@ -78,15 +78,15 @@ pub(crate) struct Running {
 
 /// One attempt of a client's request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Asked {
+pub(crate) struct ClientRequest {
     pub(crate) client: usize,
     pub(crate) attempt: u64,
-    pub(crate) wish: Wish,
+    pub(crate) wish: ClientOperation,
 }
 
 /// A snapshot that is being written.
 #[derive(Debug)]
-pub(crate) struct Taking {
+pub(crate) struct PendingSnapshot {
     pub(crate) writer: SnapshotWriter,
     pub(crate) snapshot: Snapshot,
 }
@@ -178,13 +178,13 @@ impl Server {
     }
 
     /// Kills the process. Its pending writes may be partly completed.
-    pub(crate) fn crash(&mut self, luck: CrashOutcome, chance: &mut Chance) {
+    pub(crate) fn crash(&mut self, outcome: CrashOutcome, chance: &mut Chance) {
         if let Some(mut running) = self.running.take() {
             if chance.permille(500) {
                 self.disk.stop_after(chance.below(16) as usize);
                 running.write_on();
             }
-            self.disk = self.disk.after_crash(luck, chance);
+            self.disk = self.disk.after_crash(outcome, chance);
         }
         self.paused_until = 0;
     }
@@ -232,7 +232,7 @@ impl Running {
     /// Starts a snapshot. Later proposals go to a new segment.
     pub(crate) fn begin_snapshot(&mut self) {
         self.log.before_snapshot();
-        self.taking = Some(Taking {
+        self.taking = Some(PendingSnapshot {
             writer: self.log.snapshot_writer(),
             snapshot: Snapshot {
                 zxid: self.app.zxid,
@@ -259,7 +259,7 @@ impl Running {
     }
 
     /// Takes the held responses whose zxid has been applied.
-    pub(crate) fn take_parked(&mut self) -> Vec<Asked> {
+    pub(crate) fn take_parked(&mut self) -> Vec<ClientRequest> {
         let applied = self.app.zxid;
         let due = self.parked.extract_if(.., |(zxid, _)| *zxid <= applied);
         due.map(|(_, asked)| asked).collect()

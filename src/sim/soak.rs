@@ -57,10 +57,10 @@ pub(crate) fn find<M: Copy + Debug + Default>(
 ) {
     let seeds = from_environment("DOHLE_SIM_SEEDS").unwrap_or(400);
     let found = (first..first + seeds).find_map(|seed| {
-        let why = run(seed, mutation).err()?;
-        why.contains(by).then_some((seed, why))
+        let reason = run(seed, mutation).err()?;
+        reason.contains(by).then_some((seed, reason))
     });
-    let (seed, why) = found.unwrap_or_else(|| panic!("{mutation:?} is not found"));
-    println!("{mutation:?} is found by seed {seed}: {why:.200}");
+    let (seed, reason) = found.unwrap_or_else(|| panic!("{mutation:?} is not found"));
+    println!("{mutation:?} is found by seed {seed}: {reason:.200}");
     assert_eq!(run(seed, M::default()), Ok(()), "seed {seed}");
 }

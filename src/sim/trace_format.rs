@@ -1,14 +1,14 @@
 //! Formats messages and writes for traces, without their payloads.
 
-use crate::network::Heard;
+use crate::network::NetworkEvent;
 use dohle_base::types::Zxid;
 use dohle_zab::{Message, Proposal, Write};
 
-pub(crate) fn brief(heard: &Heard<Message>) -> String {
-    match heard {
-        Heard::Connected => "connected".into(),
-        Heard::Message(message) => brief_message(message),
-        Heard::Disconnected => "disconnected".into(),
+pub(crate) fn brief(event: &NetworkEvent<Message>) -> String {
+    match event {
+        NetworkEvent::Connected => "connected".into(),
+        NetworkEvent::Message(message) => brief_message(message),
+        NetworkEvent::Disconnected => "disconnected".into(),
     }
 }
 

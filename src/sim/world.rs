@@ -13,11 +13,11 @@ use crate::chance::Chance;
 use crate::clients::Client;
 use crate::damage::Damages;
 use crate::history::{History, Observation, Property, Violation, violated};
-use crate::network::{Heard, Network, Way};
-use crate::plan::{Beginning, Plan};
-use crate::refounding::Former;
+use crate::network::{LinkDirection, Network, NetworkEvent};
+use crate::plan::{InitialCluster, Plan};
+use crate::refounding::FormerCluster;
 use crate::run::Run;
-use crate::server::{Asked, Running, Server};
+use crate::server::{ClientRequest, Running, Server};
 use crate::stats::Stats;
 use crate::trace_format::{brief, brief_message, brief_writes};
 use dohle_base::state_machine::Tick;
@@ -28,7 +28,7 @@ use dohle_zab::{Event as PeerEvent, Input, Message, Ready, Voter, Voters, Write}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Event {
-    Hear(Way),
+    Hear(LinkDirection),
     /// The oldest pending write of a process completes.
     Written(NodeId, u64),
     Timer(NodeId, u64),
@@ -38,7 +38,7 @@ pub(crate) enum Event {
     Connect(NodeId, NodeId),
     Client(usize),
     /// A client's request reaches a node.
-    Ask(NodeId, Asked),
+    Ask(NodeId, ClientRequest),
     /// A snapshot for a waiting learner is ready.
     SnapshotTaken(NodeId, u64),
     /// A node finishes writing its own snapshot.
@@ -78,7 +78,7 @@ pub(crate) struct World {
     /// `ensemble.voters` of every node.
     pub(crate) configured: Voters,
     pub(crate) history: History,
-    pub(crate) former: Former,
+    pub(crate) former: FormerCluster,
     pub(crate) damages: Damages,
     pub(crate) clients: Vec<Client>,
     pub(crate) next_request: u64,
@@ -120,13 +120,13 @@ impl World {
             servers: servers.collect(),
             configured: Voters::new((1..=plan.voters).map(|node| {
                 let voter = match plan.beginning {
-                    Beginning::Given => Voter::default(),
+                    InitialCluster::Given => Voter::default(),
                     _ => Voter::at("node", node as u16),
                 };
                 (NodeId(node), voter)
             })),
             history: History::default(),
-            former: Former::default(),
+            former: FormerCluster::default(),
             damages: Damages::default(),
             clients: vec![Client::default(); plan.clients],
             next_request: 1,
@@ -214,15 +214,15 @@ impl World {
     fn happen(&mut self, event: Event) -> Result<(), Violation> {
         match event {
             Event::Hear(way) => self.hear(way),
-            Event::Written(node, life) => self.written(node, life),
-            Event::Timer(node, life) => self.timer(node, life),
+            Event::Written(node, incarnation) => self.written(node, incarnation),
+            Event::Timer(node, incarnation) => self.timer(node, incarnation),
             Event::Resume(node) => self.resume(node),
             Event::Start(node) => self.start(node),
             Event::Connect(a, b) => self.connect(a, b),
             Event::Client(client) => self.client(client),
             Event::Ask(node, asked) => self.asked(node, asked),
-            Event::SnapshotTaken(node, life) => self.snapshot_taken(node, life),
-            Event::SnapshotWritten(node, life) => self.snapshot_written(node, life),
+            Event::SnapshotTaken(node, incarnation) => self.snapshot_taken(node, incarnation),
+            Event::SnapshotWritten(node, incarnation) => self.snapshot_written(node, incarnation),
             Event::Fault => self.fault(),
             Event::Ambush(node) => self.ambush(node),
             Event::Heal(from, to) => {
@@ -266,9 +266,12 @@ impl World {
     }
 
     /// The node's process, if it is running and has this start count.
-    fn life(&mut self, node: NodeId, life: u64) -> Option<&mut Running> {
+    fn life(&mut self, node: NodeId, incarnation: u64) -> Option<&mut Running> {
         let server = self.server(node);
-        server.running.as_mut().filter(|_| server.life == life)
+        server
+            .running
+            .as_mut()
+            .filter(|_| server.life == incarnation)
     }
 
     fn start(&mut self, node: NodeId) -> Result<(), Violation> {
@@ -278,7 +281,7 @@ impl World {
             return Ok(());
         }
         let (configured, settings) = (self.configured_at(node), self.plan.settings.clone());
-        let asks = self.plan.beginning != Beginning::Given;
+        let asks = self.plan.beginning != InitialCluster::Given;
         let (mut chance, mutation) = (Chance::new(self.chance.next()), self.mutation);
         self.repair(node)?;
         let started = self
@@ -290,10 +293,12 @@ impl World {
                 let last = running.peer.last_zxid();
                 (running.app.zxid, running.app.state, last)
             }
-            Err(why) => return violated(Property::Sanity, format!("{node} does not start: {why}")),
+            Err(reason) => {
+                return violated(Property::Sanity, format!("{node} does not start: {reason}"));
+            }
         };
-        let life = self.servers[&node].life;
-        self.note(|| format!("{node} starts for the {life}. time at {zxid:#x}"));
+        let incarnation = self.servers[&node].life;
+        self.note(|| format!("{node} starts for the {incarnation}. time at {zxid:#x}"));
         self.forget_false_start(node);
         self.observe(Observation::Started {
             node,
@@ -365,42 +370,42 @@ impl World {
         }
     }
 
-    fn hear(&mut self, way: Way) -> Result<(), Violation> {
-        let Way { from, to, .. } = way;
+    fn hear(&mut self, way: LinkDirection) -> Result<(), Violation> {
+        let LinkDirection { from, to, .. } = way;
         if self.servers[&to].is_busy(self.now) {
             // The message is delivered when the node wakes up.
             return Ok(());
         }
-        let Some(heard) = self.network.hear(way, self.now) else {
+        let Some(event) = self.network.hear(way, self.now) else {
             return Ok(());
         };
-        self.note(|| format!("{to} hears of {from}: {}", brief(&heard)));
-        match heard {
-            Heard::Connected => {
+        self.note(|| format!("{to} hears of {from}: {}", brief(&event)));
+        match event {
+            NetworkEvent::Connected => {
                 self.meet(to, from);
                 self.input(to, Input::Connected(from))
             }
-            Heard::Message(message) => {
+            NetworkEvent::Message(message) => {
                 self.stats.messages += 1;
                 self.input(to, Input::Message { from, message })
             }
-            Heard::Disconnected => {
+            NetworkEvent::Disconnected => {
                 self.connect_soon(to, from);
                 self.input(to, Input::Disconnected(from))
             }
         }
     }
 
-    fn written(&mut self, node: NodeId, life: u64) -> Result<(), Violation> {
-        let Some(running) = self.life(node, life) else {
+    fn written(&mut self, node: NodeId, incarnation: u64) -> Result<(), Violation> {
+        let Some(running) = self.life(node, incarnation) else {
             return Ok(());
         };
         let Some(persist) = running.writes.pop_front() else {
             return Ok(());
         };
         if let Err(error) = running.log.persist(&persist.writes) {
-            let why = format!("the log of {node} refuses {:?}: {error}", persist.writes);
-            return violated(Property::Sanity, why);
+            let reason = format!("the log of {node} refuses {:?}: {error}", persist.writes);
+            return violated(Property::Sanity, reason);
         }
         let more = !running.writes.is_empty();
         self.note(|| format!("{node} has written {}", brief_writes(&persist.writes)));
@@ -414,15 +419,15 @@ impl World {
 
     /// Starts the oldest pending write.
     fn write(&mut self, node: NodeId) {
-        let (life, latency) = (self.servers[&node].life, self.servers[&node].disk_latency);
+        let (incarnation, latency) = (self.servers[&node].life, self.servers[&node].disk_latency);
         let at = self.now + self.chance.latency(latency);
-        self.schedule(at, Event::Written(node, life));
+        self.schedule(at, Event::Written(node, incarnation));
     }
 
-    fn timer(&mut self, node: NodeId, life: u64) -> Result<(), Violation> {
+    fn timer(&mut self, node: NodeId, incarnation: u64) -> Result<(), Violation> {
         let now = self.now;
         let is_busy = self.servers[&node].is_busy(now);
-        let Some(running) = self.life(node, life) else {
+        let Some(running) = self.life(node, incarnation) else {
             return Ok(());
         };
         match running.timer {
@@ -446,13 +451,13 @@ impl World {
         };
         // Timers fire with a small minimum delay.
         let at = server.time_of(deadline).max(now + 200);
-        let life = server.life;
+        let incarnation = server.life;
         let Some(running) = server.running.as_mut() else {
             return;
         };
         if running.timer.is_none_or(|before| at < before) {
             running.timer = Some(at);
-            self.schedule(at, Event::Timer(node, life));
+            self.schedule(at, Event::Timer(node, incarnation));
         }
     }
 
@@ -505,8 +510,8 @@ impl World {
         if let Some(snapshot) = restore {
             self.stats.restores += 1;
             let Some(app) = App::from_snapshot(snapshot.zxid, &snapshot.body) else {
-                let why = format!("{node} is given a snapshot that nobody made");
-                return violated(Property::Sanity, why);
+                let reason = format!("{node} is given a snapshot that nobody made");
+                return violated(Property::Sanity, reason);
             };
             let (zxid, state) = (app.zxid, app.state);
             if let Some(running) = self.running(node) {
@@ -619,22 +624,22 @@ impl World {
     }
 
     fn want_snapshot(&mut self, node: NodeId) {
-        let life = self.servers[&node].life;
+        let incarnation = self.servers[&node].life;
         let at = self.now + self.chance.latency(2_000);
         if let Some(running) = self.running(node)
             && !std::mem::replace(&mut running.snapshot_wanted, true)
         {
-            self.schedule(at, Event::SnapshotTaken(node, life));
+            self.schedule(at, Event::SnapshotTaken(node, incarnation));
         }
     }
 
-    fn snapshot_taken(&mut self, node: NodeId, life: u64) -> Result<(), Violation> {
-        if self.servers[&node].is_busy(self.now) && self.life(node, life).is_some() {
+    fn snapshot_taken(&mut self, node: NodeId, incarnation: u64) -> Result<(), Violation> {
+        if self.servers[&node].is_busy(self.now) && self.life(node, incarnation).is_some() {
             let at = self.now + 5_000;
-            self.schedule(at, Event::SnapshotTaken(node, life));
+            self.schedule(at, Event::SnapshotTaken(node, incarnation));
             return Ok(());
         }
-        let Some(running) = self.life(node, life) else {
+        let Some(running) = self.life(node, incarnation) else {
             return Ok(());
         };
         running.snapshot_wanted = false;
@@ -645,7 +650,7 @@ impl World {
 
     /// Starts a snapshot, so that the node can trim its log.
     pub(crate) fn take_snapshot(&mut self, node: NodeId) {
-        let life = self.servers[&node].life;
+        let incarnation = self.servers[&node].life;
         let at = self.now + self.chance.latency(10_000);
         let Some(running) = self.running(node) else {
             return;
@@ -653,19 +658,19 @@ impl World {
         if running.taking.is_none() && running.app.zxid > Zxid::ZERO {
             running.begin_snapshot();
             self.stats.snapshots += 1;
-            self.schedule(at, Event::SnapshotWritten(node, life));
+            self.schedule(at, Event::SnapshotWritten(node, incarnation));
         }
     }
 
-    fn snapshot_written(&mut self, node: NodeId, life: u64) -> Result<(), Violation> {
-        let Some(running) = self.life(node, life) else {
+    fn snapshot_written(&mut self, node: NodeId, incarnation: u64) -> Result<(), Violation> {
+        let Some(running) = self.life(node, incarnation) else {
             return Ok(());
         };
         match running.end_snapshot() {
             Ok(()) => Ok(()),
             Err(error) => {
-                let why = format!("the log of {node} refuses a snapshot: {error}");
-                violated(Property::Sanity, why)
+                let reason = format!("the log of {node} refuses a snapshot: {error}");
+                violated(Property::Sanity, reason)
             }
         }
     }

@@ -39,12 +39,12 @@ type ChunkKey = (ObjectId, u64);
 type Download = Shared<BoxFuture<'static, Result<Arc<CachedChunk>, TierError>>>;
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place {
+pub(crate) struct ChunkLocation {
     pub(crate) segment: Segment,
     pub(crate) chunk: Chunk,
 }
 
-impl Place {
+impl ChunkLocation {
     fn key(&self) -> ChunkKey {
         (self.segment.id, self.chunk.position)
     }
@@ -162,14 +162,14 @@ impl Chunks {
         self.state.lock().policy.bytes()
     }
 
-    pub(crate) fn cached(&self, place: &Place) -> Option<Arc<CachedChunk>> {
+    pub(crate) fn cached(&self, place: &ChunkLocation) -> Option<Arc<CachedChunk>> {
         match self.state.lock().slots.get(&place.key())? {
             Slot::Ready(chunk) => Some(Arc::clone(chunk)),
             Slot::Loading(_) => None,
         }
     }
 
-    pub(crate) fn on_read(&self, place: &Place, is_finished: bool) {
+    pub(crate) fn on_read(&self, place: &ChunkLocation, is_finished: bool) {
         self.state
             .lock()
             .policy
@@ -195,7 +195,7 @@ impl Chunks {
     pub(crate) fn start(
         self: &Arc<Self>,
         directory: &str,
-        place: Place,
+        place: ChunkLocation,
         table: &Arc<SegmentTable>,
         demand: Demand,
     ) -> Option<Download> {
@@ -239,7 +239,7 @@ impl Chunks {
     pub(crate) async fn load(
         self: &Arc<Self>,
         directory: &str,
-        place: Place,
+        place: ChunkLocation,
         table: &Arc<SegmentTable>,
     ) -> Result<Arc<CachedChunk>, TierError> {
         for _ in 0..ADMISSION_ATTEMPTS {
@@ -252,7 +252,7 @@ impl Chunks {
         Err(TierError::new(ErrorKind::Local, reason))
     }
 
-    fn on_downloaded(&self, place: &Place, chunk: Option<&Arc<CachedChunk>>) {
+    fn on_downloaded(&self, place: &ChunkLocation, chunk: Option<&Arc<CachedChunk>>) {
         let mut state = self.state.lock();
         let Some(chunk) = chunk else {
             state.policy.remove(place.key());
@@ -279,7 +279,7 @@ impl Chunks {
     async fn download(
         self: &Arc<Self>,
         directory: &str,
-        place: Place,
+        place: ChunkLocation,
         table: &SegmentTable,
         demand: Demand,
     ) -> Result<Arc<CachedChunk>, TierError> {

@@ -116,15 +116,15 @@ impl Gate {
         }
     }
 
-    /// `None` if the lease has expired, and no check has failed since `asked`.
-    fn verdict(&self, asked: Tick) -> Option<Result<(), TierError>> {
+    /// `None` if the lease has expired, and no check has failed since `requested_at`.
+    fn verdict(&self, requested_at: Tick) -> Option<Result<(), TierError>> {
         let checked = self.checked.lock();
         match checked.access {
-            Access::Owner(until) if asked <= until => Some(Ok(())),
+            Access::Owner(until) if requested_at <= until => Some(Ok(())),
             Access::Owner(_) => checked
                 .error
                 .clone()
-                .filter(|_| checked.at > asked)
+                .filter(|_| checked.at > requested_at)
                 .map(Err),
             Access::Pending => Some(Err(checked.error.clone().unwrap_or_else(not_known))),
             Access::ReadOnly(reason) => Some(Err(reason.error())),
@@ -133,12 +133,12 @@ impl Gate {
 
     /// Fails unless the cluster owns the bucket. Renews the lease if necessary.
     pub(crate) async fn permit(&self, store: &Store) -> Result<(), TierError> {
-        let asked = monotonic_clock();
-        if let Some(verdict) = self.verdict(asked) {
+        let requested_at = monotonic_clock();
+        if let Some(verdict) = self.verdict(requested_at) {
             return verdict;
         }
         let mut guard = self.guard.lock().await;
-        if let (None, Some(node)) = (self.verdict(asked), self.node.upgrade()) {
+        if let (None, Some(node)) = (self.verdict(requested_at), self.node.upgrade()) {
             let claimant = Claimant {
                 node: &node,
                 gate: self,
@@ -147,7 +147,7 @@ impl Gate {
             claimant.check(&mut guard).await;
         }
         let failed = || self.checked.lock().error.clone().unwrap_or_else(not_known);
-        self.verdict(asked).unwrap_or_else(|| Err(failed()))
+        self.verdict(requested_at).unwrap_or_else(|| Err(failed()))
     }
 }
 

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use crate::catalog::{Catalog, Lookup};
-use crate::chunks::{CachedChunk, Chunks, Place};
+use crate::chunks::{CachedChunk, ChunkLocation, Chunks};
 use crate::monitor::ReadErrors;
 use crate::store::{Store, blocking};
 use dohle_base::disk::storage::read_exact_at;
@@ -165,7 +165,7 @@ impl Reader {
         }
     }
 
-    fn start_read_ahead(&self, range: &RemoteRange, place: &Place, chunk: &CachedChunk) {
+    fn start_read_ahead(&self, range: &RemoteRange, place: &ChunkLocation, chunk: &CachedChunk) {
         let Some(reader) = self
             .this
             .upgrade()
@@ -186,7 +186,7 @@ impl Reader {
     async fn read_ahead(
         &self,
         range: &RemoteRange,
-        current: Place,
+        current: ChunkLocation,
         bytes: u64,
     ) -> Result<(), TierError> {
         let (lookup, from) = (self.lookup(range, true), current.chunk.end);
@@ -236,7 +236,7 @@ impl Reader {
         {
             let started = self.chunks.start(
                 &range.head.directory,
-                Place { segment, chunk },
+                ChunkLocation { segment, chunk },
                 &table,
                 Demand::ReadAhead,
             );
@@ -297,7 +297,7 @@ impl Reader {
             if chunk.max_timestamp < timestamp {
                 continue;
             }
-            let place = Place { segment, chunk };
+            let place = ChunkLocation { segment, chunk };
             let cached = self
                 .chunks
                 .load(&range.head.directory, place, &table)
@@ -328,13 +328,13 @@ impl Reader {
 async fn locate(
     lookup: Lookup<'_>,
     offset: Offset,
-) -> Result<Option<(Place, Arc<SegmentTable>)>, TierError> {
+) -> Result<Option<(ChunkLocation, Arc<SegmentTable>)>, TierError> {
     let mut from = offset;
     // A topic that was once compacted can have segments without records.
     while let Some(segment) = lookup.segments_after(from, 1).await?.pop() {
         let table = lookup.table(&segment).await?;
         if let Some(&chunk) = table.chunks_after(offset).first() {
-            return Ok(Some((Place { segment, chunk }, table)));
+            return Ok(Some((ChunkLocation { segment, chunk }, table)));
         }
         from = segment.end;
     }

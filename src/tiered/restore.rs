@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use arc_swap::ArcSwap;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use self::planning::{MAX_LOOKS, Planner};
+use self::planning::{MAX_SCANS, Planner};
 pub use self::status::{Phase, Report, Status};
 pub use self::transfer::{Copies, Original};
 use crate::limiter::Limiter;
@@ -287,7 +287,7 @@ impl Archive {
     /// A running cluster may delete a generation between the listing and the download.
     async fn load_metadata(&self, cluster: &str) -> Result<LoadedMetadata, String> {
         let mut loaded = metadata::load(&self.store, cluster).await;
-        for _ in 1..MAX_LOOKS {
+        for _ in 1..MAX_SCANS {
             let error = loaded
                 .as_ref()
                 .map_or_else(Some, |loaded| loaded.skipped.first());

@@ -78,7 +78,7 @@ enum StoreJob {
     Purge(TierKey, Purge),
 }
 
-type Surveyed = (Arc<Partition>, LeaderView);
+type LedPartition = (Arc<Partition>, LeaderView);
 
 pub(crate) struct Supervisor {
     node: Arc<Node>,
@@ -96,14 +96,14 @@ pub(crate) struct Supervisor {
 }
 
 /// A partition whose log lacks records of the tier with this head.
-type Behind = (Arc<Partition>, Arc<TierHead>);
+type LaggingPartition = (Arc<Partition>, Arc<TierHead>);
 
 /// Does the work on the local logs. Returns the views of the partitions that this broker leads, and the logs that it must restart first. Blocks on the disk.
 fn survey(
     node: &Node,
     tiered: &[Arc<Partition>],
     statuses: &Statuses,
-) -> (Vec<Surveyed>, Vec<Behind>) {
+) -> (Vec<LedPartition>, Vec<LaggingPartition>) {
     let behind = tiered
         .iter()
         .filter_map(|one| Some((Arc::clone(one), one.tier_ahead_of_log()?)));
@@ -140,7 +140,7 @@ async fn load_producers(store: Option<&Store>, partition: &Partition, head: &Tie
 }
 
 /// Restarts logs at the ends of their tiers.
-async fn restart_logs(node: Arc<Node>, store: Option<Arc<Store>>, behind: Vec<Behind>) {
+async fn restart_logs(node: Arc<Node>, store: Option<Arc<Store>>, behind: Vec<LaggingPartition>) {
     let mut loads = Vec::new();
     for (partition, head) in &behind {
         loads.push(load_producers(store.as_deref(), partition, head));

@@ -166,7 +166,7 @@ pub trait StoppedLog {
 
 /// How a newer list relates to the local log.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Newer {
+pub enum ListRelation {
     /// The head for that list.
     Continues(TierHead),
     /// This cluster has other records at some of these offsets, so it adopts none of them.
@@ -178,23 +178,23 @@ pub async fn newer_head(
     store: &impl Objects,
     head: &TierHead,
     log: &impl StoppedLog,
-) -> Result<Option<Newer>, TierError> {
+) -> Result<Option<ListRelation>, TierError> {
     let versions = versions(store, &head.directory).await?;
     if !versions.iter().any(|version| is_newer_root(version, head)) {
         return Ok(None);
     }
     let lists = Lists::load(store, head, &versions).await?;
     if let Some(offsets) = lists.foreign_offsets() {
-        return Ok(Some(Newer::Diverges(offsets)));
+        return Ok(Some(ListRelation::Diverges(offsets)));
     }
     let Some(found) = lists.base.filter(|base| is_newer_root(&base.version, head)) else {
         return Ok(None);
     };
     if !continues(log, head, &found.segments).await? {
         let start = head.end().max(found.root.start);
-        return Ok(Some(Newer::Diverges(start..found.end())));
+        return Ok(Some(ListRelation::Diverges(start..found.end())));
     }
-    Ok(Some(Newer::Continues(TierHead {
+    Ok(Some(ListRelation::Continues(TierHead {
         revision: found.version.id.revision + 1,
         start: head.start_with(found.root.start),
         list: found.root.summary(found.version.id),

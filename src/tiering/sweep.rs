@@ -94,7 +94,7 @@ pub(crate) async fn newest_revision(
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Swept {
+pub struct SweepOutcome {
     /// Unlisted objects of the current revision remain.
     pub has_current: bool,
     /// The keys of replaced lists, which the caller deletes after their grace period.
@@ -107,14 +107,14 @@ pub async fn sweep(
     head: &TierHead,
     root: &Root,
     until: Option<Offset>,
-) -> Result<Swept, TierError> {
+) -> Result<SweepOutcome, TierError> {
     let directory = &head.directory;
     let mut listed = Listed {
         head,
         root,
         segments: Vec::new(),
     };
-    let (mut after, mut swept) = (directory.clone(), Swept::default());
+    let (mut after, mut swept) = (directory.clone(), SweepOutcome::default());
     loop {
         let keys = store.list(directory, &after, PAGE_KEYS).await?;
         let mut next = keys.last().filter(|_| keys.len() >= PAGE_KEYS).cloned();

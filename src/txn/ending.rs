@@ -16,14 +16,14 @@ use std::sync::Arc;
 use super::{EPOCH_BUMPED_SINCE, LAST_EPOCH, TransactionKey, TxnCoordinatorState};
 use crate::command::{Answer, EndTxn};
 use crate::metadata::{TransactionMetadata, TransactionState};
-use crate::shard::{Next, Turn};
+use crate::shard::{RequestOutcome, Turn};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{ProducerEpoch, ProducerId};
 use dohle_controller::producer_ids::supersedes;
 
 /// Which transaction an EndTxn request refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Asked {
+enum EndTxnKind {
     /// The open transaction, or the next one.
     Now,
     /// The last transaction. The request is a retry because its response was lost.
@@ -34,7 +34,7 @@ pub(crate) fn end(
     turn: &mut Turn<'_>,
     hard: &TxnCoordinatorState,
     end: &EndTxn,
-) -> Result<Next, ErrorCode> {
+) -> Result<RequestOutcome, ErrorCode> {
     let known = hard
         .get(&end.transactional_id)
         .ok_or(ErrorCode::InvalidProducerIdMapping)?;
@@ -43,15 +43,15 @@ pub(crate) fn end(
         return end_again(turn, known, end);
     }
     match asked(known, end)? {
-        Asked::Now => end_now(turn, known, end),
-        Asked::Again => end_again(turn, known, end),
+        EndTxnKind::Now => end_now(turn, known, end),
+        EndTxnKind::Again => end_again(turn, known, end),
     }
 }
 
-fn asked(known: &TransactionMetadata, end: &EndTxn) -> Result<Asked, ErrorCode> {
+fn asked(known: &TransactionMetadata, end: &EndTxn) -> Result<EndTxnKind, ErrorCode> {
     let bumps = end.client_version >= EPOCH_BUMPED_SINCE;
     if bumps && known.decision_gives(end.producer_id, end.epoch) {
-        return Ok(Asked::Now);
+        return Ok(EndTxnKind::Now);
     }
     let with_last_producer_id = known.previous_producer_id == end.producer_id
         && end.epoch == LAST_EPOCH
@@ -65,10 +65,10 @@ fn asked(known: &TransactionMetadata, end: &EndTxn) -> Result<Asked, ErrorCode> 
     );
     let again = known.epoch == end.epoch.next() || with_last_producer_id;
     if bumps && again && (is_over || known.state.decision().is_some()) {
-        return Ok(Asked::Again);
+        return Ok(EndTxnKind::Again);
     }
     match known.epoch == end.epoch {
-        true => Ok(Asked::Now),
+        true => Ok(EndTxnKind::Now),
         false => Err(ErrorCode::ProducerFenced),
     }
 }
@@ -77,12 +77,14 @@ fn end_now(
     turn: &mut Turn<'_>,
     known: &TransactionMetadata,
     end: &EndTxn,
-) -> Result<Next, ErrorCode> {
+) -> Result<RequestOutcome, ErrorCode> {
     let bumps = end.client_version >= EPOCH_BUMPED_SINCE;
     match known.state {
         TransactionState::Ongoing => Ok(decide(turn, known, end)),
         // The previous transaction must complete first.
-        TransactionState::PrepareCommit | TransactionState::PrepareAbort if bumps => Ok(Next::Wait),
+        TransactionState::PrepareCommit | TransactionState::PrepareAbort if bumps => {
+            Ok(RequestOutcome::Wait)
+        }
         // After an error, a producer cannot know whether any partition was added, so allow the abort.
         _ if bumps && !end.committed => Ok(decide(turn, known, end)),
         _ if bumps => Err(ErrorCode::InvalidTxnState),
@@ -95,7 +97,7 @@ fn end_again(
     turn: &mut Turn<'_>,
     known: &TransactionMetadata,
     end: &EndTxn,
-) -> Result<Next, ErrorCode> {
+) -> Result<RequestOutcome, ErrorCode> {
     let committed = match known.state {
         TransactionState::PrepareCommit | TransactionState::CompleteCommit => true,
         TransactionState::PrepareAbort | TransactionState::CompleteAbort => false,
@@ -107,10 +109,10 @@ fn end_again(
         return Err(ErrorCode::InvalidTxnState);
     }
     if known.state.decision().is_some() {
-        return Ok(Next::Wait);
+        return Ok(RequestOutcome::Wait);
     }
     if end.client_version < EPOCH_BUMPED_SINCE {
-        return Ok(Next::Answer(Answer::Producer(
+        return Ok(RequestOutcome::Answer(Answer::Producer(
             ProducerId::NONE,
             ProducerEpoch::NONE,
         )));
@@ -120,29 +122,29 @@ fn end_again(
         return Ok(decide(turn, known, end));
     }
     let producer = Answer::Producer(known.producer_id, known.epoch);
-    Ok(Next::Answer(producer))
+    Ok(RequestOutcome::Answer(producer))
 }
 
 /// Stores the decision. The response is sent once it is committed, and the markers follow.
-fn decide(turn: &mut Turn<'_>, known: &TransactionMetadata, end: &EndTxn) -> Next {
+fn decide(turn: &mut Turn<'_>, known: &TransactionMetadata, end: &EndTxn) -> RequestOutcome {
     let id = &end.transactional_id;
     let wall = turn.now.wall;
     if end.client_version < EPOCH_BUMPED_SINCE {
         let next = known.decided(end.committed, 0, ProducerId::NONE, wall);
         store(turn, id, next);
-        return Next::Answer(Answer::Producer(ProducerId::NONE, ProducerEpoch::NONE));
+        return RequestOutcome::Answer(Answer::Producer(ProducerId::NONE, ProducerEpoch::NONE));
     }
     let next_producer_id = match (known.is_epoch_exhausted(), end.fresh_id) {
         (false, Some(fresh_id)) if supersedes(fresh_id, known.producer_id) => fresh_id,
         (false, _) => ProducerId::NONE,
         (true, Some(fresh_id)) => fresh_id,
-        (true, None) => return Next::Answer(Answer::NeedsProducerId),
+        (true, None) => return RequestOutcome::Answer(Answer::NeedsProducerId),
     };
     let next = known.decided(end.committed, end.client_version, next_producer_id, wall);
     let (producer_id, epoch) = next.producer_after();
     turn.set_last_epoch(id, end.epoch);
     store(turn, id, next);
-    Next::Answer(Answer::Producer(producer_id, epoch))
+    RequestOutcome::Answer(Answer::Producer(producer_id, epoch))
 }
 
 /// Aborts the open transaction with an epoch that its producer does not have.

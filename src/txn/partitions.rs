@@ -6,19 +6,19 @@
 use super::{TimerKey, TxnCoordinatorState};
 use crate::command::{AddPartitions, Answer};
 use crate::metadata::TransactionState;
-use crate::shard::{Next, Turn};
+use crate::shard::{RequestOutcome, Turn};
 use dohle_base::error::ErrorCode;
 
 pub(crate) fn add(
     turn: &mut Turn<'_>,
     hard: &TxnCoordinatorState,
     add: &AddPartitions,
-) -> Result<Next, ErrorCode> {
+) -> Result<RequestOutcome, ErrorCode> {
     let id = &add.transactional_id;
     let known = hard.get(id).ok_or(ErrorCode::InvalidProducerIdMapping)?;
     if known.decision_gives(add.producer_id, add.epoch) {
         // This is the producer's next transaction, which starts when the current one is complete.
-        return Ok(Next::Wait);
+        return Ok(RequestOutcome::Wait);
     }
     if known.producer_id != add.producer_id {
         return Err(ErrorCode::InvalidProducerIdMapping);
@@ -34,7 +34,9 @@ pub(crate) fn add(
             };
             (partition.clone(), error)
         });
-        return Ok(Next::Answer(Answer::Partitions(partitions.collect())));
+        return Ok(RequestOutcome::Answer(Answer::Partitions(
+            partitions.collect(),
+        )));
     }
     let is_ongoing = known.state == TransactionState::Ongoing;
     if !is_ongoing || !add.partitions.is_subset(&known.partitions) {
@@ -47,5 +49,5 @@ pub(crate) fn add(
     }
     let partitions = add.partitions.iter();
     let added = partitions.map(|partition| (partition.clone(), ErrorCode::None));
-    Ok(Next::Answer(Answer::Partitions(added.collect())))
+    Ok(RequestOutcome::Answer(Answer::Partitions(added.collect())))
 }

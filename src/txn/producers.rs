@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::{LAST_EPOCH, TxnCoordinatorState, ending};
 use crate::command::{Answer, InitProducerId};
 use crate::metadata::TransactionMetadata;
-use crate::shard::{Next, Turn};
+use crate::shard::{RequestOutcome, Turn};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{ProducerEpoch, ProducerId};
 use dohle_controller::producer_ids::supersedes;
@@ -27,14 +27,14 @@ pub(crate) fn init(
     turn: &mut Turn<'_>,
     hard: &TxnCoordinatorState,
     init: &InitProducerId,
-) -> Result<Next, ErrorCode> {
+) -> Result<RequestOutcome, ErrorCode> {
     let id = &init.transactional_id;
     if init.timeout_ms <= 0 || init.timeout_ms > turn.config.max_timeout_ms {
         return Err(ErrorCode::InvalidTransactionTimeout);
     }
     let Some(known) = hard.get(id) else {
         let Some(fresh_id) = init.fresh_id else {
-            return Ok(Next::Answer(Answer::NeedsProducerId));
+            return Ok(RequestOutcome::Answer(Answer::NeedsProducerId));
         };
         let new = TransactionMetadata::new(fresh_id, init.timeout_ms, turn.now.wall);
         return Ok(begin(turn, id, new, ProducerEpoch::NONE));
@@ -46,7 +46,7 @@ pub(crate) fn init(
     {
         // A retry: the response with the new id was lost.
         let answer = Answer::Producer(known.producer_id, known.epoch);
-        return Ok(Next::Answer(answer));
+        return Ok(RequestOutcome::Answer(answer));
     }
     if let Some(expected) = init.expected
         && !is_its_producer(known, expected)
@@ -56,7 +56,7 @@ pub(crate) fn init(
     let expected = init.expected.map(|(_, epoch)| epoch);
     let grant = grant(known, expected, last_epoch)?;
     if known.state.decision().is_some() {
-        return Ok(Next::Wait);
+        return Ok(RequestOutcome::Wait);
     }
     if !known.state.is_over() {
         if expected.is_some_and(|expected| expected != known.epoch) {
@@ -65,7 +65,7 @@ pub(crate) fn init(
         }
         // The owner of the open transaction is gone or is abandoning it. The fencing epoch is not given to any client.
         ending::fence(turn, id, known);
-        return Ok(Next::Wait);
+        return Ok(RequestOutcome::Wait);
     }
     let wall = turn.now.wall;
     let grant = match init.fresh_id {
@@ -73,7 +73,7 @@ pub(crate) fn init(
         _ => grant,
     };
     match grant {
-        Grant::Same => Ok(Next::Answer(Answer::Producer(
+        Grant::Same => Ok(RequestOutcome::Answer(Answer::Producer(
             known.producer_id,
             known.epoch,
         ))),
@@ -85,7 +85,7 @@ pub(crate) fn init(
         }
         Grant::NewProducerId => {
             let Some(fresh_id) = init.fresh_id else {
-                return Ok(Next::Answer(Answer::NeedsProducerId));
+                return Ok(RequestOutcome::Answer(Answer::NeedsProducerId));
             };
             let next = known.initialized((fresh_id, ProducerEpoch(0)), init.timeout_ms, wall);
             let last = init
@@ -128,9 +128,9 @@ fn begin(
     id: &Arc<str>,
     next: TransactionMetadata,
     last_epoch: ProducerEpoch,
-) -> Next {
+) -> RequestOutcome {
     let answer = Answer::Producer(next.producer_id, next.epoch);
     turn.set_last_epoch(id, last_epoch);
     turn.store(id, next);
-    Next::Answer(answer)
+    RequestOutcome::Answer(answer)
 }

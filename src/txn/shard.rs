@@ -24,7 +24,7 @@ const MAX_WAITING: usize = 64;
 
 /// The immediate result of a request.
 #[derive(Debug)]
-pub(crate) enum Next {
+pub(crate) enum RequestOutcome {
     Answer(Answer),
     /// The previous transaction must complete first.
     Wait,
@@ -113,12 +113,12 @@ impl Coordinator for TxnCoordinator {
         match command {
             Command::Request { token, request } => {
                 let until = now.tick.plus_ms(soft.config.max_wait_ms);
-                let asked = Waiting {
+                let pending = Waiting {
                     token,
                     request,
                     until,
                 };
-                soft.request(hard, asked, &mut out, now);
+                soft.request(hard, pending, &mut out, now);
             }
             Command::Load => soft.load(hard, &mut out, now),
             Command::Unload => soft.unload(&mut out),
@@ -212,54 +212,56 @@ impl TxnCoordinatorShard {
     fn request(
         &mut self,
         hard: &TxnCoordinatorState,
-        asked: Waiting,
+        request: Waiting,
         out: &mut TxnDecision,
         now: Now,
     ) {
-        let next = match &asked.request {
+        let next = match &request.request {
             Request::InitProducerId(init) => producers::init(&mut self.turn(out, now), hard, init),
             Request::AddPartitions(add) => partitions::add(&mut self.turn(out, now), hard, add),
             Request::EndTxn(end) => ending::end(&mut self.turn(out, now), hard, end),
             Request::Describe(id) => match hard.get(id) {
-                Some(known) => Ok(Next::Answer(Answer::Described(known.clone()))),
+                Some(known) => Ok(RequestOutcome::Answer(Answer::Described(known.clone()))),
                 None => Err(ErrorCode::TransactionalIdNotFound),
             },
-            Request::List => Ok(Next::Answer(Answer::Listed(list(hard)))),
+            Request::List => Ok(RequestOutcome::Answer(Answer::Listed(list(hard)))),
             Request::TakeMarkers => {
-                if let Some(before) = self.markers.taker.replace(asked.token) {
+                if let Some(before) = self.markers.taker.replace(request.token) {
                     out.reply(before, Ok(Answer::Markers(Vec::new())), Release::AtOnce);
                 }
                 return;
             }
             Request::MarkersWritten(written) => {
                 self.written(hard, written, out, now);
-                Ok(Next::Answer(Answer::Done))
+                Ok(RequestOutcome::Answer(Answer::Done))
             }
         };
         match next {
-            Ok(Next::Answer(answer)) => out.reply(asked.token, Ok(answer), Release::WhenCommitted),
-            Ok(Next::Wait) => self.wait(asked, out, now),
+            Ok(RequestOutcome::Answer(answer)) => {
+                out.reply(request.token, Ok(answer), Release::WhenCommitted)
+            }
+            Ok(RequestOutcome::Wait) => self.wait(request, out, now),
             // The error may depend on uncommitted state.
-            Err(error) => out.reply(asked.token, Err(error), Release::WhenCommitted),
+            Err(error) => out.reply(request.token, Err(error), Release::WhenCommitted),
         }
     }
 
     /// Holds a request until the previous transaction completes or the maximum wait expires.
-    fn wait(&mut self, asked: Waiting, out: &mut TxnDecision, now: Now) {
-        let id = asked.request.transactional_id().cloned();
+    fn wait(&mut self, request: Waiting, out: &mut TxnDecision, now: Now) {
+        let id = request.request.transactional_id().cloned();
         let before = id.as_ref().and_then(|id| self.waiting.get(id));
         let many = before.is_some_and(|waiting| waiting.len() >= MAX_WAITING);
-        match id.filter(|_| !many && asked.until > now.tick) {
+        match id.filter(|_| !many && request.until > now.tick) {
             Some(id) => {
                 let waiting = self.waiting.entry(id.clone()).or_default();
-                waiting.push_back(asked);
+                waiting.push_back(request);
                 let until = waiting.iter().map(|one| one.until).min();
                 let at = until.unwrap_or(now.tick);
                 self.timers.schedule(TimerKey::Waiting(id), at);
             }
             None => {
                 let again = Err(ErrorCode::ConcurrentTransactions);
-                out.reply(asked.token, again, Release::WhenCommitted);
+                out.reply(request.token, again, Release::WhenCommitted);
             }
         }
     }

@@ -139,12 +139,12 @@ pub struct LocalMembership<'a> {
 ///
 /// Until then, it must not lead an observer that already has a cluster, because it may be bootstrapping a different one. Voters stay connected,
 /// because the bootstrap needs them and they reported new disks.
-pub fn why_link_ends(theirs: &Hello, own: LocalMembership<'_>) -> Option<&'static str> {
+pub fn disconnect_reason(theirs: &Hello, own: LocalMembership<'_>) -> Option<&'static str> {
     let Some(ours) = own.cluster_id else {
         let is_observer = theirs.cluster_id.is_some() && !own.voters.contains(theirs.node);
-        let why =
+        let reason =
             "the peer already belongs to a cluster, and this node is still bootstrapping its own";
-        return (own.leads && is_observer).then_some(why);
+        return (own.leads && is_observer).then_some(reason);
     };
     let has_other_id = theirs.cluster_id.as_deref().is_some_and(|id| id != ours);
     let mut marks = theirs.founding.zip(own.founding).into_iter();
@@ -191,7 +191,7 @@ mod tests {
                 leads,
                 voters: &voters,
             };
-            assert_eq!(why_link_ends(&hello, own).is_none(), stays, "{case:?}");
+            assert_eq!(disconnect_reason(&hello, own).is_none(), stays, "{case:?}");
         }
     }
 

@@ -149,7 +149,7 @@ impl Peer {
                 last_zxid,
             } => {
                 if attempt == learner.info.attempt && matches!(learner.stage, Stage::Discovery) {
-                    leading.heard.insert(from, now);
+                    leading.last_contact.insert(from, now);
                     self.on_ack_epoch(from, promised, current_epoch, last_zxid);
                 }
                 return;
@@ -174,7 +174,7 @@ impl Peer {
             _ => {}
         }
         if let Some(leading) = self.leading() {
-            leading.heard.insert(from, now);
+            leading.last_contact.insert(from, now);
             if leading.sessions.contains_key(&from) {
                 self.start_session(from);
             }
@@ -286,8 +286,8 @@ impl Peer {
             return;
         }
         for (node, is_silent) in &mut leading.sessions {
-            let heard = leading.heard.get(node).copied().unwrap_or_default();
-            if !*is_silent && heard.plus_ms(timeout_ms) <= now {
+            let last_contact = leading.last_contact.get(node).copied().unwrap_or_default();
+            if !*is_silent && last_contact.plus_ms(timeout_ms) <= now {
                 *is_silent = true;
                 self.ready.events.push(Event::LearnerSilent(*node));
             }

@@ -21,7 +21,7 @@ pub struct Waiting {
 
 impl Waiting {
     /// Whether `later` makes this message redundant. An ACK covers all earlier ones, and the ACK of NEWLEADER covers the initial history.
-    fn is_said_by(&self, later: &Self) -> bool {
+    fn is_covered_by(&self, later: &Self) -> bool {
         (self.attempt, self.to) == (later.attempt, later.to)
             && matches!((&self.message, &later.message),
                 (Message::Ack(before), Message::Ack(_)) if before.counter() != 0)
@@ -98,7 +98,9 @@ impl Disk {
             message,
         };
         match self.waiting.back_mut() {
-            Some(last) if last.receipt == receipt && last.is_said_by(&waiting) => *last = waiting,
+            Some(last) if last.receipt == receipt && last.is_covered_by(&waiting) => {
+                *last = waiting
+            }
             _ => self.waiting.push_back(waiting),
         }
         None
@@ -125,7 +127,7 @@ impl Disk {
         let mut released = Released::default();
         while let Some(waiting) = self.waiting.pop_front_if(|w| w.receipt <= receipt.0) {
             match released.messages.last_mut() {
-                Some(last) if last.is_said_by(&waiting) => *last = waiting,
+                Some(last) if last.is_covered_by(&waiting) => *last = waiting,
                 _ => released.messages.push(waiting),
             }
         }

@@ -181,12 +181,12 @@ impl Situation<'_> {
             return Decision::Refuse(Conflict::OtherId { wanted, found });
         }
         if let Some(rival) = self.rival {
-            let why = match self.answers.get(&rival) {
+            let reason = match self.answers.get(&rival) {
                 None => Missing::Unasked,
                 Some(Answer::Away) => Missing::Away,
                 Some(Answer::Said(_)) => Missing::Rival,
             };
-            return Decision::Wait(vec![(rival, why)]);
+            return Decision::Wait(vec![(rival, reason)]);
         }
         match self.own {
             Own::Member { cluster, voters } => self.decide_member(cluster, voters),
@@ -245,13 +245,13 @@ impl Situation<'_> {
             return Decision::Observe;
         }
         let missing = self.others().filter_map(|node| {
-            let why = match self.answers.get(&node) {
+            let reason = match self.answers.get(&node) {
                 Some(Answer::Said(Past::New)) => return None,
                 Some(Answer::Said(_)) => Missing::Untold,
                 Some(Answer::Away) => Missing::Away,
                 None => Missing::Unasked,
             };
-            Some((node, why))
+            Some((node, reason))
         });
         let missing: Vec<_> = missing.collect();
         match cluster {

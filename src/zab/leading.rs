@@ -46,7 +46,7 @@ pub struct Leading {
     /// The last zxid that each of them has acknowledged.
     pub acks: BTreeMap<NodeId, Zxid>,
     /// When each node that accepted the epoch was last heard from.
-    pub heard: BTreeMap<NodeId, Tick>,
+    pub last_contact: BTreeMap<NodeId, Tick>,
     /// The learners that have been up to date, and whether each has become silent.
     pub sessions: BTreeMap<NodeId, bool>,
     pub next_ping: Tick,
@@ -118,7 +118,7 @@ impl Peer {
             epoch_acks: BTreeSet::new(),
             history_acks: BTreeSet::new(),
             acks: BTreeMap::new(),
-            heard: BTreeMap::new(),
+            last_contact: BTreeMap::new(),
             sessions: BTreeMap::new(),
             next_ping: self.now.plus_ms(self.settings.ping_interval_ms as i64),
             ping_round: 0,
@@ -345,7 +345,7 @@ impl Peer {
         let Role::Leading(leading) = &self.role else {
             return;
         };
-        if self.patience_ends(leading) <= now {
+        if self.quorum_deadline(leading) <= now {
             self.elect();
             return;
         }
@@ -356,9 +356,9 @@ impl Peer {
     }
 
     /// When the leader steps down, unless something changes first.
-    fn patience_ends(&self, leading: &Leading) -> Tick {
+    fn quorum_deadline(&self, leading: &Leading) -> Tick {
         let timeout_ms = self.settings.timeout_ms as i64;
-        let without_quorum = || self.quorum_heard(leading).plus_ms(timeout_ms);
+        let without_quorum = || self.last_quorum_contact(leading).plus_ms(timeout_ms);
         let ends = match leading.stage {
             LeadingStage::Discovery => leading.began.plus_ms(timeout_ms),
             LeadingStage::Synchronization => {
@@ -371,7 +371,7 @@ impl Peer {
     }
 
     pub(crate) fn leading_deadline(&self, leading: &Leading) -> Tick {
-        let deadline = self.patience_ends(leading).min(leading.next_ping);
+        let deadline = self.quorum_deadline(leading).min(leading.next_ping);
         let sessions_end = self.sessions_end(leading);
         sessions_end.map_or(deadline, |end| end.min(deadline))
     }
@@ -384,8 +384,8 @@ impl Peer {
         let open = leading.sessions.iter();
         let open = open.filter(|(_, is_silent)| !**is_silent);
         let ends = open.map(|(node, _)| {
-            let heard = leading.heard.get(node).copied().unwrap_or_default();
-            heard.plus_ms(timeout_ms).max(self.grace_until)
+            let last_contact = leading.last_contact.get(node).copied().unwrap_or_default();
+            last_contact.plus_ms(timeout_ms).max(self.grace_until)
         });
         // One of the failed nodes may have answered one more ping than the others. A live node has answered a later one.
         let together_ms = (2 * ping_ms).min(timeout_ms - 2 * ping_ms);
@@ -395,7 +395,7 @@ impl Peer {
     }
 
     /// When a quorum was last heard from. This node always counts as heard.
-    fn quorum_heard(&self, leading: &Leading) -> Tick {
+    fn last_quorum_contact(&self, leading: &Leading) -> Tick {
         let voters = self.counting_voters();
         voters.reached(|node| {
             if node == self.id {
@@ -404,8 +404,8 @@ impl Peer {
             if !self.counts_in(voters, node) {
                 return leading.began;
             }
-            let heard = leading.heard.get(&node).copied();
-            heard.unwrap_or_default().max(leading.began)
+            let last_contact = leading.last_contact.get(&node).copied();
+            last_contact.unwrap_or_default().max(leading.began)
         })
     }
 }

@@ -11,7 +11,7 @@ use dohle_base::types::{NodeId, Zxid};
 
 /// How many times a node repeats its vote for an unreachable candidate before it starts a new round. This gives the nodes that can reach the
 /// candidate enough time to decide.
-const PATIENCE: u32 = 4;
+const MAX_UNREACHABLE_REPEATS: u32 = 4;
 const MAX_DOUBLINGS: u32 = 4;
 
 #[derive(Debug, Default)]
@@ -143,7 +143,7 @@ impl Peer {
                     Outcome::Nothing => {}
                     // Two nodes without a vote would reply to each other forever.
                     Outcome::Reply if !self.takes_part() => {}
-                    Outcome::Reply => self.tell(from),
+                    Outcome::Reply => self.notify(from),
                     Outcome::Changed => self.tell_all(),
                 }
                 self.consider_verdict();
@@ -159,7 +159,7 @@ impl Peer {
                     self.elect();
                 }
             }
-            Role::Following(_) if is_looking => self.tell(from),
+            Role::Following(_) if is_looking => self.notify(from),
             Role::Following(_) => {}
             Role::Leading(leading) => match notification.standing {
                 Standing::Leading { epoch: epoch @ 1.. }
@@ -171,12 +171,12 @@ impl Peer {
                 Standing::Leading { epoch } if epoch > leading.epoch => self.elect(),
                 // The sender has not heard of this leader yet.
                 Standing::Leading { epoch: epoch @ 1.. } if epoch < leading.epoch => {
-                    self.tell(from);
+                    self.notify(from);
                 }
                 Standing::Looking(_) => {
                     // This notification is newer than any FOLLOWERINFO from the sender.
                     self.on_learner_left(from);
-                    self.tell(from);
+                    self.notify(from);
                 }
                 _ => {}
             },
@@ -190,7 +190,7 @@ impl Peer {
         is_leap(self.epochs.current.max(last).max(lost), epoch)
     }
 
-    fn tell(&mut self, node: NodeId) {
+    fn notify(&mut self, node: NodeId) {
         let notification = self.notification();
         self.send(node, Message::Notification(notification));
     }
@@ -292,7 +292,7 @@ impl Peer {
         };
         looking.repeat_at = repeat_at;
         looking.in_vain = if is_in_vain { looking.in_vain + 1 } else { 0 };
-        if looking.in_vain < PATIENCE << looking.doublings {
+        if looking.in_vain < MAX_UNREACHABLE_REPEATS << looking.doublings {
             self.tell_all();
         } else {
             let doublings = (looking.doublings + 1).min(MAX_DOUBLINGS);

@@ -7,12 +7,12 @@ use dohle_base::types::Zxid;
 
 /// Ordered so that a later history sorts after the one that it replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct HistoryPosition {
     pub(crate) generation: u32,
     pub(crate) zxid: Zxid,
 }
 
-impl Place {
+impl HistoryPosition {
     /// The name omits the first generation, which most nodes never leave.
     pub(crate) fn name(self, prefix: &str) -> String {
         let Self { generation, zxid } = self;
@@ -39,7 +39,7 @@ mod tests {
 
     #[test]
     fn a_name_says_where_its_file_belongs() {
-        let place = |generation, zxid| Place {
+        let place = |generation, zxid| HistoryPosition {
             generation,
             zxid: Zxid(zxid),
         };
@@ -50,8 +50,8 @@ mod tests {
         ];
         for (place, name) in table {
             assert_eq!(place.name("log."), name);
-            assert_eq!(Place::of_name(name, "log."), Some(place));
-            assert_eq!(Place::of_name(name, "snapshot."), None);
+            assert_eq!(HistoryPosition::of_name(name, "log."), Some(place));
+            assert_eq!(HistoryPosition::of_name(name, "snapshot."), None);
         }
         for other in [
             "log.000000030000000A",
@@ -62,7 +62,7 @@ mod tests {
             "log.+00000030000000a",
             "log.",
         ] {
-            assert_eq!(Place::of_name(other, "log."), None, "{other}");
+            assert_eq!(HistoryPosition::of_name(other, "log."), None, "{other}");
         }
         assert!(place(0, 9) < place(1, 3));
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::segment::{self};
 use super::{ACCEPTED_EPOCH, CURRENT_EPOCH, LOG_PREFIX, RIVAL, ZabLogError, epoch_files, snapshot};
 use crate::extent::{EXTENT, Extent};
-use crate::file_names::Place;
+use crate::file_names::HistoryPosition;
 use crate::segment::{Header, HeaderError, Tail};
 use dohle_base::disk::log_dir_storage::is_process_limit;
 use dohle_base::disk::storage::Storage;
@@ -130,10 +130,10 @@ fn indicates_damage(error: &io::Error) -> bool {
 }
 
 impl Inspector<'_> {
-    fn find(&mut self, path: &Path, why: impl Into<String>) {
+    fn find(&mut self, path: &Path, reason: impl Into<String>) {
         if !self.report.findings.iter().any(|known| known.path == path) {
-            let (path, why) = (path.to_owned(), why.into());
-            self.report.findings.push(Finding { path, why });
+            let (path, reason) = (path.to_owned(), reason.into());
+            self.report.findings.push(Finding { path, why: reason });
         }
     }
 
@@ -174,10 +174,10 @@ impl Inspector<'_> {
         let entries = entries.map_err(|error| ZabLogError::io(self.dir, error))?;
         let named = |prefix| {
             let named = entries.iter().filter_map(|entry| {
-                let place = Place::of_name(&entry.name, prefix)?;
+                let place = HistoryPosition::of_name(&entry.name, prefix)?;
                 Some((place, self.dir.join(&entry.name)))
             });
-            let mut named: Vec<(Place, PathBuf)> = named.collect();
+            let mut named: Vec<(HistoryPosition, PathBuf)> = named.collect();
             named.sort();
             named
         };
@@ -212,7 +212,10 @@ impl Inspector<'_> {
     }
 
     /// Takes the newest snapshot that is intact.
-    fn read_snapshots(&mut self, snapshots: &[(Place, PathBuf)]) -> Result<(), ZabLogError> {
+    fn read_snapshots(
+        &mut self,
+        snapshots: &[(HistoryPosition, PathBuf)],
+    ) -> Result<(), ZabLogError> {
         for (place, path) in snapshots.iter().rev() {
             self.highest = self.highest.max(place.zxid);
             match self
@@ -225,7 +228,7 @@ impl Inspector<'_> {
                     self.report.snapshot = Some(body);
                     return Ok(());
                 }
-                Some(Err(why)) => self.find(path, why),
+                Some(Err(reason)) => self.find(path, reason),
                 None => {}
             }
             self.landmarks.push(place.zxid);
@@ -237,7 +240,7 @@ impl Inspector<'_> {
     /// Returns whether the segment is intact. A torn tail of the last one is no damage.
     fn read_segment(
         &mut self,
-        place: Place,
+        place: HistoryPosition,
         path: &Path,
         is_last: bool,
     ) -> Result<bool, ZabLogError> {
@@ -329,15 +332,15 @@ impl Inspector<'_> {
             let mut files = self.report.files.iter().rev();
             let starts_before = |path: &&PathBuf| {
                 let name = path.file_name().and_then(|name| name.to_str());
-                let place = name.and_then(|name| Place::of_name(name, LOG_PREFIX));
+                let place = name.and_then(|name| HistoryPosition::of_name(name, LOG_PREFIX));
                 place.is_some_and(|place| place.zxid <= missing)
             };
             let path = files.find(starts_before).cloned();
             let path = path.unwrap_or_else(|| self.dir.join(format!("{LOG_PREFIX}*")));
-            let why = format!(
+            let reason = format!(
                 "the log was durable up to zxid {missing:#x} but is intact only up to {last:#x}, so a file is truncated, corrupt, outdated or missing"
             );
-            self.find(&path, why);
+            self.find(&path, reason);
         }
     }
 
@@ -353,7 +356,7 @@ impl Inspector<'_> {
             least = least.max(current);
         }
         self.report.recovered.accepted_epoch = least;
-        let why = match accepted {
+        let reason = match accepted {
             Small::Intact(epoch) if epoch >= least => {
                 self.report.recovered.accepted_epoch = epoch;
                 return;
@@ -366,7 +369,7 @@ impl Inspector<'_> {
             }
             Small::Missing | Small::Damaged => "the file is missing".to_owned(),
         };
-        self.find(&self.dir.join(ACCEPTED_EPOCH), why);
+        self.find(&self.dir.join(ACCEPTED_EPOCH), reason);
         self.report.is_promise_lost = extent.is_none();
     }
 
@@ -374,7 +377,7 @@ impl Inspector<'_> {
     fn check_current_epoch(&mut self, current: Small<u32>, extent: Option<&Extent>) -> u32 {
         let recorded = extent.map(|extent| extent.current_epoch);
         let least = recorded.unwrap_or(self.last().epoch());
-        let why = match current {
+        let reason = match current {
             Small::Intact(epoch) if epoch >= recorded.unwrap_or(0) => {
                 self.report.recovered.current_epoch = epoch;
                 return epoch;
@@ -387,7 +390,7 @@ impl Inspector<'_> {
             }
             Small::Missing | Small::Damaged => "the file is missing".to_owned(),
         };
-        self.find(&self.dir.join(CURRENT_EPOCH), why);
+        self.find(&self.dir.join(CURRENT_EPOCH), reason);
         self.report.recovered.current_epoch = least;
         self.report.recovered.accepted_epoch
     }

@@ -38,7 +38,7 @@ use dohle_base::types::Zxid;
 use dohle_zab::checksums::Digest;
 use dohle_zab::{Proposal, Write};
 use extent::ExtentFile;
-use file_names::Place;
+use file_names::HistoryPosition;
 use segment::Stamp;
 use spares::Spares;
 
@@ -164,7 +164,7 @@ impl ZabLog {
 
     /// Creates the segment that starts with `first`. Its header is durable before any batch is written to it.
     fn roll(&mut self, first: Zxid) -> Result<(), ZabLogError> {
-        let place = Place {
+        let place = HistoryPosition {
             generation: self.generation,
             zxid: first,
         };
@@ -263,7 +263,7 @@ impl ZabLog {
         let generation = self.taking.take().unwrap_or(self.generation);
         if generation != self.generation {
             // A leader's snapshot was installed in the meantime, so this one belongs to a replaced history. Its file may already be gone.
-            return self.remove_snapshot(Place { generation, zxid });
+            return self.remove_snapshot(HistoryPosition { generation, zxid });
         }
         if self.snapshots.back() != Some(&zxid) {
             // A snapshot at the same zxid has overwritten the previous file, and needs no new entry.
@@ -271,7 +271,7 @@ impl ZabLog {
         }
         while self.snapshots.len() > KEPT_SNAPSHOTS {
             if let Some(zxid) = self.snapshots.pop_front() {
-                self.remove_snapshot(Place { generation, zxid })?;
+                self.remove_snapshot(HistoryPosition { generation, zxid })?;
             }
         }
         let Some(oldest) = self.snapshots.front().copied() else {
@@ -295,7 +295,7 @@ impl ZabLog {
         if !self.spares.has_room() || !self.storage.exists(&segment.path) {
             return self.remove(&segment.path);
         }
-        let place = Place {
+        let place = HistoryPosition {
             generation: self.generation,
             zxid: segment.first,
         };
@@ -305,14 +305,14 @@ impl ZabLog {
             .map_err(|error| ZabLogError::io(&segment.path, error))
     }
 
-    fn remove_snapshot(&self, place: Place) -> Result<(), ZabLogError> {
+    fn remove_snapshot(&self, place: HistoryPosition) -> Result<(), ZabLogError> {
         self.remove(&self.dir.join(place.name(snapshot::PREFIX)))
     }
 
     fn snapshot_path(&self, zxid: Zxid) -> PathBuf {
         let generation = self.generation;
         self.dir
-            .join(Place { generation, zxid }.name(snapshot::PREFIX))
+            .join(HistoryPosition { generation, zxid }.name(snapshot::PREFIX))
     }
 
     /// A file that is already missing is no error.

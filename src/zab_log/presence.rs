@@ -10,9 +10,9 @@ use dohle_base::disk::identity::is_displaced;
 use dohle_base::disk::storage::{OpenMode, read_exact_at};
 
 fn displaced(path: &Path) -> ZabLogError {
-    let why = "the metadata file was deleted or replaced while the node was running. Start the node again: it fetches the metadata from \
+    let reason = "the metadata file was deleted or replaced while the node was running. Start the node again: it fetches the metadata from \
                the other voters, or reports the next step";
-    ZabLogError::io(path, io::Error::other(why))
+    ZabLogError::io(path, io::Error::other(reason))
 }
 
 impl ZabLog {

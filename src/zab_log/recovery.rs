@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::file_names::Place;
+use crate::file_names::HistoryPosition;
 use crate::segment::{self, Header, HeaderError, Tail};
 use crate::spares::{self, Spares};
 use crate::{
@@ -59,17 +59,17 @@ impl ZabLogError {
         }
     }
 
-    pub fn damaged(path: &Path, why: impl Into<String>) -> Self {
+    pub fn damaged(path: &Path, reason: impl Into<String>) -> Self {
         Self::Damaged {
             path: path.to_owned(),
             dir: path.parent().unwrap_or(path).to_owned(),
-            why: why.into(),
+            why: reason.into(),
         }
     }
 
     pub(crate) fn hole(path: &Path, before: Zxid, next: Zxid) -> Self {
-        let why = format!("the changes between zxid {before:#x} and {next:#x} are missing");
-        Self::damaged(path, why)
+        let reason = format!("the changes between zxid {before:#x} and {next:#x} are missing");
+        Self::damaged(path, reason)
     }
 }
 
@@ -175,8 +175,8 @@ impl ZabLog {
 
 /// The files in a metadata directory.
 struct Names {
-    segments: Vec<Place>,
-    snapshots: Vec<Place>,
+    segments: Vec<HistoryPosition>,
+    snapshots: Vec<HistoryPosition>,
     /// The generation of the newest snapshot. Files of other generations are invalid.
     generation: u32,
 }
@@ -197,14 +197,14 @@ impl Names {
             .list(dir)
             .map_err(|error| ZabLogError::io(dir, error))?;
         for entry in entries {
-            let is_spare = Place::of_name(&entry.name, spares::PREFIX).is_some();
+            let is_spare = HistoryPosition::of_name(&entry.name, spares::PREFIX).is_some();
             if is_spare || entry.name.ends_with(".tmp") {
                 // A spare file may still be linked under its old name, which may be valid. A `.tmp` file is left from an atomic write that a
                 // crash interrupted.
                 remove(storage, &dir.join(&entry.name))?;
-            } else if let Some(place) = Place::of_name(&entry.name, LOG_PREFIX) {
+            } else if let Some(place) = HistoryPosition::of_name(&entry.name, LOG_PREFIX) {
                 segments.push(place);
-            } else if let Some(place) = Place::of_name(&entry.name, snapshot::PREFIX) {
+            } else if let Some(place) = HistoryPosition::of_name(&entry.name, snapshot::PREFIX) {
                 snapshots.push(place);
             }
         }
@@ -217,16 +217,16 @@ impl Names {
         })
     }
 
-    fn place(&self, zxid: Zxid) -> Place {
-        Place {
+    fn place(&self, zxid: Zxid) -> HistoryPosition {
+        HistoryPosition {
             generation: self.generation,
             zxid,
         }
     }
 
     /// The zxids of the current generation's files, in order.
-    fn of_generation(&self, places: &[Place]) -> impl Iterator<Item = Zxid> {
-        let counts = |place: &&Place| place.generation == self.generation;
+    fn of_generation(&self, places: &[HistoryPosition]) -> impl Iterator<Item = Zxid> {
+        let counts = |place: &&HistoryPosition| place.generation == self.generation;
         places.iter().filter(counts).map(|place| place.zxid)
     }
 
@@ -246,15 +246,15 @@ impl Names {
                     });
                 }
                 // Reading the log will show whether it covers the missing snapshot.
-                Err(why) => {
-                    dohle_base::warn!("cannot use metadata snapshot {}: {why}", path.display());
-                    unreadable = Some((path, why));
+                Err(reason) => {
+                    dohle_base::warn!("cannot use metadata snapshot {}: {reason}", path.display());
+                    unreadable = Some((path, reason));
                 }
             }
         }
         match unreadable {
             // The log of a later generation starts with a snapshot. Earlier generations are different histories.
-            Some((path, why)) if self.generation > 0 => Err(ZabLogError::damaged(&path, why)),
+            Some((path, reason)) if self.generation > 0 => Err(ZabLogError::damaged(&path, reason)),
             _ => Ok(Newest::default()),
         }
     }
@@ -264,12 +264,12 @@ impl Names {
         storage: &dyn Storage,
         dir: &Path,
     ) -> Result<(), ZabLogError> {
-        let named = |prefix| move |place: &Place| (*place, dir.join(place.name(prefix)));
+        let named = |prefix| move |place: &HistoryPosition| (*place, dir.join(place.name(prefix)));
         let segments = self.segments.iter().map(named(LOG_PREFIX));
         for (place, path) in segments.chain(self.snapshots.iter().map(named(snapshot::PREFIX))) {
             if place.generation > self.generation {
-                let why = "the snapshot that precedes this file is missing";
-                return Err(ZabLogError::damaged(&path, why));
+                let reason = "the snapshot that precedes this file is missing";
+                return Err(ZabLogError::damaged(&path, reason));
             }
             if place.generation < self.generation {
                 remove(storage, &path)?;
@@ -349,11 +349,11 @@ impl LogReader<'_> {
         }
         let scanned = segment::scan(&bytes, header.stamp);
         if let Tail::Damaged { good_again } = scanned.tail {
-            let why = format!(
+            let reason = format!(
                 "bytes {} to {good_again} are corrupt and are followed by valid data",
                 scanned.end
             );
-            return Err(ZabLogError::damaged(path, why));
+            return Err(ZabLogError::damaged(path, reason));
         }
         if scanned.proposals.is_empty() && is_last {
             // The next batch may start a new epoch, which would not match this segment's name.
@@ -364,9 +364,9 @@ impl LogReader<'_> {
         let mut written = bytes.len() as u64;
         if scanned.tail == Tail::Torn {
             if !is_last {
-                let why =
+                let reason =
                     format!("the segment is truncated at byte {end} but is not the last segment");
-                return Err(ZabLogError::damaged(path, why));
+                return Err(ZabLogError::damaged(path, reason));
             }
             // The tail was never acknowledged, or is left from the file's previous use. Remove it before anything overwrites it.
             dohle_base::debug!(
@@ -440,16 +440,16 @@ impl LogReader<'_> {
         let path = dir.join(ACCEPTED_EPOCH);
         let newest = self.last.max(snapshot).epoch();
         if newest > accepted_epoch {
-            let why = format!(
+            let reason = format!(
                 "the file contains epoch {accepted_epoch}, but the log has proposals from epoch {newest}"
             );
-            return Err(ZabLogError::damaged(&path, why));
+            return Err(ZabLogError::damaged(&path, reason));
         }
         if current_epoch > accepted_epoch {
-            let why = format!(
+            let reason = format!(
                 "the file contains epoch {accepted_epoch}, but the current epoch is {current_epoch}"
             );
-            return Err(ZabLogError::damaged(&path, why));
+            return Err(ZabLogError::damaged(&path, reason));
         }
         Ok(())
     }

@@ -85,7 +85,7 @@ pub fn repair(
         ..found
     };
     during.store(storage, dir)?;
-    cut_history(inspection, &quarantine)?;
+    truncate_history(inspection, &quarantine)?;
     let lines = [
         (ACCEPTED_EPOCH, Some(recovered.accepted_epoch.to_string())),
         (CURRENT_EPOCH, Some(recovered.current_epoch.to_string())),
@@ -116,7 +116,10 @@ fn move_all(inspection: &Inspection, quarantine: &Quarantine<'_>) -> Result<(), 
 }
 
 /// Leaves only the intact prefix.
-fn cut_history(inspection: &Inspection, quarantine: &Quarantine<'_>) -> Result<(), ZabLogError> {
+fn truncate_history(
+    inspection: &Inspection,
+    quarantine: &Quarantine<'_>,
+) -> Result<(), ZabLogError> {
     let storage = quarantine.storage;
     for path in inspection.files.iter().rev() {
         if inspection.unusable.contains(path) {

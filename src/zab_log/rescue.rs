@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use crate::file_names::Place;
+use crate::file_names::HistoryPosition;
 use crate::salvage::ReadableSnapshot;
 use crate::segment::u64_at;
 use crate::{ZabLogError, snapshot};
@@ -30,7 +30,7 @@ pub fn read(storage: &dyn Storage, log_dir: &Path) -> Option<ReadableSnapshot> {
     let bytes = snapshot::read_file(storage, &log_dir.join(FILE)).ok()?;
     let zxid = Zxid(u64_at(&bytes, 16)?);
     let (_, body) = snapshot::decode(
-        Place {
+        HistoryPosition {
             generation: 0,
             zxid,
         },

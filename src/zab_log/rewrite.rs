@@ -3,7 +3,7 @@
 //! Truncation deletes segments newest first and then renames a shortened copy over the last remaining one, so the log never has a gap.
 //! Installing a snapshot starts a new generation. The snapshot's rename is the commit point, because it makes all older files obsolete.
 
-use crate::file_names::Place;
+use crate::file_names::HistoryPosition;
 use crate::segment::{self, Header};
 use crate::{SegmentInfo, ZabLog, ZabLogError, snapshot};
 use dohle_base::disk::storage::write_privately;
@@ -34,8 +34,8 @@ impl ZabLog {
         let (bytes, header) = self.read_segment(&segment)?;
         let intact = segment::scan(&bytes, header.stamp);
         if intact.proposals.last().is_none_or(|last| last.zxid < zxid) {
-            let why = format!("the batch at byte {} is invalid", intact.end);
-            return Err(ZabLogError::damaged(&segment.path, why));
+            let reason = format!("the batch at byte {} is invalid", intact.end);
+            return Err(ZabLogError::damaged(&segment.path, reason));
         }
         let cut = segment::cut(&bytes, header.stamp, zxid);
         write_privately(&*self.storage, &segment.path, &cut)
@@ -59,7 +59,7 @@ impl ZabLog {
         let zxid = snapshot.zxid;
         let path = self
             .dir
-            .join(Place { generation, zxid }.name(snapshot::PREFIX));
+            .join(HistoryPosition { generation, zxid }.name(snapshot::PREFIX));
         write_privately(
             &*self.storage,
             &path,
@@ -74,7 +74,7 @@ impl ZabLog {
             self.remove(&segment.path)?;
         }
         for zxid in std::mem::replace(&mut self.snapshots, [zxid].into()) {
-            self.remove_snapshot(Place {
+            self.remove_snapshot(HistoryPosition {
                 generation: before,
                 zxid,
             })?;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use crate::extent::{EXTENT, Extent};
-use crate::file_names::Place;
+use crate::file_names::HistoryPosition;
 use crate::segment::{
     self, ALIGNMENT, BATCH_HEADER_LEN, HEADER_LEN, Header, Stamp, crc_of, u32_at, u64_at,
 };
@@ -59,8 +59,8 @@ pub fn salvage(storage: &dyn Storage, dir: &Path) -> Result<Salvage, ZabLogError
     let places = |prefix| {
         let places = entries
             .iter()
-            .filter_map(|entry| Place::of_name(&entry.name, prefix));
-        let mut places: Vec<Place> = places.collect();
+            .filter_map(|entry| HistoryPosition::of_name(&entry.name, prefix));
+        let mut places: Vec<HistoryPosition> = places.collect();
         places.sort();
         places
     };
@@ -70,7 +70,7 @@ pub fn salvage(storage: &dyn Storage, dir: &Path) -> Result<Salvage, ZabLogError
         .chain(&segments)
         .map(|place| place.generation)
         .max();
-    let is_current = |place: &Place| Some(place.generation) == generation;
+    let is_current = |place: &HistoryPosition| Some(place.generation) == generation;
     salvage.needs_snapshot = generation > Some(0);
     // `inspect` has ruled out the errors that are not damage.
     let read = |path: &Path| snapshot::read_file(storage, path).ok();
@@ -133,7 +133,7 @@ impl Salvage {
             && (base > Zxid::ZERO || !self.needs_snapshot)
     }
 
-    fn read_snapshot(&mut self, place: Place, path: &Path, mut bytes: Vec<u8>) {
+    fn read_snapshot(&mut self, place: HistoryPosition, path: &Path, mut bytes: Vec<u8>) {
         self.required.push(place.zxid);
         let decode = |bytes: &[u8]| snapshot::decode(place, bytes).ok();
         let intact = decode(&bytes);
@@ -160,7 +160,7 @@ impl Salvage {
         });
     }
 
-    fn read_segment(&mut self, place: Place, path: &Path, mut bytes: Vec<u8>) {
+    fn read_segment(&mut self, place: HistoryPosition, path: &Path, mut bytes: Vec<u8>) {
         let decode = |bytes: &[u8]| Header::decode(bytes).ok().map(|header| header.stamp);
         let intact = decode(&bytes);
         let stamp = intact.or_else(|| correct(&mut bytes, 0..HEADER_LEN * 8, decode));

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::file_names::Place;
+use crate::file_names::HistoryPosition;
 use crate::segment::{crc_of, u32_at, u64_at};
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at, write_privately};
 use dohle_zab::{Snapshot, Voters};
@@ -47,7 +47,7 @@ impl SnapshotWriter {
 
     /// The snapshot is durable on return.
     pub fn write(&self, snapshot: &Snapshot) -> io::Result<()> {
-        let place = Place {
+        let place = HistoryPosition {
             generation: self.generation,
             zxid: snapshot.zxid,
         };
@@ -75,7 +75,10 @@ pub(crate) fn encode(generation: u32, snapshot: &Snapshot) -> Vec<u8> {
 }
 
 /// Returns the voters, if the snapshot has them, and the body. The error describes the damage.
-pub(crate) fn decode(place: Place, bytes: &[u8]) -> Result<(Option<Voters>, Bytes), String> {
+pub(crate) fn decode(
+    place: HistoryPosition,
+    bytes: &[u8],
+) -> Result<(Option<Voters>, Bytes), String> {
     let version = match (bytes.starts_with(MAGIC), u32_at(bytes, 8)) {
         (true, Some(version)) => version,
         _ => return Err("the file header is invalid".into()),
@@ -127,8 +130,8 @@ mod tests {
     use crate::tests::voters;
     use dohle_base::types::Zxid;
 
-    fn place(generation: u32, zxid: Zxid) -> Place {
-        Place { generation, zxid }
+    fn place(generation: u32, zxid: Zxid) -> HistoryPosition {
+        HistoryPosition { generation, zxid }
     }
 
     #[test]

@@ -61,9 +61,12 @@ pub(crate) async fn ask(broker: &Broker, request: &str, head: &str, body: &str) 
         "{request} HTTP/1.1\r\n{host}{head}Connection: close\r\nContent-Length: {len}\r\n\r\n{body}"
     );
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    (answer.split(' ').nth(1).unwrap().parse().unwrap(), answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    (
+        response.split(' ').nth(1).unwrap().parse().unwrap(),
+        response,
+    )
 }
 
 /// The write form redirects, so that reloading the page does not write again.
@@ -166,8 +169,8 @@ async fn each_route_opens_with_the_right_that_a_client_needs() {
     for (operation, resource, requests) in steps {
         for request in requests {
             assert_eq!(ask(&broker, request, "", "").await.0, 401, "{request}");
-            let (status, answer) = ask(&broker, request, &bob(), "").await;
-            assert!([403, 404].contains(&status), "{request}: {answer}");
+            let (status, response) = ask(&broker, request, &bob(), "").await;
+            assert!([403, 404].contains(&status), "{request}: {response}");
         }
         allow(&broker, operation, resource).await;
         for request in requests {
@@ -176,16 +179,16 @@ async fn each_route_opens_with_the_right_that_a_client_needs() {
             } else {
                 ""
             };
-            let (status, answer) = ask(&broker, request, &bob(), body).await;
-            assert_eq!(status, success(request), "{request}: {answer}");
+            let (status, response) = ask(&broker, request, &bob(), body).await;
+            assert_eq!(status, success(request), "{request}: {response}");
         }
         sees_quotas |= (operation, resource) == (DescribeConfigs, Cluster);
         for request in ["GET /access", "GET /console/access"] {
-            let (_, answer) = ask(&broker, request, &bob(), "").await;
+            let (_, response) = ask(&broker, request, &bob(), "").await;
             assert_eq!(
-                answer.contains("request_percentage"),
+                response.contains("request_percentage"),
                 sees_quotas,
-                "{answer}"
+                "{response}"
             );
         }
     }
@@ -201,9 +204,9 @@ async fn a_user_writes_and_reads_no_faster_than_his_quotas_allow() {
         ("consumer_byte_rate", "GET /topics/t/messages", ""),
     ] {
         limit(&broker, quota, 10_000.0).await;
-        let began = Instant::now();
+        let started = Instant::now();
         assert_eq!(ask(&broker, request, &bob(), body).await.0, 200);
-        assert!(began.elapsed() > Duration::from_millis(900), "{request}");
+        assert!(started.elapsed() > Duration::from_millis(900), "{request}");
     }
 }
 
@@ -214,10 +217,10 @@ async fn a_search_without_matches_counts_against_the_consume_quota() {
     let (status, _) = ask(&broker, "POST /topics/t/messages", &bob(), &record).await;
     assert_eq!(status, 200);
     limit(&broker, "consumer_byte_rate", 10_000.0).await;
-    let began = Instant::now();
+    let started = Instant::now();
     let (status, _) = ask(&broker, "GET /topics/t/messages?value=y", &bob(), "").await;
     assert_eq!(status, 200);
-    assert!(began.elapsed() > Duration::from_millis(900));
+    assert!(started.elapsed() > Duration::from_millis(900));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -254,7 +257,7 @@ async fn an_open_port_makes_no_link_for_strangers_and_nothing_for_other_sites() 
             403,
         ),
     ] {
-        let (found, answer) = ask(&broker, request, head, "").await;
-        assert_eq!(found, status, "{request} {head}: {answer}");
+        let (found, response) = ask(&broker, request, head, "").await;
+        assert_eq!(found, status, "{request} {head}: {response}");
     }
 }

@@ -234,14 +234,14 @@ async fn publish(text: String) -> String {
     tokio::spawn(async move {
         let mut states = ["503 Not Yet", "503 Not Yet"].into_iter();
         while let Ok((mut stream, _)) = socket.accept().await {
-            let answer = format!(
+            let response = format!(
                 "HTTP/1.1 {}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{text}",
                 states.next().unwrap_or("200 OK"),
                 text.len()
             );
             let mut request = [0; 1024];
             let _ = stream.read(&mut request).await;
-            let _ = stream.write_all(answer.as_bytes()).await;
+            let _ = stream.write_all(response.as_bytes()).await;
         }
     });
     format!("http://{address}/keys")

@@ -46,9 +46,9 @@ async fn ask(stream: &mut TcpStream) -> Option<i32> {
     request.extend(0i32.to_be_bytes());
     stream.write_all(&request).await.ok()?;
     let len = stream.read_i32().await.ok()?;
-    let mut answer = vec![0; len as usize];
-    stream.read_exact(&mut answer).await.ok()?;
-    Some(i32::from_be_bytes(answer[4..8].try_into().unwrap()))
+    let mut response = vec![0; len as usize];
+    stream.read_exact(&mut response).await.ok()?;
+    Some(i32::from_be_bytes(response[4..8].try_into().unwrap()))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,9 +84,9 @@ async fn call<A: Decodable>(
     stream.write_i32(request.len() as i32).await.unwrap();
     stream.write_all(&request).await.unwrap();
     let len = stream.read_i32().await.unwrap();
-    let mut answer = BytesMut::zeroed(len as usize);
-    stream.read_exact(&mut answer).await.unwrap();
-    A::decode(&mut answer.freeze().split_off(4), version).unwrap()
+    let mut response = BytesMut::zeroed(len as usize);
+    stream.read_exact(&mut response).await.unwrap();
+    A::decode(&mut response.freeze().split_off(4), version).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -163,14 +163,14 @@ async fn who_comes_too_often_is_turned_away_after_a_while() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_takes_so_many_connections_a_second() {
     let broker = TestNode::start(&[("max.connection.creation.rate", "1")]);
-    let began = Instant::now();
+    let started = Instant::now();
     for _ in 0..13 {
         assert_eq!(ask(&mut connect(&broker).await).await, Some(0));
     }
     assert!(
-        began.elapsed() > Duration::from_millis(900),
+        started.elapsed() > Duration::from_millis(900),
         "{:?}",
-        began.elapsed()
+        started.elapsed()
     );
 }
 
@@ -187,7 +187,7 @@ async fn brokers_are_not_held_back_by_what_clients_may_do() {
         ("inter.broker.listener.name", "IN"),
     ];
     let broker = TestNode::start(&options);
-    let began = Instant::now();
+    let started = Instant::now();
     let mut open = Vec::new();
     for _ in 0..30 {
         let mut stream = connect(&broker).await;
@@ -195,7 +195,7 @@ async fn brokers_are_not_held_back_by_what_clients_may_do() {
         open.push(stream);
     }
     // Client connections would take 18 seconds.
-    assert!(began.elapsed() < Duration::from_secs(9));
+    assert!(started.elapsed() < Duration::from_secs(9));
     let mut client = TcpStream::connect(broker.listeners[1].address)
         .await
         .unwrap();
@@ -217,19 +217,19 @@ async fn a_listener_has_limits_of_its_own() {
     let connect = async |listener: usize| {
         let address = broker.listeners[listener].address;
         let mut stream = TcpStream::connect(address).await.unwrap();
-        let answer = ask(&mut stream).await;
-        (stream, answer)
+        let response = ask(&mut stream).await;
+        (stream, response)
     };
     let few = [connect(0).await, connect(0).await, connect(0).await];
     assert_eq!(few.each_ref().map(|few| few.1), [Some(0), Some(0), None]);
-    let began = Instant::now();
+    let started = Instant::now();
     let mut slow = Vec::new();
     // The quota allows a burst of ten.
     for _ in 0..13 {
         slow.push(connect(1).await);
     }
     assert!(slow.iter().all(|slow| slow.1 == Some(0)));
-    assert!(began.elapsed() > Duration::from_secs(1));
+    assert!(started.elapsed() > Duration::from_secs(1));
     // Closing a connection frees its slot.
     drop(few);
     let deadline = Instant::now() + Duration::from_secs(10);

@@ -30,12 +30,12 @@ fn text(text: &str) -> StrBytes {
 }
 
 async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         if let Some(found) = look().await {
             return found;
         }
-        assert!(began.elapsed() < DEADLINE, "not in time: {what}");
+        assert!(started.elapsed() < DEADLINE, "not in time: {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -121,9 +121,9 @@ impl Queue {
             .with_member_id(text("m"))
             .with_subscribed_topic_names(Some(vec![TopicName(text("t"))]));
         until("an assignment", async || {
-            let answer = self.client.ask(NODE, &beat).await.unwrap();
-            beat.member_epoch = answer.member_epoch;
-            let assignment = answer.assignment;
+            let response = self.client.ask(NODE, &beat).await.unwrap();
+            beat.member_epoch = response.member_epoch;
+            let assignment = response.assignment;
             assignment.filter(|assigned| !assigned.topic_partitions.is_empty())
         })
         .await;
@@ -214,22 +214,22 @@ impl Queue {
             .with_topic(TopicName(text("dlq.t")))
             .with_partitions(vec![partition]);
         let request = m::FetchRequest::default().with_topics(vec![topic]);
-        let answer = self.client.ask(NODE, &request).await.unwrap();
+        let response = self.client.ask(NODE, &request).await.unwrap();
         let fetched = Fetched {
             partition: TopicPartition::new("dlq.t", 0),
             from: 0,
             until: i64::MAX,
             committed: false,
             aborted: Vec::new(),
-            records: answer.responses[0].partitions[0].records.clone().unwrap(),
+            records: response.responses[0].partitions[0].records.clone().unwrap(),
         };
         let mut letters = Vec::new();
         each_record(&fetched, |_, record| {
             let mut headers = record
                 .headers
                 .filter(|one| one.key == b"__dlq.errors.message");
-            let why = String::from_utf8_lossy(headers.next().unwrap().value.unwrap());
-            letters.push((record.value.map(<[u8]>::len), why.into_owned()));
+            let reason = String::from_utf8_lossy(headers.next().unwrap().value.unwrap());
+            letters.push((record.value.map(<[u8]>::len), reason.into_owned()));
             ControlFlow::Continue(())
         })
         .unwrap();
@@ -247,8 +247,11 @@ struct Member {
 impl Member {
     /// Returns the acquired ranges as (first offset, last offset, delivery count).
     async fn fetch(&mut self, wait: Duration) -> Vec<(i64, i64, i16)> {
-        let answer = self.share_fetch(wait).await;
-        let partitions = answer.responses.iter().flat_map(|topic| &topic.partitions);
+        let response = self.share_fetch(wait).await;
+        let partitions = response
+            .responses
+            .iter()
+            .flat_map(|topic| &topic.partitions);
         let acquired = partitions.flat_map(|partition| &partition.acquired_records);
         let acquired = acquired.map(|one| (one.first_offset, one.last_offset, one.delivery_count));
         acquired.collect()
@@ -272,9 +275,9 @@ impl Member {
             ..Default::default()
         };
         self.epoch += 1;
-        let answer = self.client.ask(NODE, &request).await.unwrap();
-        assert_eq!(answer.error_code, 0);
-        answer
+        let response = self.client.ask(NODE, &request).await.unwrap();
+        assert_eq!(response.error_code, 0);
+        response
     }
 
     async fn say(&mut self, first_offset: i64, last_offset: i64, types: &[i8]) {
@@ -301,8 +304,8 @@ impl Member {
             ..Default::default()
         };
         self.epoch += 1;
-        let answer = self.client.ask(NODE, &request).await.unwrap();
-        assert_eq!(answer.responses[0].partitions[0].error_code, 0);
+        let response = self.client.ask(NODE, &request).await.unwrap();
+        assert_eq!(response.responses[0].partitions[0].error_code, 0);
     }
 }
 
@@ -344,7 +347,7 @@ async fn a_dead_letter_says_why_also_after_the_last_delivery_and_one_that_is_los
     assert_eq!(member.fetch(LONG).await, [(1, 2, 2)]);
     member.say(1, 2, &[REJECT, RELEASE]).await;
     queue.lags(0).await;
-    let reasons = queue.letters().await.into_iter().map(|(_, why)| why);
+    let reasons = queue.letters().await.into_iter().map(|(_, reason)| reason);
     let expected = [REJECTED, "Offset delivery count exceeded the threshold."];
     assert_eq!(reasons.collect::<Vec<_>>(), expected);
     for (outcome, count) in [("rejected", 2), ("released", 2), ("exhausted", 1)] {

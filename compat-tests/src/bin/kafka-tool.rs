@@ -21,11 +21,11 @@ fn main() -> Result<ExitCode> {
         "{}",
         json!({"tool": script, "args": args, "stdin": stdin})
     )?;
-    let mut answer = String::new();
-    jvm.read_to_string(&mut answer)?;
-    let answer: Value = serde_json::from_str(&answer).context("the JVM does not answer")?;
-    eprint!("{}", answer["stderr"].as_str().unwrap_or_default());
-    print!("{}", answer["stdout"].as_str().unwrap_or_default());
-    let exit = answer["exit"].as_u64().unwrap_or(1);
+    let mut response = String::new();
+    jvm.read_to_string(&mut response)?;
+    let response: Value = serde_json::from_str(&response).context("the JVM does not answer")?;
+    eprint!("{}", response["stderr"].as_str().unwrap_or_default());
+    print!("{}", response["stdout"].as_str().unwrap_or_default());
+    let exit = response["exit"].as_u64().unwrap_or(1);
     Ok(ExitCode::from(u8::try_from(exit)?))
 }

@@ -34,12 +34,12 @@ fn main() -> Result<()> {
         .context("usage: rdkafka-driver HOST:PORT")?;
     let mut driver = Driver::new(bootstrap)?;
     for line in std::io::stdin().lock().lines() {
-        let answer = match driver.perform(&line?) {
+        let response = match driver.perform(&line?) {
             Ok(result) => json!({"ok": true, "result": result}),
             Err(error) => json!({"ok": false, "error": format!("{error:#}")}),
         };
         let mut out = std::io::stdout().lock();
-        serde_json::to_writer(&mut out, &answer)?;
+        serde_json::to_writer(&mut out, &response)?;
         out.write_all(b"\n")?;
         out.flush()?;
     }

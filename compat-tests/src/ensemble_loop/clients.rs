@@ -113,8 +113,8 @@ impl Clients {
             number += 1;
             let new = format!("ensemble-{client}-{number}");
             let (name, request) = seen().choose(new, &mut random);
-            let answer = ask(&cluster.address(node), &name, &request);
-            let sure = seen().note(name, &request, answer, node);
+            let response = ask(&cluster.address(node), &name, &request);
+            let sure = seen().note(name, &request, response, node);
             drop(open);
             if sure {
                 away = u32::saturating_sub(away, 1);
@@ -160,14 +160,14 @@ impl Seen {
     }
 
     /// Records the outcome of a request, and returns whether it succeeded.
-    fn note(&mut self, name: String, request: &Request, answer: Result<i16>, node: u16) -> bool {
-        let done = matches!(answer, Ok(0));
+    fn note(&mut self, name: String, request: &Request, response: Result<i16>, node: u16) -> bool {
+        let done = matches!(response, Ok(0));
         let what = match request {
             Request::Create => "create",
             Request::Delete => "delete",
             Request::Alter(_) => "alter",
         };
-        match answer {
+        match response {
             Ok(0) => self.times.push(Instant::now()),
             Ok(REQUEST_TIMED_OUT | NOT_CONTROLLER | KAFKA_STORAGE_ERROR) | Err(_) => {
                 self.unknown += 1
@@ -205,8 +205,8 @@ impl Seen {
 mod tests {
     use super::*;
 
-    fn noted(seen: &mut Seen, request: Request, answer: Result<i16>) -> Topic {
-        seen.note("t".into(), &request, answer, 1);
+    fn noted(seen: &mut Seen, request: Request, response: Result<i16>) -> Topic {
+        seen.note("t".into(), &request, response, 1);
         seen.topics["t"]
     }
 

@@ -410,9 +410,9 @@ impl Fault {
 
     /// Injects the fault and returns its start time.
     pub fn play(&self, cluster: &dyn Nodes) -> Result<Instant> {
-        let began = Instant::now();
+        let started = Instant::now();
         for (at, step) in &self.steps {
-            thread::sleep((began + *at).saturating_duration_since(Instant::now()));
+            thread::sleep((started + *at).saturating_duration_since(Instant::now()));
             let switch = || cluster.switch().context("a network that cannot fail");
             match step {
                 Step::Links(links) => switch()?.set(links),
@@ -428,7 +428,7 @@ impl Fault {
                 Step::MakeRoom(node) => set_room(cluster, *node, "-1")?,
             }
         }
-        Ok(began)
+        Ok(started)
     }
 }
 

@@ -115,7 +115,7 @@ pub fn run(options: &Options) -> Result<Summary> {
 
 fn suffer_all(cluster: &dyn Nodes, options: &Options) -> Result<Summary> {
     cluster.wait_until_whole()?;
-    let began = Instant::now();
+    let started = Instant::now();
     let clients = Clients::new(options.clients.unwrap_or(options.nodes));
     let mut summary = Summary {
         nodes: options.nodes,
@@ -155,7 +155,7 @@ fn suffer_all(cluster: &dyn Nodes, options: &Options) -> Result<Summary> {
     };
     summary.records = records;
     tell(&clients, &chronicle, options.verbose, &mut summary);
-    summary.seconds = began.elapsed().as_secs();
+    summary.seconds = started.elapsed().as_secs();
     summary.frames = cluster.switch().map(|switch| switch.counts());
     Ok(summary)
 }
@@ -261,8 +261,8 @@ fn suffer(
     leader: u16,
     chronicle: &mut Chronicle,
 ) -> Result<Duration> {
-    let began = fault.play(cluster)?;
-    chronicle.began.push(began);
+    let started = fault.play(cluster)?;
+    chronicle.began.push(started);
     let over = Instant::now();
     cluster.wait_until_whole()?;
     wait_until_caught_up(cluster)?;
@@ -270,12 +270,12 @@ fn suffer(
     let whole_again = &mut chronicle.whole_again;
     whole_again.entry(fault.kind).or_default().push(took);
     if fault.node == Some(leader) && !fault.combined {
-        let until = over.max(began + AFTERMATH);
+        let until = over.max(started + AFTERMATH);
         // A shorter silence may not cause a leader change.
-        let briefly = fault.kind != Kind::Killed && over - began < SILENCE;
+        let briefly = fault.kind != Kind::Killed && over - started < SILENCE;
         let briefly = if briefly { "_briefly" } else { "" };
         let what = format!("leader_{}{briefly}", fault.kind.name());
-        chronicle.leader.push((number, what, began, until));
+        chronicle.leader.push((number, what, started, until));
     }
     Ok(took)
 }
@@ -301,7 +301,7 @@ fn tell(clients: &Clients, chronicle: &Chronicle, verbose: bool, summary: &mut S
     let mut gaps: BTreeMap<String, Vec<Duration>> = BTreeMap::new();
     for (number, what, from, until) in &chronicle.leader {
         // Exclude the effects of the next fault.
-        let next = chronicle.began.iter().find(|began| *began > from);
+        let next = chronicle.began.iter().find(|started| *started > from);
         let until = next.map_or(*until, |next| *next.min(until));
         let gap = longest_gap(&times, *from, until);
         if verbose {

@@ -125,8 +125,8 @@ pub fn wipe(cluster: &dyn Nodes, node: u16) -> Result<()> {
 /// Sets the free space that a node requires in order to accept records.
 pub fn set_room(cluster: &dyn Nodes, node: u16, bytes: &str) -> Result<()> {
     const OPTION: &str = "log.dirs.min.free.bytes";
-    let answer = set_broker_config(&cluster.address(node), node, OPTION, bytes, PATIENCE)?;
-    ensure!(answer == 0, "{OPTION}: error {answer}");
+    let response = set_broker_config(&cluster.address(node), node, OPTION, bytes, PATIENCE)?;
+    ensure!(response == 0, "{OPTION}: error {response}");
     Ok(())
 }
 

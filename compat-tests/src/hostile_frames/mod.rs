@@ -117,7 +117,7 @@ pub fn show(seed: u64, number: u64) -> Result<String> {
 
 pub fn run(options: &Options) -> Result<Summary> {
     let corpus = corpus()?;
-    let began = Instant::now();
+    let started = Instant::now();
     let mut summary = Summary {
         seed: options.seed,
         ..Summary::default()
@@ -139,7 +139,7 @@ pub fn run(options: &Options) -> Result<Summary> {
     }
     summary.versions = versions.len();
     summary.least_of_a_version = versions.values().min().copied().unwrap_or_default();
-    summary.seconds = began.elapsed().as_secs();
+    summary.seconds = started.elapsed().as_secs();
     Ok(summary)
 }
 

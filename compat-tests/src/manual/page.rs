@@ -58,7 +58,8 @@ pub fn blocks(page: &str) -> Result<Vec<(usize, Block)>> {
             text += line.get(indent..).unwrap_or_default();
             text.push('\n');
         }
-        let block = block(info, text).map_err(|why| why.context(format!("line {}", at + 1)))?;
+        let block =
+            block(info, text).map_err(|reason| reason.context(format!("line {}", at + 1)))?;
         found.extend(block.map(|block| (at + 1, block)));
     }
     Ok(found)

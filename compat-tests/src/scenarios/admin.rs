@@ -217,10 +217,10 @@ pub fn list_offsets(run: &mut Run<'_>) -> Result<()> {
     }
     if run.client.has(Feature::MaxTimestamp) {
         let request = json!({"topic": topic, "partition": 0, "spec": "max_timestamp"});
-        let answer = run.driver.call("list_offset", request)?;
+        let response = run.driver.call("list_offset", request)?;
         ensure!(
-            answer["offset"] == json!(1) && answer["timestamp"] == json!(at + 9),
-            "max timestamp: {answer}"
+            response["offset"] == json!(1) && response["timestamp"] == json!(at + 9),
+            "max timestamp: {response}"
         );
     }
     Ok(())

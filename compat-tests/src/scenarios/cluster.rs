@@ -205,7 +205,7 @@ fn without_a_quorum(_shared: &str) -> Result<()> {
     create(&cluster.address(1), "known", 1)?;
     cluster.kill(2)?;
     cluster.kill(3)?;
-    let began = Instant::now();
+    let started = Instant::now();
     for _ in 0..5 {
         let errors = requests::look_up(&cluster.address(1), &["known", "missing"], wait::SOON)?;
         ensure!(errors["missing"] == LEADER_NOT_AVAILABLE, "{errors:?}");
@@ -213,21 +213,21 @@ fn without_a_quorum(_shared: &str) -> Result<()> {
         ensure!(error == COORDINATOR_LOAD_IN_PROGRESS, "error {error}");
     }
     // Until the node notices the lost quorum, each request may wait for a second.
-    let took = began.elapsed();
+    let took = started.elapsed();
     ensure!(took < Duration::from_secs(8), "ten requests took {took:?}");
-    let began = Instant::now();
+    let started = Instant::now();
     requests::look_up(&cluster.address(1), &["known", "missing"], wait::SOON)?;
     requests::init_producer_id(&cluster.address(1), wait::SOON)?;
-    let took = began.elapsed();
+    let took = started.elapsed();
     ensure!(took < Duration::from_millis(500), "it still takes {took:?}");
     // Explicit changes wait for the quorum, but not every request waits for its full timeout.
-    let began = Instant::now();
+    let started = Instant::now();
     for value in ["1000000", "2000000", "3000000"] {
         let (address, option) = (cluster.address(1), "retention.ms");
         let error = requests::set_topic_config(&address, "known", option, value, wait::SOON)?;
         ensure!(error == REQUEST_TIMED_OUT, "error {error}");
     }
-    let took = began.elapsed();
+    let took = started.elapsed();
     ensure!(took < Duration::from_secs(7), "three changes took {took:?}");
     cluster.restart(2)?;
     wait::until("changes are made again", wait::SOON, || {

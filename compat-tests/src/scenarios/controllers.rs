@@ -121,7 +121,7 @@ fn at_its_port(_shared: &str) -> Result<()> {
     )?;
     wait::until("ACLs apply", wait::SOON, || {
         let refused = ours("kafka-metadata-quorum", one, "describe --status").err();
-        Ok(refused.filter(|why| why.to_string().contains("uthoriz")))
+        Ok(refused.filter(|reason| reason.to_string().contains("uthoriz")))
     })
     .map(drop)
 }

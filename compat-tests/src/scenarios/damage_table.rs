@@ -88,9 +88,9 @@ struct Cell {
 
 impl Cell {
     /// Keeps the first failure.
-    fn fail(&mut self, why: &str) {
+    fn fail(&mut self, reason: &str) {
         if self.result == HEALED || self.result == NO_FILE {
-            self.result = format!("FAILED: {why}");
+            self.result = format!("FAILED: {reason}");
         }
     }
 

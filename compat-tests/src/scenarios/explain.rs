@@ -107,11 +107,11 @@ impl Asker {
 }
 
 /// The first sentence of an `/explain` response.
-pub(super) fn first_sentence(answer: &str) -> Result<String> {
-    let answer: Value = serde_json::from_str(answer).with_context(|| answer.to_owned())?;
-    let first = answer["findings"][0]["cause"].as_str();
+pub(super) fn first_sentence(response: &str) -> Result<String> {
+    let response: Value = serde_json::from_str(response).with_context(|| response.to_owned())?;
+    let first = response["findings"][0]["cause"].as_str();
     Ok(first
-        .or(answer["well"].as_str())
+        .or(response["well"].as_str())
         .context("no sentence")?
         .to_owned())
 }

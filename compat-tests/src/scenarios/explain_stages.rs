@@ -77,8 +77,8 @@ fn produce(address: &str, acks: &[i16]) -> Result<()> {
             line.send("Produce", 9, &spoken::produce("t", *acks, &["v".into()]))?;
         }
         acks.iter().try_for_each(|_| {
-            let answer = line.receive()?;
-            ensure!(spoken::is_fine(&answer), "{answer}");
+            let response = line.receive()?;
+            ensure!(spoken::is_fine(&response), "{response}");
             Ok(())
         })
     };

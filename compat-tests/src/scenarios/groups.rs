@@ -24,8 +24,8 @@ pub struct Poll {
 }
 
 pub fn poll(driver: &mut Driver, member: &str) -> Result<Poll> {
-    let answer = driver.call("member_poll", json!({"member": member, "timeout_ms": 100}))?;
-    Ok(serde_json::from_value(answer)?)
+    let response = driver.call("member_poll", json!({"member": member, "timeout_ms": 100}))?;
+    Ok(serde_json::from_value(response)?)
 }
 
 /// A running group that consumes one topic, with all records that its members received.

@@ -89,8 +89,8 @@ pub fn cluster_and_features(run: &mut Run<'_>) -> Result<()> {
 pub fn log_dirs(run: &mut Run<'_>) -> Result<()> {
     let topic = run.create_topic("log-dirs", 2)?;
     fill(run, &topic, 2, 0, 20)?;
-    let answer = run.driver.call("describe_log_dirs", json!({}))?;
-    let replicas: Vec<_> = answer["replicas"]
+    let response = run.driver.call("describe_log_dirs", json!({}))?;
+    let replicas: Vec<_> = response["replicas"]
         .as_array()
         .into_iter()
         .flatten()

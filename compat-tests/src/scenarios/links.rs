@@ -76,8 +76,8 @@ impl Clients {
     }
 
     fn tell(&mut self, words: &[&str]) -> Result<()> {
-        let answer = self.process.ask(&json!(words))?;
-        ensure!(answer == "ok", "{words:?}: {answer}");
+        let response = self.process.ask(&json!(words))?;
+        ensure!(response == "ok", "{words:?}: {response}");
         Ok(())
     }
 
@@ -145,8 +145,8 @@ pub(super) fn servers(count: usize) -> Result<Vec<Broker>> {
 pub(super) fn launch(servers: &mut [Broker]) -> Result<()> {
     servers.iter_mut().try_for_each(Broker::spawn)?;
     wait::until("all servers answer", wait::SOON * 2, || {
-        let answer = servers.iter().all(|server| answers(&server.address));
-        Ok(answer.then_some(()))
+        let response = servers.iter().all(|server| answers(&server.address));
+        Ok(response.then_some(()))
     })
 }
 

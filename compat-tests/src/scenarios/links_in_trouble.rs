@@ -67,10 +67,10 @@ pub(super) fn link(broker: &Broker, words: &str) -> Result<String> {
     broker.command(&words)
 }
 
-pub(super) fn refused(broker: &Broker, words: &str, why: &str) -> Result<()> {
+pub(super) fn refused(broker: &Broker, words: &str, reason: &str) -> Result<()> {
     match link(broker, words) {
-        Err(error) if error.to_string().contains(why) => Ok(()),
-        other => bail!("{words}: {other:?}, and not {why}"),
+        Err(error) if error.to_string().contains(reason) => Ok(()),
+        other => bail!("{words}: {other:?}, and not {reason}"),
     }
 }
 
@@ -238,12 +238,12 @@ fn throttle() -> Result<()> {
     spoken::write(&old.address, "b", -1, &vec![kilobyte.clone(); 600])?;
     let set = format!("configs set broker link.throttled.rate={RATE}");
     typed(&new, &set)?;
-    let began = Instant::now();
+    let started = Instant::now();
     link(&new, &format!("create old --from {}", old.address))?;
     wait::until("it goes on bit by bit", wait::SOON, || {
         let copied = spoken::end(&new.address, "b")?;
         // The link fetches one second's worth of data at a time.
-        let most = (began.elapsed().as_secs_f64() + 1.5) * f64::from(RATE);
+        let most = (started.elapsed().as_secs_f64() + 1.5) * f64::from(RATE);
         ensure!(copied as f64 * 1000.0 <= most, "{copied} records");
         Ok((copied > 40).then_some(()))
     })?;
@@ -258,8 +258,8 @@ fn throttle() -> Result<()> {
 fn committed(broker: &Broker, group: &str, topic: &str) -> Result<i64> {
     spoken::coordinator(&broker.address, 0, group)?;
     let fetch = spoken::offset_fetch(group, topic);
-    let answer = settled(&broker.address, "OffsetFetch", 7, &fetch)?;
-    Ok(spoken::committed_in(&answer))
+    let response = settled(&broker.address, "OffsetFetch", 7, &fetch)?;
+    Ok(spoken::committed_in(&response))
 }
 
 /// A user who deletes offsets expects the group to start over.
@@ -308,8 +308,9 @@ pub(super) fn share_at(address: &str, group: &str, topic: &str, offset: i64) -> 
 pub(super) fn shared(address: &str, group: &str) -> Result<Vec<i64>> {
     spoken::coordinator(address, 0, group)?;
     let request = json!({"groups": [{"group_id": group, "topics": null}]});
-    let answer = settled(address, "DescribeShareGroupOffsets", 0, &request)?;
-    let partitions = each(&answer["groups"][0]["topics"]).flat_map(|one| each(&one["partitions"]));
+    let response = settled(address, "DescribeShareGroupOffsets", 0, &request)?;
+    let partitions =
+        each(&response["groups"][0]["topics"]).flat_map(|one| each(&one["partitions"]));
     Ok(partitions.map(|one| number(&one["start_offset"])).collect())
 }
 
@@ -402,9 +403,9 @@ fn secured() -> Result<()> {
     comes("every part is in", &false, || {
         Ok(link(&new, "status")?.contains("authentication failed for"))
     })?;
-    let began = Instant::now();
+    let started = Instant::now();
     wait::until("all logins have run out once", wait::SOON, || {
-        Ok((began.elapsed() > Duration::from_millis(2500)).then_some(()))
+        Ok((started.elapsed() > Duration::from_millis(2500)).then_some(()))
     })?;
     link(&new, "promote old")?;
     typed(&new, "produce a 3")?;

@@ -485,8 +485,8 @@ fn java(name: &str, address: &str) -> Result<Driver> {
 
 /// A partition's locations, as (path, is a future replica, offset lag).
 fn places(driver: &mut Driver, topic: &str) -> Result<Vec<(String, bool, i64)>> {
-    let answer = driver.call("describe_log_dirs", json!({}))?;
-    let replicas = answer["replicas"].as_array().context("no replicas")?;
+    let response = driver.call("describe_log_dirs", json!({}))?;
+    let replicas = response["replicas"].as_array().context("no replicas")?;
     let mine = replicas.iter().filter(|one| one["topic"] == json!(topic));
     let mut places: Vec<_> = mine
         .map(|one| {
@@ -599,12 +599,12 @@ fn cordoned(_shared: &str) -> Result<()> {
         driver.call("create_topic", request)?;
         Ok(topic)
     };
-    let refused = |answer: Result<Value>, why: &str| {
-        let error = match answer {
-            Ok(answer) => bail!("{answer}"),
+    let refused = |response: Result<Value>, reason: &str| {
+        let error = match response {
+            Ok(response) => bail!("{response}"),
             Err(error) => format!("{error:#}"),
         };
-        ensure!(error.contains(why), "{error}");
+        ensure!(error.contains(reason), "{error}");
         Ok(())
     };
     let unknown = "All entries in cordoned.log.dirs must be present in log.dirs";
@@ -612,8 +612,8 @@ fn cordoned(_shared: &str) -> Result<()> {
     let path = b.display().to_string();
     cordon(&mut driver, &path)?;
     let topic = create(&mut driver, 4)?;
-    let answer = driver.call("describe_log_dirs", json!({}))?;
-    ensure!(answer["cordoned"] == json!([path]), "{answer}");
+    let response = driver.call("describe_log_dirs", json!({}))?;
+    ensure!(response["cordoned"] == json!([path]), "{response}");
     let seen = places(&mut driver, &topic)?;
     let all_in_a = seen.iter().all(|(path, ..)| Path::new(path) == a);
     ensure!(seen.len() == 4 && all_in_a, "{seen:?}");

@@ -80,10 +80,10 @@ fn truncated_log(_shared: &str) -> Result<()> {
     spawn(&cluster, damaged)?;
     let waits = wait::until("the damaged node waits for the third", wait::SOON, || {
         let shown = cluster.ensemble(damaged).unwrap_or_default();
-        let (why, missing) = (&shown["waiting"]["why"], &shown["waiting"]["missing"]);
+        let (reason, missing) = (&shown["waiting"]["why"], &shown["waiting"]["missing"]);
         let is_linked = missing.as_array().is_some_and(|missing| missing.len() == 1);
         let has_waited = shown["waiting"]["seconds"].as_u64() >= Some(1);
-        Ok((is_linked && has_waited && why.to_string().contains("damaged")).then_some(()))
+        Ok((is_linked && has_waited && reason.to_string().contains("damaged")).then_some(()))
     });
     waits.with_context(|| cluster.state())?;
     spawn(&cluster, intact)?;

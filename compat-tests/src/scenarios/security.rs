@@ -179,7 +179,7 @@ fn one_client(client: &Client, address: &str, ca: &Path) -> Result<()> {
     };
     let (open, closed) = (paths::unique("open"), paths::unique("closed"));
     let mut admin = log_in("SCRAM-SHA-512 admin admins")?;
-    let began = Instant::now();
+    let started = Instant::now();
     for topic in [&open, &closed] {
         admin.call("create_topic", json!({"topic": topic, "partitions": 1}))?;
     }
@@ -214,7 +214,7 @@ fn one_client(client: &Client, address: &str, ca: &Path) -> Result<()> {
         )
     })?;
     // Wait until the first session has expired.
-    thread::sleep(Duration::from_millis(3000).saturating_sub(began.elapsed()));
+    thread::sleep(Duration::from_millis(3000).saturating_sub(started.elapsed()));
     admin.call("list_topics", json!({}))?;
     Ok(())
 }

@@ -154,13 +154,13 @@ fn certificates() -> Result<()> {
     })?;
     each(all(), |name, ()| log_in(name).map(drop))?;
     let expired = known.store(file("expired.pem"), "127.0.0.1", 2021)?;
-    for (store, why) in [
+    for (store, reason) in [
         (expired, "has expired"),
         (file("missing.pem"), "missing.pem"),
     ] {
         let taken = show(&store).err().context("it was taken")?;
         let told = format!("{taken:#}");
-        anyhow::ensure!(told.contains(why), "{told}");
+        anyhow::ensure!(told.contains(reason), "{told}");
     }
     each(all(), |name, ()| log_in(name).map(drop))?;
     Ok(())

@@ -67,9 +67,9 @@ fn quotas() -> Result<()> {
     let topic = paths::unique("throttled");
     driver.call("create_topic", json!({"topic": topic, "partitions": 1}))?;
     let records = vec![json!({"key": null, "value": "A".repeat(40_000)}); 30];
-    let began = Instant::now();
+    let started = Instant::now();
     driver.call("produce", json!({"topic": topic, "records": records}))?;
-    let took = began.elapsed();
+    let took = started.elapsed();
     let expected = Duration::from_secs(3)..Duration::from_secs(25);
     ensure!(expected.contains(&took), "{took:?}");
     Ok(())

@@ -376,9 +376,9 @@ impl Shared<'_> {
 }
 
 fn feed(driver: &mut Driver, topic: &str) -> Result<i64> {
-    let began = Instant::now();
+    let started = Instant::now();
     let mut each = 0;
-    while began.elapsed() < Duration::from_secs(60) {
+    while started.elapsed() < Duration::from_secs(60) {
         let records: Vec<Outgoing> = (0..PARTITIONS)
             .flat_map(|partition| {
                 (0..20).map(move |_| Outgoing {

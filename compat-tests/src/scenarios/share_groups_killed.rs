@@ -212,8 +212,8 @@ fn how_it_stands(cluster: &Cluster) -> String {
     let offsets = ask("DescribeShareGroupOffsets", 1, offsets);
     let members = ask("ShareGroupDescribe", 1, json!({"group_ids": ["g"]}));
     let mut told = [offsets, members]
-        .map(|answer| match answer {
-            Ok(answer) => answer.to_string(),
+        .map(|response| match response {
+            Ok(response) => response.to_string(),
             Err(error) => format!("{error:#}"),
         })
         .to_vec();
@@ -230,8 +230,8 @@ fn how_it_stands(cluster: &Cluster) -> String {
 fn has_finished(cluster: &Cluster) -> Result<bool> {
     let at = cluster.address(spoken::coordinator(&cluster.address(1), 0, "g")?);
     let request = json!({"groups": [{"group_id": "g", "topics": null}]});
-    let answer = spoken::ask(&at, "DescribeShareGroupOffsets", 1, &request)?;
-    let partitions = each(&answer["groups"][0]["topics"][0]["partitions"]);
+    let response = spoken::ask(&at, "DescribeShareGroupOffsets", 1, &request)?;
+    let partitions = each(&response["groups"][0]["topics"][0]["partitions"]);
     Ok(partitions.filter(|one| one["lag"] == 0).count() == PARTITIONS as usize)
 }
 

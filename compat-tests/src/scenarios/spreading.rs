@@ -87,8 +87,8 @@ fn dohle(cluster: &Cluster, words: &[&str]) -> Result<String> {
     let args: Vec<String> = words.into_iter().map(str::to_owned).collect();
     let output = run_dohle(&cluster.node_dir(1), &args)?;
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    let why = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "dohle {args:?}: {said}{why}");
+    let reason = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "dohle {args:?}: {said}{reason}");
     Ok(said)
 }
 
@@ -154,8 +154,8 @@ fn move_about(cluster: &Cluster) -> Result<()> {
     let refused = dohle(cluster, &["drain", "4"])
         .err()
         .context("there is room")?;
-    let why = "replicas of node 4 cannot be moved, because every other node already has a replica or accepts no new ones: ";
-    ensure!(format!("{refused:#}").contains(why), "{refused:#}");
+    let reason = "replicas of node 4 cannot be moved, because every other node already has a replica or accepts no new ones: ";
+    ensure!(format!("{refused:#}").contains(reason), "{refused:#}");
     // Put node 2 back into use, so that the fourth node can be removed.
     dohle(cluster, &["drain", "2", "--cancel"])?;
     dohle(cluster, &["drain", "4"])?;

@@ -335,8 +335,8 @@ fn follower_exchanged(_shared: &str) -> Result<()> {
         line.send("Produce", 9, &request)?;
         let mut sent = 1;
         while !is_done.load(Ordering::Relaxed) {
-            let answer = line.ask("Produce", 9, &request)?;
-            ensure!(is_fine(&answer), "after {sent}: {answer}");
+            let response = line.ask("Produce", 9, &request)?;
+            ensure!(is_fine(&response), "after {sent}: {response}");
             sent += 1;
         }
         ensure!(is_fine(&line.receive()?), "the last one");
@@ -395,9 +395,9 @@ fn pause_the_coordinator(cluster: &Cluster) -> Result<()> {
     spoken::commit(&cluster.address(next), "g", "t", 20)?;
     waits.send("OffsetFetch", 7, &fetch)?;
     cluster.signal(paused, Signal::CONT)?;
-    let answer = waits.receive()?;
-    let is_right = !is_fine(&answer) || spoken::committed_in(&answer) == 20;
-    ensure!(is_right, "{answer}");
+    let response = waits.receive()?;
+    let is_right = !is_fine(&response) || spoken::committed_in(&response) == 20;
+    ensure!(is_right, "{response}");
     Ok(())
 }
 
@@ -424,16 +424,16 @@ fn late_abort(_shared: &str) -> Result<()> {
     let request =
         json!({"transactional_id": "x", "acks": -1, "timeout_ms": 30_000, "topic_data": data});
     settled(&at, "Produce", 12, &request)?;
-    let began = Instant::now();
+    let started = Instant::now();
     let away = 1 + coordinator % 3;
     cluster.kill(away)?;
-    thread::sleep((TIMEOUT + Duration::from_secs(1)).saturating_sub(began.elapsed()));
+    thread::sleep((TIMEOUT + Duration::from_secs(1)).saturating_sub(started.elapsed()));
     ensure!(
         spoken::stable(&at, "t")? == 0,
         "it was aborted all the same"
     );
     cluster.restart(away)?;
-    let within = (2 * TIMEOUT - Duration::from_secs(2)).saturating_sub(began.elapsed());
+    let within = (2 * TIMEOUT - Duration::from_secs(2)).saturating_sub(started.elapsed());
     wait::until("it is aborted", within, || {
         Ok((spoken::stable(&at, "t")? > 0).then_some(()))
     })

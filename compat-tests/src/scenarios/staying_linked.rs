@@ -160,8 +160,8 @@ fn groups(_shared: &str) -> Result<()> {
     let ours = linked_broker(&source)?;
     let here = |topic: &str| -> Result<i64> {
         let fetch = spoken::offset_fetch("g", topic);
-        let answer = settled(&ours.address, "OffsetFetch", 7, &fetch)?;
-        Ok(spoken::committed_in(&answer))
+        let response = settled(&ours.address, "OffsetFetch", 7, &fetch)?;
+        Ok(spoken::committed_in(&response))
     };
     let comes = |topic: &str, offset: i64| {
         wait::until("an offset is taken over", wait::SOON, || {

@@ -75,8 +75,8 @@ impl Member {
 
     /// Reads the next response and returns the acquired offsets.
     fn got(&mut self) -> Result<Vec<i64>> {
-        let answer = self.line.receive()?;
-        let given = each(&answer["responses"][0]["partitions"][0]["acquired_records"]);
+        let response = self.line.receive()?;
+        let given = each(&response["responses"][0]["partitions"][0]["acquired_records"]);
         let given =
             given.flat_map(|one| number(&one["first_offset"])..=number(&one["last_offset"]));
         Ok(given.collect())
@@ -90,8 +90,8 @@ impl Member {
         })?;
         let words = json!({"first_offset": got.first(), "last_offset": got.last(), "acknowledge_types": [1]});
         let request = self.request(&json!({"acknowledgement_batches": [words]}));
-        let answer = self.line.ask("ShareAcknowledge", 1, &request)?;
-        ensure!(is_fine(&answer), "{answer}");
+        let response = self.line.ask("ShareAcknowledge", 1, &request)?;
+        ensure!(is_fine(&response), "{response}");
         Ok(got)
     }
 }

@@ -179,9 +179,9 @@ pub(super) fn features(address: &str) -> Result<()> {
     );
     ensure!(level()? == "0", "{}", level()?);
     let refused = change("upgrade", "7", &[])?;
-    let why = "only supports versions 0-1";
+    let reason = "only supports versions 0-1";
     let told = format!("{}{}", refused.stdout, refused.stderr);
-    ensure!(refused.exit == 1 && told.contains(why), "{refused:?}");
+    ensure!(refused.exit == 1 && told.contains(reason), "{refused:?}");
     let up = change("upgrade", "1", &[])?;
     ensure!(
         up.exit == 0 && up.stdout.contains(&format!("{FEATURE} was upgraded to 1.")),

@@ -48,7 +48,7 @@ fn throttled(_shared: &str) -> Result<()> {
     let throttle = THROTTLE.to_string();
     let with = ["--throttle", &throttle];
     let told = tool.ok("--execute", &to_3, &with)?;
-    let began = Instant::now();
+    let started = Instant::now();
     says(
         &told,
         "The inter-broker throttle limit was set to 1000000 B/s",
@@ -76,7 +76,7 @@ fn throttled(_shared: &str) -> Result<()> {
         Ok((copied > 3 * THROTTLE).then_some(copied))
     })?;
     // Allow for a 1 MB fetch at the end of the quota window.
-    let most = (began.elapsed() + Duration::from_secs(2)).as_secs_f64() * THROTTLE as f64;
+    let most = (started.elapsed() + Duration::from_secs(2)).as_secs_f64() * THROTTLE as f64;
     ensure!(copied as f64 <= most, "{copied} bytes, at most {most}");
 
     let told = tool.ok("--cancel", &to_3, &["--preserve-throttles"])?;

@@ -197,22 +197,22 @@ impl Terminal {
         let out = String::from_utf8_lossy(&ended.stdout).into_owned();
         let errors = String::from_utf8_lossy(&ended.stderr).into_owned();
         let status = ended.status.code().context("it was killed")?;
-        let mut answer = without_traces(&self.settled(&out));
+        let mut response = without_traces(&self.settled(&out));
         let errors = without_traces(&self.settled(&errors)).into_iter();
         let mut errors = errors
             .filter(|line| !line.is_empty())
             .map(|line| format!("! {line}"));
         // After a failure, keep only the first line, which has the cause. The rest is usage text and stack traces.
         match status {
-            0 => answer.extend(errors),
-            _ => answer.extend(errors.next()),
+            0 => response.extend(errors),
+            _ => response.extend(errors.next()),
         }
         if status != 0 {
-            answer.push(format!("= {status}"));
+            response.push(format!("= {status}"));
         }
         Ok(Exchange {
             command: command.to_owned(),
-            answer,
+            answer: response,
         })
     }
 
@@ -315,8 +315,8 @@ fn record() -> Result<()> {
         let mut text = String::new();
         for Exchange { command, .. } in parse(&fs::read_to_string(&file)?) {
             let said = terminal.types(&command)?;
-            let answer = said.answer.iter().map(|line| format!("{line}\n"));
-            text += &format!("$ {command}\n{}\n", answer.collect::<String>());
+            let response = said.answer.iter().map(|line| format!("{line}\n"));
+            text += &format!("$ {command}\n{}\n", response.collect::<String>());
         }
         fs::write(&file, text.trim_end().to_owned() + "\n")?;
     }

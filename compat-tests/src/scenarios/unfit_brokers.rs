@@ -21,7 +21,7 @@ use crate::{requests, wait};
 /// Only a report of the disk can remove a replica from the ISR within a test.
 const NO_LAG_LIMIT: &str = "replica.lag.time.max.ms=600000";
 const QUICK_PREFERRED_ELECTIONS: &str = "leader.imbalance.check.interval.seconds=1";
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub fn listed() -> Vec<Test> {
     let test = |name: &str, run: fn() -> Result<()>| {
@@ -119,7 +119,8 @@ fn wait_for(
 ) -> Result<()> {
     let mut last = Vec::new();
     let waited = wait::until(what, wait::SOON, || {
-        last = requests::leaders(&cluster.address(node), TOPIC, ANSWER_WITHIN).unwrap_or_default();
+        last =
+            requests::leaders(&cluster.address(node), TOPIC, RESPONSE_TIMEOUT).unwrap_or_default();
         Ok((!last.is_empty() && is_expected(&last)).then_some(()))
     });
     waited.with_context(|| format!("{last:?}\n{}", cluster.log_tail(node)))
@@ -173,7 +174,7 @@ fn pipelined_follower() -> Result<()> {
     let cluster = Cluster::start_apart((3, 1), &options)?;
     let bootstrap = prepare(&cluster)?;
     send_to_all(&load::producer(&bootstrap)?)?;
-    let leaders = requests::leaders(&cluster.address(2), TOPIC, ANSWER_WITHIN)?;
+    let leaders = requests::leaders(&cluster.address(2), TOPIC, RESPONSE_TIMEOUT)?;
     let partition = leaders.iter().position(|(leader, _)| *leader == 2);
     let partition = i32::try_from(partition.context("broker 2 leads nothing")?)?;
     let producer: BaseProducer = ClientConfig::new()
@@ -207,7 +208,7 @@ fn full_disk() -> Result<()> {
     let bootstrap = prepare(&cluster)?;
     let set_floor = |bytes: &str| {
         let (address, option) = (cluster.address(1), "log.dirs.min.free.bytes");
-        let error = requests::set_broker_config(&address, 1, option, bytes, ANSWER_WITHIN)?;
+        let error = requests::set_broker_config(&address, 1, option, bytes, RESPONSE_TIMEOUT)?;
         ensure!(error == 0, "{option}: error {error}");
         Ok(())
     };
@@ -266,7 +267,7 @@ fn silent_followers() -> Result<()> {
     ];
     let cluster = Cluster::start_apart((3, 1), &options)?;
     prepare(&cluster)?;
-    let state = || requests::leaders(&cluster.address(1), TOPIC, ANSWER_WITHIN);
+    let state = || requests::leaders(&cluster.address(1), TOPIC, RESPONSE_TIMEOUT);
     let led = state()?.iter().position(|(leader, _)| *leader == 1);
     let led = led.context("broker 1 leads nothing")?;
     cluster.signal(2, Signal::STOP)?;

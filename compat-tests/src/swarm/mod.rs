@@ -75,7 +75,7 @@ pub fn run(plan: &Plan, previous_release: Option<&Path>) -> Report {
     let dir = paths::work_dir()
         .join("run")
         .join(paths::unique(&format!("swarm-{}", plan.seed)));
-    let (began, mut report) = (Instant::now(), Report::default());
+    let (started, mut report) = (Instant::now(), Report::default());
     let previous_release = previous_release.filter(|_| plan.has(Feature::PreviousRelease));
     match run_in(plan, &dir, previous_release, &mut report) {
         Ok(()) => drop(fs::remove_dir_all(&dir)),
@@ -90,7 +90,7 @@ pub fn run(plan: &Plan, previous_release: Option<&Path>) -> Report {
             });
         }
     }
-    report.duration = began.elapsed();
+    report.duration = started.elapsed();
     report
 }
 
@@ -109,7 +109,7 @@ fn run_in(
     previous_release: Option<&Path>,
     report: &mut Report,
 ) -> Result<()> {
-    let (began, current) = (Instant::now(), binary::dohle()?);
+    let (started, current) = (Instant::now(), binary::dohle()?);
     let shared = Shared::new(Cluster::new(
         plan,
         dir.to_owned(),
@@ -131,7 +131,7 @@ fn run_in(
             }
         }
         shared.cluster.note("final checks");
-        operator.finish(began).context("after the last step")
+        operator.finish(started).context("after the last step")
     });
     report.records = shared
         .model()

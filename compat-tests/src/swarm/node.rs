@@ -199,7 +199,7 @@ impl Drop for Node {
 
 /// Runs a command line whose arguments contain no spaces, and appends it and its output to `commands.log` in `dir`.
 pub fn run(binary: &Path, dir: &Path, line: &str, within: Duration) -> Result<Output> {
-    let (file, began) = (tempfile::NamedTempFile::new_in(dir)?, Instant::now());
+    let (file, started) = (tempfile::NamedTempFile::new_in(dir)?, Instant::now());
     let mut command = Command::new(binary);
     command
         .args(line.split_whitespace())
@@ -222,7 +222,7 @@ pub fn run(binary: &Path, dir: &Path, line: &str, within: Duration) -> Result<Ou
         .create(true)
         .append(true)
         .open(dir.join("commands.log"))?;
-    writeln!(log, "{text}({:.1?})", began.elapsed())?;
+    writeln!(log, "{text}({:.1?})", started.elapsed())?;
     Ok(Output {
         succeeded: status.is_ok_and(|status| status.success()),
         text,

@@ -123,8 +123,8 @@ impl Script {
                 .extend(names.split_whitespace().map(str::to_owned));
         } else if line == ORDERED {
             self.ordered = true;
-        } else if let Some(why) = line.strip_prefix(WHY) {
-            self.last_step()?.differs = Some((why.to_owned(), Vec::new()));
+        } else if let Some(reason) = line.strip_prefix(WHY) {
+            self.last_step()?.differs = Some((reason.to_owned(), Vec::new()));
         } else if let Some(answer) = text.strip_prefix(INSTEAD) {
             let (versions, answer, after) = parse_answer(answer)?;
             let (_, answers) = self
@@ -363,8 +363,8 @@ impl std::fmt::Display for Step {
             Action::Ask(request) => writeln!(f, "{connection}> {request}")?,
         }
         f.write_str(&answers_text("< ", &self.answers))?;
-        if let Some((why, answers)) = &self.differs {
-            writeln!(f, "{WHY}{why}")?;
+        if let Some((reason, answers)) = &self.differs {
+            writeln!(f, "{WHY}{reason}")?;
             f.write_str(&answers_text(INSTEAD, answers))?;
         }
         Ok(())
@@ -457,8 +457,8 @@ a> close
         let steps: Vec<&Step> = script.steps().collect();
         assert_eq!(steps.len(), 7);
         assert_eq!(steps[0].answers[1], (Some(2), Answer::Closed));
-        let (why, instead) = steps[0].differs.as_ref().unwrap();
-        assert_eq!((why.as_str(), instead.len()), ("We know better.", 2));
+        let (reason, instead) = steps[0].differs.as_ref().unwrap();
+        assert_eq!((reason.as_str(), instead.len()), ("We know better.", 2));
         assert!(
             matches!(&steps[2].action, Action::Ask(asked) if asked.versions == asked.api.request.versions)
         );

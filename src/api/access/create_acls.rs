@@ -55,24 +55,24 @@ async fn create(ctx: &RequestContext, acls: Vec<Acl>) -> Vec<Result<(), ApiError
 
 /// The error message for an invalid CIDR range.
 fn bad_range(host: &str) -> String {
-    let most = if host.contains(':') { 128 } else { 32 };
+    let max = if host.contains(':') { 128 } else { 32 };
     let bits = host
         .split_once('/')
         .and_then(|(_, bits)| bits.parse::<u32>().ok());
-    match bits.filter(|bits| *bits > most) {
+    match bits.filter(|bits| *bits > max) {
         Some(bits) => {
-            format!("Invalid CIDR notation '{host}': Value [{bits}] not in range [0,{most}]")
+            format!("Invalid CIDR notation '{host}': Value [{bits}] not in range [0,{max}]")
         }
         None => format!("Invalid CIDR notation '{host}'"),
     }
 }
 
-fn acl(wanted: &AclCreation) -> Result<Acl, ApiError> {
-    let invalid = |why: &str| ApiError::new(ErrorCode::InvalidRequest, why);
+fn acl(requested: &AclCreation) -> Result<Acl, ApiError> {
+    let invalid = |reason: &str| ApiError::new(ErrorCode::InvalidRequest, reason);
     let unknown = |what: &str| invalid(&format!("Invalid {what} UNKNOWN"));
-    let resource = ResourceType::from_code(wanted.resource_type);
+    let resource = ResourceType::from_code(requested.resource_type);
     let resource = resource.ok_or_else(|| unknown("resourceType"))?;
-    let name = wanted.resource_name.to_string();
+    let name = requested.resource_name.to_string();
     if resource == ResourceType::Cluster && name != CLUSTER {
         let only = "The only valid name for the CLUSTER resource is kafka-cluster";
         return Err(invalid(only));
@@ -80,19 +80,19 @@ fn acl(wanted: &AclCreation) -> Result<Acl, ApiError> {
     if name.is_empty() {
         return Err(invalid("Invalid empty resource name"));
     }
-    let host = wanted.host.as_str();
+    let host = requested.host.as_str();
     if host.contains('/') && !is_host(host) {
         return Err(invalid(&bad_range(host)));
     }
-    let pattern = PatternType::from_code(wanted.resource_pattern_type);
-    let operation = Operation::from_code(wanted.operation);
-    let permission = Permission::from_code(wanted.permission_type);
+    let pattern = PatternType::from_code(requested.resource_pattern_type);
+    let operation = Operation::from_code(requested.operation);
+    let permission = Permission::from_code(requested.permission_type);
     Ok(Acl {
         resource,
         pattern: pattern.ok_or_else(|| unknown("patternType"))?,
         name,
-        principal: wanted.principal.to_string(),
-        host: wanted.host.to_string(),
+        principal: requested.principal.to_string(),
+        host: requested.host.to_string(),
         operation: operation.ok_or_else(|| unknown("operation"))?,
         permission: permission.ok_or_else(|| unknown("permissionType"))?,
     })

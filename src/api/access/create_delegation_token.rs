@@ -36,7 +36,7 @@ pub(crate) async fn handle(
         kind: renewer.principal_type.to_string(),
         name: renewer.principal_name.to_string(),
     });
-    let wanted = Wanted {
+    let requested = TokenRequest {
         owner: owner.clone(),
         requester: requester.clone(),
         renewers: renewers.collect(),
@@ -50,7 +50,7 @@ pub(crate) async fn handle(
             .with_token_requester_principal_type(wire(&requester.kind))
             .with_token_requester_principal_name(wire(&requester.name));
     }
-    match create(&ctx, wanted).await {
+    match create(&ctx, requested).await {
         Ok((token, password)) => response
             .with_issue_timestamp_ms(token.issued_ms)
             .with_expiry_timestamp_ms(token.expires_ms)
@@ -65,7 +65,7 @@ pub(crate) async fn handle(
     }
 }
 
-struct Wanted {
+struct TokenRequest {
     owner: TokenUser,
     requester: TokenUser,
     renewers: Vec<TokenUser>,
@@ -88,13 +88,13 @@ fn may_shed_groups(ctx: &RequestContext, owner: &str) -> bool {
 /// Also returns the token's password.
 async fn create(
     ctx: &RequestContext,
-    wanted: Wanted,
+    requested: TokenRequest,
 ) -> Result<(DelegationToken, Vec<u8>), ApiError> {
     if !ctx.may_have_tokens {
         return Err(ErrorCode::DelegationTokenRequestNotAllowed.into());
     }
-    let owner = format!("{}:{}", wanted.owner.kind, wanted.owner.name);
-    if wanted.owner != wanted.requester
+    let owner = format!("{}:{}", requested.owner.kind, requested.owner.name);
+    if requested.owner != requested.requester
         && !ctx.authorize(Operation::CreateTokens, ResourceType::User, &owner)
     {
         return Err(ErrorCode::DelegationTokenAuthorizationFailed.into());
@@ -104,15 +104,19 @@ async fn create(
         ctx.report_denial(Operation::CreateTokens, ResourceType::User, &owner);
         return Err(ErrorCode::DelegationTokenAuthorizationFailed.into());
     }
-    if wanted.renewers.iter().any(|renewer| renewer.kind != USER) {
+    if requested
+        .renewers
+        .iter()
+        .any(|renewer| renewer.kind != USER)
+    {
         return Err(ErrorCode::InvalidPrincipalType.into());
     }
     let config = ctx.node.config();
     let secret = config.delegation_token_secret_key.as_ref();
     let secret = secret.ok_or(ErrorCode::DelegationTokenAuthDisabled)?;
     let now_ms = ctx.node.now().0;
-    let lifetime_ms = match wanted.max_lifetime_ms {
-        1.. => wanted
+    let lifetime_ms = match requested.max_lifetime_ms {
+        1.. => requested
             .max_lifetime_ms
             .min(config.delegation_token_max_lifetime_ms),
         _ => config.delegation_token_max_lifetime_ms,
@@ -126,9 +130,9 @@ async fn create(
     let token = DelegationToken {
         credentials: credentials(&password, &salt),
         id,
-        owner: wanted.owner,
-        requester: wanted.requester,
-        renewers: wanted.renewers,
+        owner: requested.owner,
+        requester: requested.requester,
+        renewers: requested.renewers,
         issued_ms: now_ms,
         max_ms,
         expires_ms: now_ms

@@ -59,17 +59,17 @@ async fn delete(ctx: &RequestContext, filters: Vec<AclFilter>) -> Vec<Result<Vec
     }
 }
 
-fn filter(wanted: &DeleteAclsFilter) -> Result<AclFilter, ApiError> {
+fn filter(requested: &DeleteAclsFilter) -> Result<AclFilter, ApiError> {
     let codes = FilterCodes {
-        resource: wanted.resource_type_filter,
-        pattern: wanted.pattern_type_filter,
-        name: &wanted.resource_name_filter,
-        principal: &wanted.principal_filter,
-        host: &wanted.host_filter,
-        operation: wanted.operation,
-        permission: wanted.permission_type,
+        resource: requested.resource_type_filter,
+        pattern: requested.pattern_type_filter,
+        name: &requested.resource_name_filter,
+        principal: &requested.principal_filter,
+        host: &requested.host_filter,
+        operation: requested.operation,
+        permission: requested.permission_type,
     };
-    let unknown = |why: &str| ApiError::new(ErrorCode::InvalidRequest, why);
+    let unknown = |reason: &str| ApiError::new(ErrorCode::InvalidRequest, reason);
     codes.filter().map_err(unknown)
 }
 

@@ -47,7 +47,7 @@ fn filter(request: &DescribeAclsRequest) -> Result<AclFilter, ApiError> {
         operation: request.operation,
         permission: request.permission_type,
     };
-    let unknown = |why: &str| ApiError::new(ErrorCode::InvalidRequest, why);
+    let unknown = |reason: &str| ApiError::new(ErrorCode::InvalidRequest, reason);
     codes.filter().map_err(unknown)
 }
 

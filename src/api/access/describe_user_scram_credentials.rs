@@ -30,15 +30,15 @@ pub(crate) async fn handle(
             .with_error_message(None);
     }
     let image = ctx.node.metadata();
-    let mut asked: BTreeMap<String, usize> = BTreeMap::new();
+    let mut requested: BTreeMap<String, usize> = BTreeMap::new();
     for user in request.users.unwrap_or_default() {
-        *asked.entry(user.name.to_string()).or_default() += 1;
+        *requested.entry(user.name.to_string()).or_default() += 1;
     }
-    if asked.is_empty() {
+    if requested.is_empty() {
         let users = image.security().scram_users();
-        asked = users.map(|(user, ..)| (user.to_owned(), 1)).collect();
+        requested = users.map(|(user, ..)| (user.to_owned(), 1)).collect();
     }
-    let results = asked.into_iter();
+    let results = requested.into_iter();
     let results = results.map(|(user, times)| describe(image.security(), user, times));
     response.with_results(results.collect())
 }
@@ -54,11 +54,11 @@ fn describe(
         Some(info.with_iterations(credential.iterations))
     });
     let infos: Vec<CredentialInfo> = infos.collect();
-    let refused = |code: ErrorCode, why: &str| {
-        let why = StrBytes::from_string(format!("{why}{user}"));
+    let refused = |code: ErrorCode, reason: &str| {
+        let reason = StrBytes::from_string(format!("{reason}{user}"));
         DescribeUserScramCredentialsResult::default()
             .with_error_code(code.code())
-            .with_error_message(Some(why))
+            .with_error_message(Some(reason))
     };
     let result = if times > 1 {
         refused(

@@ -13,8 +13,8 @@ pub(crate) async fn handle(
     _: RequestContext,
     _: SaslAuthenticateRequest,
 ) -> SaslAuthenticateResponse {
-    let told = "SaslAuthenticate request received after successful authentication";
+    let message = "SaslAuthenticate request received after successful authentication";
     SaslAuthenticateResponse::default()
         .with_error_code(ErrorCode::IllegalSaslState.code())
-        .with_error_message(Some(StrBytes::from_static_str(told)))
+        .with_error_message(Some(StrBytes::from_static_str(message)))
 }

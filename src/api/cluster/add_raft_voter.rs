@@ -38,9 +38,9 @@ async fn add(ctx: &RequestContext, request: AddRaftVoterRequest) -> Result<(), A
     check_voter("Add", request.voter_id, request.voter_directory_id)?;
     let mut listeners = request.listeners.iter();
     let Some(listener) = listeners.find(|listener| listener.name.as_str() == LISTENER) else {
-        let why =
+        let reason =
             format!("Add voter request didn't include an endpoint of the listener {LISTENER}");
-        return Err(ApiError::new(ErrorCode::InvalidRequest, why));
+        return Err(ApiError::new(ErrorCode::InvalidRequest, reason));
     };
     let voter = AddVoter {
         node: NodeId(request.voter_id),
@@ -57,8 +57,9 @@ pub(crate) fn check_cluster(ctx: &RequestContext, given: Option<&str>) -> Result
     let ours = image.cluster_id();
     match given {
         Some(given) if given != ours => {
-            let why = format!("The given id \"{given}\" doesn't match the cluster id \"{ours}\"");
-            Err(ApiError::new(ErrorCode::InconsistentClusterId, why))
+            let reason =
+                format!("The given id \"{given}\" doesn't match the cluster id \"{ours}\"");
+            Err(ApiError::new(ErrorCode::InconsistentClusterId, reason))
         }
         _ => Ok(()),
     }
@@ -67,8 +68,8 @@ pub(crate) fn check_cluster(ctx: &RequestContext, given: Option<&str>) -> Result
 /// A voter needs a node id and a directory id.
 pub(crate) fn check_voter(what: &str, id: i32, directory: Uuid) -> Result<(), ApiError> {
     if id < 0 || directory.is_nil() {
-        let why = format!("{what} voter request didn't include a valid voter");
-        return Err(ApiError::new(ErrorCode::InvalidRequest, why));
+        let reason = format!("{what} voter request didn't include a valid voter");
+        return Err(ApiError::new(ErrorCode::InvalidRequest, reason));
     }
     Ok(())
 }

@@ -67,8 +67,8 @@ impl BrokerHosts {
 
 /// The address that a listener's clients are given: the advertised one, or else the bound one.
 pub fn told<'a>(config: &'a BrokerConfig, listener: &str) -> Option<&'a Listener> {
-    let mut told = config.advertised_listeners.iter().chain(&config.listeners);
-    told.find(|told| told.name == listener)
+    let mut advertised = config.advertised_listeners.iter().chain(&config.listeners);
+    advertised.find(|advertised| advertised.name == listener)
 }
 
 #[cfg(test)]

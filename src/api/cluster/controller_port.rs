@@ -56,8 +56,8 @@ pub(crate) fn admit(ctx: &RequestContext) -> Result<(), ApiError> {
     if !keeps_out(ctx) {
         return ctx.authorize_cluster(Operation::Alter);
     }
-    let why = "This cluster requires authentication, which the controller port does not support. Connect to a broker with --bootstrap-server.";
-    Err(ApiError::new(ErrorCode::ClusterAuthorizationFailed, why))
+    let reason = "This cluster requires authentication, which the controller port does not support. Connect to a broker with --bootstrap-server.";
+    Err(ApiError::new(ErrorCode::ClusterAuthorizationFailed, reason))
 }
 
 fn keeps_out(ctx: &RequestContext) -> bool {

@@ -29,10 +29,10 @@ pub(crate) async fn handle(
     request: DescribeClusterRequest,
 ) -> DescribeClusterResponse {
     let at_controller = controller_port::is_reached_by(&ctx);
-    if let Some((code, why)) = refusal(ctx.version, request.endpoint_type, at_controller) {
+    if let Some((code, reason)) = refusal(ctx.version, request.endpoint_type, at_controller) {
         return DescribeClusterResponse::default()
             .with_error_code(code.code())
-            .with_error_message(Some(StrBytes::from_string(why)));
+            .with_error_message(Some(StrBytes::from_string(reason)));
     }
     if at_controller && let Err(denied) = controller_port::admit(&ctx) {
         return DescribeClusterResponse::default()
@@ -78,7 +78,7 @@ pub(crate) async fn handle(
 }
 
 fn refusal(version: i16, endpoint_type: i8, at_controller: bool) -> Option<(ErrorCode, String)> {
-    let (code, why) = match endpoint_type {
+    let (code, reason) = match endpoint_type {
         BROKERS if at_controller => (
             ErrorCode::MismatchedEndpointType,
             "This is a controller port. Send broker requests to a broker listener.".to_owned(),
@@ -90,8 +90,8 @@ fn refusal(version: i16, endpoint_type: i8, at_controller: bool) -> Option<(Erro
         ),
     };
     match version {
-        0 => Some((ErrorCode::InvalidRequest, why)),
-        _ => Some((code, why)),
+        0 => Some((ErrorCode::InvalidRequest, reason)),
+        _ => Some((code, reason)),
     }
 }
 

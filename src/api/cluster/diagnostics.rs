@@ -25,8 +25,11 @@ pub fn answer(ctx: &RequestContext, asked: &BTreeMap<i32, Bytes>) -> BTreeMap<i3
     let question = asked
         .get(&TAG)
         .and_then(|text| serde_json::from_slice(text).ok());
-    let told = question.and_then(|question| tell(ctx, question));
-    let mut fields: BTreeMap<_, _> = told.map(|told| (TAG, told.into())).into_iter().collect();
+    let diagnostics = question.and_then(|question| diagnose(ctx, question));
+    let mut fields: BTreeMap<_, _> = diagnostics
+        .map(|diagnostics| (TAG, diagnostics.into()))
+        .into_iter()
+        .collect();
     if asked.contains_key(&stalled_disk::TAG)
         && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
     {
@@ -108,11 +111,11 @@ fn damaged(ctx: &RequestContext) -> Option<Vec<u8>> {
     json(replicas)
 }
 
-fn json(told: impl Serialize) -> Option<Vec<u8>> {
-    serde_json::to_vec(&told).ok()
+fn json(diagnostics: impl Serialize) -> Option<Vec<u8>> {
+    serde_json::to_vec(&diagnostics).ok()
 }
 
-fn tell(ctx: &RequestContext, question: Question) -> Option<Vec<u8>> {
+fn diagnose(ctx: &RequestContext, question: Question) -> Option<Vec<u8>> {
     let may = |resource, name: &str| ctx.authorize(Operation::Describe, resource, name);
     match question {
         Question::Clients => may(ResourceType::Cluster, CLUSTER).then(|| {

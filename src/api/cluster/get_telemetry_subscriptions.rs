@@ -32,13 +32,19 @@ pub(crate) async fn handle(
         .client_metrics
         .ask(&image, &client, monotonic_clock())
     {
-        Ok(wanted) => response
+        Ok(subscription) => response
             .with_client_instance_id(id)
-            .with_subscription_id(wanted.subscription_id)
+            .with_subscription_id(subscription.subscription_id)
             .with_accepted_compression_types(COMPRESSION_TYPES.into())
-            .with_push_interval_ms(wanted.interval_ms)
+            .with_push_interval_ms(subscription.interval_ms)
             .with_telemetry_max_bytes(ctx.node.config().telemetry_max_bytes)
-            .with_requested_metrics(wanted.prefixes.iter().map(|name| wire(name)).collect()),
+            .with_requested_metrics(
+                subscription
+                    .prefixes
+                    .iter()
+                    .map(|name| wire(name))
+                    .collect(),
+            ),
         Err(error) => response.with_error_code(error.code()),
     }
 }

@@ -31,7 +31,7 @@ fn push(ctx: &RequestContext, request: &PushTelemetryRequest) -> Result<(), Erro
         subscription_id: request.subscription_id,
         is_last: request.terminating,
     };
-    let wanted = metrics.admit(&image, &client, &push, monotonic_clock())?;
+    let subscription = metrics.admit(&image, &client, &push, monotonic_clock())?;
     let codec = u8::try_from(request.compression_type).ok();
     let Some(codec) = codec.and_then(Compression::from_id) else {
         metrics.let_ask(&client);
@@ -47,7 +47,7 @@ fn push(ctx: &RequestContext, request: &PushTelemetryRequest) -> Result<(), Erro
         Err(DecompressError::TooLarge { .. }) => return Err(ErrorCode::TelemetryTooLarge),
         Err(DecompressError::Invalid { .. }) => return Err(ErrorCode::InvalidRecord),
     };
-    let values = Values::read(&data, &wanted).map_err(|_| ErrorCode::InvalidRecord)?;
+    let values = Values::read(&data, &subscription).map_err(|_| ErrorCode::InvalidRecord)?;
     metrics.keep(&client, values);
     Ok(())
 }

@@ -29,12 +29,12 @@ pub(crate) async fn handle(
 
 fn unregister(ctx: &RequestContext, id: NodeId) -> Result<(), ApiError> {
     if id != NodeId::NONE && id == ctx.node.controller_id() {
-        let why = "Controller cannot unregister itself while it is active.";
-        return Err(ApiError::new(ErrorCode::InvalidRequest, why));
+        let reason = "Controller cannot unregister itself while it is active.";
+        return Err(ApiError::new(ErrorCode::InvalidRequest, reason));
     }
     if !ctx.node.knows_as_voter(id) {
-        let why = format!("Controller ID {id} is not currently registered.");
-        return Err(ApiError::new(ErrorCode::ControllerIdNotRegistered, why));
+        let reason = format!("Controller ID {id} is not currently registered.");
+        return Err(ApiError::new(ErrorCode::ControllerIdNotRegistered, reason));
     }
     Ok(())
 }
@@ -62,8 +62,8 @@ mod tests {
                 controller_id,
                 ..Default::default()
             };
-            let answer = handle(context(&node, 0), request).await;
-            assert_eq!(answer.error_code, expected.code(), "{controller_id}");
+            let response = handle(context(&node, 0), request).await;
+            assert_eq!(response.error_code, expected.code(), "{controller_id}");
         }
     }
 }

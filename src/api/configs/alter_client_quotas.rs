@@ -23,8 +23,8 @@ pub(crate) async fn handle(
         Err(denied) => vec![Err(denied); request.entries.len()],
     };
     let entries = request.entries.into_iter().zip(outcomes);
-    let entries = entries.map(|(wanted, outcome)| {
-        let entity = wanted.entity.into_iter().map(|part| {
+    let entries = entries.map(|(requested, outcome)| {
+        let entity = requested.entity.into_iter().map(|part| {
             EntityData::default()
                 .with_entity_type(part.entity_type)
                 .with_entity_name(part.entity_name)
@@ -40,12 +40,12 @@ pub(crate) async fn handle(
     AlterClientQuotasResponse::default().with_entries(entries.collect())
 }
 
-fn read(wanted: &Wanted) -> AlterQuotaEntity {
-    let entity = wanted.entity.iter().map(|part| {
+fn read(requested: &Wanted) -> AlterQuotaEntity {
+    let entity = requested.entity.iter().map(|part| {
         let name = part.entity_name.as_ref().map(ToString::to_string);
         (part.entity_type.to_string(), name)
     });
-    let ops = wanted.ops.iter().map(|op| {
+    let ops = requested.ops.iter().map(|op| {
         let limit = (!op.remove).then(|| Limit::new(op.value));
         (op.key.to_string(), limit)
     });

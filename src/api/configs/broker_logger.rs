@@ -33,7 +33,7 @@ pub(crate) fn alter(
 }
 
 fn check_name(me: NodeId, name: &str) -> Result<(), ApiError> {
-    let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidRequest, why));
+    let invalid = |reason: String| Err(ApiError::new(ErrorCode::InvalidRequest, reason));
     match name.parse::<i32>() {
         Err(_) => invalid(format!("Node id must be an integer, but it is: {name}")),
         Ok(id) if id != me.0 => invalid(format!(
@@ -108,7 +108,7 @@ pub(crate) fn describe(
     name: &str,
 ) -> Result<BTreeMap<String, &'static str>, ApiError> {
     let me = ctx.node.id;
-    let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidRequest, why));
+    let invalid = |reason: String| Err(ApiError::new(ErrorCode::InvalidRequest, reason));
     match name.parse::<i32>() {
         _ if name.is_empty() => invalid("Broker id must not be empty".to_owned()),
         Err(_) => invalid(format!("Broker id must be an integer, but it is: {name}")),

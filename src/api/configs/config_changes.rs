@@ -75,7 +75,7 @@ pub(crate) fn check_keys<'a>(
     keys: impl Iterator<Item = &'a str>,
     nulls: &[&str],
 ) -> Result<(), ApiError> {
-    let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidRequest, why));
+    let invalid = |reason: String| Err(ApiError::new(ErrorCode::InvalidRequest, reason));
     if !repeated(keys).is_empty() {
         return invalid("Error due to duplicate config keys".into());
     }
@@ -109,7 +109,7 @@ pub(crate) fn check_authorized(
     name: &str,
     operation: Operation,
 ) -> Result<(), ApiError> {
-    let (resource, name, denied, why) = match kind {
+    let (resource, name, denied, reason) = match kind {
         ConfigResourceType::Topic => (
             ResourceType::Topic,
             name,
@@ -138,7 +138,7 @@ pub(crate) fn check_authorized(
     if resource == ResourceType::Cluster && operation == Operation::AlterConfigs {
         return Err(denied.into());
     }
-    Err(ApiError::new(denied, why))
+    Err(ApiError::new(denied, reason))
 }
 
 /// A broker validates its own configs. The empty name means all brokers.
@@ -168,7 +168,7 @@ fn check_for_other(
     name: &str,
     (before, after): (&ConfigOverrides, &ConfigOverrides),
 ) -> Result<(), ApiError> {
-    let invalid = |why: String| ApiError::new(ErrorCode::InvalidRequest, why);
+    let invalid = |reason: String| ApiError::new(ErrorCode::InvalidRequest, reason);
     let set = after
         .iter()
         .filter(|(key, value)| before.get(key) != Some(*value));
@@ -193,7 +193,7 @@ fn check_options(
     overrides: &ConfigOverrides,
 ) -> Result<(), ApiError> {
     if !name.is_empty() {
-        let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidRequest, why));
+        let invalid = |reason: String| Err(ApiError::new(ErrorCode::InvalidRequest, reason));
         match name.parse::<i32>() {
             Err(_) => return invalid(format!("Node id must be an integer, but it is: {name}")),
             Ok(id) if id != me.0 => {
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn outcomes_come_back_in_the_order_of_the_request() {
-        let error = |why: &str| ApiError::new(ErrorCode::InvalidRequest, why);
+        let error = |reason: &str| ApiError::new(ErrorCode::InvalidRequest, reason);
         let prepared = || {
             vec![
                 Prepared::ForController("a"),

@@ -90,7 +90,7 @@ fn entry((entity, limits): (&QuotaEntity, &BTreeMap<QuotaKey, Limit>)) -> EntryD
 
 /// Uses Kafka's messages and order of checks.
 fn check_filter(components: &[ComponentData]) -> Result<(), ApiError> {
-    let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidRequest, why));
+    let invalid = |reason: String| Err(ApiError::new(ErrorCode::InvalidRequest, reason));
     let mut seen: Vec<&str> = Vec::new();
     for component in components {
         let kind = component.entity_type.as_str();

@@ -64,7 +64,7 @@ fn describe(
     image: &MetadataImage,
     resource: &DescribeConfigsResource,
 ) -> Result<Vec<ConfigEntry>, ApiError> {
-    let invalid = |why: String| ApiError::new(ErrorCode::InvalidRequest, why);
+    let invalid = |reason: String| ApiError::new(ErrorCode::InvalidRequest, reason);
     let name = resource.resource_name.as_str();
     let kind = ConfigResourceType::from_code(resource.resource_type).ok_or_else(|| {
         invalid(format!(

@@ -102,11 +102,11 @@ fn check_lists(ops: &[AlterConfigOp]) -> Result<(), ApiError> {
         None => Ok(()),
         Some(op) => {
             let what = op.op.name().to_lowercase();
-            let why = format!(
+            let reason = format!(
                 "Config value {what} is not allowed for config key: {}",
                 op.name
             );
-            Err(ApiError::new(ErrorCode::InvalidConfig, why))
+            Err(ApiError::new(ErrorCode::InvalidConfig, reason))
         }
     }
 }
@@ -118,13 +118,13 @@ fn ops(
     let ops = resource.configs.iter().map(|config| {
         let code = config.config_operation;
         let op = OpType::from_code(code).ok_or_else(|| {
-            let why = match kind {
+            let reason = match kind {
                 ConfigResourceType::BrokerLogger => format!(
                     "Unknown operation type {code} is not allowed for the BROKER_LOGGER resource"
                 ),
                 _ => format!("Unknown operations type {code}"),
             };
-            ApiError::new(ErrorCode::InvalidRequest, why)
+            ApiError::new(ErrorCode::InvalidRequest, reason)
         })?;
         Ok(AlterConfigOp {
             name: config.name.as_str().into(),

@@ -58,8 +58,8 @@ fn only_visible(ctx: &RequestContext, group: ConsumerGroupDescription) -> Consum
     if topics.all(|one| ctx.authorize(Operation::Describe, ResourceType::Topic, &one.topic)) {
         return group;
     }
-    let why = "The group has described topic(s) that the client is not authorized to describe.";
-    let refusal = Refusal::new(ErrorCode::TopicAuthorizationFailed, why);
+    let reason = "The group has described topic(s) that the client is not authorized to describe.";
+    let refusal = Refusal::new(ErrorCode::TopicAuthorizationFailed, reason);
     ConsumerGroupDescription::refused(group.group_id, refusal)
 }
 

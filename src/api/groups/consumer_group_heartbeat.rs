@@ -73,9 +73,9 @@ fn check(ctx: &RequestContext, request: &ConsumerGroupHeartbeatRequest) -> Resul
     match &request.server_assignor {
         Some(asked) if !offered.contains(&asked.as_str()) => {
             let known = offered.join(", ");
-            let why =
+            let reason =
                 format!("ServerAssignor {asked} is not supported. Supported assignors: {known}.");
-            Err(Refusal::new(ErrorCode::UnsupportedAssignor, why))
+            Err(Refusal::new(ErrorCode::UnsupportedAssignor, reason))
         }
         _ => Ok(()),
     }
@@ -83,7 +83,7 @@ fn check(ctx: &RequestContext, request: &ConsumerGroupHeartbeatRequest) -> Resul
 
 /// Validates the required fields, with Kafka's messages and order of checks.
 fn check_fields(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Result<(), Refusal> {
-    let refused = |why: &str| Err(Refusal::new(ErrorCode::InvalidRequest, why));
+    let refused = |reason: &str| Err(Refusal::new(ErrorCode::InvalidRequest, reason));
     let is_blank = |text: Option<&str>| text.is_some_and(|text| text.trim().is_empty());
     let epoch = request.member_epoch;
     if (version >= 1 || epoch > 0 || epoch == -1) && is_blank(Some(&request.member_id)) {

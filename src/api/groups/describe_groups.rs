@@ -32,8 +32,8 @@ pub(crate) async fn handle(
     let described = ctx.node.groups.describe(allowed, ctx.version >= 6).await;
     for group in described {
         let mut answered = answer(&group, ctx.version);
-        let asked = request.include_authorized_operations && ctx.version >= 3;
-        if asked && group.error == ErrorCode::None {
+        let include_operations = request.include_authorized_operations && ctx.version >= 3;
+        if include_operations && group.error == ErrorCode::None {
             answered.authorized_operations =
                 ctx.authorized_operations(ResourceType::Group, &group.group_id);
         }

@@ -24,7 +24,7 @@ const SHARE: i8 = 2;
 
 /// A coordinator's endpoint on the client's listener.
 #[derive(Debug, Clone)]
-struct Found {
+struct CoordinatorAddress {
     node_id: i32,
     host: String,
     port: i32,
@@ -53,7 +53,11 @@ pub(crate) async fn handle(
     answer_one(found, ctx.version)
 }
 
-async fn find(ctx: &RequestContext, key_type: i8, key: &str) -> Result<Found, ApiError> {
+async fn find(
+    ctx: &RequestContext,
+    key_type: i8,
+    key: &str,
+) -> Result<CoordinatorAddress, ApiError> {
     match key_type {
         GROUP if !ctx.authorize(Operation::Describe, ResourceType::Group, key) => {
             let code = ErrorCode::GroupAuthorizationFailed;
@@ -104,7 +108,11 @@ fn is_share_key(key: &str) -> bool {
     partition.is_some() && topic.is_some() && group.is_some()
 }
 
-fn find_leader(ctx: &RequestContext, topic: &str, index: PartitionId) -> Result<Found, ErrorCode> {
+fn find_leader(
+    ctx: &RequestContext,
+    topic: &str,
+    index: PartitionId,
+) -> Result<CoordinatorAddress, ErrorCode> {
     let image = ctx.node.metadata();
     let away = ErrorCode::CoordinatorNotAvailable;
     let partition = image.partition(topic, index).ok_or(away)?;
@@ -113,14 +121,14 @@ fn find_leader(ctx: &RequestContext, topic: &str, index: PartitionId) -> Result<
         .broker(leader)
         .and_then(|broker| broker.endpoint(&ctx.listener))
         .ok_or(away)?;
-    Ok(Found {
+    Ok(CoordinatorAddress {
         node_id: leader.0,
         host: ctx.broker_hosts.host(leader, endpoint),
         port: i32::from(endpoint.port),
     })
 }
 
-fn answer_key(key: &str, found: Result<Found, ApiError>) -> Coordinator {
+fn answer_key(key: &str, found: Result<CoordinatorAddress, ApiError>) -> Coordinator {
     let coordinator = Coordinator::default().with_key(wire(key));
     match found {
         Ok(found) => coordinator
@@ -143,7 +151,10 @@ fn answer_key(key: &str, found: Result<Found, ApiError>) -> Coordinator {
     }
 }
 
-fn answer_one(found: Result<Found, ApiError>, version: i16) -> FindCoordinatorResponse {
+fn answer_one(
+    found: Result<CoordinatorAddress, ApiError>,
+    version: i16,
+) -> FindCoordinatorResponse {
     let (response, message) = match found {
         Ok(found) => (
             FindCoordinatorResponse::default()
@@ -194,7 +205,7 @@ mod tests {
 
     #[test]
     fn every_version_can_carry_every_answer() {
-        let found = Found {
+        let found = CoordinatorAddress {
             node_id: 1,
             host: "localhost".into(),
             port: 9092,

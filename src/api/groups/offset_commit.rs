@@ -33,7 +33,7 @@ pub(crate) async fn handle(
 ) -> OffsetCommitResponse {
     let group_id = shared(&request.group_id);
     let by_id = ctx.version >= 10;
-    let mut answers = Answers::new(by_id);
+    let mut answers = ResponseBuilder::new(by_id);
     if !ctx.authorize(Operation::Read, ResourceType::Group, &group_id) {
         for topic in &request.topics {
             answers.refuse(topic, ErrorCode::GroupAuthorizationFailed);
@@ -70,7 +70,7 @@ pub(crate) fn check(
     image: &MetadataImage,
     by_id: bool,
     topic: &OffsetCommitRequestTopic,
-    answers: &mut Answers,
+    answers: &mut ResponseBuilder,
 ) -> Option<OffsetCommitTopic> {
     let found = match by_id {
         false => image.topic(&topic.name),
@@ -120,17 +120,17 @@ fn translate(partition: &OffsetCommitRequestPartition) -> OffsetCommitPartition 
 }
 
 /// The result for each partition of a topic.
-pub(crate) type Answered = Vec<(i32, ErrorCode)>;
+pub(crate) type PartitionErrors = Vec<(i32, ErrorCode)>;
 
 /// Builds the response in Kafka's order: local rejections first, then the coordinator's results, with each topic's partitions together.
 #[derive(Debug)]
-pub(crate) struct Answers {
+pub(crate) struct ResponseBuilder {
     by_id: bool,
     /// Keyed by either name or id. The other is empty.
-    topics: IndexMap<(StrBytes, Uuid), Answered>,
+    topics: IndexMap<(StrBytes, Uuid), PartitionErrors>,
 }
 
-impl Answers {
+impl ResponseBuilder {
     pub(crate) fn new(by_id: bool) -> Self {
         Self {
             by_id,
@@ -138,7 +138,7 @@ impl Answers {
         }
     }
 
-    fn of(&mut self, name: &StrBytes, id: Uuid) -> &mut Answered {
+    fn of(&mut self, name: &StrBytes, id: Uuid) -> &mut PartitionErrors {
         let key = match self.by_id {
             true => (StrBytes::default(), id),
             false => (name.clone(), Uuid::nil()),
@@ -160,7 +160,7 @@ impl Answers {
     }
 
     /// Each topic has either a name or an id. The other is empty.
-    pub(crate) fn into_topics(self) -> impl Iterator<Item = (StrBytes, Uuid, Answered)> {
+    pub(crate) fn into_topics(self) -> impl Iterator<Item = (StrBytes, Uuid, PartitionErrors)> {
         let topics = self.topics.into_iter();
         topics.map(|((name, id), partitions)| (name, id, partitions))
     }
@@ -211,7 +211,7 @@ mod tests {
             partitions: vec![(partition, ErrorCode::None)],
         };
         for version in 2..=10 {
-            let mut answers = Answers::new(version >= 10);
+            let mut answers = ResponseBuilder::new(version >= 10);
             answers.refuse(&topic("u", u), ErrorCode::UnknownTopicOrPartition);
             answers.merge(vec![reply("t", t, 1), reply("u", u, 2)]);
             let response = answers.into_response();

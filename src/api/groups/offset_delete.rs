@@ -27,7 +27,7 @@ pub(crate) async fn handle(
     if let Err(error) = check_group(&ctx, Operation::Delete, &group_id) {
         return OffsetDeleteResponse::default().with_error_code(error.code());
     }
-    let mut refused = Answers::new();
+    let mut refused = TopicResults::new();
     let topics = request
         .topics
         .iter()
@@ -45,13 +45,13 @@ pub(crate) async fn handle(
 }
 
 /// The partition results, with one entry per topic.
-type Answers = IndexMap<Arc<str>, Vec<(i32, ErrorCode)>>;
+type TopicResults = IndexMap<Arc<str>, Vec<(i32, ErrorCode)>>;
 
 /// Returns the partitions that go to the coordinator, and records errors for the rest.
 fn check(
     ctx: &RequestContext,
     topic: &OffsetDeleteRequestTopic,
-    refused: &mut Answers,
+    refused: &mut TopicResults,
 ) -> Vec<i32> {
     let image = ctx.node.metadata();
     let allowed = ctx.authorize(Operation::Read, ResourceType::Topic, &topic.name);
@@ -71,12 +71,12 @@ fn check(
     good
 }
 
-fn merge(answers: &mut Answers, topic: Arc<str>, partitions: Vec<(i32, ErrorCode)>) {
+fn merge(answers: &mut TopicResults, topic: Arc<str>, partitions: Vec<(i32, ErrorCode)>) {
     answers.entry(topic).or_default().extend(partitions);
 }
 
 /// Uses Kafka's order: local rejections first, then the coordinator's results. A group-level error replaces the whole response.
-fn answer(refused: Answers, reply: OffsetDeleteReply) -> OffsetDeleteResponse {
+fn answer(refused: TopicResults, reply: OffsetDeleteReply) -> OffsetDeleteResponse {
     if reply.error.is_error() {
         return OffsetDeleteResponse::default().with_error_code(reply.error.code());
     }
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn errors_of_this_broker_come_before_those_of_the_group_topic_by_topic() {
-        let mut refused = Answers::new();
+        let mut refused = TopicResults::new();
         let unknown = ErrorCode::UnknownTopicOrPartition;
         merge(&mut refused, "u".into(), vec![(9, unknown)]);
         let topic = |name: &str, partitions| OffsetDeleteTopicReply {

@@ -34,18 +34,18 @@ pub(crate) async fn handle(
     request: StreamsGroupDescribeRequest,
 ) -> StreamsGroupDescribeResponse {
     let mut groups = Vec::new();
-    let mut asked: BTreeMap<PartitionId, Vec<Arc<str>>> = BTreeMap::new();
+    let mut by_shard: BTreeMap<PartitionId, Vec<Arc<str>>> = BTreeMap::new();
     for id in request.group_ids.iter().map(|id| shared(id)) {
         match check_group(&ctx, Operation::Describe, &id) {
             Err(refusal) => groups.push(refused(&id, &refusal)),
             Ok(()) if id.is_empty() => groups.push(refused("", &plain(ErrorCode::InvalidGroupId))),
-            Ok(()) => asked
+            Ok(()) => by_shard
                 .entry(ctx.node.groups.partition_of(&id))
                 .or_default()
                 .push(id),
         }
     }
-    for ids in asked.into_values() {
+    for ids in by_shard.into_values() {
         let Some(first) = ids.first().cloned() else {
             continue;
         };
@@ -78,8 +78,8 @@ fn only_visible(
     if topics.all(|name| ctx.authorize(Operation::Describe, ResourceType::Topic, name)) {
         return Ok(group);
     }
-    let why = "The described group uses topics that the client is not authorized to describe.";
-    Err(Refusal::new(ErrorCode::TopicAuthorizationFailed, why))
+    let reason = "The described group uses topics that the client is not authorized to describe.";
+    Err(Refusal::new(ErrorCode::TopicAuthorizationFailed, reason))
 }
 
 fn refused(id: &str, refusal: &Refusal) -> told::DescribedGroup {

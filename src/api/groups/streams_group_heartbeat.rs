@@ -11,7 +11,7 @@ use super::group_text::{client_host, shared, shared_option, wire};
 use super::streams_text::{check_filled, check_group, invalid, message, shared_names};
 use crate::RequestContext;
 use crate::cluster::describe_quorum::METADATA_TOPIC;
-use crate::submit::{submit_paid, tell_of_topics};
+use crate::submit::{log_topic_change, submit_paid};
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::{Command, ConfigEntry, CreatableTopic, CreateTopics, Reply};
 use dohle_controller::topics::{is_internal, validate_name};
@@ -67,10 +67,10 @@ async fn beat(
         return Err(plain(ErrorCode::UnknownServerError));
     };
     let mut reply = reply?;
-    if let Some(why) = create(ctx, &reply.missing_topics).await {
+    if let Some(reason) = create(ctx, &reply.missing_topics).await {
         let statuses = reply.statuses.iter_mut();
         for status in statuses.filter(|one| one.code == StatusCode::MissingInternalTopics) {
-            status.detail = format!("{}; {why}.", status.detail);
+            status.detail = format!("{}; {reason}.", status.detail);
         }
     }
     Ok(reply)
@@ -85,7 +85,7 @@ fn check_topics(ctx: &RequestContext, topology: &Topology) -> Result<(), Refusal
         let shown = names.join(",").chars().take(1_000).collect::<String>();
         (!names.is_empty()).then_some(shown)
     };
-    let refused = |why| Err(Refusal::new(ErrorCode::StreamsInvalidTopology, why));
+    let refused = |reason| Err(Refusal::new(ErrorCode::StreamsInvalidTopology, reason));
     if let Some(names) = those(|name| is_internal(name) || name == METADATA_TOPIC) {
         return refused(format!(
             "Use of Kafka internal topics {names} in a Kafka Streams topology is prohibited."
@@ -107,8 +107,8 @@ fn check(
 ) -> Result<(), Refusal> {
     let mut subtopologies = request.topology.iter().flat_map(|all| &all.subtopologies);
     if subtopologies.any(|one| !one.source_topic_regex.is_empty()) {
-        let why = "Regular expressions for source topics are not supported yet.";
-        return Err(invalid(why));
+        let reason = "Regular expressions for source topics are not supported yet.";
+        return Err(invalid(reason));
     }
     check_filled(&[
         ("MemberId", Some(request.member_id.as_str())),
@@ -123,8 +123,8 @@ fn check(
     ];
     match request.member_epoch {
         0 if request.rebalance_timeout_ms == -1 => {
-            let why = "RebalanceTimeoutMs must be provided in first request.";
-            return Err(invalid(why));
+            let reason = "RebalanceTimeoutMs must be provided in first request.";
+            return Err(invalid(reason));
         }
         0 => {
             let mut tasks = tasks.iter();
@@ -132,8 +132,8 @@ fn check(
             {
                 return Err(invalid(format!("{name} must be empty when (re-)joining.")));
             }
-            let why = "Topology must be non-null when (re-)joining.";
-            return topology.ok_or_else(|| invalid(why))?.check();
+            let reason = "Topology must be non-null when (re-)joining.";
+            return topology.ok_or_else(|| invalid(reason))?.check();
         }
         -2 if request.instance_id.is_none() => return Err(invalid("InstanceId can't be null.")),
         epoch @ ..-2 => {
@@ -144,8 +144,8 @@ fn check(
         _ => {}
     }
     if matches!(tasks.iter().filter(|(_, its)| its.is_some()).count(), 1 | 2) {
-        let why = "If one task-type is non-null, all must be non-null.";
-        return Err(invalid(why));
+        let reason = "If one task-type is non-null, all must be non-null.";
+        return Err(invalid(reason));
     }
     match topology {
         Some(_) => Err(invalid("Topology can only be provided when (re-)joining.")),
@@ -319,13 +319,13 @@ async fn create(ctx: &RequestContext, missing: &[InternalTopic]) -> Option<Strin
             // Another member created it first.
             Err(error) if error.error == ErrorCode::TopicAlreadyExists => {}
             Err(error) => {
-                let why = error.message.unwrap_or_else(|| error.error.to_string());
-                let why: String = why.chars().take(1_000).collect();
-                failed.push(format!("{name} ({why})"));
+                let reason = error.message.unwrap_or_else(|| error.error.to_string());
+                let reason: String = reason.chars().take(1_000).collect();
+                failed.push(format!("{name} ({reason})"));
             }
         }
     }
-    tell_of_topics(ctx, "topics created for a streams group", &made);
+    log_topic_change(ctx, "topics created for a streams group", &made);
     (!failed.is_empty()).then(|| format!("Creation failed: {}", some(&failed)))
 }
 

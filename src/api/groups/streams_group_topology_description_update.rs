@@ -36,8 +36,8 @@ async fn update(ctx: &RequestContext, request: &Request) -> Result<(), Refusal> 
         .group_streams_topology_description_plugin_class
         .is_none()
     {
-        let why = "The broker has no streams group topology description plugin configured.";
-        return Err(Refusal::new(ErrorCode::UnsupportedVersion, why));
+        let reason = "The broker has no streams group topology description plugin configured.";
+        return Err(Refusal::new(ErrorCode::UnsupportedVersion, reason));
     }
     check_filled(&[
         ("MemberId", Some(request.member_id.as_str())),

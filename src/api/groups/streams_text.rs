@@ -23,9 +23,9 @@ pub(crate) fn check_group(
         return Err(plain(ErrorCode::UnsupportedVersion));
     }
     if !image.serves_streams_groups() {
-        let why =
+        let reason =
             "Streams groups are not available until every node in the cluster has been upgraded.";
-        return Err(Refusal::new(ErrorCode::UnsupportedVersion, why));
+        return Err(Refusal::new(ErrorCode::UnsupportedVersion, reason));
     }
     match ctx.authorize(operation, ResourceType::Group, group_id) {
         true => Ok(()),
@@ -33,8 +33,8 @@ pub(crate) fn check_group(
     }
 }
 
-pub(crate) fn invalid(why: impl Into<String>) -> Refusal {
-    Refusal::new(ErrorCode::InvalidRequest, why)
+pub(crate) fn invalid(reason: impl Into<String>) -> Refusal {
+    Refusal::new(ErrorCode::InvalidRequest, reason)
 }
 
 /// Rejects the first field that is present but blank, and names it in the error.

@@ -46,9 +46,9 @@ pub(crate) async fn handle(
     let mut deleted = Vec::new();
     for topic in request.topics {
         let allowed = may_delete(&ctx, &topic.name);
-        let partitions = topic.partitions.iter().map(|asked| {
-            let index = PartitionId(asked.partition_index);
-            let deleted = allowed.and_then(|()| delete(&ctx, &topic.name, index, asked.offset));
+        let partitions = topic.partitions.iter().map(|requested| {
+            let index = PartitionId(requested.partition_index);
+            let deleted = allowed.and_then(|()| delete(&ctx, &topic.name, index, requested.offset));
             (index, deleted)
         });
         let in_time = |(index, deleted): (PartitionId, Result<Deleted, ErrorCode>)| {
@@ -73,10 +73,10 @@ pub(crate) async fn handle(
                 Ok(deleted) => everywhere(&ctx, deleted, deadline).await,
                 Err(code) => Err(code),
             };
-            let answer = DeleteRecordsPartitionResult::default().with_partition_index(index.0);
+            let response = DeleteRecordsPartitionResult::default().with_partition_index(index.0);
             answers.push(match low_watermark {
-                Ok(low_watermark) => answer.with_low_watermark(low_watermark.0),
-                Err(code) => answer
+                Ok(low_watermark) => response.with_low_watermark(low_watermark.0),
+                Err(code) => response
                     .with_low_watermark(INVALID_LOW_WATERMARK)
                     .with_error_code(code.code()),
             });

@@ -33,10 +33,10 @@ pub(crate) async fn handle(
                     let found = allowed
                         .clone()
                         .and_then(|()| producers(&ctx, &topic.name, PartitionId(*index)));
-                    let answer = PartitionResponse::default().with_partition_index(*index);
+                    let response = PartitionResponse::default().with_partition_index(*index);
                     match found {
-                        Ok(producers) => answer.with_active_producers(producers),
-                        Err((code, message)) => answer
+                        Ok(producers) => response.with_active_producers(producers),
+                        Err((code, message)) => response
                             .with_error_code(code.code())
                             .with_error_message(message),
                     }

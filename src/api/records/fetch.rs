@@ -78,24 +78,28 @@ pub(crate) async fn handle(
     if is_paced {
         keep_pace(&ctx, &mut params).await;
     }
-    let asked = session_request(&ctx, &request);
+    let session_fetch = session_request(&ctx, &request);
     // A watch does not count bytes.
-    let is_watched = from_follower && asked.epoch > 0 && params.min_bytes == 1;
+    let is_watched = from_follower && session_fetch.epoch > 0 && params.min_bytes == 1;
     let mut watch = is_watched.then(|| ctx.activity.take_follower_watch());
     let begun = match &mut watch {
         Some(watch) => {
-            watch.begin(&asked, unflushed);
+            watch.begin(&session_fetch, unflushed);
             ctx.node
                 .fetch_sessions
                 .lock()
-                .begin_unordered(asked, ctx.node.now())
+                .begin_unordered(session_fetch, ctx.node.now())
         }
-        None => ctx.node.fetch_sessions.lock().begin(asked, ctx.node.now()),
+        None => ctx
+            .node
+            .fetch_sessions
+            .lock()
+            .begin(session_fetch, ctx.node.now()),
     };
-    let (wanted, session) = match begun {
+    let (requested, session) = match begun {
         Begun::Refused(code) => return encode(&ctx, failed(code), is_pipelined),
-        Begun::Sessionless(wanted) => (wanted, Session::None),
-        Begun::Full(wanted) => (wanted, Session::Open),
+        Begun::Sessionless(requested) => (requested, Session::None),
+        Begun::Full(requested) => (requested, Session::Open),
         Begun::Incremental(session) => (Vec::new(), Session::Continue(session)),
     };
     let session = InSession::new(&ctx, session);
@@ -109,10 +113,10 @@ pub(crate) async fn handle(
         (Session::Continue(session), Some(watch)) => reader.read_changed(session, watch).await,
         (Session::Continue(session), None) => {
             let all = session.partitions();
-            let all = all.map(|(key, asked)| (key.clone(), asked.clone()));
+            let all = all.map(|(key, session_fetch)| (key.clone(), session_fetch.clone()));
             reader.read(all.collect()).await
         }
-        _ => reader.read(wanted).await,
+        _ => reader.read(requested).await,
     };
     if is_paced {
         let sent = sent(&targets, &results);
@@ -294,7 +298,7 @@ impl<'a> InSession<'a> {
             };
             if told {
                 let partition =
-                    self.tell_leader(&mut response.node_endpoints, target, partition, kind);
+                    self.add_leader_hint(&mut response.node_endpoints, target, partition, kind);
                 add_partition(&mut response.topics, &target.key.0, partition);
             }
         }
@@ -311,7 +315,7 @@ impl<'a> InSession<'a> {
         response
     }
 
-    fn tell_leader(
+    fn add_leader_hint(
         &self,
         endpoints: &mut Vec<NodeEndpoint>,
         target: &FetchTarget,

@@ -35,9 +35,9 @@ const CONSUMER: i32 = -1;
 const READ_COMMITTED: i8 = 1;
 
 /// The timestamp, offset and leader epoch that were found. All are -1 if there is no match.
-type Found = (TimestampMs, Offset, LeaderEpoch);
+type OffsetResult = (TimestampMs, Offset, LeaderEpoch);
 
-const NOT_FOUND: Found = (TimestampMs::NONE, Offset(-1), LeaderEpoch::UNKNOWN);
+const NOT_FOUND: OffsetResult = (TimestampMs::NONE, Offset(-1), LeaderEpoch::UNKNOWN);
 
 pub(crate) async fn handle(
     ctx: RequestContext,
@@ -49,15 +49,15 @@ pub(crate) async fn handle(
             let named = request.topics.iter().flat_map(|topic| {
                 let name = topic.name.as_str();
                 let partitions = topic.partitions.iter();
-                let asked = partitions.filter(|asked| !is_beginning(asked.timestamp));
-                asked.map(move |asked| (name, PartitionId(asked.partition_index)))
+                let requested = partitions.filter(|requested| !is_beginning(requested.timestamp));
+                requested.map(move |requested| (name, PartitionId(requested.partition_index)))
             });
             let named: Vec<_> = named.collect();
             ctx.node.led_for_certain(&named).await
         }
         false => Certain::default(),
     };
-    let mut response = if partitions().any(|asked| is_searched_for(asked.timestamp)) {
+    let mut response = if partitions().any(|requested| is_searched_for(requested.timestamp)) {
         // A search may read a lot from disk.
         let (ctx, request) = (ctx.clone(), request.clone());
         let searched = tokio::task::spawn_blocking(move || answer_all(&ctx, &request, &certain));
@@ -88,15 +88,17 @@ fn answer_all(
             let partitions = topic
                 .partitions
                 .iter()
-                .map(|asked| {
+                .map(|requested| {
                     let found = if !allowed {
                         Err(ErrorCode::TopicAuthorizationFailed)
-                    } else if repeated.contains(&(topic.name.to_string(), asked.partition_index)) {
+                    } else if repeated
+                        .contains(&(topic.name.to_string(), requested.partition_index))
+                    {
                         Err(ErrorCode::InvalidRequest)
                     } else {
-                        find(ctx, &topic.name, asked, (bound, certain))
+                        find(ctx, &topic.name, requested, (bound, certain))
                     };
-                    answer(asked, found, ctx.version)
+                    answer(requested, found, ctx.version)
                 })
                 .collect();
             ListOffsetsTopicResponse {
@@ -134,8 +136,8 @@ fn repeated_partitions(request: &ListOffsetsRequest) -> BTreeSet<(String, i32)> 
 }
 
 fn answer(
-    asked: &ListOffsetsPartition,
-    found: Result<Found, ErrorCode>,
+    requested: &ListOffsetsPartition,
+    found: Result<OffsetResult, ErrorCode>,
     version: i16,
 ) -> ListOffsetsPartitionResponse {
     let (code, (timestamp, offset, epoch)) = match found {
@@ -147,7 +149,7 @@ fn answer(
         Err(code) => (code, NOT_FOUND),
     };
     ListOffsetsPartitionResponse {
-        partition_index: asked.partition_index,
+        partition_index: requested.partition_index,
         error_code: code.code(),
         timestamp: timestamp.0,
         offset: offset.0,
@@ -173,28 +175,28 @@ fn is_understood(timestamp: i64, version: i16) -> bool {
 fn find(
     ctx: &RequestContext,
     topic: &str,
-    asked: &ListOffsetsPartition,
+    requested: &ListOffsetsPartition,
     (bound, certain): (Bound, &Certain),
-) -> Result<Found, ErrorCode> {
-    if !is_understood(asked.timestamp, ctx.version) {
+) -> Result<OffsetResult, ErrorCode> {
+    if !is_understood(requested.timestamp, ctx.version) {
         return Err(ErrorCode::UnsupportedVersion);
     }
     let partition = ctx
         .node
-        .partition_by_name(topic, PartitionId(asked.partition_index))?;
+        .partition_by_name(topic, PartitionId(requested.partition_index))?;
     let certain = certain.epoch_of(topic, partition.index);
-    if is_searched_for(asked.timestamp) {
-        return search(&partition, asked, (bound, certain));
+    if is_searched_for(requested.timestamp) {
+        return search(&partition, requested, (bound, certain));
     }
-    let epoch = LeaderEpoch(asked.current_leader_epoch);
-    let certain = match bound.for_consumer && is_beginning(asked.timestamp) {
+    let epoch = LeaderEpoch(requested.current_leader_epoch);
+    let certain = match bound.for_consumer && is_beginning(requested.timestamp) {
         // If a newer leader has deleted more, the client finds out when it fetches there.
         true => partition.leader_epoch().ok(),
         false => certain,
     };
     partition.with_certain_log(epoch, certain, |view| {
         let readable = Readable::of(&view, bound);
-        match asked.timestamp {
+        match requested.timestamp {
             LATEST if readable.may_go_back => Err(ErrorCode::OffsetNotAvailable),
             LATEST => Ok((TimestampMs::NONE, readable.end, view.leader_epoch)),
             EARLIEST | EARLIEST_LOCAL => {
@@ -247,14 +249,14 @@ impl Readable {
 /// Blocks on disk I/O, but locks the partition only to determine where to search.
 fn search(
     partition: &Partition,
-    asked: &ListOffsetsPartition,
+    requested: &ListOffsetsPartition,
     (bound, certain): (Bound, Option<LeaderEpoch>),
-) -> Result<Found, ErrorCode> {
-    let epoch = LeaderEpoch(asked.current_leader_epoch);
+) -> Result<OffsetResult, ErrorCode> {
+    let epoch = LeaderEpoch(requested.current_leader_epoch);
     let mut from = Offset::ZERO;
     loop {
         let (search, readable) = partition.with_certain_log(epoch, certain, |view| {
-            let search = match asked.timestamp {
+            let search = match requested.timestamp {
                 MAX_TIMESTAMP => view.log.search_latest(),
                 timestamp => view.log.search_by_time(TimestampMs(timestamp), from),
             };
@@ -268,7 +270,9 @@ fn search(
             Ok((Some(found), _)) if found.offset < readable.end => {
                 return Ok((found.timestamp, found.offset, found.leader_epoch));
             }
-            Ok((None, Some(next))) if next < readable.end && asked.timestamp != MAX_TIMESTAMP => {
+            Ok((None, Some(next)))
+                if next < readable.end && requested.timestamp != MAX_TIMESTAMP =>
+            {
                 from = next;
             }
             Ok(_) if readable.may_go_back => return Err(ErrorCode::OffsetNotAvailable),
@@ -276,7 +280,7 @@ fn search(
             Err(error) => {
                 // The log may have been truncated for a new leader meanwhile.
                 partition.with_certain_log(epoch, certain, |_| ())?;
-                if !partition.look_for_damage() {
+                if !partition.collect_damage() {
                     dohle_base::error!(%partition, %error, "offset lookup by timestamp failed");
                 }
                 return Err(ErrorCode::KafkaStorageError);

@@ -26,7 +26,7 @@ pub(crate) async fn handle(
             let named = request.topics.iter().flat_map(|topic| {
                 let name = topic.topic.as_str();
                 let partitions = topic.partitions.iter();
-                partitions.map(move |asked| (name, PartitionId(asked.partition)))
+                partitions.map(move |requested| (name, PartitionId(requested.partition)))
             });
             let named: Vec<_> = named.collect();
             ctx.node.led_for_certain(&named).await
@@ -42,18 +42,18 @@ pub(crate) async fn handle(
             let partitions = topic
                 .partitions
                 .iter()
-                .map(|asked| {
+                .map(|requested| {
                     let found = if allowed {
-                        end_offset(&ctx, &topic.topic, asked, &certain)
+                        end_offset(&ctx, &topic.topic, requested, &certain)
                     } else {
                         Err(ErrorCode::TopicAuthorizationFailed)
                     };
-                    let answer = EpochEndOffset::default().with_partition(asked.partition);
+                    let response = EpochEndOffset::default().with_partition(requested.partition);
                     match found {
                         Ok((epoch, end)) => {
-                            answer.with_leader_epoch(epoch.0).with_end_offset(end.0)
+                            response.with_leader_epoch(epoch.0).with_end_offset(end.0)
                         }
-                        Err(code) => answer.with_error_code(code.code()),
+                        Err(code) => response.with_error_code(code.code()),
                     }
                 })
                 .collect();
@@ -68,14 +68,17 @@ pub(crate) async fn handle(
 fn end_offset(
     ctx: &RequestContext,
     topic: &str,
-    asked: &OffsetForLeaderPartition,
+    requested: &OffsetForLeaderPartition,
     certain: &Certain,
 ) -> Result<(LeaderEpoch, Offset), ErrorCode> {
     let partition = ctx
         .node
-        .partition_by_name(topic, PartitionId(asked.partition))?;
+        .partition_by_name(topic, PartitionId(requested.partition))?;
     let certain = certain.epoch_of(topic, partition.index);
-    let (current, wanted) = (asked.current_leader_epoch, LeaderEpoch(asked.leader_epoch));
+    let (current, wanted) = (
+        requested.current_leader_epoch,
+        LeaderEpoch(requested.leader_epoch),
+    );
     partition.with_certain_log(LeaderEpoch(current), certain, |view| {
         view.log
             .end_offset_up_to(wanted, view.leader_epoch)

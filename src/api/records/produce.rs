@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::copied_producers;
 use super::refused_batches::{Sequenced, Target};
 use super::schema_validation::{self, Verdicts};
-use super::transactional_produce::{self, Postponed, is_of_several, new_transaction};
+use super::transactional_produce::{self, DeferredBatch, is_of_several, new_transaction};
 use crate::topics::partition_view::serving_leader;
 use crate::{RequestContext, RequestError, Response};
 use dohle_base::error::ErrorCode;
@@ -45,7 +45,7 @@ const ACKS_ALL: i16 = -1;
 /// The client id that may write to internal topics, as in Kafka.
 const ADMIN_CLIENT: &str = "__admin_client";
 /// The minimum interval for rechecking a client's timeout while the local flush is pending.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a refused request checks whether the handover is complete.
 const HANDOVER_POLL: Duration = Duration::from_millis(2);
 
@@ -53,7 +53,7 @@ const HANDOVER_POLL: Duration = Duration::from_millis(2);
 #[derive(Default)]
 struct Pending {
     committing: Vec<Waiting>,
-    postponed: Vec<Postponed>,
+    postponed: Vec<DeferredBatch>,
     /// The results of schema validation.
     verdicts: Verdicts,
 }
@@ -83,7 +83,7 @@ impl Uncommitted {
                 Err(_) if self.partition.waits_for_replicas(self.end) => {
                     return Err(ErrorCode::RequestTimedOut);
                 }
-                Err(_) => deadline = Instant::now() + timeout.max(LOOK_AGAIN),
+                Err(_) => deadline = Instant::now() + timeout.max(RECHECK_INTERVAL),
             }
         }
     }
@@ -198,7 +198,7 @@ fn append_all(
                         (Ok(name), None) => match append(ctx, name, produced, options, now) {
                             Ok(Appending::Appended(appended)) => Ok(appended),
                             Ok(Appending::Postponed(unverified, records)) => {
-                                pending.postponed.push(Postponed {
+                                pending.postponed.push(DeferredBatch {
                                     place,
                                     index,
                                     unverified,
@@ -330,16 +330,16 @@ fn answer_of(
     committing: &mut Vec<Waiting>,
 ) -> ProducePartitionResponse {
     match appended {
-        Ok((answer, None)) => answer,
-        Ok((answer, Some(commit))) => {
+        Ok((response, None)) => response,
+        Ok((response, Some(commit))) => {
             committing.push(Waiting {
                 topic,
                 partition,
                 commit,
             });
-            answer
+            response
         }
-        Err(answer) => answer,
+        Err(response) => response,
     }
 }
 
@@ -391,7 +391,7 @@ fn append(
 async fn append_postponed(
     ctx: &RequestContext,
     (transactional_id, acks): (&str, i16),
-    postponed: Vec<Postponed>,
+    postponed: Vec<DeferredBatch>,
     response: &mut ProduceResponse,
     committing: &mut Vec<Waiting>,
 ) {
@@ -411,7 +411,7 @@ async fn append_postponed(
 fn append_verified(
     ctx: &RequestContext,
     acks: i16,
-    batches: impl Iterator<Item = (Postponed, Result<(), ProducePartitionResponse>)>,
+    batches: impl Iterator<Item = (DeferredBatch, Result<(), ProducePartitionResponse>)>,
     response: &mut ProduceResponse,
     committing: &mut Vec<Waiting>,
 ) {
@@ -526,11 +526,11 @@ async fn redirect(ctx: &RequestContext, response: &mut ProduceResponse, deadline
             tokio::time::sleep(HANDOVER_POLL).await;
         }
     }
-    tell_leaders(ctx, response);
+    add_leader_hints(ctx, response);
 }
 
 /// Adds the current leader for a client that sent the request to the wrong broker (KIP-951).
-fn tell_leaders(ctx: &RequestContext, response: &mut ProduceResponse) {
+fn add_leader_hints(ctx: &RequestContext, response: &mut ProduceResponse) {
     if ctx.version < 10 {
         return;
     }

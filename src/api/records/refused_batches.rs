@@ -19,7 +19,7 @@ use dohle_protocol::record_batch::{BatchHeader, increment_sequence};
 use dohle_runtime::monotonic_clock;
 
 /// Batches that were already in flight arrive within this time.
-const ON_ITS_WAY_MS: i64 = 1_000;
+const IN_FLIGHT_MS: i64 = 1_000;
 /// The most partitions that are tracked. Batches for further ones are handled as in Kafka.
 const MOST: usize = 1000;
 
@@ -51,7 +51,7 @@ impl Sequenced {
 }
 
 #[derive(Debug)]
-struct Refused {
+struct RejectedBatch {
     batch: Sequenced,
     error: ErrorCode,
     /// When the entry expires.
@@ -60,7 +60,7 @@ struct Refused {
 
 /// The last rejected batch of each partition.
 #[derive(Debug, Clone, Default)]
-pub struct RefusedBatches(Arc<Mutex<HashMap<Target, Refused>>>);
+pub struct RefusedBatches(Arc<Mutex<HashMap<Target, RejectedBatch>>>);
 
 impl RefusedBatches {
     /// The error of the batch immediately before this one, if that was the partition's most recent result.
@@ -85,10 +85,10 @@ impl RefusedBatches {
         }
         let mut refused = self.0.lock();
         if refused.len() < MOST {
-            let until = monotonic_clock().plus_ms(ON_ITS_WAY_MS);
+            let until = monotonic_clock().plus_ms(IN_FLIGHT_MS);
             refused.insert(
                 target(),
-                Refused {
+                RejectedBatch {
                     batch,
                     error,
                     until,
@@ -145,8 +145,8 @@ mod tests {
     fn what_comes_later_was_not_on_its_way() {
         let refused = RefusedBatches::default();
         for (later, expected) in [
-            (ON_ITS_WAY_MS - 1, Some(ErrorCode::NotLeaderOrFollower)),
-            (ON_ITS_WAY_MS, None),
+            (IN_FLIGHT_MS - 1, Some(ErrorCode::NotLeaderOrFollower)),
+            (IN_FLIGHT_MS, None),
         ] {
             SIMULATED.set(Some(Tick(7)));
             let error = ErrorCode::NotLeaderOrFollower;

@@ -14,19 +14,19 @@ use dohle_runtime::schema_hook::Batch;
 use dohle_security::{Operation, ResourceType};
 
 /// The positions of a topic and a partition in the request.
-type Place = (usize, usize);
+type RequestIndex = (usize, usize);
 
 #[derive(Default)]
 pub(super) struct Verdicts {
-    pub(super) rejections: BTreeMap<Place, ProducePartitionResponse>,
+    pub(super) rejections: BTreeMap<RequestIndex, ProducePartitionResponse>,
     /// The summaries of the accepted batches.
-    pub(super) summaries: BTreeMap<Place, RecordSummary>,
+    pub(super) summaries: BTreeMap<RequestIndex, RecordSummary>,
 }
 
 pub(super) fn select(
     ctx: &RequestContext,
     request: &ProduceRequest,
-) -> Vec<(Place, PartitionId, Batch)> {
+) -> Vec<(RequestIndex, PartitionId, Batch)> {
     let (image, mut selected) = (ctx.node.metadata(), Vec::new());
     for (topic_at, topic) in request.topics.iter().enumerate() {
         let name = match ctx.version {
@@ -56,7 +56,7 @@ pub(super) fn select(
 /// No later request of the connection starts meanwhile. The caller must append before it waits again.
 pub(super) async fn check(
     ctx: &RequestContext,
-    batches: Vec<(Place, PartitionId, Batch)>,
+    batches: Vec<(RequestIndex, PartitionId, Batch)>,
 ) -> Verdicts {
     let (_unsettled, mut verdicts) = (ctx.unsettled.hold(), Verdicts::default());
     let Some(service) = ctx.node.schemas.get() else {

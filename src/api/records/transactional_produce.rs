@@ -25,7 +25,7 @@ pub(super) const KNOWS_ABORTABLE_SINCE: i16 = 11;
 
 /// A batch that waits for verification by the coordinator, and its position in the response.
 #[derive(Debug)]
-pub(crate) struct Postponed {
+pub(crate) struct DeferredBatch {
     pub(crate) place: (usize, usize),
     pub(crate) index: PartitionId,
     pub(crate) unverified: Unverified,
@@ -63,7 +63,7 @@ fn producer_of(batch: &[u8]) -> Option<(ProducerId, ProducerEpoch)> {
 pub(crate) async fn verify(
     ctx: &RequestContext,
     transactional_id: &str,
-    postponed: &[Postponed],
+    postponed: &[DeferredBatch],
 ) -> Vec<Result<(), ProducePartitionResponse>> {
     let mut producers = postponed.iter().filter_map(|one| producer_of(&one.records));
     let (producer_id, epoch) = producers
@@ -102,11 +102,11 @@ fn refused(index: PartitionId, error: ErrorCode, version: i16) -> ProducePartiti
         | ErrorCode::CoordinatorNotAvailable
         | ErrorCode::NotCoordinator
         | ErrorCode::ConcurrentTransactions => {
-            let why = format!(
+            let reason = format!(
                 "Unable to verify the partition has been added to the transaction. Underlying error: {}",
                 error.name()
             );
-            (ErrorCode::NotEnoughReplicas, Some(why))
+            (ErrorCode::NotEnoughReplicas, Some(reason))
         }
         error => (error, None),
     };
@@ -161,8 +161,8 @@ mod tests {
             ),
         ];
         for (error, version, wanted) in table {
-            let answer = refused(PartitionId(0), error, version);
-            assert_eq!(answer.error, wanted, "{error} v{version}");
+            let response = refused(PartitionId(0), error, version);
+            assert_eq!(response.error, wanted, "{error} v{version}");
         }
     }
 

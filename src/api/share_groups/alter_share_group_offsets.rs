@@ -45,7 +45,7 @@ async fn alter(
     check(ctx, Operation::Read, &group)?;
     let mut topics = BTreeMap::new();
     for topic in &request.topics {
-        let there = there(ctx, topic);
+        let there = existing_partitions(ctx, topic);
         if !there.is_empty() {
             topics.insert(shared(&topic.topic_name), there);
         }
@@ -83,11 +83,11 @@ async fn make(
     group: &Arc<str>,
     topics: BTreeMap<Arc<str>, BTreeMap<i32, i64>>,
 ) -> Result<OfPlaces, Refusal> {
-    let asked = ShareRequest::AlterOffsets(AlterOffsets {
+    let share_request = ShareRequest::AlterOffsets(AlterOffsets {
         group_id: Arc::clone(group),
         topics,
     });
-    match ctx.node.share_group(group, asked).await {
+    match ctx.node.share_group(group, share_request).await {
         ShareReply::AlterOffsets(to_make) => {
             Ok(ctx.node.initialize_share_state(group, &to_make?).await)
         }
@@ -101,7 +101,10 @@ fn may_not(ctx: &RequestContext, topic: &str) -> Option<ErrorCode> {
 }
 
 /// The partitions that exist, with the offset for each.
-fn there(ctx: &RequestContext, topic: &AlterShareGroupOffsetsRequestTopic) -> BTreeMap<i32, i64> {
+fn existing_partitions(
+    ctx: &RequestContext,
+    topic: &AlterShareGroupOffsetsRequestTopic,
+) -> BTreeMap<i32, i64> {
     let image = ctx.node.metadata();
     let known = image.topic(&topic.topic_name);
     let known = known.filter(|_| may_not(ctx, &topic.topic_name).is_none());
@@ -115,10 +118,10 @@ fn there(ctx: &RequestContext, topic: &AlterShareGroupOffsetsRequestTopic) -> BT
 }
 
 fn answer(index: i32, outcome: &Result<(), Refused>) -> AlterShareGroupOffsetsResponsePartition {
-    let answer = AlterShareGroupOffsetsResponsePartition::default().with_partition_index(index);
+    let response = AlterShareGroupOffsetsResponsePartition::default().with_partition_index(index);
     match outcome {
-        Ok(()) => answer,
-        Err(refused) => answer
+        Ok(()) => response,
+        Err(refused) => response
             .with_error_code(refused.error.code())
             .with_error_message(refused.message.map(wire)),
     }

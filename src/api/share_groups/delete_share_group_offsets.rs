@@ -43,11 +43,11 @@ async fn delete(
     let names = request.topics.iter().map(|topic| shared(&topic.topic_name));
     let (allowed, refused): (Vec<Arc<str>>, Vec<Arc<str>>) =
         names.partition(|name| ctx.authorize(Operation::Read, ResourceType::Topic, name));
-    let asked = ShareRequest::DeleteOffsets {
+    let share_request = ShareRequest::DeleteOffsets {
         group_id: Arc::clone(&group),
         topics: Some(allowed.clone()),
     };
-    let to_delete = match ctx.node.share_group(&group, asked).await {
+    let to_delete = match ctx.node.share_group(&group, share_request).await {
         ShareReply::DeleteOffsets(to_delete) => to_delete?,
         _ => return Err(Refusal::new(ErrorCode::UnknownServerError, "")),
     };

@@ -28,10 +28,10 @@ use dohle_protocol::messages::{
 use dohle_runtime::coordinators::share_progress::Progress;
 use dohle_security::{Operation, ResourceType};
 
-type Answered = Result<Vec<DescribeShareGroupOffsetsResponseTopic>, ErrorCode>;
+type DescribeResult = Result<Vec<DescribeShareGroupOffsetsResponseTopic>, ErrorCode>;
 
 /// The requested partitions of each topic.
-type Asked = BTreeMap<TopicId, (Arc<str>, Vec<i32>)>;
+type RequestedTopics = BTreeMap<TopicId, (Arc<str>, Vec<i32>)>;
 
 pub(crate) async fn handle(
     ctx: RequestContext,
@@ -60,7 +60,7 @@ async fn describe(
     ctx: &RequestContext,
     id: &Arc<str>,
     group: &DescribeShareGroupOffsetsRequestGroup,
-) -> Answered {
+) -> DescribeResult {
     if !is_enabled(ctx) {
         return Err(ErrorCode::UnsupportedVersion);
     }
@@ -68,16 +68,16 @@ async fn describe(
         return Err(ErrorCode::GroupAuthorizationFailed);
     }
     let mut answered = Vec::new();
-    let asked = match &group.topics {
+    let requested = match &group.topics {
         Some(topics) => named(ctx, topics, &mut answered),
         None => all(ctx, id).await?,
     };
-    let places = asked
+    let places = requested
         .iter()
         .flat_map(|(topic, (_, partitions))| partitions.iter().map(|index| (*topic, *index)));
     let places: Vec<Place> = places.collect();
     let progress = ctx.node.share_progress(id, places).await;
-    let found = asked.into_iter().map(|(topic, (name, partitions))| {
+    let found = requested.into_iter().map(|(topic, (name, partitions))| {
         let partitions = partitions.into_iter().map(|index| {
             let found = progress.get(&(topic, index));
             partition(ctx, index, found.copied().unwrap_or(Ok(Progress::NONE)))
@@ -94,9 +94,9 @@ fn named(
     ctx: &RequestContext,
     topics: &[DescribeShareGroupOffsetsRequestTopic],
     answered: &mut Vec<DescribeShareGroupOffsetsResponseTopic>,
-) -> Asked {
+) -> RequestedTopics {
     let image = ctx.node.metadata();
-    let mut asked = Asked::new();
+    let mut requested = RequestedTopics::new();
     for topic in topics {
         let name = shared(&topic.topic_name);
         let is_allowed = ctx.authorize(Operation::Describe, ResourceType::Topic, &name);
@@ -104,7 +104,7 @@ fn named(
             _ if !is_allowed => Err(ErrorCode::TopicAuthorizationFailed),
             None => Ok(Progress::NONE),
             Some(id) => {
-                let (_, partitions) = asked.entry(id).or_insert_with(|| (name, Vec::new()));
+                let (_, partitions) = requested.entry(id).or_insert_with(|| (name, Vec::new()));
                 partitions.extend(&topic.partitions);
                 continue;
             }
@@ -113,10 +113,10 @@ fn named(
         let partitions = partitions.map(|index| partition(ctx, *index, progress));
         answered.push(topic_answer(&name, TopicId::ZERO, partitions.collect()));
     }
-    asked
+    requested
 }
 
-async fn all(ctx: &RequestContext, id: &Arc<str>) -> Result<Asked, ErrorCode> {
+async fn all(ctx: &RequestContext, id: &Arc<str>) -> Result<RequestedTopics, ErrorCode> {
     let known = ctx
         .node
         .share_group(id, ShareRequest::StateTopics(id.clone()));

@@ -20,11 +20,11 @@ pub(crate) async fn handle(
 ) -> InitializeShareGroupStateResponse {
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|one| {
-            let asked = Asked::Initialize {
+            let operation = Asked::Initialize {
                 state_epoch: one.state_epoch,
                 start_offset: one.start_offset,
             };
-            (one.partition, asked)
+            (one.partition, operation)
         });
         (TopicId(topic.topic_id), partitions.collect())
     });

@@ -45,7 +45,7 @@ async fn serve(
         member: &member,
         renews: request.is_renew_ack,
     };
-    let answers = acknowledge(ctx, &speaker, said(request)).await;
+    let answers = acknowledge(ctx, &speaker, acknowledgements(request)).await;
     if epoch == FINAL_EPOCH {
         ctx.node.shares.close(&ctx.node, &key);
     }
@@ -96,9 +96,9 @@ async fn serve(
     Ok(response)
 }
 
-fn said(request: ShareAcknowledgeRequest) -> Vec<(Place, Vec<Batch>)> {
+fn acknowledgements(request: ShareAcknowledgeRequest) -> Vec<(Place, Vec<Batch>)> {
     let topics = request.topics.into_iter();
-    let said = topics.flat_map(|topic| {
+    let acks = topics.flat_map(|topic| {
         let id = TopicId(topic.topic_id);
         topic.partitions.into_iter().map(move |partition| {
             let batches = partition.acknowledgement_batches.into_iter();
@@ -107,5 +107,5 @@ fn said(request: ShareAcknowledgeRequest) -> Vec<(Place, Vec<Batch>)> {
             ((id, partition.partition_index), batches.collect())
         })
     });
-    said.collect()
+    acks.collect()
 }

@@ -99,17 +99,17 @@ pub(crate) fn may_read(ctx: &RequestContext, (id, index): Place) -> Result<(), E
 pub(crate) async fn acknowledge(
     ctx: &RequestContext,
     speaker: &AckSender<'_>,
-    said: Vec<(Place, Vec<Batch>)>,
+    acks: Vec<(Place, Vec<Batch>)>,
 ) -> BTreeMap<Place, Acknowledged> {
-    let answers = said.into_iter().map(async |(place, batches)| {
-        let mut answer: Acknowledged =
+    let answers = acks.into_iter().map(async |(place, batches)| {
+        let mut response: Acknowledged =
             match may_read(ctx, place).and_then(|()| words(speaker, &batches)) {
                 Ok(words) if words.is_empty() => ErrorCode::None.into(),
                 Ok(words) => acknowledge_one(ctx, speaker, place, &words).await,
                 Err(error) => error.into(),
             };
-        answer.error = client_errors::for_acknowledgment(answer.error);
-        (place, answer)
+        response.error = client_errors::for_acknowledgment(response.error);
+        (place, response)
     });
     join_all(answers).await.into_iter().collect()
 }

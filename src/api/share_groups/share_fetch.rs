@@ -15,7 +15,7 @@ use kafka_protocol::messages::BrokerId;
 use super::client_errors;
 use super::share_acks::{AckSender, Acknowledged, Batch, acknowledge, check, lock_ms, may_read};
 use crate::groups::group_text::wire;
-use crate::{Asked, RequestContext, RequestError, Response, decode};
+use crate::{RequestContext, RequestError, RequestInfo, Response, decode};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, TopicId};
 use dohle_group::share::partition::Wanted;
@@ -31,13 +31,13 @@ const KEY: i16 = 78;
 /// `share.acquire.mode=record_limit`
 const RECORD_LIMIT: i8 = 1;
 
-type Answers = BTreeMap<Place, Result<Fetched, ErrorCode>>;
+type PartitionResults = BTreeMap<Place, Result<Fetched, ErrorCode>>;
 
 pub(crate) async fn handle(
     ctx: RequestContext,
     body: Bytes,
 ) -> Result<Option<Response>, RequestError> {
-    let asked = Asked::of(&ctx, "ShareFetch", KEY);
+    let info = RequestInfo::of(&ctx, "ShareFetch", KEY);
     let request: ShareFetchRequest = decode("ShareFetch", ctx.version, body)?;
     let mut response = match serve(&ctx, request).await {
         Ok(response) => response,
@@ -53,7 +53,7 @@ pub(crate) async fn handle(
     let bytes: usize = partitions.map(|partition| partition.records.len()).sum();
     let rest_ms = ctx.used(QuotaKey::ConsumerByteRate, bytes as f64);
     response.throttle_time_ms = i32::try_from(rest_ms).unwrap_or(i32::MAX);
-    let mut answer = asked.reply(&response)?;
+    let mut answer = info.reply(&response)?;
     if let Some(answer) = &mut answer {
         answer.rest_ms = rest_ms;
     }
@@ -67,7 +67,7 @@ struct SessionFields {
     words: Vec<(Place, Vec<Batch>)>,
 }
 
-fn said(request: &mut ShareFetchRequest) -> SessionFields {
+fn session_fields(request: &mut ShareFetchRequest) -> SessionFields {
     let (mut listed, mut words) = (Vec::new(), Vec::new());
     for topic in std::mem::take(&mut request.topics) {
         for partition in topic.partitions {
@@ -109,22 +109,22 @@ async fn serve(
         return Err(ErrorCode::InvalidRequest);
     }
     let key = SessionKey { group, member };
-    let said = said(&mut request);
+    let fields = session_fields(&mut request);
     let epoch = request.share_session_epoch;
-    begin(ctx, &key, (epoch, request.max_wait_ms), &said).await?;
+    begin(ctx, &key, (epoch, request.max_wait_ms), &fields).await?;
     let speaker = AckSender {
         group: &key.group,
         member: &key.member,
         renews: request.is_renew_ack,
     };
     // Acknowledge first, because released records may be the next ones that the member gets.
-    let acknowledged = acknowledge(ctx, &speaker, said.words).await;
+    let acknowledged = acknowledge(ctx, &speaker, fields.words).await;
     let answers = match epoch {
         FINAL_EPOCH => {
             ctx.node.shares.close(&ctx.node, &key);
-            Answers::new()
+            PartitionResults::new()
         }
-        _ if request.is_renew_ack => Answers::new(),
+        _ if request.is_renew_ack => PartitionResults::new(),
         _ => fetch(ctx, &key, &request).await,
     };
     Ok(respond(ctx, &key, answers, acknowledged))
@@ -135,27 +135,27 @@ async fn begin(
     ctx: &RequestContext,
     key: &SessionKey,
     (epoch, max_wait_ms): (i32, i32),
-    said: &SessionFields,
+    fields: &SessionFields,
 ) -> Result<(), ErrorCode> {
-    open_or_go_on(ctx, key, (epoch, max_wait_ms), said).await?;
+    open_or_continue(ctx, key, (epoch, max_wait_ms), fields).await?;
     let (shares, partitions) = (&ctx.node.shares, ctx.node.metadata().partition_count());
     let limited = shares.sessions.lock().limit(key, partitions);
     limited.inspect_err(|_| shares.close(&ctx.node, key))
 }
 
-async fn open_or_go_on(
+async fn open_or_continue(
     ctx: &RequestContext,
     key: &SessionKey,
     (epoch, max_wait_ms): (i32, i32),
-    said: &SessionFields,
+    fields: &SessionFields,
 ) -> Result<(), ErrorCode> {
     let shares = &ctx.node.shares;
     if epoch == INITIAL_EPOCH {
-        if !said.words.is_empty() {
+        if !fields.words.is_empty() {
             return Err(ErrorCode::InvalidRequest);
         }
         let limit = ctx.node.config().group_share_max_share_sessions;
-        let places = said.listed.iter().map(|one| one.place);
+        let places = fields.listed.iter().map(|one| one.place);
         let connection = ctx.shares.id(&ctx.node);
         let limit = usize::try_from(limit).unwrap_or(0);
         let opened = shares
@@ -174,7 +174,7 @@ async fn open_or_go_on(
     let continued = shares
         .sessions
         .lock()
-        .go_on(key, epoch, &said.listed, &said.forgotten);
+        .go_on(key, epoch, &fields.listed, &fields.forgotten);
     let mut in_doubt = continued?;
     in_doubt.extend(shares.sessions.lock().doubts_due(key, shares.now()));
     if !in_doubt.is_empty() {
@@ -192,9 +192,13 @@ async fn open_or_go_on(
     Ok(())
 }
 
-async fn fetch(ctx: &RequestContext, key: &SessionKey, request: &ShareFetchRequest) -> Answers {
+async fn fetch(
+    ctx: &RequestContext,
+    key: &SessionKey,
+    request: &ShareFetchRequest,
+) -> PartitionResults {
     let places = ctx.node.shares.sessions.lock().next_places(key);
-    let mut answers = Answers::new();
+    let mut answers = PartitionResults::new();
     let mut allowed = Vec::new();
     for place in places {
         match may_read(ctx, place) {
@@ -224,8 +228,12 @@ async fn fetch(ctx: &RequestContext, key: &SessionKey, request: &ShareFetchReque
         max_bytes: at_least_0(max_bytes),
     };
     answers.extend(share_fetch(&ctx.node, fetch).await);
-    for (place, answer) in &answers {
-        if let Some(fetched) = answer.as_ref().ok().filter(|one| !one.acquired.is_empty()) {
+    for (place, response) in &answers {
+        if let Some(fetched) = response
+            .as_ref()
+            .ok()
+            .filter(|one| !one.acquired.is_empty())
+        {
             count_out(ctx, *place, fetched);
         }
     }
@@ -249,7 +257,7 @@ fn count_out(ctx: &RequestContext, (topic, index): Place, fetched: &Fetched) {
 fn respond(
     ctx: &RequestContext,
     key: &SessionKey,
-    mut answers: Answers,
+    mut answers: PartitionResults,
     mut acknowledged: BTreeMap<Place, Acknowledged>,
 ) -> ShareFetchResponse {
     let mut response = ShareFetchResponse {

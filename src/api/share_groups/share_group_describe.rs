@@ -29,7 +29,7 @@ pub(crate) async fn handle(
     request: ShareGroupDescribeRequest,
 ) -> ShareGroupDescribeResponse {
     let mut groups = Vec::new();
-    let mut asked: BTreeMap<PartitionId, Vec<Arc<str>>> = BTreeMap::new();
+    let mut by_shard: BTreeMap<PartitionId, Vec<Arc<str>>> = BTreeMap::new();
     for id in request.group_ids.iter().map(|id| shared(id)) {
         let error = if !is_enabled(&ctx) {
             ErrorCode::UnsupportedVersion
@@ -38,7 +38,7 @@ pub(crate) async fn handle(
         } else if id.is_empty() {
             ErrorCode::InvalidGroupId
         } else {
-            asked
+            by_shard
                 .entry(ctx.node.groups.partition_of(&id))
                 .or_default()
                 .push(id);
@@ -46,7 +46,7 @@ pub(crate) async fn handle(
         };
         groups.push(ShareGroupDescription::failed(id, error));
     }
-    for ids in asked.into_values() {
+    for ids in by_shard.into_values() {
         let Some(first) = ids.first().cloned() else {
             continue;
         };
@@ -74,8 +74,8 @@ fn only_visible(ctx: &RequestContext, group: ShareGroupDescription) -> ShareGrou
     if topics.all(|one| ctx.authorize(Operation::Describe, ResourceType::Topic, &one.topic)) {
         return group;
     }
-    let why = "The group has described topic(s) that the client is not authorized to describe.";
-    let refusal = Refusal::new(ErrorCode::TopicAuthorizationFailed, why);
+    let reason = "The group has described topic(s) that the client is not authorized to describe.";
+    let refusal = Refusal::new(ErrorCode::TopicAuthorizationFailed, reason);
     ShareGroupDescription::refused(group.group_id, refusal)
 }
 

@@ -64,7 +64,7 @@ fn check(ctx: &RequestContext, request: &ShareGroupHeartbeatRequest) -> Result<(
     if !ctx.authorize(Operation::Read, ResourceType::Group, &request.group_id) {
         return Err(plain(ErrorCode::GroupAuthorizationFailed));
     }
-    let refused = |why: &str| Err(Refusal::new(ErrorCode::InvalidRequest, why));
+    let refused = |reason: &str| Err(Refusal::new(ErrorCode::InvalidRequest, reason));
     if !is_member_id(&request.member_id) {
         return Err(plain(ErrorCode::InvalidRequest));
     }

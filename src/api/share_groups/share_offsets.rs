@@ -13,14 +13,14 @@ pub(crate) fn check(
     group: &str,
 ) -> Result<(), Refusal> {
     if !is_enabled(ctx) {
-        let why = "The version of API is not supported.";
-        return Err(Refusal::new(ErrorCode::UnsupportedVersion, why));
+        let reason = "The version of API is not supported.";
+        return Err(Refusal::new(ErrorCode::UnsupportedVersion, reason));
     }
     check_group(ctx, operation, group).map_err(|error| {
-        let why = match error {
+        let reason = match error {
             ErrorCode::InvalidGroupId => "The group id is invalid.",
             _ => "Group authorization failed.",
         };
-        Refusal::new(error, why)
+        Refusal::new(error, reason)
     })
 }

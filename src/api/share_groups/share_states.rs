@@ -31,14 +31,17 @@ pub(crate) async fn ask(
         return Vec::new();
     }
     let topics = topics.into_iter().map(async |(topic, partitions)| {
-        let partitions = partitions.into_iter().map(async |(partition, asked)| {
+        let partitions = partitions.into_iter().map(async |(partition, operation)| {
             let reply = match refused {
                 Some(refused) => Err(refused.clone()),
                 None => {
                     let key = ShareKey::new(group, topic, partition);
                     ctx.node
                         .share_coordinators
-                        .request(Request { key, asked })
+                        .request(Request {
+                            key,
+                            asked: operation,
+                        })
                         .await
                 }
             };

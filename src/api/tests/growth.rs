@@ -84,9 +84,9 @@ async fn offsets_are_committed_and_deleted_in_many_topics() {
         topics: topics.collect(),
         ..Default::default()
     };
-    let answer = quickly(offset_commit::handle(ctx.clone(), request)).await;
+    let response = quickly(offset_commit::handle(ctx.clone(), request)).await;
     assert!(
-        answer
+        response
             .topics
             .into_iter()
             .map(|topic| topic.name)
@@ -112,8 +112,8 @@ async fn a_transaction_has_many_partitions() {
         .with_name(name(0))
         .with_partitions((0..MANY).collect());
     let request = AddPartitionsToTxnRequest::default().with_v3_and_below_topics(vec![topic]);
-    let answer = quickly(add_partitions_to_txn::handle(ctx.clone(), request)).await;
-    let added = &answer.results_by_topic_v3_and_below[0].results_by_partition;
+    let response = quickly(add_partitions_to_txn::handle(ctx.clone(), request)).await;
+    let added = &response.results_by_topic_v3_and_below[0].results_by_partition;
     assert!(added.iter().all(|one| one.partition_error_code == unknown));
 
     let topic = WritableTxnMarkerTopic {
@@ -129,8 +129,8 @@ async fn a_transaction_has_many_partitions() {
         markers: vec![marker],
         ..Default::default()
     };
-    let answer = quickly(write_txn_markers::handle(ctx, request)).await;
-    let written = &answer.markers[0].topics[0].partitions;
+    let response = quickly(write_txn_markers::handle(ctx, request)).await;
+    let written = &response.markers[0].topics[0].partitions;
     assert!(written.iter().all(|one| one.error_code == unknown));
 }
 

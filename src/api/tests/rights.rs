@@ -79,10 +79,13 @@ async fn codes(ctx: RequestContext, asks: Asks) -> Vec<i16> {
                 topics: vec![topic],
                 ..Default::default()
             };
-            let answer = share_acknowledge::handle(ctx, request).await;
-            let parts = answer.responses.iter().flat_map(|topic| &topic.partitions);
+            let response = share_acknowledge::handle(ctx, request).await;
+            let parts = response
+                .responses
+                .iter()
+                .flat_map(|topic| &topic.partitions);
             let parts = parts.map(|one| one.error_code);
-            parts.chain([answer.error_code]).collect()
+            parts.chain([response.error_code]).collect()
         }
         Asks::DescribeOffsets | Asks::AlterOffsets | Asks::DeleteOffsets => {
             offsets(ctx, asks).await
@@ -94,8 +97,8 @@ async fn codes(ctx: RequestContext, asks: Asks) -> Vec<i16> {
             let request = m::ReadShareGroupStateRequest::default()
                 .with_group_id(text("g"))
                 .with_topics(vec![topic]);
-            let answer = read_share_group_state::handle(ctx, request).await;
-            vec![answer.results[0].partitions[0].error_code]
+            let response = read_share_group_state::handle(ctx, request).await;
+            vec![response.results[0].partitions[0].error_code]
         }
         Asks::Clients => told(
             &ctx,
@@ -135,10 +138,13 @@ async fn fetched(ctx: RequestContext) -> Vec<i16> {
     let ResponsePart::Bytes(bytes) = &parts[0] else {
         panic!("not bytes");
     };
-    let answer = m::ShareFetchResponse::decode(&mut bytes.slice(9..), 1).unwrap();
-    let parts = answer.responses.iter().flat_map(|topic| &topic.partitions);
+    let response = m::ShareFetchResponse::decode(&mut bytes.slice(9..), 1).unwrap();
+    let parts = response
+        .responses
+        .iter()
+        .flat_map(|topic| &topic.partitions);
     let parts = parts.map(|one| one.error_code);
-    parts.chain([answer.error_code]).collect()
+    parts.chain([response.error_code]).collect()
 }
 
 async fn offsets(ctx: RequestContext, asks: Asks) -> Vec<i16> {
@@ -159,8 +165,8 @@ async fn offsets(ctx: RequestContext, asks: Asks) -> Vec<i16> {
                 groups: vec![group],
                 ..Default::default()
             };
-            let answer = describe_share_group_offsets::handle(ctx, request).await;
-            let group = &answer.groups[0];
+            let response = describe_share_group_offsets::handle(ctx, request).await;
+            let group = &response.groups[0];
             let parts = group.topics.iter().flat_map(|topic| &topic.partitions);
             let parts = parts.map(|one| one.error_code);
             parts.chain([group.error_code]).collect()

@@ -29,11 +29,11 @@ pub async fn answer(
     let maker = ctx.clone();
     let mut list = ctx
         .node
-        .topic_list(key, move |image| make(&maker, image))
+        .topic_list(key, move |image| build_list(&maker, image))
         .await;
     if ctx.node.authorizer.is_on() {
-        let (asker, all) = (ctx.clone(), Arc::clone(&list));
-        let seen = long_work::run(async move { seen_by(&asker, &all) }).await;
+        let (task_ctx, all) = (ctx.clone(), Arc::clone(&list));
+        let seen = long_work::run(async move { seen_by(&task_ctx, &all) }).await;
         // `None` means that the client may see all topics.
         list = seen.map_or(list, Arc::new);
     }
@@ -57,7 +57,7 @@ fn failed(version: i16, reason: impl ToString) -> RequestError {
     }
 }
 
-fn make(ctx: &RequestContext, image: &MetadataImage) -> TopicList {
+fn build_list(ctx: &RequestContext, image: &MetadataImage) -> TopicList {
     let mut bytes = BytesMut::new();
     let topics = image.topics().filter_map(|topic| {
         let shown = describe(ctx, image, topic);

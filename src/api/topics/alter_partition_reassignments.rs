@@ -79,7 +79,7 @@ async fn alter(
     let partitions: Vec<Reassignment> = partitions.collect();
     let mut results = ctx.node.check_repairs(&partitions).await;
     let checked = partitions.into_iter().zip(&results);
-    let allowed = checked.filter_map(|(wanted, result)| result.is_ok().then_some(wanted));
+    let allowed = checked.filter_map(|(requested, result)| result.is_ok().then_some(requested));
     let command = Command::AlterReassignments(AlterReassignments {
         partitions: allowed.collect(),
         allow_replication_factor_change: request.allow_replication_factor_change,

@@ -27,17 +27,17 @@ pub(crate) async fn handle(
 ) -> AlterReplicaLogDirsResponse {
     let allowed = ctx.authorize(Operation::Alter, ResourceType::Cluster, CLUSTER);
     // If a partition is listed twice, the last entry wins.
-    let mut wanted: BTreeMap<TopicPartition, PathBuf> = BTreeMap::new();
+    let mut requested: BTreeMap<TopicPartition, PathBuf> = BTreeMap::new();
     for dir in &request.dirs {
         for topic in &dir.topics {
             for partition in &topic.partitions {
                 let name = TopicPartition::new(topic.name.as_str(), *partition);
-                wanted.insert(name, PathBuf::from(dir.path.as_str()));
+                requested.insert(name, PathBuf::from(dir.path.as_str()));
             }
         }
     }
     let mut topics: BTreeMap<String, Vec<AlterReplicaLogDirPartitionResult>> = BTreeMap::new();
-    for (name, dir) in wanted {
+    for (name, dir) in requested {
         let outcome = if allowed {
             alter(&ctx, &name, &dir)
         } else {

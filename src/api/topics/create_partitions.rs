@@ -9,7 +9,7 @@ use kafka_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse
 
 use super::create_topics::duplicates;
 use crate::RequestContext;
-use crate::submit::{message, submit_paid, tell_of_topics, unexpected};
+use crate::submit::{log_topic_change, message, submit_paid, unexpected};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::command::{
@@ -42,8 +42,8 @@ pub(crate) async fn handle(
         .iter()
         .map(|topic| refusal(&topic.name))
         .collect();
-    let asked = request.topics.iter().zip(&refusals);
-    let topics = asked.filter(|(_, refusal)| refusal.is_none());
+    let requested = request.topics.iter().zip(&refusals);
+    let topics = requested.filter(|(_, refusal)| refusal.is_none());
     let topics: Vec<CreatePartitionsTopic> = topics
         .map(|(topic, _)| CreatePartitionsTopic {
             name: topic.name.to_string(),
@@ -82,7 +82,7 @@ pub(crate) async fn handle(
         });
     }
     if !request.validate_only {
-        tell_of_topics(&ctx, "partition count increased", &grown);
+        log_topic_change(&ctx, "partition count increased", &grown);
     }
     response
 }

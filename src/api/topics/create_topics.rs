@@ -15,7 +15,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use crate::RequestContext;
 use crate::cluster::describe_quorum::METADATA_TOPIC;
-use crate::submit::{message, submit_paid, tell_of_topics, unexpected};
+use crate::submit::{log_topic_change, message, submit_paid, unexpected};
 use dohle_base::config::{BrokerConfig, ConfigOverrides, describe};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
@@ -40,8 +40,8 @@ pub(crate) async fn handle(
         .iter()
         .map(|topic| refusal(&ctx, &topic.name, &duplicates, may_create_all))
         .collect();
-    let asked = request.topics.iter().zip(&refusals);
-    let topics: Vec<CreatableTopic> = asked
+    let requested = request.topics.iter().zip(&refusals);
+    let topics: Vec<CreatableTopic> = requested
         .filter(|(_, refusal)| refusal.is_none())
         .map(|(topic, _)| creatable(topic))
         .collect();
@@ -72,7 +72,7 @@ pub(crate) async fn handle(
         }
     }
     if !request.validate_only {
-        tell_of_topics(&ctx, "topics created", &made);
+        log_topic_change(&ctx, "topics created", &made);
     }
     response
 }

@@ -12,7 +12,7 @@ use kafka_protocol::messages::{DeleteTopicsRequest, DeleteTopicsResponse, TopicN
 use kafka_protocol::protocol::StrBytes;
 
 use crate::RequestContext;
-use crate::submit::{message, submit_paid, tell_of_topics, unexpected};
+use crate::submit::{log_topic_change, message, submit_paid, unexpected};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
 use dohle_controller::command::{ApiError, Command, Reply};
@@ -60,7 +60,7 @@ pub(crate) async fn handle(
         let within = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
         match ctx.node.current_metadata_with(has_all, within).await {
             Some(image) => {
-                let verdicts = judge(&image, asked, allows);
+                let verdicts = precheck(&image, asked, allows);
                 delete(&ctx, verdicts, request.timeout_ms).await
             }
             // This node cannot tell whether the topics exist.
@@ -106,7 +106,7 @@ fn asked(request: &DeleteTopicsRequest) -> Vec<Named> {
     by_name.chain(by_either).collect()
 }
 
-fn refuse_all(version: i16, asked: Vec<Named>) -> Vec<Verdict> {
+fn refuse_all(version: i16, requested: Vec<Named>) -> Vec<Verdict> {
     let error = if version < 3 {
         ApiError::new(
             ErrorCode::InvalidRequest,
@@ -115,7 +115,7 @@ fn refuse_all(version: i16, asked: Vec<Named>) -> Vec<Verdict> {
     } else {
         ErrorCode::TopicDeletionDisabled.into()
     };
-    let verdicts = asked.into_iter().map(|named| {
+    let verdicts = requested.into_iter().map(|named| {
         let (name, id) = named.parts();
         Verdict {
             name,
@@ -138,13 +138,13 @@ impl Named {
 }
 
 /// The checks that do not need the controller.
-fn judge(
+fn precheck(
     image: &MetadataImage,
-    asked: Vec<Named>,
+    requested: Vec<Named>,
     allows: impl Fn(Operation, &str) -> bool,
 ) -> Vec<Verdict> {
     let mut counts: BTreeMap<Named, usize> = BTreeMap::new();
-    for named in &asked {
+    for named in &requested {
         *counts.entry(named.clone()).or_default() += 1;
     }
     // Count each topic id, whether it was given directly or by name.
@@ -160,7 +160,7 @@ fn judge(
     let mut answered = BTreeSet::new();
     let mut refused = BTreeSet::new();
     let mut verdicts = Vec::new();
-    for named in asked {
+    for named in requested {
         let is_duplicate = counts.get(&named).is_some_and(|count| *count > 1);
         let unique = matches!(named, Named::Name(_) | Named::Id(_));
         if is_duplicate && unique && !answered.insert(named.clone()) {
@@ -171,8 +171,8 @@ fn judge(
             Named::Both(..) => invalid(named, "You may not specify both topic name and topic id."),
             Named::Name(_) if is_duplicate => invalid(named, "Duplicate topic name."),
             Named::Id(_) if is_duplicate => invalid(named, "Duplicate topic id."),
-            Named::Name(name) => judge_name(image, name, &ids, &allows),
-            Named::Id(id) => judge_id(image, id, &ids, &allows),
+            Named::Name(name) => precheck_name(image, name, &ids, &allows),
+            Named::Id(id) => precheck_id(image, id, &ids, &allows),
         });
         // A topic that is given by both name and id gets only one error.
         let last = verdicts.last().filter(|last| last.outcome.is_err());
@@ -193,16 +193,16 @@ fn timed_out(named: Named) -> Verdict {
     }
 }
 
-fn invalid(named: Named, why: &str) -> Verdict {
+fn invalid(named: Named, reason: &str) -> Verdict {
     let (name, id) = named.parts();
     Verdict {
         name,
         id,
-        outcome: Err(ApiError::new(ErrorCode::InvalidRequest, why)),
+        outcome: Err(ApiError::new(ErrorCode::InvalidRequest, reason)),
     }
 }
 
-fn judge_name(
+fn precheck_name(
     image: &MetadataImage,
     name: String,
     ids: &BTreeMap<TopicId, usize>,
@@ -240,7 +240,7 @@ fn judge_name(
     }
 }
 
-fn judge_id(
+fn precheck_id(
     image: &MetadataImage,
     id: TopicId,
     ids: &BTreeMap<TopicId, usize>,
@@ -256,8 +256,8 @@ fn judge_id(
     };
     let name = topic.name.as_ref();
     if !allows(Operation::Delete, name) {
-        let told = allows(Operation::Describe, name).then_some(name);
-        return verdict(told, Err(not_authorized()));
+        let visible_name = allows(Operation::Describe, name).then_some(name);
+        return verdict(visible_name, Err(not_authorized()));
     }
     match ids.get(&id) {
         Some(2..) => verdict(
@@ -318,7 +318,7 @@ async fn delete(
         }
         verdict.outcome = outcome;
     }
-    tell_of_topics(ctx, "topics deleted", &gone);
+    log_topic_change(ctx, "topics deleted", &gone);
     (verdicts, throttle_ms)
 }
 
@@ -378,7 +378,7 @@ mod tests {
             "INVALID_REQUEST: The provided topic name maps to an ID that was already supplied.";
         let denied = "TOPIC_AUTHORIZATION_FAILED: Topic authorization failed.";
         assert_eq!(
-            told(&judge(&image, asked, allows)),
+            told(&precheck(&image, asked, allows)),
             [
                 "a deleted".to_owned(),
                 "b deleted".to_owned(),

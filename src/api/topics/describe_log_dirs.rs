@@ -89,12 +89,12 @@ pub(crate) async fn handle(
 /// `None` means all partitions.
 fn asked(request: &DescribeLogDirsRequest) -> Option<BTreeMap<String, BTreeSet<i32>>> {
     let topics = request.topics.as_ref()?;
-    let mut asked: BTreeMap<String, BTreeSet<i32>> = BTreeMap::new();
+    let mut requested: BTreeMap<String, BTreeSet<i32>> = BTreeMap::new();
     for topic in topics {
-        let partitions = asked.entry(topic.topic.to_string()).or_default();
+        let partitions = requested.entry(topic.topic.to_string()).or_default();
         partitions.extend(&topic.partitions);
     }
-    Some(asked)
+    Some(requested)
 }
 
 fn describe(

@@ -37,8 +37,8 @@ async fn elect(
         0 => ElectionType::Preferred,
         1 => ElectionType::Unclean,
         other => {
-            let why = format!("Unknown election type {other}");
-            return Err(ApiError::new(ErrorCode::InvalidRequest, why));
+            let reason = format!("Unknown election type {other}");
+            return Err(ApiError::new(ErrorCode::InvalidRequest, reason));
         }
     };
     let partitions = request.topic_partitions.as_ref().map(|topics| {

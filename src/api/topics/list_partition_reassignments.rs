@@ -39,10 +39,10 @@ pub(crate) async fn handle(
             let topics = topics.filter_map(|topic| ongoing(topic, topic.partitions()));
             topics.collect()
         }
-        Some(asked) => {
-            let topics = asked.iter().filter_map(|asked| {
-                let topic = image.topic(&asked.name)?;
-                let partitions = asked.partition_indexes.iter().filter_map(|index| {
+        Some(requested) => {
+            let topics = requested.iter().filter_map(|requested| {
+                let topic = image.topic(&requested.name)?;
+                let partitions = requested.partition_indexes.iter().filter_map(|index| {
                     let index = PartitionId(*index);
                     Some((index, topic.partition(index)?))
                 });

@@ -18,8 +18,8 @@ use super::all_topics;
 use super::partition_view::{broker_ids, is_reachable, offline_replicas, serving_leader};
 use crate::cluster::describe_quorum::METADATA_TOPIC;
 use crate::cluster::shown_brokers::{controller, shown};
-use crate::submit::{paid, received, tell_of_topics};
-use crate::{Asked, RequestContext, RequestError, Response, decode};
+use crate::submit::{log_topic_change, paid, received};
+use crate::{RequestContext, RequestError, RequestInfo, Response, decode};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, TopicId};
 use dohle_controller::command::{Command, CreatableTopic, CreateTopics, Reply};
@@ -41,7 +41,7 @@ const MANY_PARTITIONS: usize = 500;
 type Refusals = BTreeMap<String, ErrorCode>;
 
 /// The topics that a request asks for.
-enum Wanted {
+enum RequestedTopics {
     All,
     Names(BTreeSet<String>),
     Ids(BTreeSet<TopicId>),
@@ -51,13 +51,13 @@ pub(crate) async fn handle(
     ctx: RequestContext,
     body: Bytes,
 ) -> Result<Option<Response>, RequestError> {
-    let asked = Asked::of(&ctx, "Metadata", KEY);
+    let info = RequestInfo::of(&ctx, "Metadata", KEY);
     let request: MetadataRequest = decode("Metadata", ctx.version, body)?;
     let wanted = match wanted(&ctx, &request) {
         Ok(wanted) => wanted,
-        Err(code) => return asked.reply(&refuse(&ctx, &request, code)),
+        Err(code) => return info.reply(&refuse(&ctx, &request, code)),
     };
-    if matches!(wanted, Wanted::All) && !request.include_topic_authorized_operations {
+    if matches!(wanted, RequestedTopics::All) && !request.include_topic_authorized_operations {
         let mut rest = with_brokers(&ctx);
         show_cluster_operations(&ctx, &request, &mut rest);
         return Ok(Some(all_topics::answer(&ctx, &rest).await?));
@@ -69,33 +69,33 @@ pub(crate) async fn handle(
     }
     let size = |topic: Option<&Arc<TopicImage>>| topic.map_or(1, |topic| topic.partition_count());
     let count = match &wanted {
-        Wanted::All => image.partition_count(),
-        Wanted::Names(names) => names.iter().map(|name| size(image.topic(name))).sum(),
-        Wanted::Ids(ids) => ids.iter().map(|id| size(image.topic_by_id(*id))).sum(),
+        RequestedTopics::All => image.partition_count(),
+        RequestedTopics::Names(names) => names.iter().map(|name| size(image.topic(name))).sum(),
+        RequestedTopics::Ids(ids) => ids.iter().map(|id| size(image.topic_by_id(*id))).sum(),
     };
-    let answer = move || asked.reply(&describe_wanted(&ctx, &request, (wanted, refused), &image));
+    let response = move || info.reply(&describe_wanted(&ctx, &request, (wanted, refused), &image));
     if count < MANY_PARTITIONS {
-        return answer();
+        return response();
     }
-    long_work::run(async move { answer() }).await
+    long_work::run(async move { response() }).await
 }
 
 /// Returns metadata that includes the requested topics if any node knows them, and the errors of automatic topic creation.
 async fn prepare(
     ctx: &RequestContext,
     request: &MetadataRequest,
-    wanted: &Wanted,
+    requested: &RequestedTopics,
 ) -> (Arc<MetadataImage>, Refusals) {
-    match wanted {
-        Wanted::All => (ctx.node.metadata(), Refusals::new()),
-        Wanted::Ids(ids) => {
+    match requested {
+        RequestedTopics::All => (ctx.node.metadata(), Refusals::new()),
+        RequestedTopics::Ids(ids) => {
             let has_all = |image: &MetadataImage| {
                 let mut ids = ids.iter();
                 ids.all(|id| image.topic_by_id(*id).is_some())
             };
             (ctx.node.metadata_with(has_all).await, Refusals::new())
         }
-        Wanted::Names(names) => {
+        RequestedTopics::Names(names) => {
             let refused = create_missing(ctx, names, request.allow_auto_topic_creation).await;
             let has_all = |image: &MetadataImage| {
                 let mut names = names.iter();
@@ -109,17 +109,17 @@ async fn prepare(
 fn describe_wanted(
     ctx: &RequestContext,
     request: &MetadataRequest,
-    (wanted, mut refused): (Wanted, Refusals),
+    (wanted, mut refused): (RequestedTopics, Refusals),
     image: &MetadataImage,
 ) -> MetadataResponse {
     let mut topics: Vec<MetadataResponseTopic> = match wanted {
-        Wanted::All => {
+        RequestedTopics::All => {
             let may = |name: &str| ctx.may(Operation::Describe, ResourceType::Topic, name);
             let seen = image.topics().filter(|topic| may(&topic.name));
             seen.map(|topic| describe(ctx, image, topic)).collect()
         }
-        Wanted::Ids(ids) => ids.into_iter().map(|id| by_id(ctx, image, id)).collect(),
-        Wanted::Names(names) => {
+        RequestedTopics::Ids(ids) => ids.into_iter().map(|id| by_id(ctx, image, id)).collect(),
+        RequestedTopics::Names(names) => {
             let names = names.iter();
             names
                 .map(|name| by_name(ctx, image, name, refused.remove(name)))
@@ -128,8 +128,8 @@ fn describe_wanted(
     };
     if request.include_topic_authorized_operations {
         for topic in &mut topics {
-            let told = topic.error_code != ErrorCode::TopicAuthorizationFailed.code();
-            if let Some(name) = topic.name.as_ref().filter(|_| told) {
+            let is_visible = topic.error_code != ErrorCode::TopicAuthorizationFailed.code();
+            if let Some(name) = topic.name.as_ref().filter(|_| is_visible) {
                 topic.topic_authorized_operations =
                     ctx.authorized_operations(ResourceType::Topic, name);
             }
@@ -188,13 +188,13 @@ fn show_cluster_operations(
     }
 }
 
-fn wanted(ctx: &RequestContext, request: &MetadataRequest) -> Result<Wanted, ErrorCode> {
+fn wanted(ctx: &RequestContext, request: &MetadataRequest) -> Result<RequestedTopics, ErrorCode> {
     let Some(topics) = &request.topics else {
-        return Ok(Wanted::All);
+        return Ok(RequestedTopics::All);
     };
     // Version 0 has no null list, so an empty one means all topics.
     if topics.is_empty() && ctx.version == 0 {
-        return Ok(Wanted::All);
+        return Ok(RequestedTopics::All);
     }
     let ids: BTreeSet<TopicId> = topics
         .iter()
@@ -205,14 +205,14 @@ fn wanted(ctx: &RequestContext, request: &MetadataRequest) -> Result<Wanted, Err
         return if ctx.version < 12 {
             Err(ErrorCode::InvalidRequest)
         } else {
-            Ok(Wanted::Ids(ids))
+            Ok(RequestedTopics::Ids(ids))
         };
     }
     topics
         .iter()
         .map(|topic| topic.name.as_ref().map(|name| name.to_string()))
         .collect::<Option<BTreeSet<String>>>()
-        .map(Wanted::Names)
+        .map(RequestedTopics::Names)
         .ok_or(ErrorCode::InvalidRequest)
 }
 
@@ -320,7 +320,7 @@ async fn create_missing(ctx: &RequestContext, names: &BTreeSet<String>, allowed:
                     }
                 }
             }
-            tell_of_topics(
+            log_topic_change(
                 ctx,
                 "topics created automatically (auto.create.topics.enable)",
                 &made,

@@ -55,9 +55,9 @@ async fn add(
     ctx: &RequestContext,
     transaction: AddPartitionsToTxnTransaction,
 ) -> AddPartitionsToTxnResult {
-    let asked = partitions(&transaction.topics);
-    let answered = match check(ctx, &transaction, &asked) {
-        Ok(()) => ask(ctx, &transaction, &asked).await,
+    let requested = partitions(&transaction.topics);
+    let answered = match check(ctx, &transaction, &requested) {
+        Ok(()) => ask(ctx, &transaction, &requested).await,
         Err(errors) => errors,
     };
     let answered = by_partition(&answered);

@@ -94,14 +94,14 @@ impl Filter {
 }
 
 /// The names that are not transaction states. Two of Kafka's states are valid but never occur here.
-fn unknown_states(asked: &[StrBytes]) -> Vec<StrBytes> {
+fn unknown_states(requested: &[StrBytes]) -> Vec<StrBytes> {
     let is_known = |name: &str| {
         matches!(name, "Dead" | "PrepareEpochFence")
             || TransactionState::ALL
                 .iter()
                 .any(|state| state.name() == name)
     };
-    asked
+    requested
         .iter()
         .filter(|name| !is_known(name))
         .cloned()

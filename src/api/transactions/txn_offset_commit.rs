@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::txn_text::transactional_id;
 use crate::RequestContext;
 use crate::groups::group_text::{shared, shared_option};
-use crate::groups::offset_commit::{Answers, check};
+use crate::groups::offset_commit::{ResponseBuilder, check};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{ProducerEpoch, ProducerId};
 use dohle_controller::topics::CONSUMER_OFFSETS;
@@ -38,7 +38,7 @@ pub(crate) async fn handle(
     ctx: RequestContext,
     request: TxnOffsetCommitRequest,
 ) -> TxnOffsetCommitResponse {
-    let mut answers = Answers::new(ctx.version >= TOPIC_IDS_SINCE);
+    let mut answers = ResponseBuilder::new(ctx.version >= TOPIC_IDS_SINCE);
     let topics: Vec<OffsetCommitRequestTopic> = request.topics.iter().map(as_commit).collect();
     if let Err(error) = may_commit(&ctx, &request) {
         for topic in &topics {
@@ -145,7 +145,7 @@ async fn join(ctx: &RequestContext, request: &TxnOffsetCommitRequest) -> Result<
     }
 }
 
-fn respond(answers: Answers, version: i16) -> TxnOffsetCommitResponse {
+fn respond(answers: ResponseBuilder, version: i16) -> TxnOffsetCommitResponse {
     let topics = answers.into_topics().map(|(name, topic_id, partitions)| {
         let partitions = partitions.into_iter().map(|(index, error)| {
             let error = match error {

@@ -358,15 +358,15 @@ fn validate_each(overrides: &ConfigOverrides, per_broker: bool) -> Result<(), In
 }
 
 /// Kafka's message when a component rejects a change. The reason appears in place of the value.
-pub fn refused_change(why: impl std::fmt::Display) -> InvalidConfig {
+pub fn refused_change(reason: impl std::fmt::Display) -> InvalidConfig {
     InvalidConfig::Other(format!(
-        "Invalid value org.apache.kafka.common.config.ConfigException: {why} for configuration Invalid dynamic configuration"
+        "Invalid value org.apache.kafka.common.config.ConfigException: {reason} for configuration Invalid dynamic configuration"
     ))
 }
 
 /// Kafka allows one change to at most double or halve the number of cleaner threads.
 fn cleaner_threads(now: i32, wanted: i32) -> Result<(), InvalidConfig> {
-    let why = if wanted == now {
+    let reason = if wanted == now {
         return Ok(());
     } else if wanted < 1 {
         "should be at least 1".to_owned()
@@ -377,7 +377,7 @@ fn cleaner_threads(now: i32, wanted: i32) -> Result<(), InvalidConfig> {
     } else {
         return Ok(());
     };
-    Err(refused_change(format_args!("Log cleaner threads {why}")))
+    Err(refused_change(format_args!("Log cleaner threads {reason}")))
 }
 
 /// The value that cordons every log directory.

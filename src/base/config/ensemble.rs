@@ -29,8 +29,8 @@ impl OptionValue for Vec<EnsembleVoter> {
             }
             let is_there = |known: &&EnsembleVoter| known.host == host && known.port == port;
             if let Some(known) = voters.iter().find(is_there) {
-                let told = format!("nodes {} and {node} have the same address", known.node);
-                return Err(Refusal::Text(told));
+                let message = format!("nodes {} and {node} have the same address", known.node);
+                return Err(Refusal::Text(message));
             }
             voters.push(EnsembleVoter { node, host, port });
         }

@@ -152,7 +152,7 @@ pub(super) fn options(
         let name = with_bitnamis_listener(name)
             .filter(|_| is_bitnamis)
             .unwrap_or(name.to_owned());
-        match option(&name, value, read).map_err(|why| (variable.to_owned(), why))? {
+        match option(&name, value, read).map_err(|reason| (variable.to_owned(), reason))? {
             Some((option, value)) => {
                 found.settings.retain(|(known, _)| *known != option);
                 found.settings.push((option, value));
@@ -227,7 +227,7 @@ impl Script<'_> {
         let file = format!("{variable}{IN_FILE}");
         match (self.get(variable), self.get(&file)) {
             (Some(value), _) => Ok(value.to_owned()),
-            (None, Some(path)) => (self.read)(Path::new(path)).map_err(|why| (file, why)),
+            (None, Some(path)) => (self.read)(Path::new(path)).map_err(|reason| (file, reason)),
             (None, None) => Ok(String::new()),
         }
     }
@@ -335,7 +335,7 @@ impl FromEnvironment {
         for (names, passwords) in USERS {
             let given = (script.value(names)?, script.value(passwords)?);
             let pairs = image_users::pairs(&given.0, &given.1);
-            users.extend(pairs.map_err(|why| (passwords.to_owned(), why))?);
+            users.extend(pairs.map_err(|reason| (passwords.to_owned(), reason))?);
         }
         let mechanisms = self.get(MECHANISMS).unwrap_or(image_users::MECHANISMS);
         let file = script.get(JAVA_OPTIONS).and_then(jaas_file::named_by);
@@ -358,9 +358,10 @@ impl FromEnvironment {
         let Some(file) = file else {
             return Ok(());
         };
-        let refused = |why: String| (JAVA_OPTIONS.to_owned(), why);
+        let refused = |reason: String| (JAVA_OPTIONS.to_owned(), reason);
         let text = (script.read)(Path::new(file)).map_err(refused)?;
-        let found = jaas_file::settings(&text).map_err(|why| refused(format!("{file}: {why}")))?;
+        let found =
+            jaas_file::settings(&text).map_err(|reason| refused(format!("{file}: {reason}")))?;
         for (option, value) in found {
             self.push(&option, value);
         }
@@ -406,16 +407,16 @@ pub(super) fn forget_advertised(settings: &mut Settings) {
     };
     let parse = |text: &str| Vec::<Listener>::parse(text);
     // An invalid listener list is rejected later, when the option is parsed.
-    let (Ok(there), Ok(mut told)) = (parse(&listeners.value), parse(&value)) else {
+    let (Ok(there), Ok(mut endpoint)) = (parse(&listeners.value), parse(&value)) else {
         return;
     };
     if listeners.origin <= origin {
         return;
     }
-    told.retain(|one| there.iter().any(|listener| listener.name == one.name));
+    endpoint.retain(|one| there.iter().any(|listener| listener.name == one.name));
     settings.take(ADVERTISED);
-    if !told.is_empty() {
-        settings.set(ADVERTISED, &told.show().unwrap_or_default(), origin);
+    if !endpoint.is_empty() {
+        settings.set(ADVERTISED, &endpoint.show().unwrap_or_default(), origin);
     }
 }
 

@@ -77,28 +77,28 @@ pub fn resolve(broker: &BrokerConfig, overrides: &ConfigOverrides) -> GroupConfi
 pub(super) fn unusable(broker: &BrokerConfig) -> Option<(&'static str, String)> {
     let mut assignors = broker.group_consumer_assignors.iter();
     if let Some(unknown) = assignors.find(|name| !CONSUMER_ASSIGNORS.contains(&name.as_str())) {
-        let told = format!("unknown assignor {unknown}: use uniform or range");
-        return Some(("group.consumer.assignors", told));
+        let message = format!("unknown assignor {unknown}: use uniform or range");
+        return Some(("group.consumer.assignors", message));
     }
     let session_ms = broker.group_consumer_session_timeout_ms;
-    let told = format!("must be less than group.consumer.session.timeout.ms ({session_ms})");
+    let message = format!("must be less than group.consumer.session.timeout.ms ({session_ms})");
     if broker.group_consumer_heartbeat_interval_ms >= session_ms {
-        return Some(("group.consumer.heartbeat.interval.ms", told));
+        return Some(("group.consumer.heartbeat.interval.ms", message));
     }
     let session_ms = broker.group_streams_session_timeout_ms;
-    let told = format!("must be less than group.streams.session.timeout.ms ({session_ms})");
+    let message = format!("must be less than group.streams.session.timeout.ms ({session_ms})");
     if broker.group_streams_heartbeat_interval_ms >= session_ms {
-        return Some(("group.streams.heartbeat.interval.ms", told));
+        return Some(("group.streams.heartbeat.interval.ms", message));
     }
     let session_ms = broker.group_share_session_timeout_ms;
-    let told = format!("must be less than group.share.session.timeout.ms ({session_ms})");
+    let message = format!("must be less than group.share.session.timeout.ms ({session_ms})");
     let is_silent = broker.group_share_heartbeat_interval_ms >= session_ms;
-    is_silent.then_some(("group.share.heartbeat.interval.ms", told))
+    is_silent.then_some(("group.share.heartbeat.interval.ms", message))
 }
 
 /// Checks that a group's overrides are known and valid on this broker, individually and in combination.
 pub fn validate(broker: &BrokerConfig, overrides: &ConfigOverrides) -> Result<(), InvalidConfig> {
-    let other = |why: String| Err(InvalidConfig::Other(why));
+    let other = |reason: String| Err(InvalidConfig::Other(reason));
     let mut config = defaults(broker);
     if let Some(unknown) = overrides.keys().find(|name| spec(name).is_none()) {
         return other(format!("Unknown group config name: {unknown}"));

@@ -80,7 +80,7 @@ pub(super) fn of_topics(name: &str) -> Option<WithoutEffect> {
 }
 
 /// A per-listener option that applies to no listener. `topic` is `capitals` or `absent`.
-pub(super) fn unheard(name: &str, topic: &'static str) -> WithoutEffect {
+pub(super) fn ignored_option(name: &str, topic: &'static str) -> WithoutEffect {
     WithoutEffect {
         name: name.to_owned(),
         reason: reason(topic),
@@ -97,7 +97,7 @@ pub(super) fn of_the_environment(variable: &str, meant: Option<&'static str>) ->
     };
     WithoutEffect {
         meant,
-        ..unheard(variable, topic)
+        ..ignored_option(variable, topic)
     }
 }
 

@@ -21,7 +21,7 @@ const JAAS: &str = "sasl.jaas.config";
 const PROTOCOLS: &str = "listener.security.protocol.map";
 
 /// An invalid configuration: the offending option, and the reason.
-pub(super) type Refused = (&'static str, String);
+pub(super) type OptionError = (&'static str, String);
 
 /// Aliases and their options. If both are set, the second applies, unless the first comes from a source with higher precedence.
 const SYNONYMS: [(&str, &str); 3] = [
@@ -30,19 +30,19 @@ const SYNONYMS: [(&str, &str); 3] = [
     ("log.flush.scheduler.interval.ms", "log.flush.interval.ms"),
 ];
 
-pub(super) fn translate(settings: &mut Settings) -> Result<(), Refused> {
+pub(super) fn translate(settings: &mut Settings) -> Result<(), OptionError> {
     for (other, name) in SYNONYMS {
         let Some(Setting { value, origin, .. }) = settings.take(other) else {
             continue;
         };
         match settings.get(name) {
             Some(set) if other == "broker.id" && set.value.trim() != value.trim() => {
-                let told = format!(
+                let message = format!(
                     "must equal node.id, but broker.id is {} and node.id is {}",
                     value.trim(),
                     set.value.trim()
                 );
-                return Err(("broker.id", told));
+                return Err(("broker.id", message));
             }
             Some(set) if set.origin >= origin => {}
             _ => settings.set(name, &value, origin),
@@ -71,7 +71,7 @@ struct Roles {
 }
 
 impl Roles {
-    fn of(settings: &Settings) -> Result<Self, Refused> {
+    fn of(settings: &Settings) -> Result<Self, OptionError> {
         let Some(text) = settings.text(ROLES) else {
             let (broker, controller) = (true, None);
             return Ok(Self { broker, controller });
@@ -91,7 +91,10 @@ impl Roles {
 }
 
 /// Removes the controller listeners from the client listeners, and returns them.
-fn controller_listeners(settings: &mut Settings, roles: Roles) -> Result<Vec<Listener>, Refused> {
+fn controller_listeners(
+    settings: &mut Settings,
+    roles: Roles,
+) -> Result<Vec<Listener>, OptionError> {
     let names = settings
         .take(NAMES)
         .map_or(String::new(), |names| names.value);
@@ -112,8 +115,8 @@ fn controller_listeners(settings: &mut Settings, roles: Roles) -> Result<Vec<Lis
             settings.set(option, &clients.show().unwrap_or_default(), origin);
         }
         if option == "listeners" && !roles.broker && !clients.is_empty() {
-            let told = "a node with process.roles=controller serves no clients: remove the client listeners, or add them to controller.listener.names";
-            return Err((option, told.to_owned()));
+            let message = "a node with process.roles=controller serves no clients: remove the client listeners, or add them to controller.listener.names";
+            return Err((option, message.to_owned()));
         }
         controllers = theirs;
     }
@@ -126,7 +129,7 @@ fn controller_listeners(settings: &mut Settings, roles: Roles) -> Result<Vec<Lis
     Ok(controllers)
 }
 
-fn voters(settings: &mut Settings, roles: Roles, own: &[Listener]) -> Result<(), Refused> {
+fn voters(settings: &mut Settings, roles: Roles, own: &[Listener]) -> Result<(), OptionError> {
     let (voters, bootstrap) = (settings.take(VOTERS), settings.take(BOOTSTRAP));
     if settings.text("ensemble.voters").is_some() {
         return Ok(());
@@ -143,16 +146,16 @@ fn voters(settings: &mut Settings, roles: Roles, own: &[Listener]) -> Result<(),
         let votes = parsed.iter().any(|voter| voter.node == node);
         match roles.controller {
             Some(true) if !votes => {
-                let told = format!(
+                let message = format!(
                     "node {node} is a controller (process.roles) but is not listed as a voter"
                 );
-                return Err((VOTERS, told));
+                return Err((VOTERS, message));
             }
             Some(false) if votes => {
-                let told = format!(
+                let message = format!(
                     "node {node} is listed as a voter but is not a controller (process.roles)"
                 );
-                return Err((VOTERS, told));
+                return Err((VOTERS, message));
             }
             _ => settings.set("ensemble.voters", &voters.value, voters.origin),
         }
@@ -167,13 +170,13 @@ fn voters(settings: &mut Settings, roles: Roles, own: &[Listener]) -> Result<(),
     let servers = items(&bootstrap.value);
     match servers[..] {
         _ if roles.controller == Some(false) => {
-            let told = |_| {
+            let message = |_| {
                 (
                     BOOTSTRAP,
                     format!("{} is not of the form host:port,…", bootstrap.value),
                 )
             };
-            Vec::<HostPort>::parse(&bootstrap.value).map_err(told)?;
+            Vec::<HostPort>::parse(&bootstrap.value).map_err(message)?;
             settings.set(
                 "ensemble.bootstrap.servers",
                 &bootstrap.value,
@@ -191,11 +194,11 @@ fn voters(settings: &mut Settings, roles: Roles, own: &[Listener]) -> Result<(),
                 .iter()
                 .map(|server| format!("ID@{server}"))
                 .collect();
-            let told = format!(
+            let message = format!(
                 "bootstrapping a cluster requires the ids of its voters: set {VOTERS}={} and replace each ID with that voter's node.id",
                 voters.join(",")
             );
-            Err((BOOTSTRAP, told))
+            Err((BOOTSTRAP, message))
         }
     }
 }
@@ -246,38 +249,39 @@ fn reach_controllers(settings: &mut Settings, names: &Setting) {
         return;
     };
     // If a setting is missing, the controllers reject the connection and report why.
-    if let Ok(spoken) = protocol(settings, name)
-        && spoken != SecurityProtocol::Plaintext
+    if let Ok(security_protocol) = protocol(settings, name)
+        && security_protocol != SecurityProtocol::Plaintext
         && !is_secured(settings)
     {
-        takes_over(settings, name, spoken, names.origin);
+        takes_over(settings, name, security_protocol, names.origin);
     }
 }
 
 /// Derives the ensemble's listener and its security from the controller listener.
-fn ensemble_listener(settings: &mut Settings, own: &[Listener]) -> Result<(), Refused> {
+fn ensemble_listener(settings: &mut Settings, own: &[Listener]) -> Result<(), OptionError> {
     let Some(listener) = own.first() else {
         return Ok(());
     };
     let origin = settings
         .get("listeners")
         .map_or(super::Origin::File, |set| set.origin);
-    let spoken = protocol(settings, &listener.name)?;
-    match spoken {
-        _ if is_secured(settings) || takes_over(settings, &listener.name, spoken, origin) => {}
+    let security_protocol = protocol(settings, &listener.name)?;
+    match security_protocol {
+        _ if is_secured(settings)
+            || takes_over(settings, &listener.name, security_protocol, origin) => {}
         SecurityProtocol::Plaintext => {
             if settings.get("ensemble.plaintext").is_none() {
                 settings.set("ensemble.plaintext", "true", origin);
             }
         }
         other => {
-            let told = format!(
+            let message = format!(
                 "controller listener {} uses {}, but its credentials cannot be reused for peer connections: set ensemble.tls.* or \
                  ensemble.secret (only unencrypted PEM stores and the password in sasl.jaas.config are reused automatically)",
                 listener.name,
                 other.name()
             );
-            return Err((NAMES, told));
+            return Err((NAMES, message));
         }
     }
     if settings.get("ensemble.listener").is_some() {
@@ -311,7 +315,7 @@ fn is_pem(path: &Path) -> Option<bool> {
 fn takes_over(
     settings: &mut Settings,
     listener: &str,
-    spoken: SecurityProtocol,
+    security_protocol: SecurityProtocol,
     origin: super::Origin,
 ) -> bool {
     let prefix = format!("listener.name.{}.", listener.to_lowercase());
@@ -325,7 +329,7 @@ fn takes_over(
         path.filter(|path| is_pem(Path::new(path)).unwrap_or(says_pem))
     };
     let mut taken = Vec::new();
-    if spoken.has_tls() {
+    if security_protocol.has_tls() {
         // The ensemble cannot read an encrypted key.
         let (Some(key), Some(ca), None) = (
             store("keystore"),
@@ -342,7 +346,7 @@ fn takes_over(
         let rules = rules.map(|rules| ("ensemble.tls.principal.mapping.rules", rules.to_owned()));
         taken.extend(rules);
     }
-    if spoken.has_sasl() {
+    if security_protocol.has_sasl() {
         // The `KafkaServer` section of a JAAS file applies to every listener without its own section.
         let jaas = own_login(settings, &prefix).or(settings.text(JAAS));
         let Some(secret) = jaas.and_then(shared_password) else {
@@ -397,7 +401,7 @@ fn shared_password(jaas: &str) -> Option<String> {
 }
 
 /// As in Kafka, an unmapped listener name uses PLAINTEXT, provided that no other listener is secured.
-fn protocol(settings: &Settings, name: &str) -> Result<SecurityProtocol, Refused> {
+fn protocol(settings: &Settings, name: &str) -> Result<SecurityProtocol, OptionError> {
     if let Some(map) = settings.text(PROTOCOLS) {
         let Ok(map) = ProtocolMap::parse(map) else {
             // The map is rejected later, when the option is parsed.

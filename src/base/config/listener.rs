@@ -154,7 +154,7 @@ mod tests {
         assert_eq!(listeners.show().unwrap(), text);
         assert_eq!(listeners[1].host, "::1");
         let port = "70000 is not a valid port: the maximum is 65535";
-        for (bad, why) in [
+        for (bad, reason) in [
             (
                 "localhost:9092",
                 "the listener name is missing; for example, write PLAINTEXT://localhost:9092",
@@ -165,7 +165,7 @@ mod tests {
             ("A://b:x", "A://b:x is not of the form NAME://host:port"),
             ("A://b:1,a://c:2", "the listener name A is used twice"),
         ] {
-            let told = Refusal::Text(why.to_owned());
+            let told = Refusal::Text(reason.to_owned());
             assert_eq!(Vec::<Listener>::parse(bad), Err(told), "{bad}");
         }
     }

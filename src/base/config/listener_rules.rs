@@ -36,23 +36,23 @@ pub(super) fn faults(config: &BrokerConfig) -> Vec<Fault> {
     faults.extend(beside.filter_map(|(at, listener)| fault_of(config, at, listener)));
     for advertised in &config.advertised_listeners {
         if config.listeners.iter().all(|l| l.name != advertised.name) {
-            let told = format!("{} is not defined in listeners", advertised.name);
-            faults.push(("advertised.listeners", told));
+            let message = format!("{} is not defined in listeners", advertised.name);
+            faults.push(("advertised.listeners", message));
         } else if !advertised.host.is_empty() && !advertised.names_a_host() {
-            let told = format!(
+            let message = format!(
                 "{} is not an address that clients can connect to",
                 advertised.host
             );
-            faults.push(("advertised.listeners", told));
+            faults.push(("advertised.listeners", message));
         }
     }
     let pages = config.http_listen.as_str();
     let port = pages.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
     if !pages.is_empty()
         && !matches!(port, Some(Ok(_)))
-        && let Refusal::Text(told) = malformed(pages, "host:port")
+        && let Refusal::Text(message) = malformed(pages, "host:port")
     {
-        faults.push(("http.listen", told));
+        faults.push(("http.listen", message));
     }
     let is_there = |name: &str| {
         let mut listeners = config.listeners.iter();
@@ -61,8 +61,8 @@ pub(super) fn faults(config: &BrokerConfig) -> Vec<Fault> {
     if let Some(name) = &config.inter_broker_listener_name
         && !is_there(name)
     {
-        let told = format!("{name} is not defined in listeners");
-        faults.push(("inter.broker.listener.name", told));
+        let message = format!("{name} is not defined in listeners");
+        faults.push(("inter.broker.listener.name", message));
     }
     faults
 }
@@ -71,23 +71,23 @@ pub(super) fn faults(config: &BrokerConfig) -> Vec<Fault> {
 fn fault_of(config: &BrokerConfig, at: usize, listener: &Listener) -> Option<Fault> {
     let name = &listener.name;
     if config.listener_security_protocol_map.get(name).is_none() {
-        let told = format!("{name} has no entry in listener.security.protocol.map");
-        return Some(("listeners", told));
+        let message = format!("{name} has no entry in listener.security.protocol.map");
+        return Some(("listeners", message));
     }
     let is_twin = |other: &Listener| other.host == listener.host && other.port == listener.port;
     if listener.port != 0 && config.listeners.iter().take(at).any(is_twin) {
-        let told = format!(
+        let message = format!(
             "{}:{} is used by two listeners",
             listener.host, listener.port
         );
-        return Some(("listeners", told));
+        return Some(("listeners", message));
     }
     let peers = config.ensemble_listener.as_ref()?;
     let is_taken = peers.port != 0
         && peers.port == listener.port
         && (peers.host == listener.host || peers.host.is_empty() || listener.host.is_empty());
-    let told = format!("{listener} uses the same address as the listener for peer connections");
-    is_taken.then_some(("listeners", told))
+    let message = format!("{listener} uses the same address as the listener for peer connections");
+    is_taken.then_some(("listeners", message))
 }
 
 /// Whether an option's listener or mechanism contains uppercase letters, and therefore matches none.
@@ -100,7 +100,7 @@ pub(super) fn has_capitals(option: &str) -> bool {
 }
 
 /// Options for listeners that do not exist under that name. The ensemble serves the listeners in `controllers`.
-pub(super) fn unheard(config: &BrokerConfig, controllers: &[&str]) -> Vec<WithoutEffect> {
+pub(super) fn ignored_options(config: &BrokerConfig, controllers: &[&str]) -> Vec<WithoutEffect> {
     let clients = config.listeners.iter();
     let mut known: BTreeSet<String> = clients.map(|l| l.name.to_ascii_lowercase()).collect();
     known.extend(controllers.iter().map(|name| (*name).to_owned()));
@@ -111,7 +111,7 @@ pub(super) fn unheard(config: &BrokerConfig, controllers: &[&str]) -> Vec<Withou
             own if !known.contains(own.listener) => "absent",
             _ => return None,
         };
-        Some(kafka_only::unheard(name, topic))
+        Some(kafka_only::ignored_option(name, topic))
     });
     options.collect()
 }
@@ -200,25 +200,30 @@ pub struct ConnectionLimits {
 /// The options of an existing listener that can change, in addition to its keys and certificates.
 const LIMITS: [&str; 3] = [MAX_CONNECTIONS, MAX_CREATION_RATE, "num.network.threads"];
 
-/// Checks that a running broker can change its config from `now` to `wanted`.
-pub(super) fn check_change(now: &BrokerConfig, wanted: &BrokerConfig) -> Result<(), InvalidConfig> {
-    let is_same_map = now.listener_security_protocol_map == wanted.listener_security_protocol_map;
-    if now.listeners == wanted.listeners && is_same_map {
+/// Checks that a running broker can change its config from `now` to `new_config`.
+pub(super) fn check_change(
+    now: &BrokerConfig,
+    new_config: &BrokerConfig,
+) -> Result<(), InvalidConfig> {
+    let is_same_map =
+        now.listener_security_protocol_map == new_config.listener_security_protocol_map;
+    if now.listeners == new_config.listeners && is_same_map {
         return Ok(());
     }
-    check(wanted).map_err(|(option, why)| refused_change(format_args!("{option}: {why}")))?;
-    for listener in &wanted.listeners {
+    check(new_config)
+        .map_err(|(option, reason)| refused_change(format_args!("{option}: {reason}")))?;
+    for listener in &new_config.listeners {
         let name = &listener.name;
         if now.listeners.iter().all(|before| before.name != *name) {
             continue;
         }
         let protocol = |config: &BrokerConfig| config.listener_security_protocol_map.get(name);
-        if protocol(now) != protocol(wanted) {
+        if protocol(now) != protocol(new_config) {
             return Err(refused_change(format_args!(
                 "Security protocol cannot be updated for existing listener ListenerName({name})"
             )));
         }
-        if fixed(now, name) != fixed(wanted, name) {
+        if fixed(now, name) != fixed(new_config, name) {
             return Err(refused_change(format_args!(
                 "Configs cannot be updated dynamically for existing listener ListenerName({name}), restart broker or create a new listener for update"
             )));
@@ -257,7 +262,7 @@ mod tests {
         ] {
             config.set_static(name, value, Origin::File).unwrap();
         }
-        let found = unheard(&config, &["control"]);
+        let found = ignored_options(&config, &["control"]);
         let found: Vec<&str> = found.iter().map(|option| option.name.as_str()).collect();
         let expected = [
             "listener.name.IN.ssl.client.auth",
@@ -353,7 +358,7 @@ mod tests {
             )]),
             "Security protocol cannot be updated for existing listener ListenerName(SSL)"
         );
-        for (listeners, why) in [
+        for (listeners, reason) in [
             ("", "listeners: a broker needs at least one listener"),
             (
                 "PLAINTEXT://h:1",
@@ -368,7 +373,7 @@ mod tests {
                 "listeners: NEW has no entry in listener.security.protocol.map",
             ),
         ] {
-            assert_eq!(told(&[("listeners", listeners)]), why);
+            assert_eq!(told(&[("listeners", listeners)]), reason);
         }
     }
 }

@@ -138,7 +138,7 @@ pub fn examine(
         let known = faults.iter().any(|fault| fault.key() == setting.name);
         faults.extend(apply(&mut config, setting, format).err().filter(|_| !known));
     }
-    for option in listener_rules::unheard(&config, &items(&controllers)) {
+    for option in listener_rules::ignored_options(&config, &items(&controllers)) {
         config.note_without_effect(option);
     }
     let others = together(&config).into_iter().chain(guards(&config));
@@ -339,14 +339,14 @@ fn together(config: &BrokerConfig) -> Vec<ConfigError> {
     };
     let mut faults: Vec<ConfigError> = listener_rules::faults(config)
         .into_iter()
-        .map(|(key, told)| fault(key, told))
+        .map(|(key, message)| fault(key, message))
         .collect();
     if config.group_min_session_timeout_ms > config.group_max_session_timeout_ms {
         let max = config.group_max_session_timeout_ms;
-        let told = format!("must not exceed group.max.session.timeout.ms ({max})");
-        faults.push(fault("group.min.session.timeout.ms", told));
+        let message = format!("must not exceed group.max.session.timeout.ms ({max})");
+        faults.push(fault("group.min.session.timeout.ms", message));
     }
-    faults.extend(super::group::unusable(config).map(|(key, told)| fault(key, told)));
+    faults.extend(super::group::unusable(config).map(|(key, message)| fault(key, message)));
     let conflict = super::declared_topics::conflict(config);
     faults.extend(conflict.map(|reason| fault(super::declared_topics::OPTION, reason)));
     if let Err(error) = crate::logging::LogLevels::detached(&config.log_level) {

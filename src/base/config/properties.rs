@@ -36,7 +36,7 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
             continue;
         }
         let mut whole = line.to_owned();
-        while goes_on(&whole) {
+        while has_continuation(&whole) {
             whole.pop();
             let Some((_, next)) = lines.next() else { break };
             whole.push_str(next.trim_start_matches(is_space));
@@ -47,7 +47,7 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
 }
 
 /// Whether the line ends with an unescaped backslash.
-fn goes_on(line: &str) -> bool {
+fn has_continuation(line: &str) -> bool {
     let without = line.trim_end_matches('\\');
     (line.len() - without.len()) % 2 == 1
 }

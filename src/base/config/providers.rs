@@ -127,7 +127,7 @@ fn filled_in(value: &str, providers: &BTreeMap<String, Provider>) -> Result<Stri
         match providers.get(name) {
             Some(provider) => {
                 let fetched = provider.fetch(path, key);
-                filled.push_str(&fetched.map_err(|why| format!("${{{reference}}}: {why}"))?);
+                filled.push_str(&fetched.map_err(|reason| format!("${{{reference}}}: {reason}"))?);
             }
             None => filled.push_str(&format!("${{{reference}}}")),
         }

@@ -76,7 +76,7 @@ pub(super) fn translate(settings: &mut Settings, config: &mut BrokerConfig) -> O
             setting.name.starts_with(&prefix) && super::broker::spec(&setting.name).is_none()
         };
         for setting in settings.iter().filter(|setting| is_of_plugin(setting)) {
-            config.note_without_effect(kafka_only::unheard(&setting.name, topic));
+            config.note_without_effect(kafka_only::ignored_option(&setting.name, topic));
         }
         settings.retain(|setting| !is_of_plugin(setting));
     }

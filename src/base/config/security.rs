@@ -200,7 +200,7 @@ pub(super) fn for_listener<'a>(
                 None => !with_mechanism,
                 Some(of) => {
                     with_mechanism
-                        && mechanism.is_some_and(|asked| asked.to_ascii_lowercase() == of)
+                        && mechanism.is_some_and(|requested| requested.to_ascii_lowercase() == of)
                 }
             };
             if applies && option.listener == listener.to_ascii_lowercase() {
@@ -215,7 +215,8 @@ pub(super) fn for_listener<'a>(
 impl BrokerConfig {
     /// The name under which the effective value of an option is set for a listener and mechanism. It is the plain name if the global value applies.
     pub fn name_where_set(&self, listener: &str, mechanism: Option<&str>, option: &str) -> String {
-        let is_asked = |of: &str| mechanism.is_some_and(|asked| asked.to_ascii_lowercase() == of);
+        let is_asked =
+            |of: &str| mechanism.is_some_and(|requested| requested.to_ascii_lowercase() == of);
         let is_wanted = |own: &OwnOption<'_>| {
             own.listener == listener.to_ascii_lowercase()
                 && own.spec.name == option

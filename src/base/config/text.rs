@@ -96,13 +96,13 @@ mod tests {
 
     #[test]
     fn what_is_no_text_is_refused() {
-        for (bytes, why) in [
+        for (bytes, reason) in [
             (&b"\xFF\xFEa"[..], NotText::CutShort),
             (b"\xFF\xFE\x00\xD8", NotText::CutShort),
             (b"ab\0", NotText::Binary),
             (b"\0\0", NotText::Binary),
         ] {
-            assert_eq!(decode(bytes, Unmarked::Latin1), Err(why));
+            assert_eq!(decode(bytes, Unmarked::Latin1), Err(reason));
         }
         assert_eq!(decode(b"", Unmarked::Utf8).unwrap(), "");
         let third = decode(b"a=1\nb=2\nc=\xF6", Unmarked::Utf8);

@@ -552,9 +552,9 @@ impl TopicPattern {
     pub fn new(text: &str) -> Result<Self, String> {
         let whole = Regex::new(&format!("^(?:{})$", trim(text)));
         whole.map(Self).map_err(|error| {
-            let why = error.to_string();
-            let why = why.lines().last().unwrap_or_default();
-            format!("Not a regular expression: {why}")
+            let reason = error.to_string();
+            let reason = reason.lines().last().unwrap_or_default();
+            format!("Not a regular expression: {reason}")
         })
     }
 

@@ -31,10 +31,10 @@ pub fn doubts(config: &BrokerConfig) -> Vec<String> {
         .set_of_listeners()
         .filter_map(|(name, value)| Some((name, own_option(name)?.spec, value)));
     let doubts = set.chain(own).filter_map(|(name, spec, value)| {
-        let told = doubt(spec.name, value)?;
+        let warning = doubt(spec.name, value)?;
         Some(match spec.config_type {
-            ConfigType::Password => format!("{name}: {told}"),
-            _ => format!("{name}: {told}: {}", hide_in_option(name, value)),
+            ConfigType::Password => format!("{name}: {warning}"),
+            _ => format!("{name}: {warning}: {}", hide_in_option(name, value)),
         })
     });
     doubts
@@ -58,9 +58,9 @@ fn doubled_backslashes(config: &BrokerConfig) -> impl Iterator<Item = String> {
         let mut of_listeners = config.set_of_listeners();
         let own = of_listeners.find_map(|(own, value)| (own == name).then_some(value));
         let value = own.or_else(|| Some(config.static_value(name)?.1))?;
-        let told =
+        let warning =
             "dohle keeps a double backslash in an environment variable, whereas Kafka's images reduce it to one";
-        value.contains(r"\\").then(|| format!("{name}: {told}"))
+        value.contains(r"\\").then(|| format!("{name}: {warning}"))
     })
 }
 
@@ -107,9 +107,9 @@ fn super_users(value: &str, has_groups: bool) -> impl Iterator<Item = String> {
         .filter(|user| !user.is_empty())
         .filter_map(move |user| {
             if user.split(',').skip(1).any(begins) {
-                let told =
+                let warning =
                     "separate users with semicolons, not commas; this entry is read as one user";
-                return Some(format!("super.users: {told}: {user}"));
+                return Some(format!("super.users: {warning}: {user}"));
             }
             let name = match user.split_once(':') {
                 Some(("User" | "Group", "" | "*")) => {

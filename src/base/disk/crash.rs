@@ -59,7 +59,7 @@ enum Change {
 }
 
 #[derive(Debug, Clone)]
-enum Naming {
+enum DirOperation {
     Link(PathBuf, usize),
     MakeDir(PathBuf),
     Rename(PathBuf, PathBuf),
@@ -70,7 +70,7 @@ enum Naming {
 #[derive(Debug, Clone)]
 enum Step {
     Content(usize, Change),
-    Naming(Naming),
+    Naming(DirOperation),
     SyncDir(PathBuf),
     SyncAll,
 }
@@ -82,7 +82,7 @@ struct Names {
 }
 
 impl Names {
-    fn apply(&mut self, naming: &Naming) {
+    fn apply(&mut self, naming: &DirOperation) {
         let moved = |path: &Path, from: &Path, to: &Path| {
             path.strip_prefix(from).ok().map(|rest| {
                 if rest == Path::new("") {
@@ -93,13 +93,13 @@ impl Names {
             })
         };
         match naming {
-            Naming::Link(path, inode) => {
+            DirOperation::Link(path, inode) => {
                 self.files.insert(path.clone(), *inode);
             }
-            Naming::MakeDir(path) => {
+            DirOperation::MakeDir(path) => {
                 self.dirs.insert(path.clone());
             }
-            Naming::Rename(from, to) => {
+            DirOperation::Rename(from, to) => {
                 if from != to && self.files.contains_key(from) {
                     self.files.remove(to);
                 }
@@ -114,10 +114,10 @@ impl Names {
                     .map(|path| moved(&path, from, to).unwrap_or(path))
                     .collect();
             }
-            Naming::RemoveFile(path) => {
+            DirOperation::RemoveFile(path) => {
                 self.files.remove(path);
             }
-            Naming::RemoveDir(dir) => {
+            DirOperation::RemoveDir(dir) => {
                 self.files.retain(|path, _| !path.starts_with(dir));
                 self.dirs.retain(|path| !path.starts_with(dir));
             }
@@ -125,25 +125,25 @@ impl Names {
     }
 }
 
-impl Naming {
+impl DirOperation {
     fn path(&self) -> &Path {
         match self {
-            Naming::Link(path, _)
-            | Naming::MakeDir(path)
-            | Naming::Rename(path, _)
-            | Naming::RemoveFile(path)
-            | Naming::RemoveDir(path) => path,
+            DirOperation::Link(path, _)
+            | DirOperation::MakeDir(path)
+            | DirOperation::Rename(path, _)
+            | DirOperation::RemoveFile(path)
+            | DirOperation::RemoveDir(path) => path,
         }
     }
 
     fn touches(&self, dir: &Path) -> bool {
         let in_dir = |path: &PathBuf| path.parent() == Some(dir);
         match self {
-            Naming::Link(path, _)
-            | Naming::MakeDir(path)
-            | Naming::RemoveFile(path)
-            | Naming::RemoveDir(path) => in_dir(path),
-            Naming::Rename(from, to) => in_dir(from) || in_dir(to),
+            DirOperation::Link(path, _)
+            | DirOperation::MakeDir(path)
+            | DirOperation::RemoveFile(path)
+            | DirOperation::RemoveDir(path) => in_dir(path),
+            DirOperation::Rename(from, to) => in_dir(from) || in_dir(to),
         }
     }
 }
@@ -180,11 +180,11 @@ impl Disk {
 }
 
 impl Change {
-    fn apply(&self, to: &mut Vec<u8>, luck: &mut CrashOutcome) {
+    fn apply(&self, to: &mut Vec<u8>, outcome: &mut CrashOutcome) {
         match self {
             Change::SyncData => {}
             Change::Truncate(len) => {
-                if luck.strikes() {
+                if outcome.strikes() {
                     to.resize(*len, 0);
                 }
             }
@@ -192,13 +192,13 @@ impl Change {
                 let mut at = *position;
                 let mut rest = bytes.as_slice();
                 // The new length may have reached the disk without the data.
-                if luck.strikes() && to.len() < at + rest.len() {
+                if outcome.strikes() && to.len() < at + rest.len() {
                     to.resize(at + rest.len(), 0);
                 }
                 while !rest.is_empty() {
                     let len = (SECTOR_BYTES - at % SECTOR_BYTES).min(rest.len());
                     let (sector, behind) = rest.split_at(len);
-                    if luck.strikes() {
+                    if outcome.strikes() {
                         if to.len() < at + len {
                             to.resize(at + len, 0);
                         }
@@ -245,10 +245,10 @@ impl CrashStorage {
     }
 
     /// The state after a crash that follows the first `steps` steps.
-    pub fn after_crash(&self, steps: usize, mut luck: CrashOutcome) -> MemStorage {
+    pub fn after_crash(&self, steps: usize, mut outcome: CrashOutcome) -> MemStorage {
         let disk = self.0.lock();
         let taken = &disk.steps[..steps];
-        let names = surviving_names(taken, &mut luck);
+        let names = surviving_names(taken, &mut outcome);
         let storage = MemStorage::default();
         for dir in &names.dirs {
             storage.create_dir_all(dir).unwrap();
@@ -258,16 +258,16 @@ impl CrashStorage {
             let Ok(file) = storage.open(path, OpenMode::Create) else {
                 continue;
             };
-            let bytes = surviving_bytes(taken, *inode, &mut luck);
+            let bytes = surviving_bytes(taken, *inode, &mut outcome);
             file.write_at(&mut [IoSlice::new(&bytes)], 0).unwrap();
         }
         storage
     }
 }
 
-fn surviving_names(steps: &[Step], luck: &mut CrashOutcome) -> Names {
+fn surviving_names(steps: &[Step], outcome: &mut CrashOutcome) -> Names {
     let mut names = Names::default();
-    let mut disks: BTreeMap<PathBuf, Vec<&Naming>> = BTreeMap::new();
+    let mut disks: BTreeMap<PathBuf, Vec<&DirOperation>> = BTreeMap::new();
     for step in steps {
         match step {
             Step::Naming(naming) if naming.path() == Path::new("/") => names.apply(naming),
@@ -293,7 +293,7 @@ fn surviving_names(steps: &[Step], luck: &mut CrashOutcome) -> Names {
     }
     for unsynced in disks.into_values() {
         for naming in unsynced {
-            if !luck.strikes() {
+            if !outcome.strikes() {
                 break;
             }
             names.apply(naming);
@@ -307,7 +307,7 @@ fn disk_of(path: &Path) -> PathBuf {
     path.components().take(2).collect()
 }
 
-fn surviving_bytes(steps: &[Step], wanted: usize, luck: &mut CrashOutcome) -> Vec<u8> {
+fn surviving_bytes(steps: &[Step], wanted: usize, outcome: &mut CrashOutcome) -> Vec<u8> {
     let changes: Vec<&Change> = steps
         .iter()
         .filter_map(|step| match step {
@@ -322,12 +322,12 @@ fn surviving_bytes(steps: &[Step], wanted: usize, luck: &mut CrashOutcome) -> Ve
         .unwrap_or(0);
     let mut bytes = Vec::new();
     for (at, change) in changes.iter().enumerate() {
-        let luck = if at < synced {
+        let outcome = if at < synced {
             &mut CrashOutcome::Everything
         } else {
-            &mut *luck
+            &mut *outcome
         };
-        change.apply(&mut bytes, luck);
+        change.apply(&mut bytes, outcome);
     }
     bytes
 }
@@ -357,7 +357,7 @@ impl Storage for CrashStorage {
                 }
                 let inode = disk.contents.len();
                 disk.contents.push(Vec::new());
-                disk.step(Step::Naming(Naming::Link(path.to_owned(), inode)))?;
+                disk.step(Step::Naming(DirOperation::Link(path.to_owned(), inode)))?;
                 inode
             }
         };
@@ -394,7 +394,7 @@ impl Storage for CrashStorage {
         let ancestors: Vec<_> = dir.ancestors().map(Path::to_owned).collect();
         for ancestor in ancestors.into_iter().rev() {
             if !disk.names.dirs.contains(&ancestor) {
-                disk.step(Step::Naming(Naming::MakeDir(ancestor)))?;
+                disk.step(Step::Naming(DirOperation::MakeDir(ancestor)))?;
             }
         }
         Ok(())
@@ -405,7 +405,10 @@ impl Storage for CrashStorage {
         if !disk.names.files.contains_key(from) && !disk.names.dirs.contains(from) {
             return Err(not_found(from));
         }
-        disk.step(Step::Naming(Naming::Rename(from.to_owned(), to.to_owned())))
+        disk.step(Step::Naming(DirOperation::Rename(
+            from.to_owned(),
+            to.to_owned(),
+        )))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
@@ -413,7 +416,7 @@ impl Storage for CrashStorage {
         if !disk.names.files.contains_key(path) {
             return Err(not_found(path));
         }
-        disk.step(Step::Naming(Naming::RemoveFile(path.to_owned())))
+        disk.step(Step::Naming(DirOperation::RemoveFile(path.to_owned())))
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
@@ -421,7 +424,7 @@ impl Storage for CrashStorage {
         if !disk.names.dirs.contains(dir) {
             return Err(not_found(dir));
         }
-        disk.step(Step::Naming(Naming::RemoveDir(dir.to_owned())))
+        disk.step(Step::Naming(DirOperation::RemoveDir(dir.to_owned())))
     }
 
     fn exists(&self, path: &Path) -> bool {

@@ -16,9 +16,9 @@ const DEFAULT_PERCENT: f64 = 1.0;
 
 /// The fill rate to assume, in bytes per second, unless a higher one is observed.
 const ASSUMED_RATE: u64 = 256 << 20;
-const LOOK_AT_MOST: Duration = Duration::from_secs(1);
-const LOOK_AT_LEAST: Duration = Duration::from_millis(20);
-const LOOK_AT_LEAST_WHEN_IDLE: Duration = Duration::from_millis(100);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+const MIN_IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// `log.dirs.min.free.bytes` and `log.dirs.min.free.percent`. Each is -1 if it is not set.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -134,22 +134,22 @@ impl FreeSpace {
         SpaceSeen {
             before,
             now,
-            next: next_look(space.usable.saturating_sub(floor), used, since),
+            next: next_check(space.usable.saturating_sub(floor), used, since),
         }
     }
 }
 
 /// A quarter of the time in which the free space could fall to the threshold.
-fn next_look(distance: u64, used: u64, since: Duration) -> Duration {
+fn next_check(distance: u64, used: u64, since: Duration) -> Duration {
     let rate = used as f64 / since.as_secs_f64().max(0.001);
     let rate = rate.max(ASSUMED_RATE as f64);
     let least = if used == 0 {
-        LOOK_AT_LEAST_WHEN_IDLE
+        MIN_IDLE_CHECK_INTERVAL
     } else {
-        LOOK_AT_LEAST
+        MIN_CHECK_INTERVAL
     };
-    let left = (distance as f64 / rate / 4.0).clamp(0.0, LOOK_AT_MOST.as_secs_f64());
-    Duration::from_secs_f64(left).clamp(least, LOOK_AT_MOST)
+    let left = (distance as f64 / rate / 4.0).clamp(0.0, MAX_CHECK_INTERVAL.as_secs_f64());
+    Duration::from_secs_f64(left).clamp(least, MAX_CHECK_INTERVAL)
 }
 
 #[cfg(test)]
@@ -250,7 +250,11 @@ mod tests {
             (GIB, 2 * GIB, ms(125)),
             (GIB / 64, GIB / 4, ms(20)),
         ] {
-            assert_eq!(next_look(distance, used, second), next, "{distance} {used}");
+            assert_eq!(
+                next_check(distance, used, second),
+                next,
+                "{distance} {used}"
+            );
         }
     }
 }

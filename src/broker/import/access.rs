@@ -80,10 +80,10 @@ impl Access {
     fn add_acls(&mut self, image: &KraftImage) -> Result<()> {
         let mut acls = Vec::new();
         for codes in image.acls.values() {
-            let invalid = |why: String| {
+            let invalid = |reason: String| {
                 let (principal, name) = (&codes.principal, &codes.name);
                 format!(
-                    "the ACL for principal {principal:?} on resource {name:?} cannot be imported ({why}): delete it in Kafka first"
+                    "the ACL for principal {principal:?} on resource {name:?} cannot be imported ({reason}): delete it in Kafka first"
                 )
             };
             let acl = codes.known();

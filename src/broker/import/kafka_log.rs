@@ -252,7 +252,7 @@ pub(super) fn each_batch(
     let mut file = BufReader::with_capacity(buffer, file);
     let (mut buffer, mut position) = (Vec::new(), 0_u64);
     while position < length {
-        let damaged = |why: String| format!("{}: at byte {position}: {why}", path.display());
+        let damaged = |reason: String| format!("{}: at byte {position}: {reason}", path.display());
         let cut_off = || damaged("the last batch is truncated".to_owned());
         let mut head = [0; OVERHEAD];
         file.read_exact(&mut head).map_err(|_| cut_off())?;

@@ -150,14 +150,14 @@ fn what_is_missing_is_refused_by_name() {
         (segment(2), "a-0: offsets 2 to 3 are missing"),
         (segment(4), "a-0: offsets 4 to 5 are missing"),
     ];
-    for (name, why) in table {
+    for (name, reason) in table {
         let dir = kafka(1, 3, &[]);
         let path = dir.path().join(&name);
         fs::remove_file(&path)
             .or_else(|_| fs::remove_dir_all(&path))
             .unwrap();
         let refused = read(&paths(&[&dir])).unwrap_err();
-        assert!(refused.contains(why), "without {name}: {refused}");
+        assert!(refused.contains(reason), "without {name}: {refused}");
     }
 }
 
@@ -224,11 +224,11 @@ fn what_is_damaged_or_half_there_is_refused_by_name() {
             "are missing, starting at offset 2",
         ),
     ];
-    for (name, bytes, why) in table {
+    for (name, bytes, reason) in table {
         let dir = kafka(1, 3, &[]);
         write(dir.path(), &name, bytes);
         let refused = read(&paths(&[&dir])).unwrap_err();
-        assert!(refused.contains(why), "{name}: {refused}");
+        assert!(refused.contains(reason), "{name}: {refused}");
     }
 }
 

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use super::args::Plan;
 use crate::connect::Failure;
-use crate::terminal::{complain, plain};
+use crate::terminal::{plain, print_error};
 
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
@@ -65,7 +65,7 @@ impl<'a> Subscription<'a> {
         if let Moment::Offset(offset) = plan.range.from
             && selected.values().all(|position| position.next < offset)
         {
-            complain(&format!(
+            print_error(&format!(
                 "no partition has reached offset {offset}; for a timestamp in milliseconds, write @{offset}"
             ));
         }
@@ -115,7 +115,7 @@ impl<'a> Subscription<'a> {
                     from,
                     begins,
                 } => {
-                    complain(&format!(
+                    print_error(&format!(
                         "{partition}: skipping offsets {from} to {}, which have been deleted",
                         begins - 1
                     ));
@@ -194,7 +194,7 @@ impl<'a> Subscription<'a> {
         if self.plan.topics.iter().all(is_deleted) {
             return Err(message.into());
         }
-        complain(&message);
+        print_error(&message);
         Ok(())
     }
 
@@ -276,18 +276,18 @@ impl<'a> Subscription<'a> {
         let group = plain(group);
         for (partition, end) in end_offsets(self.client, assignment.iter(), false).await {
             if let Some(offset) = offsets.get(&partition).copied().filter(|at| *at > end) {
-                complain(&format!(
+                print_error(&format!(
                     "{partition}: ignoring offset {offset} of group {group}, because the log ends at {end}"
                 ));
                 offsets.remove(&partition);
             }
         }
         if assignment.is_empty() {
-            complain(&format!(
+            print_error(&format!(
                 "group {group}: all partitions are assigned to other members"
             ));
         } else if self.plan.has_start && self.assigned.is_empty() && !offsets.is_empty() {
-            complain(&format!(
+            print_error(&format!(
                 "group {group}: resuming at the committed offsets; to start elsewhere, use `dohle groups reset`"
             ));
         }

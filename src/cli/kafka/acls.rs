@@ -6,37 +6,37 @@ use dohle_client::{Client, Refusal};
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
-use super::flags::{Given, Takes};
-use super::{Ended, ask, client, joined};
+use super::flags::{Arity, ToolArgs};
+use super::{ToolExit, ask, client, joined};
 use crate::acl_bindings::{
     self, ALLOW, ANY, Binding, DENY, Entry, Filter, LITERAL, MATCH, PREFIXED, Pattern,
 };
 use crate::println_line;
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("bootstrap-controller", Takes::Value),
-    ("command-config", Takes::Perhaps),
-    ("add", Takes::Nothing),
-    ("remove", Takes::Nothing),
-    ("list", Takes::Nothing),
-    ("topic", Takes::Value),
-    ("group", Takes::Value),
-    ("cluster", Takes::Nothing),
-    ("transactional-id", Takes::Value),
-    ("delegation-token", Takes::Value),
-    ("user-principal", Takes::Value),
-    ("resource-pattern-type", Takes::Value),
-    ("operation", Takes::Value),
-    ("allow-principal", Takes::Value),
-    ("deny-principal", Takes::Value),
-    ("allow-host", Takes::Value),
-    ("deny-host", Takes::Value),
-    ("principal", Takes::Perhaps),
-    ("producer", Takes::Nothing),
-    ("consumer", Takes::Nothing),
-    ("idempotent", Takes::Nothing),
-    ("force", Takes::Nothing),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("bootstrap-controller", Arity::Value),
+    ("command-config", Arity::Perhaps),
+    ("add", Arity::Nothing),
+    ("remove", Arity::Nothing),
+    ("list", Arity::Nothing),
+    ("topic", Arity::Value),
+    ("group", Arity::Value),
+    ("cluster", Arity::Nothing),
+    ("transactional-id", Arity::Value),
+    ("delegation-token", Arity::Value),
+    ("user-principal", Arity::Value),
+    ("resource-pattern-type", Arity::Value),
+    ("operation", Arity::Value),
+    ("allow-principal", Arity::Value),
+    ("deny-principal", Arity::Value),
+    ("allow-host", Arity::Value),
+    ("deny-host", Arity::Value),
+    ("principal", Arity::Perhaps),
+    ("producer", Arity::Nothing),
+    ("consumer", Arity::Nothing),
+    ("idempotent", Arity::Nothing),
+    ("force", Arity::Nothing),
 ];
 
 /// The resource types that have their own option.
@@ -56,16 +56,16 @@ const PATTERNS: [(&str, i8); 4] = [
 ];
 
 /// The entries to add to or remove from each resource.
-type Wanted = BTreeMap<Pattern, BTreeSet<Entry>>;
+type AclsByResource = BTreeMap<Pattern, BTreeSet<Entry>>;
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    check(given)?;
-    let client = client(given)?;
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    check(args)?;
+    let client = client(args)?;
     let done = ask(async {
-        match ["add", "remove"].map(|action| given.has(action)) {
-            [true, _] => add(&client, given).await,
-            [_, true] => remove(&client, given).await,
-            _ => list(&client, given).await,
+        match ["add", "remove"].map(|action| args.has(action)) {
+            [true, _] => add(&client, args).await,
+            [_, true] => remove(&client, args).await,
+            _ => list(&client, args).await,
         }
     });
     done.map_err(|ended| match ended.is_usage || ended.told.is_empty() {
@@ -76,13 +76,13 @@ pub fn run(given: &Given) -> Result<(), Ended> {
                 "Error while executing ACL command: {}",
                 ended.told
             ));
-            Ended::quietly(1)
+            ToolExit::quietly(1)
         }
     })
 }
 
-fn check(given: &Given) -> Result<(), Ended> {
-    let has = |name| given.has(name);
+fn check(args: &ToolArgs) -> Result<(), ToolExit> {
+    let has = |name| args.has(name);
     let servers = ["bootstrap-server", "bootstrap-controller"].map(has);
     let scope_of_consumer = has("topic")
         && has("group")
@@ -98,7 +98,7 @@ fn check(given: &Given) -> Result<(), Ended> {
             "One of --bootstrap-server or --bootstrap-controller must be specified",
         ),
         (
-            actions.iter().filter(|said| **said).count() != 1,
+            actions.iter().filter(|is_set| **is_set).count() != 1,
             "Command must include exactly one action: --list, --add, --remove. ",
         ),
         (
@@ -118,26 +118,26 @@ fn check(given: &Given) -> Result<(), Ended> {
             "With --consumer you must specify a --topic and a --group and no --cluster or --transactional-id option should be specified.",
         ),
     ];
-    if let Some((_, told)) = faults.iter().find(|(is_fault, _)| *is_fault) {
-        return Err(Ended::usage(*told));
+    if let Some((_, message)) = faults.iter().find(|(is_fault, _)| *is_fault) {
+        return Err(ToolExit::usage(*message));
     }
     let of_entries = ["producer", "consumer", "allow-host", "allow-principal"];
-    given.apart("list", &of_entries)?;
-    given.apart("list", &["deny-host", "deny-principal"])?;
+    args.apart("list", &of_entries)?;
+    args.apart("list", &["deny-host", "deny-principal"])?;
     for role in ["producer", "consumer"] {
-        given.apart(role, &["operation", "deny-principal", "deny-host"])?;
+        args.apart(role, &["operation", "deny-principal", "deny-host"])?;
     }
     Ok(())
 }
 
-fn pattern_type(given: &Given) -> Result<i8, Ended> {
-    let Some(wanted) = given.text("resource-pattern-type") else {
+fn pattern_type(args: &ToolArgs) -> Result<i8, ToolExit> {
+    let Some(wanted) = args.text("resource-pattern-type") else {
         return Ok(LITERAL);
     };
     let mut all = PATTERNS.iter();
     let found = all.find(|(name, _)| name.eq_ignore_ascii_case(wanted));
     let wrong = || {
-        Ended::usage(format!(
+        ToolExit::usage(format!(
             "Cannot parse argument '{wanted}' of option resource-pattern-type"
         ))
     };
@@ -152,24 +152,24 @@ fn pattern(kind: ResourceType, name: &str, pattern: i8) -> Pattern {
     }
 }
 
-fn resources(given: &Given) -> Result<BTreeSet<Pattern>, Ended> {
-    let code = pattern_type(given)?;
+fn resources(args: &ToolArgs) -> Result<BTreeSet<Pattern>, ToolExit> {
+    let code = pattern_type(args)?;
     let named = NAMED.iter().flat_map(|(option, kind)| {
-        let names = given.all(option).iter();
+        let names = args.all(option).iter();
         names.map(|name| pattern(*kind, name, code))
     });
     let mut found: BTreeSet<Pattern> = named.collect();
-    if code == LITERAL && (given.has("cluster") || given.has("idempotent")) {
+    if code == LITERAL && (args.has("cluster") || args.has("idempotent")) {
         found.insert(pattern(ResourceType::Cluster, CLUSTER, LITERAL));
     }
     Ok(found)
 }
 
-fn principals(given: &Given, option: &str) -> Result<Vec<String>, Ended> {
-    let names = given.all(option).iter().map(|name| name.trim());
+fn principals(args: &ToolArgs, option: &str) -> Result<Vec<String>, ToolExit> {
+    let names = args.all(option).iter().map(|name| name.trim());
     let names = names.map(|name| match name.split_once(':') {
         Some(_) => Ok(name.to_owned()),
-        None => Err(Ended::failed(format!(
+        None => Err(ToolExit::failed(format!(
             "expected a string in format principalType:principalName but got {name}"
         ))),
     });
@@ -177,15 +177,15 @@ fn principals(given: &Given, option: &str) -> Result<Vec<String>, Ended> {
 }
 
 /// One entry for each allowed or denied principal, operation and host.
-fn entries(given: &Given, operations: &[Operation]) -> Result<BTreeSet<Entry>, Ended> {
+fn entries(args: &ToolArgs, operations: &[Operation]) -> Result<BTreeSet<Entry>, ToolExit> {
     let mut entries = BTreeSet::new();
     for (word, permission) in [("allow", ALLOW), ("deny", DENY)] {
-        let hosts = given.all(&format!("{word}-host")).iter();
+        let hosts = args.all(&format!("{word}-host")).iter();
         let mut hosts: Vec<&str> = hosts.map(|host| host.trim()).collect();
         if hosts.is_empty() {
             hosts.push("*");
         }
-        for principal in principals(given, &format!("{word}-principal"))? {
+        for principal in principals(args, &format!("{word}-principal"))? {
             for operation in operations {
                 entries.extend(hosts.iter().map(|host| Entry {
                     principal: principal.clone(),
@@ -206,15 +206,15 @@ fn operation(word: &str) -> Option<Operation> {
     all.find(|one| one.name().replace('_', "").eq_ignore_ascii_case(word))
 }
 
-fn wanted(given: &Given) -> Result<Wanted, Ended> {
+fn wanted(args: &ToolArgs) -> Result<AclsByResource, ToolExit> {
     use Operation::{All, Create, Describe, IdempotentWrite, Read, Write};
-    let found = resources(given)?;
+    let found = resources(args)?;
     if found.is_empty() {
-        return Err(Ended::usage(
+        return Err(ToolExit::usage(
             "You must provide at least one resource: --topic <topic> or --cluster or --group <group> or --delegation-token <Delegation Token ID>",
         ));
     }
-    let mut wanted = Wanted::new();
+    let mut wanted = AclsByResource::new();
     // The operations that producers and consumers need, by resource type.
     let roles: [(&str, ResourceType, &[Operation]); 5] = [
         ("producer", ResourceType::Topic, &[Write, Describe, Create]),
@@ -227,9 +227,9 @@ fn wanted(given: &Given) -> Result<Wanted, Ended> {
         ("consumer", ResourceType::Topic, &[Read, Describe]),
         ("consumer", ResourceType::Group, &[Read]),
     ];
-    if given.has("producer") || given.has("consumer") {
-        for (_, kind, operations) in roles.iter().filter(|(role, ..)| given.has(role)) {
-            let entries = entries(given, operations)?;
+    if args.has("producer") || args.has("consumer") {
+        for (_, kind, operations) in roles.iter().filter(|(role, ..)| args.has(role)) {
+            let entries = entries(args, operations)?;
             for resource in found.iter().filter(|resource| resource.kind == kind.code()) {
                 let of_resource = wanted.entry(resource.clone()).or_default();
                 of_resource.extend(entries.iter().cloned());
@@ -237,20 +237,20 @@ fn wanted(given: &Given) -> Result<Wanted, Ended> {
         }
         return Ok(wanted);
     }
-    let words = given.all("operation").iter();
+    let words = args.all("operation").iter();
     let named: Vec<Option<Operation>> = words.map(|word| operation(word)).collect();
     let known: Vec<Operation> = match named.is_empty() {
         true => vec![All],
         false => named.iter().flatten().copied().collect(),
     };
-    let entries = entries(given, &known)?;
+    let entries = entries(args, &known)?;
     for resource in found {
         let kind = ResourceType::from_code(resource.kind);
         let can = kind.map_or(&[][..], ResourceType::operations);
         let fits = |operation: &Operation| *operation == All || can.contains(operation);
         if named.contains(&None) || !known.iter().all(fits) {
             let can = joined(can.iter().chain(&[All]).map(|one| one.name()), ", ");
-            return Err(Ended::usage(format!(
+            return Err(ToolExit::usage(format!(
                 "ResourceType {} only supports operations [{can}]",
                 kind.map_or("UNKNOWN", ResourceType::name)
             )));
@@ -293,17 +293,17 @@ fn lines<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> String {
     joined(lines, "\n")
 }
 
-async fn add(client: &Client, given: &Given) -> Result<(), Ended> {
-    let code = pattern_type(given)?;
+async fn add(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    let code = pattern_type(args)?;
     if ![LITERAL, PREFIXED].contains(&code) {
         let name = name_of(code);
-        return Err(Ended::usage(format!(
+        return Err(ToolExit::usage(format!(
             "A '--resource-pattern-type' value of '{name}' is not valid when adding acls."
         )));
     }
-    let wanted = wanted(given)?;
+    let wanted = wanted(args)?;
     if wanted.values().any(BTreeSet::is_empty) {
-        return Err(Ended::usage(
+        return Err(ToolExit::usage(
             "You must specify one of: --allow-principal, --deny-principal when trying to add ACLs.",
         ));
     }
@@ -334,15 +334,15 @@ async fn add(client: &Client, given: &Given) -> Result<(), Ended> {
     Ok(())
 }
 
-fn all_done(mut refusals: impl Iterator<Item = Refusal>) -> Result<(), Ended> {
+fn all_done(mut refusals: impl Iterator<Item = Refusal>) -> Result<(), ToolExit> {
     match refusals.next() {
         Some(refusal) => Err(refusal.about("an ACL").into()),
         None => Ok(()),
     }
 }
 
-fn is_confirmed(given: &Given, question: &str) -> bool {
-    if given.has("force") {
+fn is_confirmed(args: &ToolArgs, question: &str) -> bool {
+    if args.has("force") {
         return true;
     }
     println_line(question);
@@ -350,8 +350,8 @@ fn is_confirmed(given: &Given, question: &str) -> bool {
     std::io::stdin().read_line(&mut answer).is_ok() && answer.trim().eq_ignore_ascii_case("y")
 }
 
-async fn remove(client: &Client, given: &Given) -> Result<(), Ended> {
-    for (resource, entries) in wanted(given)? {
+async fn remove(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    for (resource, entries) in wanted(args)? {
         let shown = shown(&resource);
         let (question, filters) = match entries.is_empty() {
             true => (
@@ -371,7 +371,7 @@ async fn remove(client: &Client, given: &Given) -> Result<(), Ended> {
                     .collect(),
             ),
         };
-        if is_confirmed(given, &question) {
+        if is_confirmed(args, &question) {
             let results = acl_bindings::delete(client, &filters).await?;
             all_done(results.into_iter().filter_map(Result::err))?;
         }
@@ -379,9 +379,9 @@ async fn remove(client: &Client, given: &Given) -> Result<(), Ended> {
     Ok(())
 }
 
-async fn list(client: &Client, given: &Given) -> Result<(), Ended> {
-    let resources = resources(given)?;
-    let principals = principals(given, "principal")?;
+async fn list(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    let resources = resources(args)?;
+    let principals = principals(args, "principal")?;
     let mut filters: Vec<Filter> = resources.into_iter().map(Filter::of_resource).collect();
     if filters.is_empty() {
         filters.push(Filter::default());
@@ -419,9 +419,9 @@ async fn list(client: &Client, given: &Given) -> Result<(), Ended> {
 mod tests {
     use super::*;
 
-    fn given(words: &str) -> Given {
+    fn given(words: &str) -> ToolArgs {
         let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
-        Given::parse(FLAGS, &words).unwrap()
+        ToolArgs::parse(FLAGS, &words).unwrap()
     }
 
     #[test]

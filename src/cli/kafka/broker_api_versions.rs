@@ -9,18 +9,18 @@ use dohle_protocol::messages::metadata_response::MetadataResponseBroker;
 use dohle_protocol::messages::{ApiVersionsRequest, StrBytes};
 use dohle_protocol::schema;
 
-use super::flags::{Given, Takes};
-use super::{Ended, ask, client, java};
+use super::flags::{Arity, ToolArgs};
+use super::{ToolExit, ask, client, java};
 use crate::print_text;
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("command-config", Takes::Value),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("command-config", Arity::Value),
 ];
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    given.needs(&["bootstrap-server"])?;
-    let client = client(given)?;
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    args.needs(&["bootstrap-server"])?;
+    let client = client(args)?;
     let request = ApiVersionsRequest {
         client_software_name: StrBytes::from_static_str("dohle"),
         client_software_version: StrBytes::from_static_str(env!("CARGO_PKG_VERSION")),
@@ -29,13 +29,13 @@ pub fn run(given: &Given) -> Result<(), Ended> {
     ask(async {
         for broker in client.metadata(Some(&[]), false).await?.brokers {
             let node = node(&broker);
-            let answer = client.ask(To::Broker(broker.node_id.0), &request).await;
+            let response = client.ask(To::Broker(broker.node_id.0), &request).await;
             let refusal = |code| Refusal::of(code, None);
-            print_text(&match answer {
+            print_text(&match response {
                 Err(error) => format!("{node} -> ERROR: {}\n", java::error(&error)),
-                Ok(answer) => match refusal(answer.error_code) {
+                Ok(response) => match refusal(response.error_code) {
                     Some(refusal) => format!("{node} -> ERROR: {}\n", java::message(&refusal)),
-                    None => format!("{node} -> {}\n", shown(&answer.api_keys)),
+                    None => format!("{node} -> {}\n", shown(&response.api_keys)),
                 },
             });
         }

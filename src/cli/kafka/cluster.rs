@@ -4,57 +4,57 @@ use dohle_client::{Client, To};
 use dohle_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use dohle_protocol::messages::{BrokerId, DescribeClusterRequest, UnregisterBrokerRequest};
 
-use super::flags::{Given, Takes};
-use super::{Ended, ask, check_response, client, table};
+use super::flags::{Arity, ToolArgs};
+use super::{ToolExit, ask, check_response, client, table};
 use crate::{print_text, println_line};
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("b", Takes::Value),
-    ("bootstrap-controller", Takes::Value),
-    ("C", Takes::Value),
-    ("command-config", Takes::Value),
-    ("c", Takes::Value),
-    ("config", Takes::Value),
-    ("id", Takes::Value),
-    ("i", Takes::Value),
-    ("include-fenced-brokers", Takes::Nothing),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("b", Arity::Value),
+    ("bootstrap-controller", Arity::Value),
+    ("C", Arity::Value),
+    ("command-config", Arity::Value),
+    ("c", Arity::Value),
+    ("config", Arity::Value),
+    ("id", Arity::Value),
+    ("i", Arity::Value),
+    ("include-fenced-brokers", Arity::Nothing),
 ];
 
 const CONTROLLER_ENDPOINTS: i8 = 2;
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    let given = given.with_synonyms(&[
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    let args = args.with_synonyms(&[
         ("b", "bootstrap-server"),
         ("C", "bootstrap-controller"),
         ("c", "command-config"),
         ("i", "id"),
     ]);
-    given.either("config", "command-config")?;
-    given.apart("bootstrap-server", &["bootstrap-controller"])?;
-    given.once(&["id"])?;
-    if given.has("config") {
+    args.either("config", "command-config")?;
+    args.apart("bootstrap-server", &["bootstrap-controller"])?;
+    args.once(&["id"])?;
+    if args.has("config") {
         println_line(
             "Option --config has been deprecated and will be removed in a future version. Use --command-config instead.",
         );
     }
-    let given = given.with_synonyms(&[("config", "command-config")]);
-    let words: Vec<&str> = given.words.iter().map(String::as_str).collect();
+    let args = args.with_synonyms(&[("config", "command-config")]);
+    let words: Vec<&str> = args.words.iter().map(String::as_str).collect();
     match words.as_slice() {
-        ["cluster-id"] => ask(print_id(&client(&given)?)),
-        ["list-endpoints"] => ask(list_endpoints(&client(&given)?, &given)),
+        ["cluster-id"] => ask(print_id(&client(&args)?)),
+        ["list-endpoints"] => ask(list_endpoints(&client(&args)?, &args)),
         ["unregister"] => {
-            let id = given.number("id")?;
-            let id = id.ok_or_else(|| Ended::usage("argument --id/-i is required"))?;
-            ask(unregister(&client(&given)?, id))
+            let id = args.number("id")?;
+            let id = id.ok_or_else(|| ToolExit::usage("argument --id/-i is required"))?;
+            ask(unregister(&client(&args)?, id))
         }
-        _ => Err(Ended::usage(
+        _ => Err(ToolExit::usage(
             "expected one command: cluster-id, unregister or list-endpoints",
         )),
     }
 }
 
-async fn print_id(client: &Client) -> Result<(), Ended> {
+async fn print_id(client: &Client) -> Result<(), ToolExit> {
     match client.metadata(Some(&[]), false).await?.cluster_id {
         Some(id) => println_line(&format!("Cluster ID: {}", id.as_str())),
         None => println_line("No cluster ID found. The Kafka version is probably too old."),
@@ -62,7 +62,7 @@ async fn print_id(client: &Client) -> Result<(), Ended> {
     Ok(())
 }
 
-async fn unregister(client: &Client, id: i32) -> Result<(), Ended> {
+async fn unregister(client: &Client, id: i32) -> Result<(), ToolExit> {
     let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(id));
     match client.ask(To::Controller, &request).await {
         Err(error) if error.is_unsupported() => {
@@ -77,11 +77,11 @@ async fn unregister(client: &Client, id: i32) -> Result<(), Ended> {
     Ok(())
 }
 
-async fn list_endpoints(client: &Client, given: &Given) -> Result<(), Ended> {
-    let lists_controllers = given.has("bootstrap-controller");
-    let includes_fenced = given.has("include-fenced-brokers");
+async fn list_endpoints(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    let lists_controllers = args.has("bootstrap-controller");
+    let includes_fenced = args.has("include-fenced-brokers");
     if lists_controllers && includes_fenced {
-        return Err(Ended::failed(
+        return Err(ToolExit::failed(
             "The option --include-fenced-brokers is only supported with --bootstrap-server option",
         ));
     }

@@ -11,37 +11,37 @@ use dohle_protocol::messages::describe_configs_response::DescribeConfigsResource
 use dohle_security::quota::QuotaKey;
 use dohle_security::scram::ScramMechanism;
 
-use super::flags::{Given, Takes};
-use super::{Ended, ask, client, joined, quotas};
+use super::flags::{Arity, ToolArgs};
+use super::{ToolExit, ask, client, joined, quotas};
 use crate::configs::{self, CLIENT_METRICS, GROUP, LOGGER, Resource, changes, describe};
 use crate::println_line;
 use crate::terminal::secrets;
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("bootstrap-controller", Takes::Value),
-    ("command-config", Takes::Value),
-    ("alter", Takes::Nothing),
-    ("describe", Takes::Nothing),
-    ("all", Takes::Nothing),
-    ("entity-type", Takes::Value),
-    ("entity-name", Takes::Value),
-    ("entity-default", Takes::Nothing),
-    ("add-config", Takes::Value),
-    ("add-config-file", Takes::Value),
-    ("delete-config", Takes::Value),
-    ("topic", Takes::Value),
-    ("client", Takes::Value),
-    ("client-defaults", Takes::Nothing),
-    ("user", Takes::Value),
-    ("user-defaults", Takes::Nothing),
-    ("broker", Takes::Value),
-    ("broker-defaults", Takes::Nothing),
-    ("broker-logger", Takes::Value),
-    ("ip", Takes::Value),
-    ("ip-defaults", Takes::Nothing),
-    ("group", Takes::Value),
-    ("client-metrics", Takes::Value),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("bootstrap-controller", Arity::Value),
+    ("command-config", Arity::Value),
+    ("alter", Arity::Nothing),
+    ("describe", Arity::Nothing),
+    ("all", Arity::Nothing),
+    ("entity-type", Arity::Value),
+    ("entity-name", Arity::Value),
+    ("entity-default", Arity::Nothing),
+    ("add-config", Arity::Value),
+    ("add-config-file", Arity::Value),
+    ("delete-config", Arity::Value),
+    ("topic", Arity::Value),
+    ("client", Arity::Value),
+    ("client-defaults", Arity::Nothing),
+    ("user", Arity::Value),
+    ("user-defaults", Arity::Nothing),
+    ("broker", Arity::Value),
+    ("broker-defaults", Arity::Nothing),
+    ("broker-logger", Arity::Value),
+    ("ip", Arity::Value),
+    ("ip-defaults", Arity::Nothing),
+    ("group", Arity::Value),
+    ("client-metrics", Arity::Value),
 ];
 
 /// The values of `--entity-type`, each with the option that names an entity of that type.
@@ -79,11 +79,11 @@ pub struct Entities {
 }
 
 impl Entities {
-    fn of(given: &Given) -> Self {
-        let mut kinds = given.all("entity-type").to_vec();
+    fn of(args: &ToolArgs) -> Self {
+        let mut kinds = args.all("entity-type").to_vec();
         // Names and defaults are paired with the entity types in order.
-        let mut named = given.all("entity-name").iter().cloned();
-        let names = given
+        let mut named = args.all("entity-name").iter().cloned();
+        let names = args
             .order
             .iter()
             .filter_map(|option| match option.as_str() {
@@ -93,13 +93,13 @@ impl Entities {
             });
         let mut names: Vec<String> = names.collect();
         for (kind, option) in KINDS {
-            if let Some(name) = given.text(option) {
+            if let Some(name) = args.text(option) {
                 kinds.push(kind.to_owned());
                 names.push(name.to_owned());
             }
         }
         for (kind, option) in KINDS {
-            if given.has(&format!("{option}-defaults")) {
+            if args.has(&format!("{option}-defaults")) {
                 kinds.push(kind.to_owned());
                 names.push(String::new());
             }
@@ -112,31 +112,31 @@ impl Entities {
     }
 }
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    let action = given.action(&["describe", "alter"])?;
-    given.apart("describe", &["add-config", "delete-config"])?;
-    let entities = Entities::of(given);
-    check(given, &entities)?;
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    let action = args.action(&["describe", "alter"])?;
+    args.apart("describe", &["add-config", "delete-config"])?;
+    let entities = Entities::of(args);
+    check(args, &entities)?;
     if action == "alter" {
-        check_alter(given, &entities)?;
+        check_alter(args, &entities)?;
     }
-    let change = Change::of(given)?;
-    let client = client(given)?;
+    let change = Change::of(args)?;
+    let client = client(args)?;
     let is_quota = ["users", "clients", "ips"].contains(&entities.kind());
     let done = ask(async {
         match (action, is_quota) {
             ("describe", true) => quotas::describe(&client, &entities).await,
-            ("describe", false) => describe_all(&client, given, &entities).await,
+            ("describe", false) => describe_all(&client, args, &entities).await,
             (_, true) => quotas::alter(&client, &entities, &change).await,
             _ => alter(&client, &entities, &change).await,
         }
     });
-    let done = done.map_err(|ended| hide_fragments(given, ended));
+    let done = done.map_err(|ended| hide_fragments(args, ended));
     done.map_err(|ended| match ended.broker_message.is_some() {
         // Format a broker's error as the Java tool does.
-        true => Ended::failed(format!(
+        true => ToolExit::failed(format!(
             "Error while executing config command with args '{}'\njava.util.concurrent.ExecutionException: {}",
-            given.line, ended.told
+            args.line, ended.told
         )),
         false => ended,
     })?;
@@ -155,10 +155,10 @@ fn singular(kind: &str) -> &str {
     kind.strip_suffix('s').unwrap_or(kind)
 }
 
-fn check(given: &Given, entities: &Entities) -> Result<(), Ended> {
-    let failed = |told: String| Err(Ended::failed(told));
+fn check(args: &ToolArgs, entities: &Entities) -> Result<(), ToolExit> {
+    let failed = |message: String| Err(ToolExit::failed(message));
     let kinds = &entities.kinds;
-    let servers = ["bootstrap-server", "bootstrap-controller"].map(|name| given.has(name));
+    let servers = ["bootstrap-server", "bootstrap-controller"].map(|name| args.has(name));
     match servers {
         [false, false] => {
             return failed(
@@ -205,27 +205,27 @@ fn check(given: &Given, entities: &Entities) -> Result<(), Ended> {
     let by_type = ["entity-name", "entity-type", "entity-default"];
     let by_flag = KINDS
         .iter()
-        .any(|(_, option)| given.has(option) || given.has(&format!("{option}-defaults")));
-    if by_type.iter().any(|name| given.has(name)) && by_flag {
+        .any(|(_, option)| args.has(option) || args.has(&format!("{option}-defaults")));
+    if by_type.iter().any(|name| args.has(name)) && by_flag {
         return failed(
             "--entity-{type,name,default} should not be used in conjunction with specific entity flags"
                 .to_owned(),
         );
     }
-    check_names(given, entities)
+    check_names(args, entities)
 }
 
-fn check_names(given: &Given, entities: &Entities) -> Result<(), Ended> {
-    let failed = |told: String| Err(Ended::failed(told));
+fn check_names(args: &ToolArgs, entities: &Entities) -> Result<(), ToolExit> {
+    let failed = |message: String| Err(ToolExit::failed(message));
     let (kind, names) = (entities.kind(), &entities.names);
-    if given.has("describe") && given.has("entity-default") && !WITH_DEFAULTS.contains(&kind) {
+    if args.has("describe") && args.has("entity-default") && !WITH_DEFAULTS.contains(&kind) {
         return failed(format!(
             "--entity-default must not be specified with --describe of {kind}"
         ));
     }
     let topic = names
         .first()
-        .filter(|_| kind == "topics" && given.has("describe"));
+        .filter(|_| kind == "topics" && args.has("describe"));
     if let Some(Err(error)) = topic.map(|name| validate_name(name)) {
         return failed(error.message.unwrap_or_default());
     }
@@ -237,18 +237,18 @@ fn check_names(given: &Given, entities: &Entities) -> Result<(), Ended> {
         Some(name) => failed(format!(
             "The entity name for {kind} must be a valid integer broker id, but it is: {name}"
         )),
-        None if kind == "broker-loggers" && names.is_empty() && given.has("describe") => {
+        None if kind == "broker-loggers" && names.is_empty() && args.has("describe") => {
             failed("An entity name must be specified with --describe of broker-loggers".to_owned())
         }
         None => Ok(()),
     }
 }
 
-fn check_alter(given: &Given, entities: &Entities) -> Result<(), Ended> {
+fn check_alter(args: &ToolArgs, entities: &Entities) -> Result<(), ToolExit> {
     let has_name = entities.names.iter().any(|name| !name.is_empty());
     let has_defaults = WITH_DEFAULTS.contains(&entities.kind());
-    let added = ["add-config", "add-config-file"].map(|name| given.has(name));
-    let told = match () {
+    let added = ["add-config", "add-config-file"].map(|name| args.has(name));
+    let message = match () {
         () if has_defaults && entities.names.is_empty() => {
             "An entity-name or default entity must be specified with --alter of users, clients, brokers or ips".to_owned()
         }
@@ -259,7 +259,7 @@ fn check_alter(given: &Given, entities: &Entities) -> Result<(), Ended> {
         () if added == [true, true] => {
             "Only one of --add-config or --add-config-file must be specified".to_owned()
         }
-        () if added == [false, false] && !given.has("delete-config") => {
+        () if added == [false, false] && !args.has("delete-config") => {
             "At least one of --add-config, --add-config-file, or --delete-config must be specified with --alter".to_owned()
         }
         () if entities.kinds.len() != entities.names.len() => {
@@ -267,7 +267,7 @@ fn check_alter(given: &Given, entities: &Entities) -> Result<(), Ended> {
         }
         () => return Ok(()),
     };
-    Err(Ended::failed(told))
+    Err(ToolExit::failed(message))
 }
 
 /// The configs to set and the configs to delete.
@@ -316,8 +316,8 @@ fn secret_fragments(text: &str) -> Vec<String> {
         .collect()
 }
 
-fn hide_fragments(given: &Given, mut ended: Ended) -> Ended {
-    let fragments = secret_fragments(given.text("add-config").unwrap_or(""));
+fn hide_fragments(args: &ToolArgs, mut ended: ToolExit) -> ToolExit {
+    let fragments = secret_fragments(args.text("add-config").unwrap_or(""));
     let hidden = secrets::hide_words(&ended.told, fragments);
     if hidden != ended.told {
         ended.told = format!(
@@ -328,19 +328,19 @@ fn hide_fragments(given: &Given, mut ended: Ended) -> Ended {
 }
 
 impl Change {
-    fn of(given: &Given) -> Result<Self, Ended> {
+    fn of(args: &ToolArgs) -> Result<Self, ToolExit> {
         let mut added = BTreeMap::new();
-        if let Some(file) = given.text("add-config-file") {
+        if let Some(file) = args.text("add-config-file") {
             let pairs = config::client_options(file.as_ref());
-            added.extend(pairs.map_err(|error| Ended::failed(error.to_string()))?);
+            added.extend(pairs.map_err(|error| ToolExit::failed(error.to_string()))?);
         }
-        for config in given
+        for config in args
             .text("add-config")
             .map(split_configs)
             .unwrap_or_default()
         {
             let (key, value) = config.split_once('=').ok_or_else(|| {
-                Ended::failed(
+                ToolExit::failed(
                     "requirement failed: Invalid entity config: all configs to be added must be in the format \"key=val\" or  \"key=[val1,val2]\" to group values which contain commas.",
                 )
             })?;
@@ -350,14 +350,14 @@ impl Change {
         let is_odd = |letter: char| !(letter.is_ascii_alphanumeric() || "$._-".contains(letter));
         if let Some(key) = added.keys().find(|key| key.contains(is_odd)) {
             // A comma or a wrong separator turns part of a secret into a key.
-            let text = given.text("add-config").unwrap_or("");
+            let text = args.text("add-config").unwrap_or("");
             let has_secret = secrets::split(text).is_some() || secret_fragments(text).contains(key);
             let key = if has_secret { secrets::HIDDEN } else { key };
-            return Err(Ended::failed(format!(
+            return Err(ToolExit::failed(format!(
                 "Invalid character found for config key: {key}"
             )));
         }
-        let deleted = given
+        let deleted = args
             .all("delete-config")
             .iter()
             .flat_map(|list| list.split(','));
@@ -382,7 +382,7 @@ fn resource(kind: &str, name: &str) -> Resource {
     }
 }
 
-async fn alter(client: &Client, entities: &Entities, change: &Change) -> Result<(), Ended> {
+async fn alter(client: &Client, entities: &Entities, change: &Change) -> Result<(), ToolExit> {
     let name = entities.names.first().map_or("", String::as_str);
     let resource = resource(entities.kind(), name);
     if resource.kind == LOGGER {
@@ -392,7 +392,7 @@ async fn alter(client: &Client, entities: &Entities, change: &Change) -> Result<
         let unknown: Vec<&String> = named.filter(|logger| !is_known(logger)).collect();
         if !unknown.is_empty() {
             let unknown = joined(unknown, ",");
-            return Err(Ended::failed(format!(
+            return Err(ToolExit::failed(format!(
                 "Invalid broker logger(s): {unknown}"
             )));
         }
@@ -401,19 +401,19 @@ async fn alter(client: &Client, entities: &Entities, change: &Change) -> Result<
         .added
         .iter()
         .map(|(key, value)| format!("{key}={value}"));
-    let changes = changes(&added.collect::<Vec<_>>(), &change.deleted).map_err(Ended::failed)?;
+    let changes = changes(&added.collect::<Vec<_>>(), &change.deleted).map_err(ToolExit::failed)?;
     Ok(configs::alter(client, &resource, changes).await?)
 }
 
 /// The names of the entities of one type that exist or have configs.
-async fn names_of(client: &Client, kind: &str) -> Result<Vec<String>, Ended> {
+async fn names_of(client: &Client, kind: &str) -> Result<Vec<String>, ToolExit> {
     let with_configs = async |code: i8| {
         let request = ListConfigResourcesRequest::default().with_resource_types(vec![code]);
-        let answer = client.ask(To::Any, &request).await?;
-        match Refusal::of(answer.error_code, None) {
+        let response = client.ask(To::Any, &request).await?;
+        match Refusal::of(response.error_code, None) {
             Some(refusal) => Err(refusal.about(kind)),
             None => {
-                let names = answer.config_resources.into_iter();
+                let names = response.config_resources.into_iter();
                 Ok(names
                     .map(|one| one.resource_name.to_string())
                     .collect::<Vec<_>>())
@@ -444,8 +444,12 @@ async fn names_of(client: &Client, kind: &str) -> Result<Vec<String>, Ended> {
     })
 }
 
-async fn describe_all(client: &Client, given: &Given, entities: &Entities) -> Result<(), Ended> {
-    let (kind, is_all) = (entities.kind(), given.has("all"));
+async fn describe_all(
+    client: &Client,
+    args: &ToolArgs,
+    entities: &Entities,
+) -> Result<(), ToolExit> {
+    let (kind, is_all) = (entities.kind(), args.has("all"));
     let names = match entities.names.first() {
         None => names_of(client, kind).await?,
         Some(name) => {
@@ -514,9 +518,9 @@ fn shown(config: &DescribeConfigsResourceResult) -> String {
 mod tests {
     use super::*;
 
-    fn given(words: &str) -> Given {
+    fn given(words: &str) -> ToolArgs {
         let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
-        Given::parse(FLAGS, &words).unwrap()
+        ToolArgs::parse(FLAGS, &words).unwrap()
     }
 
     #[test]
@@ -572,7 +576,7 @@ mod tests {
         ];
         for (added, error, expected) in table {
             let given = given(&format!("--add-config {added}"));
-            let ended = hide_fragments(&given, Ended::failed(error));
+            let ended = hide_fragments(&given, ToolExit::failed(error));
             assert_eq!(ended.told.lines().next(), Some(expected), "{added}");
         }
     }

@@ -15,71 +15,71 @@ use dohle_protocol::record_batch::{BatchHeader, TimestampType};
 use regex::Regex;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::flags::{Given, Takes};
-use super::reading::{Reading, Wanted};
+use super::flags::{Arity, ToolArgs};
+use super::reading::{ReadOptions, ReadSession};
 use super::reset_offsets::duration_ms;
-use super::{Ended, Properties, ask, client, complain_plainly, properties};
+use super::{Properties, ToolExit, ask, client, print_plain_error, properties};
 use crate::println_line;
 use crate::terminal::{DataOutput, Notation};
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("command-config", Takes::Value),
-    ("consumer.config", Takes::Value),
-    ("command-property", Takes::Value),
-    ("consumer-property", Takes::Value),
-    ("topic", Takes::Value),
-    ("include", Takes::Value),
-    ("partition", Takes::Value),
-    ("offset", Takes::Value),
-    ("from-beginning", Takes::Nothing),
-    ("max-messages", Takes::Value),
-    ("timeout-ms", Takes::Value),
-    ("group", Takes::Value),
-    ("isolation-level", Takes::Value),
-    ("formatter", Takes::Value),
-    ("formatter-property", Takes::Value),
-    ("formatter-config", Takes::Value),
-    ("property", Takes::Value),
-    ("key-deserializer", Takes::Value),
-    ("value-deserializer", Takes::Value),
-    ("skip-message-on-error", Takes::Nothing),
-    ("enable-systest-events", Takes::Nothing),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("command-config", Arity::Value),
+    ("consumer.config", Arity::Value),
+    ("command-property", Arity::Value),
+    ("consumer-property", Arity::Value),
+    ("topic", Arity::Value),
+    ("include", Arity::Value),
+    ("partition", Arity::Value),
+    ("offset", Arity::Value),
+    ("from-beginning", Arity::Nothing),
+    ("max-messages", Arity::Value),
+    ("timeout-ms", Arity::Value),
+    ("group", Arity::Value),
+    ("isolation-level", Arity::Value),
+    ("formatter", Arity::Value),
+    ("formatter-property", Arity::Value),
+    ("formatter-config", Arity::Value),
+    ("property", Arity::Value),
+    ("key-deserializer", Arity::Value),
+    ("value-deserializer", Arity::Value),
+    ("skip-message-on-error", Arity::Nothing),
+    ("enable-systest-events", Arity::Nothing),
 ];
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    given.once(&["topic", "include", "group", "partition", "offset"])?;
-    given.either("consumer-property", "command-property")?;
-    given.either("consumer.config", "command-config")?;
-    given.either("property", "formatter-property")?;
-    let wanted = Wanted::of(given)?;
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    args.once(&["topic", "include", "group", "partition", "offset"])?;
+    args.either("consumer-property", "command-property")?;
+    args.either("consumer.config", "command-config")?;
+    args.either("property", "formatter-property")?;
+    let options = ReadOptions::of(args)?;
     for (old, new) in [
         ("consumer-property", "command-property"),
         ("consumer.config", "command-config"),
         ("property", "formatter-property"),
     ] {
-        if given.has(old) {
+        if args.has(old) {
             println_line(&format!(
                 "Option --{old} is deprecated and will be removed in a future version. Use --{new} instead."
             ));
         }
     }
-    let format = Format::of(given)?;
-    let client = client(given)?;
+    let format = Format::of(args)?;
+    let client = client(args)?;
     let mut count = 0;
-    let done = ask(read(&client, &wanted, &format, &mut count));
-    complain_plainly(&format!("Processed a total of {count} messages"));
+    let done = ask(read(&client, &options, &format, &mut count));
+    print_plain_error(&format!("Processed a total of {count} messages"));
     done
 }
 
 /// Returns `--partition`, if given, and rejects conflicting options.
-fn partition(given: &Given, group: Option<&String>) -> Result<Option<i32>, Ended> {
-    let partition = given.number("partition")?;
-    let (topic, offset) = (given.has("topic"), given.has("offset"));
+fn partition(args: &ToolArgs, group: Option<&String>) -> Result<Option<i32>, ToolExit> {
+    let partition = args.number("partition")?;
+    let (topic, offset) = (args.has("topic"), args.has("offset"));
     let together = "cannot be specified together.";
     let faults = [
         (
-            topic == given.has("include"),
+            topic == args.has("include"),
             "Exactly one of the following arguments is required: [topic], [include]".to_owned(),
         ),
         (
@@ -91,7 +91,7 @@ fn partition(given: &Given, group: Option<&String>) -> Result<Option<i32>, Ended
             "The partition is required when offset is specified.".to_owned(),
         ),
         (
-            given.has("from-beginning") && offset,
+            args.has("from-beginning") && offset,
             format!("Options from-beginning and offset {together}"),
         ),
         (
@@ -100,28 +100,28 @@ fn partition(given: &Given, group: Option<&String>) -> Result<Option<i32>, Ended
         ),
     ];
     match faults.into_iter().find(|(is_fault, _)| *is_fault) {
-        Some((_, told)) => Err(Ended::usage(told)),
+        Some((_, message)) => Err(ToolExit::usage(message)),
         None => Ok(partition),
     }
 }
 
-fn include(given: &Given) -> Result<Option<Regex>, Ended> {
-    let include = given.text("include").map(|include| {
+fn include(args: &ToolArgs) -> Result<Option<Regex>, ToolExit> {
+    let include = args.text("include").map(|include| {
         let pattern = Regex::new(&format!("^(?:{include})$"));
-        pattern.map_err(|error| Ended::failed(error.to_string()))
+        pattern.map_err(|error| ToolExit::failed(error.to_string()))
     });
     include.transpose()
 }
 
 /// Returns the group id. If both an option and a property set it, they must agree.
-pub fn group(given: &Given, properties: &Properties) -> Result<Option<String>, Ended> {
+pub fn group(args: &ToolArgs, properties: &Properties) -> Result<Option<String>, ToolExit> {
     let named = [
-        given.text("group"),
+        args.text("group"),
         properties.get("group.id").map(String::as_str),
     ];
     let named: BTreeSet<&str> = named.into_iter().flatten().collect();
     if named.len() > 1 {
-        return Err(Ended::usage(format!(
+        return Err(ToolExit::usage(format!(
             "The group ids provided in different places (directly using '--group', via '--consumer-property', or via '--consumer.config') do not match. Detected group ids: '{}'",
             super::joined(named, "', '")
         )));
@@ -130,34 +130,34 @@ pub fn group(given: &Given, properties: &Properties) -> Result<Option<String>, E
 }
 
 /// The starting position for partitions without a committed offset.
-fn beginning(given: &Given, reset: Option<&str>) -> Result<Moment, Ended> {
-    if let Some(reset) = reset.filter(|reset| given.has("from-beginning") && *reset != "earliest") {
-        return Err(Ended::failed(format!(
+fn beginning(args: &ToolArgs, reset: Option<&str>) -> Result<Moment, ToolExit> {
+    if let Some(reset) = reset.filter(|reset| args.has("from-beginning") && *reset != "earliest") {
+        return Err(ToolExit::failed(format!(
             "Can't simultaneously specify --from-beginning and 'auto.offset.reset={reset}', please remove one option"
         )));
     }
     let ago = reset.and_then(|reset| duration_ms(reset.strip_prefix("by_duration:")?));
-    match given.text("offset").map(str::to_ascii_lowercase).as_deref() {
+    match args.text("offset").map(str::to_ascii_lowercase).as_deref() {
         Some("earliest") => Ok(Moment::Start),
         Some("latest") => Ok(Moment::End),
         Some(offset) => match offset.parse() {
             Ok(offset @ 0..) => Ok(Moment::Offset(offset)),
-            _ => Err(Ended::usage(format!(
+            _ => Err(ToolExit::usage(format!(
                 "The provided offset value '{offset}' is incorrect. Valid values are 'earliest', 'latest', or a non-negative long."
             ))),
         },
-        None if given.has("from-beginning") || reset == Some("earliest") => Ok(Moment::Start),
+        None if args.has("from-beginning") || reset == Some("earliest") => Ok(Moment::Start),
         None => Ok(ago.map_or(Moment::End, Moment::Ago)),
     }
 }
 
 /// Whether the isolation level is `read_committed`.
-fn reads_committed(given: &Given, properties: &Properties) -> Result<bool, Ended> {
+fn reads_committed(args: &ToolArgs, properties: &Properties) -> Result<bool, ToolExit> {
     let of_properties = properties.get("isolation.level").map(String::as_str);
-    match given.text("isolation-level").or(of_properties) {
+    match args.text("isolation-level").or(of_properties) {
         None | Some("read_uncommitted") => Ok(false),
         Some("read_committed") => Ok(true),
-        Some(other) => Err(Ended::failed(format!(
+        Some(other) => Err(ToolExit::failed(format!(
             "Invalid value {other} for configuration isolation.level: String must be one of: read_committed, read_uncommitted"
         ))),
     }
@@ -168,39 +168,39 @@ fn commits(properties: &Properties) -> bool {
     commits.is_none_or(|commits| !commits.trim().eq_ignore_ascii_case("false"))
 }
 
-impl Wanted {
+impl ReadOptions {
     /// The settings for `kafka-consumer-perf-test`, which reads from the beginning.
-    pub fn of_test(given: &Given, most: u64, silence: Duration) -> Result<Self, Ended> {
-        let properties = properties(given)?;
+    pub fn of_test(args: &ToolArgs, most: u64, silence: Duration) -> Result<Self, ToolExit> {
+        let properties = properties(args)?;
         Ok(Self {
-            topic: given.text("topic").map(str::to_owned),
-            include: include(given)?,
+            topic: args.text("topic").map(str::to_owned),
+            include: include(args)?,
             partition: None,
-            from: match given.has("from-latest") {
+            from: match args.has("from-latest") {
                 true => Moment::End,
                 false => Moment::Start,
             },
-            group: given.text("group").map(str::to_owned),
+            group: args.text("group").map(str::to_owned),
             commits: commits(&properties),
             most,
             silence,
-            committed: reads_committed(given, &properties)?,
+            committed: reads_committed(args, &properties)?,
         })
     }
 
-    fn of(given: &Given) -> Result<Self, Ended> {
-        let properties = properties(given)?;
-        let group = group(given, &properties)?;
-        let partition = partition(given, group.as_ref())?;
-        given.needs(&["bootstrap-server"])?;
-        let most = given.number::<i64>("max-messages")?;
-        let silence = given.number::<i64>("timeout-ms")?;
+    fn of(args: &ToolArgs) -> Result<Self, ToolExit> {
+        let properties = properties(args)?;
+        let group = group(args, &properties)?;
+        let partition = partition(args, group.as_ref())?;
+        args.needs(&["bootstrap-server"])?;
+        let most = args.number::<i64>("max-messages")?;
+        let silence = args.number::<i64>("timeout-ms")?;
         Ok(Self {
-            topic: given.text("topic").map(str::to_owned),
-            include: include(given)?,
+            topic: args.text("topic").map(str::to_owned),
+            include: include(args)?,
             partition,
             from: beginning(
-                given,
+                args,
                 properties.get("auto.offset.reset").map(String::as_str),
             )?,
             group,
@@ -213,7 +213,7 @@ impl Wanted {
                 Some(ms) => Duration::from_millis(ms),
                 None => Duration::MAX,
             },
-            committed: reads_committed(given, &properties)?,
+            committed: reads_committed(args, &properties)?,
         })
     }
 }
@@ -221,35 +221,35 @@ impl Wanted {
 /// Commits the printed records on every exit path. After a signal, exits with the status that a shell would report.
 async fn read(
     client: &Client,
-    wanted: &Wanted,
+    options: &ReadOptions,
     format: &Format,
     count: &mut u64,
-) -> Result<(), Ended> {
-    let mut reading = Reading::begin(client, wanted).await?;
-    let caught = |kind| signal(kind).map_err(|error| Ended::failed(error.to_string()));
+) -> Result<(), ToolExit> {
+    let mut reading = ReadSession::begin(client, options).await?;
+    let caught = |kind| signal(kind).map_err(|error| ToolExit::failed(error.to_string()));
     let (mut interrupt, mut terminate) = (
         caught(SignalKind::interrupt())?,
         caught(SignalKind::terminate())?,
     );
     let shown = tokio::select! {
-        shown = show(&mut reading, wanted, format, count) => shown,
-        _ = interrupt.recv() => Err(Ended::quietly(130)),
-        _ = terminate.recv() => Err(Ended::quietly(143)),
+        shown = show(&mut reading, options, format, count) => shown,
+        _ = interrupt.recv() => Err(ToolExit::quietly(130)),
+        _ = terminate.recv() => Err(ToolExit::quietly(143)),
     };
     let ended = reading.end().await;
     shown.and(ended)
 }
 
 async fn show(
-    reading: &mut Reading<'_>,
-    wanted: &Wanted,
+    reading: &mut ReadSession<'_>,
+    options: &ReadOptions,
     format: &Format,
     count: &mut u64,
-) -> Result<(), Ended> {
+) -> Result<(), ToolExit> {
     let mut out = DataOutput::new(Notation::Text);
-    let mut heard = Instant::now();
-    while *count < wanted.most {
-        let left = wanted.silence.saturating_sub(heard.elapsed());
+    let mut last_received = Instant::now();
+    while *count < options.most {
+        let left = options.silence.saturating_sub(last_received.elapsed());
         let Ok(read) = tokio::time::timeout(left, reading.next()).await else {
             break;
         };
@@ -258,19 +258,19 @@ async fn show(
             let seen = each_record(&fetched, |batch, record| {
                 written = format.write(&mut out, fetched.partition.partition.0, (batch, record));
                 *count += 1;
-                match written.is_err() || *count >= wanted.most {
+                match written.is_err() || *count >= options.most {
                     true => ControlFlow::Break(()),
                     false => ControlFlow::Continue(()),
                 }
             });
-            let seen = seen.map_err(|error| Ended::failed(error.to_string()))?;
+            let seen = seen.map_err(|error| ToolExit::failed(error.to_string()))?;
             if written.and_then(|()| out.flush()).is_err() {
-                complain_plainly("Unable to write to standard out, closing consumer.");
+                print_plain_error("Unable to write to standard out, closing consumer.");
                 return Ok(());
             }
-            heard = Instant::now();
+            last_received = Instant::now();
             reading.seen(fetched.partition, seen);
-            if *count >= wanted.most {
+            if *count >= options.most {
                 break;
             }
         }
@@ -308,14 +308,14 @@ pub enum Type {
 
 impl Type {
     /// The type for a deserializer class, or for a decoder class of `kafka-dump-log`.
-    pub fn of(class: &str) -> Result<Self, Ended> {
+    pub fn of(class: &str) -> Result<Self, ToolExit> {
         let name = class.rsplit('.').next().unwrap_or_default();
         let name = name.strip_suffix("Deserializer").unwrap_or(name);
         match name.strip_suffix("Decoder").unwrap_or(name) {
             "" | "String" | "ByteArray" | "Bytes" | "Default" => Ok(Self::Text),
             "Long" | "Integer" | "Short" => Ok(Self::Integer),
             "Double" | "Float" => Ok(Self::Real),
-            _ => Err(Ended::usage(format!(
+            _ => Err(ToolExit::usage(format!(
                 "{class}: dohle cannot load Java classes"
             ))),
         }
@@ -343,31 +343,31 @@ impl Type {
 }
 
 impl Format {
-    pub fn of(given: &Given) -> Result<Self, Ended> {
-        let is_silent = match given.text("formatter") {
+    pub fn of(args: &ToolArgs) -> Result<Self, ToolExit> {
+        let is_silent = match args.text("formatter") {
             None => false,
             Some(class) if class.ends_with(".DefaultMessageFormatter") => false,
             Some(class) if class.ends_with(".NoOpMessageFormatter") => true,
             Some(class) => {
-                return Err(Ended::usage(format!(
+                return Err(ToolExit::usage(format!(
                     "{class}: dohle cannot load Java classes"
                 )));
             }
         };
         let mut properties: BTreeMap<String, String> = BTreeMap::new();
-        if let Some(file) = given.text("formatter-config") {
+        if let Some(file) = args.text("formatter-config") {
             let read = config::client_options(file.as_ref());
-            properties.extend(read.map_err(|error| Ended::failed(error.to_string()))?);
+            properties.extend(read.map_err(|error| ToolExit::failed(error.to_string()))?);
         }
         for (flag, name) in [
             ("key-deserializer", "key.deserializer"),
             ("value-deserializer", "value.deserializer"),
         ] {
-            let class = given.text(flag).map(str::to_owned);
+            let class = args.text(flag).map(str::to_owned);
             properties.extend(class.map(|class| (name.to_owned(), class)));
         }
         for name in ["property", "formatter-property"] {
-            let pairs = given.pairs(name).into_iter();
+            let pairs = args.pairs(name).into_iter();
             properties.extend(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())));
         }
         let is = |name: &str, default: bool| {
@@ -479,8 +479,8 @@ mod tests {
             .iter()
             .flat_map(|pair| ["--formatter-property", pair]);
         let words: Vec<String> = words.map(str::to_owned).collect();
-        let given = Given::parse(FLAGS, &words).unwrap();
-        let format = Format::of(&given).unwrap();
+        let args = ToolArgs::parse(FLAGS, &words).unwrap();
+        let format = Format::of(&args).unwrap();
         let mut batch = BatchBuilder::new(Offset(2), Compression::None);
         batch.append(TimestampMs(1000), key, Some(b"vv"), headers);
         let batch = batch.build();
@@ -546,8 +546,8 @@ mod tests {
         ] {
             let words = format!("{words} --bootstrap-server a");
             let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
-            let given = Given::parse(FLAGS, &words).unwrap();
-            let told = Wanted::of(&given).err().unwrap().told;
+            let args = ToolArgs::parse(FLAGS, &words).unwrap();
+            let told = ReadOptions::of(&args).err().unwrap().told;
             assert!(told.contains(part), "{told}");
         }
     }

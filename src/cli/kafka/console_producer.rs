@@ -7,54 +7,56 @@ use dohle_client::record_json::OwnedRecord;
 use dohle_client::{Acks, Producer, ProducerOptions};
 use dohle_protocol::compression::Compression;
 
-use super::flags::{Given, Takes};
-use super::{Ended, Properties, ask, client, properties};
+use super::flags::{Arity, ToolArgs};
+use super::{Properties, ToolExit, ask, client, properties};
 use crate::connect::Failure;
 use crate::println_line;
 use crate::produce::{split, waits, write_lines};
 
 /// Includes the Java client's size and timeout options, which have no effect here.
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("command-config", Takes::Value),
-    ("producer.config", Takes::Value),
-    ("command-property", Takes::Value),
-    ("producer-property", Takes::Value),
-    ("topic", Takes::Value),
-    ("sync", Takes::Nothing),
-    ("compression-codec", Takes::Perhaps),
-    ("reader-property", Takes::Value),
-    ("reader-config", Takes::Value),
-    ("property", Takes::Value),
-    ("line-reader", Takes::Value),
-    ("request-required-acks", Takes::Value),
-    ("batch-size", Takes::Value),
-    ("message-send-max-retries", Takes::Value),
-    ("retry-backoff-ms", Takes::Value),
-    ("timeout", Takes::Value),
-    ("request-timeout-ms", Takes::Value),
-    ("metadata-expiry-ms", Takes::Value),
-    ("max-block-ms", Takes::Value),
-    ("max-memory-bytes", Takes::Value),
-    ("max-partition-memory-bytes", Takes::Value),
-    ("socket-buffer-size", Takes::Value),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("command-config", Arity::Value),
+    ("producer.config", Arity::Value),
+    ("command-property", Arity::Value),
+    ("producer-property", Arity::Value),
+    ("topic", Arity::Value),
+    ("sync", Arity::Nothing),
+    ("compression-codec", Arity::Perhaps),
+    ("reader-property", Arity::Value),
+    ("reader-config", Arity::Value),
+    ("property", Arity::Value),
+    ("line-reader", Arity::Value),
+    ("request-required-acks", Arity::Value),
+    ("batch-size", Arity::Value),
+    ("message-send-max-retries", Arity::Value),
+    ("retry-backoff-ms", Arity::Value),
+    ("timeout", Arity::Value),
+    ("request-timeout-ms", Arity::Value),
+    ("metadata-expiry-ms", Arity::Value),
+    ("max-block-ms", Arity::Value),
+    ("max-memory-bytes", Arity::Value),
+    ("max-partition-memory-bytes", Arity::Value),
+    ("socket-buffer-size", Arity::Value),
 ];
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    given.needs(&["topic"])?;
-    given.once(&["topic"])?;
-    given.either("command-config", "producer.config")?;
-    given.either("command-property", "producer-property")?;
-    given.either("reader-property", "property")?;
-    if !given.has("bootstrap-server") {
-        return Err(Ended::usage("Error while validating the bootstrap address"));
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    args.needs(&["topic"])?;
+    args.once(&["topic"])?;
+    args.either("command-config", "producer.config")?;
+    args.either("command-property", "producer-property")?;
+    args.either("reader-property", "property")?;
+    if !args.has("bootstrap-server") {
+        return Err(ToolExit::usage(
+            "Error while validating the bootstrap address",
+        ));
     }
-    let topic = given.text("topic").unwrap_or_default();
-    if given
+    let topic = args.text("topic").unwrap_or_default();
+    if args
         .text("line-reader")
         .is_some_and(|class| !class.ends_with(".LineMessageReader"))
     {
-        return Err(Ended::usage(
+        return Err(ToolExit::usage(
             "line-reader: dohle cannot load Java classes; only org.apache.kafka.tools.LineMessageReader is supported",
         ));
     }
@@ -63,25 +65,25 @@ pub fn run(given: &Given) -> Result<(), Ended> {
         ("producer.config", "command-config"),
         ("property", "reader-property"),
     ] {
-        if given.has(old) {
+        if args.has(old) {
             println_line(&format!(
                 "Warning: --{old} is deprecated and will be removed in a future version. Use --{new} instead."
             ));
         }
     }
-    if given.has("max-partition-memory-bytes") {
+    if args.has("max-partition-memory-bytes") {
         println_line(
             "Warning: --max-partition-memory-bytes is deprecated and will be removed in Apache Kafka 5.0. Use --batch-size instead.",
         );
     }
-    let reader = LineReader::of(given)?;
-    let properties = properties(given)?;
+    let reader = LineReader::of(args)?;
+    let properties = properties(args)?;
     let options = ProducerOptions {
-        acks: acks(given, &properties)?,
-        compression: compression(given, &properties)?,
+        acks: acks(args, &properties)?,
+        compression: compression(args, &properties)?,
         creates_topic: true,
     };
-    let client = client(given)?;
+    let client = client(args)?;
     ask(async {
         let mut producer = Producer::new(&client, topic, options).await?.telling(waits);
         let parse = |number, line: &[u8]| reader.record(number, line);
@@ -90,27 +92,27 @@ pub fn run(given: &Given) -> Result<(), Ended> {
     })
 }
 
-pub fn acks(given: &Given, properties: &Properties) -> Result<Acks, Ended> {
+pub fn acks(args: &ToolArgs, properties: &Properties) -> Result<Acks, ToolExit> {
     let of_properties = properties.get("acks").map(String::as_str);
-    match given.text("request-required-acks").or(of_properties) {
+    match args.text("request-required-acks").or(of_properties) {
         None | Some("-1" | "all") => Ok(Acks::All),
         Some("0") => Ok(Acks::None),
         Some("1") => Ok(Acks::Leader),
-        Some(other) => Err(Ended::failed(format!(
+        Some(other) => Err(ToolExit::failed(format!(
             "Invalid value {other} for configuration acks: String must be one of: all, -1, 0, 1"
         ))),
     }
 }
 
-pub fn compression(given: &Given, properties: &Properties) -> Result<Compression, Ended> {
+pub fn compression(args: &ToolArgs, properties: &Properties) -> Result<Compression, ToolExit> {
     let of_properties = properties.get("compression.type").map(String::as_str);
-    let Some(wanted) = given.text("compression-codec").or(of_properties) else {
+    let Some(wanted) = args.text("compression-codec").or(of_properties) else {
         return Ok(Compression::None);
     };
     let wanted = if wanted.is_empty() { "gzip" } else { wanted };
     let mut all = Compression::ALL.into_iter();
     let found = all.find(|codec| codec.name() == wanted);
-    found.ok_or_else(|| Ended::failed(format!("Unknown compression name: {wanted}")))
+    found.ok_or_else(|| ToolExit::failed(format!("Unknown compression name: {wanted}")))
 }
 
 /// Parses a line as `headers<TAB>key<TAB>value`. Headers and key are parsed only if requested.
@@ -130,14 +132,14 @@ struct LineReader {
 type Header = (Vec<u8>, Option<Vec<u8>>);
 
 impl LineReader {
-    fn of(given: &Given) -> Result<Self, Ended> {
+    fn of(args: &ToolArgs) -> Result<Self, ToolExit> {
         let mut properties: BTreeMap<String, String> = BTreeMap::new();
-        if let Some(file) = given.text("reader-config") {
+        if let Some(file) = args.text("reader-config") {
             let read = config::client_options(file.as_ref());
-            properties.extend(read.map_err(|error| Ended::failed(error.to_string()))?);
+            properties.extend(read.map_err(|error| ToolExit::failed(error.to_string()))?);
         }
         for name in ["property", "reader-property"] {
-            let pairs = given.pairs(name).into_iter();
+            let pairs = args.pairs(name).into_iter();
             properties.extend(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())));
         }
         let text = |name: &str, default: &str| {
@@ -159,7 +161,7 @@ impl LineReader {
     }
 
     /// Rejects ambiguous settings, in which two separators or markers are equal.
-    fn check(&self) -> Result<(), Ended> {
+    fn check(&self) -> Result<(), ToolExit> {
         let marker = self.null_marker.as_ref();
         let names = [
             ("headers.delimiter", &self.headers_delimiter),
@@ -169,7 +171,7 @@ impl LineReader {
         for (at, (name, text)) in names.iter().enumerate() {
             let mut others = names.iter().skip(at + 1);
             if let Some((other, _)) = others.find(|(_, other)| other == text) {
-                return Err(Ended::failed(format!(
+                return Err(ToolExit::failed(format!(
                     "{name} and {other} may not be equal"
                 )));
             }
@@ -177,7 +179,7 @@ impl LineReader {
         let key = ("key.separator", &self.key_separator);
         let mut all = names.iter().chain([&key]);
         match all.find(|(_, text)| Some(*text) == marker) {
-            Some((name, _)) => Err(Ended::failed(format!(
+            Some((name, _)) => Err(ToolExit::failed(format!(
                 "null.marker and {name} may not be equal"
             ))),
             None => Ok(()),
@@ -258,8 +260,8 @@ mod tests {
             .iter()
             .flat_map(|pair| ["--reader-property", pair]);
         let words: Vec<String> = words.map(str::to_owned).collect();
-        let given = Given::parse(FLAGS, &words).unwrap();
-        let reader = LineReader::of(&given).map_err(|ended| ended.told)?;
+        let args = ToolArgs::parse(FLAGS, &words).unwrap();
+        let reader = LineReader::of(&args).map_err(|ended| ended.told)?;
         reader.record(3, line.as_bytes()).map(Option::unwrap)
     }
 

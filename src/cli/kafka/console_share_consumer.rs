@@ -15,32 +15,32 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 use super::console_consumer::{self, Format};
-use super::flags::{Given, Takes};
+use super::flags::{Arity, ToolArgs};
 use super::share_member::ShareMember;
-use super::{Ended, ask, client, complain_plainly, properties};
+use super::{ToolExit, ask, client, print_plain_error, properties};
 use crate::println_line;
 use crate::terminal::{DataOutput, Notation};
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("command-config", Takes::Value),
-    ("consumer-config", Takes::Value),
-    ("command-property", Takes::Value),
-    ("consumer-property", Takes::Value),
-    ("topic", Takes::Value),
-    ("group", Takes::Value),
-    ("max-messages", Takes::Value),
-    ("timeout-ms", Takes::Value),
-    ("reject", Takes::Nothing),
-    ("release", Takes::Nothing),
-    ("reject-message-on-error", Takes::Nothing),
-    ("formatter", Takes::Value),
-    ("formatter-property", Takes::Value),
-    ("formatter-config", Takes::Value),
-    ("property", Takes::Value),
-    ("key-deserializer", Takes::Value),
-    ("value-deserializer", Takes::Value),
-    ("enable-systest-events", Takes::Nothing),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("command-config", Arity::Value),
+    ("consumer-config", Arity::Value),
+    ("command-property", Arity::Value),
+    ("consumer-property", Arity::Value),
+    ("topic", Arity::Value),
+    ("group", Arity::Value),
+    ("max-messages", Arity::Value),
+    ("timeout-ms", Arity::Value),
+    ("reject", Arity::Nothing),
+    ("release", Arity::Nothing),
+    ("reject-message-on-error", Arity::Nothing),
+    ("formatter", Arity::Value),
+    ("formatter-property", Arity::Value),
+    ("formatter-config", Arity::Value),
+    ("property", Arity::Value),
+    ("key-deserializer", Arity::Value),
+    ("value-deserializer", Arity::Value),
+    ("enable-systest-events", Arity::Nothing),
 ];
 
 const DEFAULT_GROUP: &str = "console-share-consumer";
@@ -65,35 +65,35 @@ struct Printer<'a> {
     last_record: Instant,
 }
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    given.once(&["topic", "group"])?;
-    given.needs(&["topic", "bootstrap-server"])?;
-    given.either("reject", "release")?;
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    args.once(&["topic", "group"])?;
+    args.needs(&["topic", "bootstrap-server"])?;
+    args.either("reject", "release")?;
     for (old, new) in [
         ("consumer-property", "command-property"),
         ("consumer-config", "command-config"),
         ("property", "formatter-property"),
     ] {
-        given.either(old, new)?;
-        if given.has(old) {
+        args.either(old, new)?;
+        if args.has(old) {
             println_line(&format!(
                 "Option --{old} is deprecated and will be removed in a future version. Use --{new} instead."
             ));
         }
     }
-    let given = given.with_synonyms(&[("consumer-config", "command-config")]);
-    let group = console_consumer::group(&given, &properties(&given)?)?;
+    let args = args.with_synonyms(&[("consumer-config", "command-config")]);
+    let group = console_consumer::group(&args, &properties(&args)?)?;
     let group = group.as_deref().unwrap_or(DEFAULT_GROUP);
     // A negative limit means no limit.
-    let limit = |option: &str| -> Result<Option<u64>, Ended> {
-        let number = given.number::<i64>(option)?;
+    let limit = |option: &str| -> Result<Option<u64>, ToolExit> {
+        let number = args.number::<i64>(option)?;
         Ok(number.and_then(|number| u64::try_from(number).ok()))
     };
-    let topic = given.text("topic").unwrap_or_default();
+    let topic = args.text("topic").unwrap_or_default();
     let mut printer = Printer {
         topic,
-        format: Format::of(&given)?,
-        acknowledgement: match (given.has("reject"), given.has("release")) {
+        format: Format::of(&args)?,
+        acknowledgement: match (args.has("reject"), args.has("release")) {
             (true, _) => REJECT,
             (_, true) => RELEASE,
             _ => ACCEPT,
@@ -103,21 +103,21 @@ pub fn run(given: &Given) -> Result<(), Ended> {
         count: 0,
         last_record: Instant::now(),
     };
-    let client = client(&given)?;
+    let client = client(&args)?;
     let outcome = ask(async {
         let mut member = ShareMember::new(&client, group, topic);
         let outcome = printer.consume(&mut member).await;
         let _ = timeout(LEAVE_TIMEOUT, member.leave()).await;
         outcome
     });
-    complain_plainly(&format!("Processed a total of {} messages", printer.count));
+    print_plain_error(&format!("Processed a total of {} messages", printer.count));
     outcome
 }
 
 impl Printer<'_> {
     /// Signals are handled between rounds, so that the printed records are still acknowledged.
-    async fn consume(&mut self, member: &mut ShareMember<'_>) -> Result<(), Ended> {
-        let catch = |kind| signal(kind).map_err(|error| Ended::failed(error.to_string()));
+    async fn consume(&mut self, member: &mut ShareMember<'_>) -> Result<(), ToolExit> {
+        let catch = |kind| signal(kind).map_err(|error| ToolExit::failed(error.to_string()));
         let mut interrupt = catch(SignalKind::interrupt())?;
         let mut terminate = catch(SignalKind::terminate())?;
         let mut last_success: Option<Instant> = None;
@@ -131,8 +131,8 @@ impl Printer<'_> {
             }
             tokio::select! {
                 biased;
-                _ = interrupt.recv() => return Err(Ended::quietly(130)),
-                _ = terminate.recv() => return Err(Ended::quietly(143)),
+                _ = interrupt.recv() => return Err(ToolExit::quietly(130)),
+                _ = terminate.recv() => return Err(ToolExit::quietly(143)),
                 () = std::future::ready(()) => {}
             }
         }
@@ -172,7 +172,7 @@ impl Printer<'_> {
             }
         }
         if !printed.is_empty() && !member.acknowledge(leader, printed).await? {
-            complain_plainly("WARN: acknowledgement failed: some records may be delivered again");
+            print_plain_error("WARN: acknowledgement failed: some records may be delivered again");
         }
         outcome
     }

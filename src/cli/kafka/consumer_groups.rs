@@ -11,42 +11,42 @@ use dohle_protocol::messages::offset_delete_request::{
 };
 use dohle_protocol::messages::{GroupId, OffsetDeleteRequest, StrBytes, TopicName};
 
-use super::flags::{Given, Takes};
+use super::flags::{Arity, ToolArgs};
 use super::reset_offsets::{named, reset};
-use super::{Ended, ask, client, complain_plainly, java};
+use super::{ToolExit, ask, client, java, print_plain_error};
 use crate::groups::{Progress, ends, progress};
 use crate::{print_text, println_line};
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("command-config", Takes::Value),
-    ("timeout", Takes::Value),
-    ("list", Takes::Nothing),
-    ("describe", Takes::Nothing),
-    ("delete", Takes::Nothing),
-    ("reset-offsets", Takes::Nothing),
-    ("delete-offsets", Takes::Nothing),
-    ("group", Takes::Value),
-    ("all-groups", Takes::Nothing),
-    ("topic", Takes::Value),
-    ("all-topics", Takes::Nothing),
-    ("members", Takes::Nothing),
-    ("offsets", Takes::Nothing),
-    ("state", Takes::Perhaps),
-    ("type", Takes::Perhaps),
-    ("dry-run", Takes::Nothing),
-    ("execute", Takes::Nothing),
-    ("export", Takes::Nothing),
-    ("to-offset", Takes::Value),
-    ("to-datetime", Takes::Value),
-    ("by-duration", Takes::Value),
-    ("to-earliest", Takes::Nothing),
-    ("to-latest", Takes::Nothing),
-    ("to-current", Takes::Nothing),
-    ("shift-by", Takes::Value),
-    ("from-file", Takes::Value),
-    ("verbose", Takes::Nothing),
-    ("validate-regex", Takes::Value),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("command-config", Arity::Value),
+    ("timeout", Arity::Value),
+    ("list", Arity::Nothing),
+    ("describe", Arity::Nothing),
+    ("delete", Arity::Nothing),
+    ("reset-offsets", Arity::Nothing),
+    ("delete-offsets", Arity::Nothing),
+    ("group", Arity::Value),
+    ("all-groups", Arity::Nothing),
+    ("topic", Arity::Value),
+    ("all-topics", Arity::Nothing),
+    ("members", Arity::Nothing),
+    ("offsets", Arity::Nothing),
+    ("state", Arity::Perhaps),
+    ("type", Arity::Perhaps),
+    ("dry-run", Arity::Nothing),
+    ("execute", Arity::Nothing),
+    ("export", Arity::Nothing),
+    ("to-offset", Arity::Value),
+    ("to-datetime", Arity::Value),
+    ("by-duration", Arity::Value),
+    ("to-earliest", Arity::Nothing),
+    ("to-latest", Arity::Nothing),
+    ("to-current", Arity::Nothing),
+    ("shift-by", Arity::Value),
+    ("from-file", Arity::Value),
+    ("verbose", Arity::Nothing),
+    ("validate-regex", Arity::Value),
 ];
 
 const ACTIONS: [&str; 6] = [
@@ -58,30 +58,30 @@ const ACTIONS: [&str; 6] = [
     "validate-regex",
 ];
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    if let Some(pattern) = given.text("validate-regex") {
-        let told = match fault_of_regex(pattern) {
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    if let Some(pattern) = args.text("validate-regex") {
+        let message = match fault_of_regex(pattern) {
             None => "valid".to_owned(),
-            Some(why) => format!("invalid: {why}"),
+            Some(reason) => format!("invalid: {reason}"),
         };
-        println_line(&format!("The regular expression `{pattern}` is {told}."));
+        println_line(&format!("The regular expression `{pattern}` is {message}."));
         return Ok(());
     }
-    given.needs(&["bootstrap-server"])?;
-    check(given)?;
-    let action = given.action(&ACTIONS)?;
-    let client = client(given)?;
+    args.needs(&["bootstrap-server"])?;
+    check(args)?;
+    let action = args.action(&ACTIONS)?;
+    let client = client(args)?;
     let done = ask(async {
         if action == "list" {
-            print_text(&listed(&client.groups().await?, given));
+            print_text(&listed(&client.groups().await?, args));
             return Ok(());
         }
-        let groups = match given.has("all-groups") {
+        let groups = match args.has("all-groups") {
             true => {
                 let all = client.groups().await?.into_iter().filter(reads_topics);
                 all.map(|group| group.group).collect()
             }
-            false => given.all("group").to_vec(),
+            false => args.all("group").to_vec(),
         };
         match action {
             "describe" => {
@@ -91,7 +91,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
                     all.push(found(&client, group).await?);
                 }
                 for group in &all {
-                    describe(&client, group, given).await?;
+                    describe(&client, group, args).await?;
                 }
                 Ok(())
             }
@@ -99,15 +99,15 @@ pub fn run(given: &Given) -> Result<(), Ended> {
                 delete(&client, &groups).await;
                 Ok(())
             }
-            "reset-offsets" => reset(&client, &groups, given).await,
-            _ => delete_offsets(&client, given).await,
+            "reset-offsets" => reset(&client, &groups, args).await,
+            _ => delete_offsets(&client, args).await,
         }
     });
     match done {
         Err(ended) if !ended.is_usage && !ended.told.is_empty() => {
-            let told = ended.told;
+            let message = ended.told;
             println_line(&format!(
-                "\nError: Executing consumer group command failed due to {told}"
+                "\nError: Executing consumer group command failed due to {message}"
             ));
             Ok(())
         }
@@ -126,47 +126,47 @@ const STATES: [&str; 7] = [
 ];
 
 /// Rejects options that would be ignored, so that `--delete --topic` cannot delete a whole group.
-fn check(given: &Given) -> Result<(), Ended> {
-    let has_groups = given.has("group") || given.has("all-groups");
+fn check(args: &ToolArgs) -> Result<(), ToolExit> {
+    let has_groups = args.has("group") || args.has("all-groups");
     let of_groups = ["describe", "delete", "reset-offsets"];
     if let Some(action) = of_groups
         .iter()
-        .find(|action| given.has(action) && !has_groups)
+        .find(|action| args.has(action) && !has_groups)
     {
-        return Err(Ended::usage(format!(
+        return Err(ToolExit::usage(format!(
             "Option [{action}] takes one of these options: [group], [all-groups]"
         )));
     }
     let views = ["members", "offsets", "state"].into_iter();
     let faults = [
         (
-            given.has("describe") && views.filter(|view| given.has(view)).count() > 1,
+            args.has("describe") && views.filter(|view| args.has(view)).count() > 1,
             "Option [describe] takes at most one of these options: [members], [offsets], [state]",
         ),
         (
-            given.has("describe") && given.text("state").is_some_and(|state| !state.is_empty()),
+            args.has("describe") && args.text("state").is_some_and(|state| !state.is_empty()),
             "Option [describe] does not take a value for [state]",
         ),
         (
-            given.has("delete") && given.has("topic"),
+            args.has("delete") && args.has("topic"),
             "The consumer does not support topic-specific offset deletion from a consumer group.",
         ),
         (
-            given.has("delete-offsets") && !(given.has("group") && given.has("topic")),
+            args.has("delete-offsets") && !(args.has("group") && args.has("topic")),
             "Option [delete-offsets] takes the following options: [topic], [group]",
         ),
     ];
-    if let Some((_, told)) = faults.into_iter().find(|(is_fault, _)| *is_fault) {
-        return Err(Ended::usage(told));
+    if let Some((_, message)) = faults.into_iter().find(|(is_fault, _)| *is_fault) {
+        return Err(ToolExit::usage(message));
     }
-    given.apart("group", &["all-groups", "list"])?;
-    given.apart("topic", &["list", "describe"])?;
+    args.apart("group", &["all-groups", "list"])?;
+    args.apart("topic", &["list", "describe"])?;
     let lists: [(&str, &str, &[&str]); 2] = [
         ("type", "types", &["Consumer", "Classic"]),
         ("state", "state", &STATES),
     ];
     for (option, called, valid) in lists {
-        let list = given.text(option).unwrap_or_default();
+        let list = args.text(option).unwrap_or_default();
         let is_valid = |one: &str| {
             valid
                 .iter()
@@ -174,7 +174,7 @@ fn check(given: &Given) -> Result<(), Ended> {
         };
         if !list.is_empty() && !list.split(',').all(is_valid) {
             let valid = valid.join(", ");
-            return Err(Ended::usage(format!(
+            return Err(ToolExit::usage(format!(
                 "Invalid {called} list '{list}'. Valid {option}s are: {valid}"
             )));
         }
@@ -189,17 +189,17 @@ fn reads_topics(group: &ListedGroup) -> bool {
         && kinds.any(|kind| group.kind.eq_ignore_ascii_case(kind))
 }
 
-fn listed(groups: &[ListedGroup], given: &Given) -> String {
+fn listed(groups: &[ListedGroup], args: &ToolArgs) -> String {
     let fits = |wanted: Option<&str>, found: &str| {
         let mut wanted = wanted.unwrap_or_default().split(',').map(str::trim);
         wanted.any(|wanted| wanted.is_empty() || wanted.eq_ignore_ascii_case(found))
     };
     let groups = groups.iter().filter(|group| reads_topics(group));
     let groups = groups.filter(|group| {
-        fits(given.text("state"), &group.state) && fits(given.text("type"), &group.kind)
+        fits(args.text("state"), &group.state) && fits(args.text("type"), &group.kind)
     });
     let groups: Vec<&ListedGroup> = groups.collect();
-    let (types, states) = (given.has("type"), given.has("state"));
+    let (types, states) = (args.has("type"), args.has("state"));
     if !types && !states {
         return groups
             .iter()
@@ -228,32 +228,32 @@ fn listed(groups: &[ListedGroup], given: &Given) -> String {
     head + &lines.collect::<String>()
 }
 
-async fn found(client: &Client, name: &str) -> Result<Group, Ended> {
+async fn found(client: &Client, name: &str) -> Result<Group, ToolExit> {
     client
         .group(name)
         .await
         .map_err(|error| match error.code() {
             // Use Kafka's wording, which scripts match.
-            Some(ErrorCode::GroupIdNotFound) => Ended::failed(format!(
+            Some(ErrorCode::GroupIdNotFound) => ToolExit::failed(format!(
                 "org.apache.kafka.common.errors.GroupIdNotFoundException: Group {name} not found."
             )),
             _ => error.into(),
         })
 }
 
-async fn describe(client: &Client, group: &Group, given: &Given) -> Result<(), Ended> {
+async fn describe(client: &Client, group: &Group, args: &ToolArgs) -> Result<(), ToolExit> {
     let name = &group.group;
     match group.state.as_str() {
-        "Empty" => complain_plainly(&format!("\nConsumer group '{name}' has no active members.")),
+        "Empty" => print_plain_error(&format!("\nConsumer group '{name}' has no active members.")),
         "Stable" => {}
-        _ => complain_plainly(&format!(
+        _ => print_plain_error(&format!(
             "\nWarning: Consumer group '{name}' is rebalancing."
         )),
     }
-    let is_verbose = given.has("verbose");
-    print_text(&if given.has("members") {
+    let is_verbose = args.has("verbose");
+    print_text(&if args.has("members") {
         members(group, is_verbose)
-    } else if given.has("state") {
+    } else if args.has("state") {
         let brokers = client.metadata(Some(&[]), false).await?.brokers;
         let mut brokers = brokers.iter();
         let found = brokers.find(|broker| broker.node_id.0 == group.coordinator);
@@ -477,9 +477,9 @@ async fn delete(client: &Client, groups: &[String]) {
         match client.delete_group(group).await {
             Ok(()) => deleted.push(format!("'{group}'")),
             Err(error) => {
-                let why = java::error(&error);
+                let reason = java::error(&error);
                 failed.push(format!(
-                    "\n* Group '{group}' could not be deleted due to: {why}"
+                    "\n* Group '{group}' could not be deleted due to: {reason}"
                 ));
             }
         }
@@ -505,11 +505,11 @@ async fn delete(client: &Client, groups: &[String]) {
 /// The error, if any, of deleting each offset, by topic and partition. The partition is `None` for an unknown topic.
 type Deleted = BTreeMap<(String, Option<i32>), Option<Refusal>>;
 
-pub async fn delete_offsets(client: &Client, given: &Given) -> Result<(), Ended> {
-    given.once(&["group"])?;
-    let name = given.text("group").unwrap_or_default();
+pub async fn delete_offsets(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    args.once(&["group"])?;
+    let name = args.text("group").unwrap_or_default();
     let (mut topics, mut deleted) = (Vec::new(), Deleted::new());
-    for (topic, mut partitions) in named(given.all("topic"))? {
+    for (topic, mut partitions) in named(args.all("topic"))? {
         if partitions.is_empty() {
             match client.topic(&topic, false).await {
                 Ok(found) => {
@@ -535,8 +535,8 @@ pub async fn delete_offsets(client: &Client, given: &Given) -> Result<(), Ended>
         .with_group_id(GroupId(StrBytes::from_string(name.to_owned())))
         .with_topics(topics);
     let coordinator = client.coordinator(name).await?;
-    let answer = client.ask(To::Broker(coordinator), &request).await?;
-    let refusal = Refusal::of(answer.error_code, None);
+    let response = client.ask(To::Broker(coordinator), &request).await?;
+    let refusal = Refusal::of(response.error_code, None);
     for topic in &request.topics {
         let keys = topic
             .partitions
@@ -545,7 +545,7 @@ pub async fn delete_offsets(client: &Client, given: &Given) -> Result<(), Ended>
         deleted.extend(keys.map(|key| (key, refusal.clone())));
     }
     let mut is_whole = true;
-    for topic in &answer.topics {
+    for topic in &response.topics {
         for result in topic
             .partitions
             .iter()
@@ -592,9 +592,9 @@ mod tests {
         }
     }
 
-    fn given(words: &str) -> Given {
+    fn given(words: &str) -> ToolArgs {
         let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
-        Given::parse(FLAGS, &words).unwrap()
+        ToolArgs::parse(FLAGS, &words).unwrap()
     }
 
     /// The expected output is that of Kafka's tool.

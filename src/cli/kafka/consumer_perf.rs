@@ -8,40 +8,40 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-use super::flags::{Given, Takes};
-use super::reading::{Reading, Wanted};
-use super::{Ended, ask, client};
+use super::flags::{Arity, ToolArgs};
+use super::reading::{ReadOptions, ReadSession};
+use super::{ToolExit, ask, client};
 use crate::println_line;
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("command-config", Takes::Value),
-    ("command-property", Takes::Value),
-    ("consumer.config", Takes::Value),
-    ("topic", Takes::Value),
-    ("include", Takes::Value),
-    ("group", Takes::Value),
-    ("num-records", Takes::Value),
-    ("messages", Takes::Value),
-    ("from-latest", Takes::Nothing),
-    ("timeout", Takes::Perhaps),
-    ("fetch-size", Takes::Value),
-    ("socket-buffer-size", Takes::Value),
-    ("reporting-interval", Takes::Value),
-    ("show-detailed-stats", Takes::Nothing),
-    ("date-format", Takes::Value),
-    ("hide-header", Takes::Nothing),
-    ("print-metrics", Takes::Nothing),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("command-config", Arity::Value),
+    ("command-property", Arity::Value),
+    ("consumer.config", Arity::Value),
+    ("topic", Arity::Value),
+    ("include", Arity::Value),
+    ("group", Arity::Value),
+    ("num-records", Arity::Value),
+    ("messages", Arity::Value),
+    ("from-latest", Arity::Nothing),
+    ("timeout", Arity::Perhaps),
+    ("fetch-size", Arity::Value),
+    ("socket-buffer-size", Arity::Value),
+    ("reporting-interval", Arity::Value),
+    ("show-detailed-stats", Arity::Nothing),
+    ("date-format", Arity::Value),
+    ("hide-header", Arity::Nothing),
+    ("print-metrics", Arity::Nothing),
 ];
 
 const MIB: f64 = (1 << 20) as f64;
 
-fn one_of(given: &Given, names: &[&str]) -> Result<(), Ended> {
-    match names.iter().filter(|name| given.has(name)).count() {
+fn one_of(args: &ToolArgs, names: &[&str]) -> Result<(), ToolExit> {
+    match names.iter().filter(|name| args.has(name)).count() {
         1 => Ok(()),
         _ => {
             let names: Vec<String> = names.iter().map(|name| format!("[{name}]")).collect();
-            Err(Ended::usage(format!(
+            Err(ToolExit::usage(format!(
                 "Exactly one of the following arguments is required: {}",
                 names.join(", ")
             )))
@@ -50,36 +50,38 @@ fn one_of(given: &Given, names: &[&str]) -> Result<(), Ended> {
 }
 
 struct Test {
-    wanted: Wanted,
+    wanted: ReadOptions,
     every: Duration,
     is_detailed: bool,
     date_format: String,
 }
 
 impl Test {
-    fn of(given: &Given) -> Result<Self, Ended> {
-        given.needs(&["bootstrap-server"])?;
-        one_of(given, &["topic", "include"])?;
-        one_of(given, &["messages", "num-records"])?;
-        given.apart("consumer.config", &["command-config"])?;
-        let count = match given.number::<u64>("num-records")? {
+    fn of(args: &ToolArgs) -> Result<Self, ToolExit> {
+        args.needs(&["bootstrap-server"])?;
+        one_of(args, &["topic", "include"])?;
+        one_of(args, &["messages", "num-records"])?;
+        args.apart("consumer.config", &["command-config"])?;
+        let count = match args.number::<u64>("num-records")? {
             Some(count) => count,
-            None => given.number("messages")?.unwrap_or(0),
+            None => args.number("messages")?.unwrap_or(0),
         };
-        let silence = given.text("timeout").filter(|text| !text.is_empty());
+        let silence = args.text("timeout").filter(|text| !text.is_empty());
         let silence = match silence {
-            Some(_) => given.number("timeout")?.unwrap_or(0),
+            Some(_) => args.number("timeout")?.unwrap_or(0),
             None => 10_000,
         };
-        let every = given.number("reporting-interval")?.unwrap_or(5_000);
+        let every = args.number("reporting-interval")?.unwrap_or(5_000);
         if every == 0 {
-            return Err(Ended::failed("Reporting interval must be greater than 0."));
+            return Err(ToolExit::failed(
+                "Reporting interval must be greater than 0.",
+            ));
         }
         Ok(Self {
-            wanted: Wanted::of_test(given, count, Duration::from_millis(silence))?,
+            wanted: ReadOptions::of_test(args, count, Duration::from_millis(silence))?,
             every: Duration::from_millis(every),
-            is_detailed: given.has("show-detailed-stats"),
-            date_format: given
+            is_detailed: args.has("show-detailed-stats"),
+            date_format: args
                 .text("date-format")
                 .unwrap_or("yyyy-MM-dd HH:mm:ss:SSS")
                 .to_owned(),
@@ -118,20 +120,20 @@ fn date(format: &str, time: DateTime) -> String {
     text
 }
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    let test = Test::of(given)?;
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    let test = Test::of(args)?;
     for (old, new) in [
         ("messages", "num-records"),
         ("consumer.config", "command-config"),
     ] {
-        if given.has(old) {
+        if args.has(old) {
             println_line(&format!(
                 "Warning: --{old} is deprecated. Use --{new} instead."
             ));
         }
     }
-    let client = client(given)?;
-    if !given.has("hide-header") {
+    let client = client(args)?;
+    if !args.has("hide-header") {
         let front = match test.is_detailed {
             true => "time, threadId",
             false => "start.time, end.time",
@@ -166,18 +168,18 @@ fn rates(from: Progress, to: Progress, joined: Duration) -> [f64; 4] {
     ]
 }
 
-async fn read(client: &Client, test: &Test) -> Result<(), Ended> {
+async fn read(client: &Client, test: &Test) -> Result<(), ToolExit> {
     let since = Timestamp::now();
     let begin = Progress {
         at: Instant::now(),
         bytes: 0,
         records: 0,
     };
-    let mut reading = Reading::begin(client, &test.wanted).await?;
+    let mut reading = ReadSession::begin(client, &test.wanted).await?;
     let joined = begin.at.elapsed();
-    let (mut now, mut reported, mut heard) = (begin, begin, Instant::now());
+    let (mut now, mut reported, mut last_received) = (begin, begin, Instant::now());
     while now.records < test.wanted.most {
-        let left = test.wanted.silence.saturating_sub(heard.elapsed());
+        let left = test.wanted.silence.saturating_sub(last_received.elapsed());
         let Ok(read) = tokio::time::timeout(left, reading.next()).await else {
             println_line(&format!(
                 "WARNING: Exiting before consuming the expected number of records: timeout ({} ms) exceeded. You can use the --timeout option to increase the timeout.",
@@ -192,8 +194,8 @@ async fn read(client: &Client, test: &Test) -> Result<(), Ended> {
                 now.records += 1;
                 ControlFlow::Continue(())
             });
-            let seen = seen.map_err(|error| Ended::failed(error.to_string()))?;
-            heard = Instant::now();
+            let seen = seen.map_err(|error| ToolExit::failed(error.to_string()))?;
+            last_received = Instant::now();
             reading.seen(fetched.partition, seen);
         }
         now.at = Instant::now();

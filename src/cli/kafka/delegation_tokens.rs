@@ -13,8 +13,8 @@ use dohle_protocol::messages::{
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use super::flags::{Given, Takes};
-use super::{Ended, ask, check_response, client, joined};
+use super::flags::{Arity, ToolArgs};
+use super::{ToolExit, ask, check_response, client, joined};
 use crate::{print_text, println_line};
 
 const OWNER: &str = "owner-principal";
@@ -24,52 +24,51 @@ const RENEW_PERIOD: &str = "renew-time-period";
 const EXPIRY_PERIOD: &str = "expiry-time-period";
 const HMAC: &str = "hmac";
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("command-config", Takes::Value),
-    ("create", Takes::Nothing),
-    ("renew", Takes::Nothing),
-    ("expire", Takes::Nothing),
-    ("describe", Takes::Nothing),
-    (OWNER, Takes::Value),
-    (RENEWER, Takes::Value),
-    (LIFETIME, Takes::Value),
-    (RENEW_PERIOD, Takes::Value),
-    (EXPIRY_PERIOD, Takes::Value),
-    (HMAC, Takes::Value),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("command-config", Arity::Value),
+    ("create", Arity::Nothing),
+    ("renew", Arity::Nothing),
+    ("expire", Arity::Nothing),
+    ("describe", Arity::Nothing),
+    (OWNER, Arity::Value),
+    (RENEWER, Arity::Value),
+    (LIFETIME, Arity::Value),
+    (RENEW_PERIOD, Arity::Value),
+    (EXPIRY_PERIOD, Arity::Value),
+    (HMAC, Arity::Value),
 ];
 
 /// The type and the name, as in `User:alice`.
 type Principal = (StrBytes, StrBytes);
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    let action = given.action(&["create", "renew", "expire", "describe"])?;
-    given.needs(&["bootstrap-server", "command-config"])?;
-    given.once(&[HMAC, LIFETIME, RENEW_PERIOD, EXPIRY_PERIOD])?;
-    given.apart("create", &[HMAC, RENEW_PERIOD, EXPIRY_PERIOD])?;
-    given.apart("renew", &[RENEWER, LIFETIME, EXPIRY_PERIOD, OWNER])?;
-    given.apart("expire", &[LIFETIME, RENEW_PERIOD, OWNER])?;
-    given.apart("describe", &[RENEW_PERIOD, LIFETIME, HMAC, EXPIRY_PERIOD])?;
-    let client = client(given)?;
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    let action = args.action(&["create", "renew", "expire", "describe"])?;
+    args.needs(&["bootstrap-server", "command-config"])?;
+    args.once(&[HMAC, LIFETIME, RENEW_PERIOD, EXPIRY_PERIOD])?;
+    args.apart("create", &[HMAC, RENEW_PERIOD, EXPIRY_PERIOD])?;
+    args.apart("renew", &[RENEWER, LIFETIME, EXPIRY_PERIOD, OWNER])?;
+    args.apart("expire", &[LIFETIME, RENEW_PERIOD, OWNER])?;
+    args.apart("describe", &[RENEW_PERIOD, LIFETIME, HMAC, EXPIRY_PERIOD])?;
+    let client = client(args)?;
     ask(async {
         match action {
-            "create" => create(&client, given).await,
-            "renew" => renew(&client, given).await,
-            "expire" => expire(&client, given).await,
-            _ => describe(&client, given).await,
+            "create" => create(&client, args).await,
+            "renew" => renew(&client, args).await,
+            "expire" => expire(&client, args).await,
+            _ => describe(&client, args).await,
         }
     })
 }
 
-fn principals(given: &Given, option: &str) -> Result<Vec<Principal>, Ended> {
+fn principals(args: &ToolArgs, option: &str) -> Result<Vec<Principal>, ToolExit> {
     let text = |text: &str| StrBytes::from_string(text.to_owned());
     let principals =
-        given
-            .all(option)
+        args.all(option)
             .iter()
             .map(|principal| match principal.trim().split_once(':') {
                 Some((kind, name)) => Ok((text(kind), text(name))),
-                None => Err(Ended::failed(format!(
+                None => Err(ToolExit::failed(format!(
                     "expected a string in format principalType:principalName but got {principal}"
                 ))),
             });
@@ -85,18 +84,18 @@ fn principal_list(principals: &[Principal]) -> String {
     format!("[{}]", joined(names, ", "))
 }
 
-fn period_ms(given: &Given, option: &str) -> Result<i64, Ended> {
-    given.needs(&[option])?;
-    Ok(given.number(option)?.unwrap_or(-1))
+fn period_ms(args: &ToolArgs, option: &str) -> Result<i64, ToolExit> {
+    args.needs(&[option])?;
+    Ok(args.number(option)?.unwrap_or(-1))
 }
 
 /// The HMAC as it was typed, and decoded.
-fn hmac(given: &Given) -> Result<(&str, Bytes), Ended> {
-    given.needs(&[HMAC])?;
-    let text = given.text(HMAC).unwrap_or_default();
+fn hmac(args: &ToolArgs) -> Result<(&str, Bytes), ToolExit> {
+    args.needs(&[HMAC])?;
+    let text = args.text(HMAC).unwrap_or_default();
     match STANDARD.decode(text) {
         Ok(bytes) => Ok((text, Bytes::from(bytes))),
-        Err(_) => Err(Ended::failed("the value of --hmac is not valid Base64")),
+        Err(_) => Err(ToolExit::failed("the value of --hmac is not valid Base64")),
     }
 }
 
@@ -131,9 +130,9 @@ fn print_header() {
     ]);
 }
 
-async fn create(client: &Client, given: &Given) -> Result<(), Ended> {
-    let lifetime_ms = period_ms(given, LIFETIME)?;
-    let renewers = principals(given, RENEWER)?;
+async fn create(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    let lifetime_ms = period_ms(args, LIFETIME)?;
+    let renewers = principals(args, RENEWER)?;
     let listed = principal_list(&renewers);
     println_line(&format!(
         "Calling create token operation with renewers :{listed} , max-life-time-period :{lifetime_ms}"
@@ -146,7 +145,7 @@ async fn create(client: &Client, given: &Given) -> Result<(), Ended> {
     let mut request = CreateDelegationTokenRequest::default()
         .with_renewers(renewers.collect())
         .with_max_lifetime_ms(lifetime_ms);
-    if let Some((kind, name)) = principals(given, OWNER)?.into_iter().next() {
+    if let Some((kind, name)) = principals(args, OWNER)?.into_iter().next() {
         request.owner_principal_type = Some(kind);
         request.owner_principal_name = Some(name);
     }
@@ -171,9 +170,9 @@ async fn create(client: &Client, given: &Given) -> Result<(), Ended> {
     Ok(())
 }
 
-async fn renew(client: &Client, given: &Given) -> Result<(), Ended> {
-    let (text, hmac) = hmac(given)?;
-    let period_ms = period_ms(given, RENEW_PERIOD)?;
+async fn renew(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    let (text, hmac) = hmac(args)?;
+    let period_ms = period_ms(args, RENEW_PERIOD)?;
     println_line(&format!(
         "Calling renew token operation with hmac :{text} , renew-time-period :{period_ms}"
     ));
@@ -189,9 +188,9 @@ async fn renew(client: &Client, given: &Given) -> Result<(), Ended> {
     Ok(())
 }
 
-async fn expire(client: &Client, given: &Given) -> Result<(), Ended> {
-    let (text, hmac) = hmac(given)?;
-    let period_ms = period_ms(given, EXPIRY_PERIOD)?;
+async fn expire(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    let (text, hmac) = hmac(args)?;
+    let period_ms = period_ms(args, EXPIRY_PERIOD)?;
     println_line(&format!(
         "Calling expire token operation with hmac :{text} , expire-time-period :{period_ms}"
     ));
@@ -207,8 +206,8 @@ async fn expire(client: &Client, given: &Given) -> Result<(), Ended> {
     Ok(())
 }
 
-async fn describe(client: &Client, given: &Given) -> Result<(), Ended> {
-    let owners = principals(given, OWNER)?;
+async fn describe(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    let owners = principals(args, OWNER)?;
     match owners.is_empty() {
         true => println_line("Calling describe token operation for current user."),
         false => println_line(&format!(

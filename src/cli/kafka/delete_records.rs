@@ -5,20 +5,20 @@ use std::collections::BTreeMap;
 use dohle_base::types::TopicPartition;
 use dohle_client::delete_records::delete_before;
 
-use super::flags::{Given, Takes};
-use super::{Ended, ask, client, java, json_file};
+use super::flags::{Arity, ToolArgs};
+use super::{ToolExit, ask, client, java, json_file};
 use crate::println_line;
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("command-config", Takes::Value),
-    ("offset-json-file", Takes::Value),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("command-config", Arity::Value),
+    ("offset-json-file", Arity::Value),
 ];
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    given.needs(&["bootstrap-server", "offset-json-file"])?;
-    let offsets = offsets(given.text("offset-json-file").unwrap_or_default())?;
-    let client = client(given)?;
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    args.needs(&["bootstrap-server", "offset-json-file"])?;
+    let offsets = offsets(args.text("offset-json-file").unwrap_or_default())?;
+    let client = client(args)?;
     ask(async {
         println_line("Executing records delete operation");
         let begins = delete_before(&client, &offsets).await?;
@@ -34,21 +34,21 @@ pub fn run(given: &Given) -> Result<(), Ended> {
     })
 }
 
-fn offsets(path: &str) -> Result<BTreeMap<TopicPartition, i64>, Ended> {
+fn offsets(path: &str) -> Result<BTreeMap<TopicPartition, i64>, ToolExit> {
     let file = json_file::read(path)?;
-    let file = file.ok_or_else(|| Ended::failed("The input string is not a valid JSON"))?;
+    let file = file.ok_or_else(|| ToolExit::failed("The input string is not a valid JSON"))?;
     json_file::check_version(&file)?;
     let partitions = file.get("partitions").and_then(|list| list.as_array());
-    let partitions = partitions.ok_or_else(|| Ended::failed("Missing partitions field"))?;
+    let partitions = partitions.ok_or_else(|| ToolExit::failed("Missing partitions field"))?;
     let entries = partitions.iter().map(|entry| {
         let partition = json_file::partition(entry)?;
         Ok((partition, json_file::integer(entry, "offset")?))
     });
-    let entries: Vec<(TopicPartition, i64)> = entries.collect::<Result<_, Ended>>()?;
+    let entries: Vec<(TopicPartition, i64)> = entries.collect::<Result<_, ToolExit>>()?;
     let twice = json_file::twice(entries.iter().map(|(partition, _)| partition));
     match twice.is_empty() {
         true => Ok(entries.into_iter().collect()),
-        false => Err(Ended::failed(format!(
+        false => Err(ToolExit::failed(format!(
             "Offset json file contains duplicate topic partitions: {}",
             twice.join(",")
         ))),

@@ -14,26 +14,26 @@ use dohle_protocol::record_batch::{BatchHeader, TimestampType, verify_crc};
 
 use super::console_consumer::Type;
 use super::dumped_records::Decoder;
-use super::flags::{Given, Takes};
-use super::{Ended, complain_plainly, joined};
+use super::flags::{Arity, ToolArgs};
+use super::{ToolExit, joined, print_plain_error};
 use crate::{print_text, println_line};
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("files", Takes::Value),
-    ("print-data-log", Takes::Nothing),
-    ("deep-iteration", Takes::Nothing),
-    ("skip-record-metadata", Takes::Nothing),
-    ("verify-index-only", Takes::Nothing),
-    ("index-sanity-check", Takes::Nothing),
-    ("max-message-size", Takes::Value),
-    ("max-bytes", Takes::Value),
-    ("key-decoder-class", Takes::Perhaps),
-    ("value-decoder-class", Takes::Perhaps),
-    ("offsets-decoder", Takes::Nothing),
-    ("transaction-log-decoder", Takes::Nothing),
-    ("cluster-metadata-decoder", Takes::Nothing),
-    ("remote-log-metadata-decoder", Takes::Nothing),
-    ("share-group-state-decoder", Takes::Nothing),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("files", Arity::Value),
+    ("print-data-log", Arity::Nothing),
+    ("deep-iteration", Arity::Nothing),
+    ("skip-record-metadata", Arity::Nothing),
+    ("verify-index-only", Arity::Nothing),
+    ("index-sanity-check", Arity::Nothing),
+    ("max-message-size", Arity::Value),
+    ("max-bytes", Arity::Value),
+    ("key-decoder-class", Arity::Perhaps),
+    ("value-decoder-class", Arity::Perhaps),
+    ("offsets-decoder", Arity::Nothing),
+    ("transaction-log-decoder", Arity::Nothing),
+    ("cluster-metadata-decoder", Arity::Nothing),
+    ("remote-log-metadata-decoder", Arity::Nothing),
+    ("share-group-state-decoder", Arity::Nothing),
 ];
 
 /// The size of the offset and length that precede each batch.
@@ -43,7 +43,7 @@ const LEAST: usize = 61;
 /// A batch that decompresses to a larger size is treated as corrupt.
 const LARGEST: usize = 1 << 30;
 
-struct Wanted {
+struct DumpOptions {
     /// `None` if records are not decoded.
     records: Option<Decoder>,
     contents: bool,
@@ -53,8 +53,8 @@ struct Wanted {
     verify_only: bool,
 }
 
-impl Wanted {
-    fn of(given: &Given) -> Result<Self, Ended> {
+impl DumpOptions {
+    fn of(args: &ToolArgs) -> Result<Self, ToolExit> {
         for (option, what) in [
             (
                 "cluster-metadata-decoder",
@@ -62,18 +62,18 @@ impl Wanted {
             ),
             ("remote-log-metadata-decoder", "tiered storage metadata"),
         ] {
-            if given.has(option) {
-                return Err(Ended::usage(format!(
+            if args.has(option) {
+                return Err(ToolExit::usage(format!(
                     "{option}: dohle cannot decode {what}"
                 )));
             }
         }
-        let plain = |name: &str| Type::of(given.text(name).unwrap_or_default());
-        let decoder = match ["offsets-decoder", "transaction-log-decoder"].map(|one| given.has(one))
+        let plain = |name: &str| Type::of(args.text(name).unwrap_or_default());
+        let decoder = match ["offsets-decoder", "transaction-log-decoder"].map(|one| args.has(one))
         {
             [true, _] => Decoder::Offsets,
             [_, true] => Decoder::Transactions,
-            _ if given.has("share-group-state-decoder") => Decoder::ShareGroupState,
+            _ if args.has("share-group-state-decoder") => Decoder::ShareGroupState,
             _ => Decoder::Plain {
                 key: plain("key-decoder-class")?,
                 value: plain("value-decoder-class")?,
@@ -87,14 +87,14 @@ impl Wanted {
             "key-decoder-class",
             "value-decoder-class",
         ];
-        let contents = decoders.iter().any(|name| given.has(name));
+        let contents = decoders.iter().any(|name| args.has(name));
         Ok(Self {
-            records: (contents || given.has("deep-iteration")).then_some(decoder),
+            records: (contents || args.has("deep-iteration")).then_some(decoder),
             contents,
-            metadata: !given.has("skip-record-metadata"),
-            max_bytes: given.number("max-bytes")?.unwrap_or(u64::MAX),
-            index_sanity: given.has("index-sanity-check"),
-            verify_only: given.has("verify-index-only"),
+            metadata: !args.has("skip-record-metadata"),
+            max_bytes: args.number("max-bytes")?.unwrap_or(u64::MAX),
+            index_sanity: args.has("index-sanity-check"),
+            verify_only: args.has("verify-index-only"),
         })
     }
 }
@@ -104,44 +104,44 @@ impl Wanted {
 struct Faults(BTreeMap<(&'static str, PathBuf), Vec<String>>);
 
 impl Faults {
-    fn add(&mut self, what: &'static str, path: &Path, told: String) {
+    fn add(&mut self, what: &'static str, path: &Path, message: String) {
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        self.0.entry((what, path)).or_default().push(told);
+        self.0.entry((what, path)).or_default().push(message);
     }
 }
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    given.needs(&["files"])?;
-    let wanted = Wanted::of(given)?;
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    args.needs(&["files"])?;
+    let options = DumpOptions::of(args)?;
     let mut faults = Faults::default();
-    let files = given.text("files").unwrap_or_default();
+    let files = args.text("files").unwrap_or_default();
     for file in files.split(',').map(|file| Path::new(file.trim())) {
         println_line(&format!("Dumping {}", file.display()));
         let kind = file.extension().and_then(|extension| extension.to_str());
         let dumped = match kind {
-            Some("log") => dump_log(file, &wanted, &mut faults),
-            Some("index") => dump_index(file, &wanted, &mut faults),
-            Some("timeindex") => dump_time_index(file, &wanted, &mut faults),
+            Some("log") => dump_log(file, &options, &mut faults),
+            Some("index") => dump_index(file, &options, &mut faults),
+            Some("timeindex") => dump_time_index(file, &options, &mut faults),
             Some("snapshot") => dump_producers(file),
             Some("txnindex") => dump_aborted(file),
             _ => {
-                complain_plainly(&format!("Ignoring unknown file {}", file.display()));
+                print_plain_error(&format!("Ignoring unknown file {}", file.display()));
                 continue;
             }
         };
-        dumped.map_err(|error| Ended::failed(format!("{}: {error}", file.display())))?;
+        dumped.map_err(|error| ToolExit::failed(format!("{}: {error}", file.display())))?;
     }
     for ((what, path), lines) in &faults.0 {
-        complain_plainly(&format!("{what}{}", path.display()));
-        lines.iter().for_each(|line| complain_plainly(line));
+        print_plain_error(&format!("{what}{}", path.display()));
+        lines.iter().for_each(|line| print_plain_error(line));
     }
     Ok(())
 }
 
-type Done = std::io::Result<()>;
+type DumpResult = std::io::Result<()>;
 
-fn damaged(told: impl ToString) -> std::io::Error {
-    std::io::Error::new(std::io::ErrorKind::InvalidData, told.to_string())
+fn damaged(message: impl ToString) -> std::io::Error {
+    std::io::Error::new(std::io::ErrorKind::InvalidData, message.to_string())
 }
 
 fn base_offset(path: &Path) -> i64 {
@@ -173,33 +173,33 @@ fn next_batch(from: &mut impl Read, left: u64) -> std::io::Result<Option<Vec<u8>
     Ok(Some(batch))
 }
 
-fn dump_log(path: &Path, wanted: &Wanted, faults: &mut Faults) -> Done {
+fn dump_log(path: &Path, options: &DumpOptions, faults: &mut Faults) -> DumpResult {
     println_line(&format!("Log starting offset: {}", base_offset(path)));
     let file = File::open(path)?;
     let size = file.metadata()?.len();
-    let limit = size.min(wanted.max_bytes);
+    let limit = size.min(options.max_bytes);
     let mut file = BufReader::with_capacity(1 << 20, file);
     let (mut position, mut last) = (0, -1);
     while let Some(batch) = next_batch(&mut file, limit - position)? {
         let header = BatchHeader::parse(&batch).map_err(damaged)?;
         let mut text = batch_line(&header, &batch, position);
-        if let Some(decoder) = wanted.records {
+        if let Some(decoder) = options.records {
             let records = Records::new(&batch, LARGEST).map_err(damaged)?;
             for record in &records {
                 let record = record.map_err(damaged)?;
                 let offset = record.offset.0;
                 if offset != last + 1 {
-                    let told = format!("  {last} is followed by {offset}");
-                    faults.add("Non-consecutive offsets in ", path, told);
+                    let message = format!("  {last} is followed by {offset}");
+                    faults.add("Non-consecutive offsets in ", path, message);
                 }
                 last = offset;
-                text += &record_line(&header, &batch, &record, (wanted, decoder));
+                text += &record_line(&header, &batch, &record, (options, decoder));
             }
         }
         print_text(&text);
         position += batch.len() as u64;
     }
-    if position < size && wanted.max_bytes >= size {
+    if position < size && options.max_bytes >= size {
         let name = path.file_name().unwrap_or_default().display();
         println_line(&format!(
             "Found {} invalid bytes at the end of {name}",
@@ -248,12 +248,12 @@ fn record_line(
     header: &BatchHeader,
     batch: &[u8],
     record: &Record<'_>,
-    (wanted, decoder): (&Wanted, Decoder),
+    (options, decoder): (&DumpOptions, Decoder),
 ) -> String {
     let mut line = String::new();
     let size =
         |bytes: Option<&[u8]>| bytes.map_or("-1".to_owned(), |bytes| bytes.len().to_string());
-    if wanted.metadata {
+    if options.metadata {
         let keys = record
             .headers
             .map(|header| String::from_utf8_lossy(header.key).into_owned());
@@ -276,9 +276,9 @@ fn record_line(
             let _ = write!(line, " endTxnMarker: {kind} coordinatorEpoch: {epoch}");
         }
     }
-    if wanted.contents && !header.is_control() {
+    if options.contents && !header.is_control() {
         let (key, value) = decoder.show(record);
-        let mut front = if wanted.metadata { " " } else { "| " };
+        let mut front = if options.metadata { " " } else { "| " };
         if let Some(key) = key {
             let _ = write!(line, "{front}key: {key}");
             front = " ";
@@ -292,8 +292,8 @@ fn record_line(
 
 /// The batch at a position of a log.
 fn batch_at(log: &File, position: u64) -> std::io::Result<Option<Vec<u8>>> {
-    struct At<'a>(&'a File, u64);
-    impl Read for At<'_> {
+    struct PositionedReader<'a>(&'a File, u64);
+    impl Read for PositionedReader<'_> {
         fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
             let read = self.0.read_at(buffer, self.1)?;
             self.1 += read as u64;
@@ -301,7 +301,7 @@ fn batch_at(log: &File, position: u64) -> std::io::Result<Option<Vec<u8>>> {
         }
     }
     let left = log.metadata()?.len().saturating_sub(position);
-    next_batch(&mut At(log, position), left)
+    next_batch(&mut PositionedReader(log, position), left)
 }
 
 /// The entries of an index, without its zero-filled tail.
@@ -313,7 +313,7 @@ fn entries<const SIZE: usize>(bytes: &[u8]) -> impl Iterator<Item = [u8; SIZE]> 
 }
 
 /// The checks of a broker at startup: the entries are complete, and none precedes the segment's base offset.
-fn check_sanity(path: &Path, bytes: &[u8], size: usize) -> Done {
+fn check_sanity(path: &Path, bytes: &[u8], size: usize) -> DumpResult {
     if !bytes.len().is_multiple_of(size) {
         return Err(damaged(format!(
             "{} has {} bytes, which is not a multiple of {size}",
@@ -325,14 +325,14 @@ fn check_sanity(path: &Path, bytes: &[u8], size: usize) -> Done {
     Ok(())
 }
 
-fn dump_index(path: &Path, wanted: &Wanted, faults: &mut Faults) -> Done {
+fn dump_index(path: &Path, options: &DumpOptions, faults: &mut Faults) -> DumpResult {
     const SIZE: usize = 8;
     let bytes = std::fs::read(path)?;
     if bytes.len() < SIZE {
         println_line(&format!("{} is empty.", path.display()));
         return Ok(());
     }
-    if wanted.index_sanity {
+    if options.index_sanity {
         return check_sanity(path, &bytes, SIZE);
     }
     let log = File::open(path.with_extension("log"))?;
@@ -346,10 +346,10 @@ fn dump_index(path: &Path, wanted: &Wanted, faults: &mut Faults) -> Done {
             .map_err(damaged)?
             .map_or(-1, |header| header.last_offset().0);
         if found != offset {
-            let told = format!("  Index offset: {offset}, log offset: {found}");
-            faults.add("Mismatches in :", path, told);
+            let message = format!("  Index offset: {offset}, log offset: {found}");
+            faults.add("Mismatches in :", path, message);
         }
-        if !wanted.verify_only {
+        if !options.verify_only {
             println_line(&format!("offset: {offset} position: {position}"));
         }
     }
@@ -370,10 +370,10 @@ fn batch_times(path: &Path) -> std::io::Result<Vec<(i64, i64)>> {
     Ok(times)
 }
 
-fn dump_time_index(path: &Path, wanted: &Wanted, faults: &mut Faults) -> Done {
+fn dump_time_index(path: &Path, options: &DumpOptions, faults: &mut Faults) -> DumpResult {
     const SIZE: usize = 12;
     let bytes = std::fs::read(path)?;
-    if wanted.index_sanity {
+    if options.index_sanity {
         return check_sanity(path, &bytes, SIZE);
     }
     let times = batch_times(&path.with_extension("log"))?;
@@ -386,27 +386,27 @@ fn dump_time_index(path: &Path, wanted: &Wanted, faults: &mut Faults) -> Done {
         match times.get(at) {
             Some((last, newest)) if *last == offset => {
                 if *newest != time {
-                    let told = format!("  Index timestamp: {time}, log timestamp: {newest}");
-                    faults.add("Found timestamp mismatch in :", path, told);
+                    let message = format!("  Index timestamp: {time}, log timestamp: {newest}");
+                    faults.add("Found timestamp mismatch in :", path, message);
                 }
                 if before >= time {
-                    let told = format!(
+                    let message = format!(
                         "  Index timestamp: {time}, Previously indexed timestamp: {before}"
                     );
-                    faults.add("Found out of order timestamp in :", path, told);
+                    faults.add("Found out of order timestamp in :", path, message);
                 }
             }
             other => {
                 let found = other.map_or(-1, |(last, _)| *last);
-                let told = format!("Indexed offset: {offset}, found log offset: {found}");
+                let message = format!("Indexed offset: {offset}, found log offset: {found}");
                 faults.add(
                     "The following indexed offsets are not found in :",
                     path,
-                    told,
+                    message,
                 );
             }
         }
-        if !wanted.verify_only {
+        if !options.verify_only {
             println_line(&format!("timestamp: {time} offset: {offset}"));
         }
         before = time;
@@ -415,7 +415,7 @@ fn dump_time_index(path: &Path, wanted: &Wanted, faults: &mut Faults) -> Done {
 }
 
 /// Dumps a producer state snapshot.
-fn dump_producers(path: &Path) -> Done {
+fn dump_producers(path: &Path) -> DumpResult {
     const HEAD: usize = 10;
     const SIZE: usize = 46;
     let bytes = std::fs::read(path)?;
@@ -425,7 +425,7 @@ fn dump_producers(path: &Path) -> Done {
         .is_some_and(|rest| crc32c::crc32c(rest) == crc);
     let entries = bytes.get(HEAD..).filter(|_| is_whole);
     let Some(entries) = entries else {
-        complain_plainly("Snapshot is corrupt (CRC is no longer valid).");
+        print_plain_error("Snapshot is corrupt (CRC is no longer valid).");
         return Ok(());
     };
     for mut entry in entries.chunks_exact(SIZE) {
@@ -456,7 +456,7 @@ fn dump_producers(path: &Path) -> Done {
     Ok(())
 }
 
-fn dump_aborted(path: &Path) -> Done {
+fn dump_aborted(path: &Path) -> DumpResult {
     const SIZE: usize = 34;
     for mut entry in std::fs::read(path)?.chunks_exact(SIZE) {
         let version = entry.get_i16();

@@ -29,10 +29,10 @@ pub enum Decoder {
 }
 
 /// A record's formatted key and value, each `None` if absent.
-pub type Shown = (Option<String>, Option<String>);
+pub type KeyAndValue = (Option<String>, Option<String>);
 
 impl Decoder {
-    pub fn show(self, record: &Record<'_>) -> Shown {
+    pub fn show(self, record: &Record<'_>) -> KeyAndValue {
         let plain = |kind: Type, bytes: Option<&[u8]>| {
             bytes.map(|bytes| String::from_utf8_lossy(&kind.show(bytes)).into_owned())
         };
@@ -45,9 +45,9 @@ impl Decoder {
             Self::ShareGroupState => share_state::shown(record),
         };
         let at = record.offset;
-        decoded.unwrap_or_else(|why| {
-            let told = format!("Error at offset {at}, skipping. {why}");
-            (Some(told), None)
+        decoded.unwrap_or_else(|reason| {
+            let message = format!("Error at offset {at}, skipping. {reason}");
+            (Some(message), None)
         })
     }
 }
@@ -90,13 +90,13 @@ fn value(record: &Record<'_>, data: Option<Vec<(&str, String)>>) -> Option<Strin
     Some(object(&[("version", version), ("data", object(&data))]))
 }
 
-fn unknown(kind: i16, record: &Record<'_>) -> Shown {
+fn unknown(kind: i16, record: &Record<'_>) -> KeyAndValue {
     let at = record.offset;
-    let told = format!("Unknown record type {kind} at offset {at}, skipping.");
-    (Some(told), None)
+    let message = format!("Unknown record type {kind} at offset {at}, skipping.");
+    (Some(message), None)
 }
 
-fn offsets(record: &Record<'_>) -> Result<Shown, String> {
+fn offsets(record: &Record<'_>) -> Result<KeyAndValue, String> {
     let decoded = GroupRecord::decode(record.key, record.value);
     let decoded = match decoded.map_err(|error| error.to_string())? {
         Decoded::Record(decoded) => decoded,
@@ -272,7 +272,7 @@ fn assigned(topics: &AssignedPartitions) -> String {
 }
 
 /// Formats a record of a consumer group (KIP-848).
-fn consumer(record: &Record<'_>, group: &str, stored: ConsumerRecord) -> Shown {
+fn consumer(record: &Record<'_>, group: &str, stored: ConsumerRecord) -> KeyAndValue {
     let of_group = || ("groupId", text(group));
     let of_member = |member: &str| [of_group(), ("memberId", text(member))];
     match stored {
@@ -371,7 +371,7 @@ fn target_metadata(target: &TargetMetadata) -> Vec<(&'static str, String)> {
 }
 
 /// Formats a record of a share group.
-fn share(record: &Record<'_>, group: &str, stored: ShareRecord) -> Shown {
+fn share(record: &Record<'_>, group: &str, stored: ShareRecord) -> KeyAndValue {
     let of_group = || ("groupId", text(group));
     let of_member = |member: &str| [of_group(), ("memberId", text(member))];
     match stored {
@@ -444,7 +444,7 @@ fn state_topics(topics: &StateTopics) -> Vec<(&'static str, String)> {
     ]
 }
 
-fn transactions(record: &Record<'_>) -> Result<Shown, String> {
+fn transactions(record: &Record<'_>) -> Result<KeyAndValue, String> {
     let decoded = TransactionRecord::decode(record.key, record.value);
     Ok(match decoded.map_err(|error| error.to_string())? {
         Err(kind) => unknown(kind, record),

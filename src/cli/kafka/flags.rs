@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use super::Ended;
+use super::ToolExit;
 use crate::terminal::secrets;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Takes {
+pub enum Arity {
     Nothing,
     Value,
     /// The next argument, unless it is an option.
@@ -17,11 +17,11 @@ pub enum Takes {
 }
 
 /// The options that every tool accepts.
-const OF_ALL: [(&str, Takes); 2] = [("help", Takes::Nothing), ("version", Takes::Nothing)];
+const OF_ALL: [(&str, Arity); 2] = [("help", Arity::Nothing), ("version", Arity::Nothing)];
 
 /// A parsed command line.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Given {
+pub struct ToolArgs {
     /// The values by option name. An option without a value has an empty string.
     options: BTreeMap<String, Vec<String>>,
     /// Positional arguments, which select the subcommand. Tools without subcommands ignore them, as Kafka's do.
@@ -33,22 +33,22 @@ pub struct Given {
 }
 
 /// Parses `--name`, or `-n` if the tool has that one-letter option.
-fn option_of<'a>(known: &[(&str, Takes)], word: &'a str) -> Option<&'a str> {
+fn option_of<'a>(known: &[(&str, Arity)], word: &'a str) -> Option<&'a str> {
     let is_letter = |letter: &&str| known.iter().any(|(name, _)| name == letter);
     let long = word.strip_prefix("--").filter(|name| !name.is_empty());
     long.or_else(|| word.strip_prefix('-').filter(is_letter))
 }
 
-impl Given {
-    pub fn parse(known: &[(&str, Takes)], words: &[String]) -> Result<Self, Ended> {
-        let mut given = Self {
+impl ToolArgs {
+    pub fn parse(known: &[(&str, Arity)], words: &[String]) -> Result<Self, ToolExit> {
+        let mut parsed = Self {
             line: secrets::command_line(words),
             ..Self::default()
         };
         let mut words = words.iter().peekable();
         while let Some(word) = words.next() {
             let Some(option) = option_of(known, word) else {
-                given.words.push(word.clone());
+                parsed.words.push(word.clone());
                 continue;
             };
             let (name, value) = match option.split_once('=') {
@@ -57,49 +57,50 @@ impl Given {
             };
             let mut all = known.iter().chain(&OF_ALL);
             let Some((_, takes)) = all.find(|(known, _)| *known == name) else {
-                return Err(Ended::usage(format!("{name} is not a recognized option")));
+                return Err(ToolExit::usage(format!(
+                    "{name} is not a recognized option"
+                )));
             };
             let value = match (takes, value) {
-                (Takes::Nothing, _) => String::new(),
+                (Arity::Nothing, _) => String::new(),
                 (_, Some(value)) => value,
-                (Takes::Value | Takes::Many, None) => words
-                    .next()
-                    .cloned()
-                    .ok_or_else(|| Ended::usage(format!("Option {name} requires an argument")))?,
-                (Takes::Perhaps, None) => words
+                (Arity::Value | Arity::Many, None) => words.next().cloned().ok_or_else(|| {
+                    ToolExit::usage(format!("Option {name} requires an argument"))
+                })?,
+                (Arity::Perhaps, None) => words
                     .next_if(|next| !next.starts_with('-'))
                     .cloned()
                     .unwrap_or_default(),
             };
-            given.order.push(name.to_owned());
-            let values = given.options.entry(name.to_owned()).or_default();
+            parsed.order.push(name.to_owned());
+            let values = parsed.options.entry(name.to_owned()).or_default();
             values.push(value);
-            while *takes == Takes::Many
+            while *takes == Arity::Many
                 && let Some(more) = words.next_if(|next| !next.starts_with('-'))
             {
                 values.push(more.clone());
             }
         }
-        Ok(given)
+        Ok(parsed)
     }
 
     /// A copy in which the first option of each pair counts as the second.
     pub fn with_synonyms(&self, synonyms: &[(&str, &str)]) -> Self {
-        let mut given = self.clone();
+        let mut args = self.clone();
         for &(synonym, name) in synonyms {
-            if let Some(values) = given.options.remove(synonym) {
-                let known = given.options.entry(name.to_owned()).or_default();
+            if let Some(values) = args.options.remove(synonym) {
+                let known = args.options.entry(name.to_owned()).or_default();
                 known.extend(values);
             }
         }
-        given
+        args
     }
 
     /// A copy in which the option has these values.
     pub fn with_values(&self, name: &str, values: Vec<String>) -> Self {
-        let mut given = self.clone();
-        given.options.insert(name.to_owned(), values);
-        given
+        let mut args = self.clone();
+        args.options.insert(name.to_owned(), values);
+        args
     }
 
     pub fn has(&self, name: &str) -> bool {
@@ -114,18 +115,19 @@ impl Given {
         self.all(name).last().map(String::as_str)
     }
 
-    pub fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, Ended> {
+    pub fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, ToolExit> {
         let text = self.text(name);
         let number = text.map(|text| {
-            let wrong = || Ended::usage(format!("Cannot parse argument '{text}' of option {name}"));
+            let wrong =
+                || ToolExit::usage(format!("Cannot parse argument '{text}' of option {name}"));
             text.parse().map_err(|_| wrong())
         });
         number.transpose()
     }
 
-    pub fn needs(&self, names: &[&str]) -> Result<(), Ended> {
+    pub fn needs(&self, names: &[&str]) -> Result<(), ToolExit> {
         match names.iter().find(|name| !self.has(name)) {
-            Some(name) => Err(Ended::usage(format!(
+            Some(name) => Err(ToolExit::usage(format!(
                 "Missing required argument \"[{name}]\""
             ))),
             None => Ok(()),
@@ -133,10 +135,10 @@ impl Given {
     }
 
     /// Fails if `used` is combined with any of `others`.
-    pub fn apart(&self, used: &str, others: &[&str]) -> Result<(), Ended> {
+    pub fn apart(&self, used: &str, others: &[&str]) -> Result<(), ToolExit> {
         let mut others = others.iter().filter(|_| self.has(used));
         match others.find(|other| self.has(other)) {
-            Some(other) => Err(Ended::usage(format!(
+            Some(other) => Err(ToolExit::usage(format!(
                 "Option \"[{used}]\" can't be used with option \"[{other}]\""
             ))),
             None => Ok(()),
@@ -144,9 +146,9 @@ impl Given {
     }
 
     /// Fails if any of these options is repeated, because choosing one value would be a guess.
-    pub fn once(&self, names: &[&str]) -> Result<(), Ended> {
+    pub fn once(&self, names: &[&str]) -> Result<(), ToolExit> {
         match names.iter().find(|name| self.all(name).len() > 1) {
-            Some(name) => Err(Ended::failed(format!(
+            Some(name) => Err(ToolExit::failed(format!(
                 "Found multiple arguments for option {name}, but you asked for only one"
             ))),
             None => Ok(()),
@@ -154,9 +156,9 @@ impl Given {
     }
 
     /// Fails if an option is combined with its replacement.
-    pub fn either(&self, one: &str, other: &str) -> Result<(), Ended> {
+    pub fn either(&self, one: &str, other: &str) -> Result<(), ToolExit> {
         match self.has(one) && self.has(other) {
-            true => Err(Ended::usage(format!(
+            true => Err(ToolExit::usage(format!(
                 "Options --{one} and --{other} cannot be specified together."
             ))),
             false => Ok(()),
@@ -164,14 +166,14 @@ impl Given {
     }
 
     /// Returns the requested action. Fails unless there is exactly one.
-    pub fn action<'a>(&self, actions: &[&'a str]) -> Result<&'a str, Ended> {
-        let mut said = actions.iter().filter(|action| self.has(action));
-        match (said.next(), said.next()) {
+    pub fn action<'a>(&self, actions: &[&'a str]) -> Result<&'a str, ToolExit> {
+        let mut chosen = actions.iter().filter(|action| self.has(action));
+        match (chosen.next(), chosen.next()) {
             (Some(action), None) => Ok(action),
             _ => {
                 let names: Vec<String> = actions.iter().map(|name| format!("--{name}")).collect();
                 let names = names.join(", ");
-                Err(Ended::usage(format!(
+                Err(ToolExit::usage(format!(
                     "Command must include exactly one action: {names}"
                 )))
             }
@@ -191,34 +193,34 @@ impl Given {
 mod tests {
     use super::*;
 
-    const KNOWN: [(&str, Takes); 5] = [
-        ("list", Takes::Nothing),
-        ("topic", Takes::Value),
-        ("state", Takes::Perhaps),
-        ("props", Takes::Many),
-        ("i", Takes::Value),
+    const KNOWN: [(&str, Arity); 5] = [
+        ("list", Arity::Nothing),
+        ("topic", Arity::Value),
+        ("state", Arity::Perhaps),
+        ("props", Arity::Many),
+        ("i", Arity::Value),
     ];
 
-    fn parse(words: &str) -> Result<Given, Ended> {
+    fn parse(words: &str) -> Result<ToolArgs, ToolExit> {
         let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
-        Given::parse(&KNOWN, &words)
+        ToolArgs::parse(&KNOWN, &words)
     }
 
     #[test]
     fn options_are_read_in_all_forms() {
-        let given = parse("--list --topic a --topic=b word --state --topic -1").unwrap();
-        assert!(given.has("list") && !given.has("help"));
-        assert_eq!(given.all("topic"), ["a", "b", "-1"]);
-        assert_eq!(given.text("state"), Some(""));
-        assert_eq!(given.number::<i32>("topic").unwrap(), Some(-1));
+        let args = parse("--list --topic a --topic=b word --state --topic -1").unwrap();
+        assert!(args.has("list") && !args.has("help"));
+        assert_eq!(args.all("topic"), ["a", "b", "-1"]);
+        assert_eq!(args.text("state"), Some(""));
+        assert_eq!(args.number::<i32>("topic").unwrap(), Some(-1));
         assert_eq!(parse("--state Empty").unwrap().text("state"), Some("Empty"));
-        let given = parse("describe --props a=1 b=2 --list -i 3 -x").unwrap();
+        let args = parse("describe --props a=1 b=2 --list -i 3 -x").unwrap();
         assert_eq!(
-            given.pairs("props"),
+            args.pairs("props"),
             BTreeMap::from([("a", "1"), ("b", "2")])
         );
-        assert_eq!(given.text("i"), Some("3"));
-        assert_eq!(given.words, ["describe", "-x"]);
+        assert_eq!(args.text("i"), Some("3"));
+        assert_eq!(args.words, ["describe", "-x"]);
     }
 
     #[test]

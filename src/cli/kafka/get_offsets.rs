@@ -6,35 +6,35 @@ use dohle_base::types::TopicPartition;
 use dohle_client::When;
 use regex::Regex;
 
-use super::flags::{Given, Takes};
-use super::{Ended, ask, client, complain_plainly, topic_pattern};
+use super::flags::{Arity, ToolArgs};
+use super::{ToolExit, ask, client, print_plain_error, topic_pattern};
 use crate::print_text;
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("command-config", Takes::Value),
-    ("topic", Takes::Value),
-    ("partitions", Takes::Value),
-    ("topic-partitions", Takes::Value),
-    ("time", Takes::Value),
-    ("exclude-internal-topics", Takes::Nothing),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("command-config", Arity::Value),
+    ("topic", Arity::Value),
+    ("partitions", Arity::Value),
+    ("topic-partitions", Arity::Value),
+    ("time", Arity::Value),
+    ("exclude-internal-topics", Arity::Nothing),
 ];
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    let failed = |ended: Ended| match ended.is_usage {
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    let failed = |ended: ToolExit| match ended.is_usage {
         true => ended,
-        false => Ended::failed(format!("Error occurred: {}", ended.told)),
+        false => ToolExit::failed(format!("Error occurred: {}", ended.told)),
     };
-    given.needs(&["bootstrap-server"])?;
-    given.once(&["topic", "partitions", "topic-partitions", "time"])?;
-    let when = when(given.text("time").unwrap_or("latest")).map_err(failed)?;
-    let rules = rules(given).map_err(failed)?;
-    let client = client(given)?;
+    args.needs(&["bootstrap-server"])?;
+    args.once(&["topic", "partitions", "topic-partitions", "time"])?;
+    let when = when(args.text("time").unwrap_or("latest")).map_err(failed)?;
+    let rules = rules(args).map_err(failed)?;
+    let client = client(args)?;
     let done = ask(async {
         let mut leaders = BTreeMap::new();
         for topic in client.metadata(None, false).await?.topics {
             let name = topic.name.as_ref().map_or("", |name| name.as_str());
-            if topic.is_internal && given.has("exclude-internal-topics") {
+            if topic.is_internal && args.has("exclude-internal-topics") {
                 continue;
             }
             for state in &topic.partitions {
@@ -45,7 +45,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
             }
         }
         if leaders.is_empty() {
-            return Err(Ended::failed(
+            return Err(ToolExit::failed(
                 "Could not match any topic-partitions with the specified filters",
             ));
         }
@@ -60,7 +60,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
                     ));
                 }
                 Ok(_) => {}
-                Err(refusal) => complain_plainly(&format!(
+                Err(refusal) => print_plain_error(&format!(
                     "Skip getting offsets for topic-partition {partition} due to error: {refusal}"
                 )),
             }
@@ -74,9 +74,9 @@ pub fn run(given: &Given) -> Result<(), Ended> {
     done.map_err(failed)
 }
 
-fn when(text: &str) -> Result<When, Ended> {
+fn when(text: &str) -> Result<When, ToolExit> {
     let malformed = || {
-        Ended::failed(format!(
+        ToolExit::failed(format!(
             "Malformed time argument {text}. Please use -1 or latest / -2 or earliest / -3 or max-timestamp / -4 or earliest-local / -5 or latest-tiered / -6 or earliest-pending-upload, or a specified long format timestamp"
         ))
     };
@@ -101,7 +101,7 @@ struct Rule {
 }
 
 impl Rule {
-    fn new(topic: &str, partitions: Vec<(i32, i32)>) -> Result<Self, Ended> {
+    fn new(topic: &str, partitions: Vec<(i32, i32)>) -> Result<Self, ToolExit> {
         let topic = if topic.is_empty() { ".*" } else { topic };
         Ok(Self {
             topic: topic_pattern(topic)?,
@@ -130,30 +130,30 @@ fn range(text: &str) -> Option<(i32, i32)> {
     }
 }
 
-fn rules(given: &Given) -> Result<Vec<Rule>, Ended> {
-    let Some(list) = given.text("topic-partitions") else {
-        let list = given.text("partitions").unwrap_or_default();
+fn rules(args: &ToolArgs) -> Result<Vec<Rule>, ToolExit> {
+    let Some(list) = args.text("topic-partitions") else {
+        let list = args.text("partitions").unwrap_or_default();
         let partitions = list.split(',').map(|partition| {
-            let wrong = || Ended::failed(format!(
+            let wrong = || ToolExit::failed(format!(
                 "--partitions expects a comma separated list of numeric partition ids, but received: {list}"
             ));
             range(partition).filter(|_| !partition.contains('-')).ok_or_else(wrong)
         });
-        let topic = given.text("topic").unwrap_or_default();
+        let topic = args.text("topic").unwrap_or_default();
         return Ok(vec![Rule::new(
             topic,
             partitions.collect::<Result<_, _>>()?,
         )?]);
     };
-    if given.has("topic") || given.has("partitions") {
-        return Err(Ended::failed(
+    if args.has("topic") || args.has("partitions") {
+        return Err(ToolExit::failed(
             "--topic-partitions cannot be used with --topic or --partitions",
         ));
     }
     let rules = list.split(',').map(|rule| {
         let (topic, partitions) = rule.split_once(':').unwrap_or((rule, ""));
         let partitions = range(partitions);
-        let wrong = || Ended::failed(format!("Invalid rule specification: {rule}"));
+        let wrong = || ToolExit::failed(format!("Invalid rule specification: {rule}"));
         Rule::new(topic, vec![partitions.ok_or_else(wrong)?])
     });
     rules.collect()
@@ -179,7 +179,7 @@ mod tests {
         ];
         for (words, topic, partition, expected) in table {
             let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
-            let rules = rules(&Given::parse(FLAGS, &words).unwrap()).unwrap();
+            let rules = rules(&ToolArgs::parse(FLAGS, &words).unwrap()).unwrap();
             let fits = rules.iter().any(|rule| rule.fits(topic, partition));
             assert_eq!(fits, expected, "{words:?} {topic}-{partition}");
         }

@@ -107,8 +107,8 @@ fn capitalized(word: &str) -> String {
 pub fn message(refusal: &Refusal) -> String {
     let known = MEANINGS.iter().find(|(code, _)| *code == refusal.code);
     let known = known.map(|(_, meaning)| (*meaning).to_owned());
-    let told = refusal.told.clone().or(known);
-    told.unwrap_or_else(|| refusal.to_string())
+    let text = refusal.told.clone().or(known);
+    text.unwrap_or_else(|| refusal.to_string())
 }
 
 /// The exception class followed by the message.
@@ -129,8 +129,12 @@ pub fn error_message(error: &ClientError) -> String {
     match error {
         ClientError::Refused { refusal, .. } => message(refusal),
         // Scripts search for the broker's own words.
-        ClientError::Login { address, who, why } => {
-            format!("{address}: cannot log in as {who}: {why}")
+        ClientError::Login {
+            address,
+            who,
+            why: reason,
+        } => {
+            format!("{address}: cannot log in as {who}: {reason}")
         }
         error => error.to_string(),
     }

@@ -5,44 +5,44 @@ use std::collections::BTreeSet;
 use dohle_base::types::TopicPartition;
 use serde_json::Value;
 
-use super::Ended;
+use super::ToolExit;
 
 /// Returns `None` if the file is not valid JSON.
-pub fn read(path: &str) -> Result<Option<Value>, Ended> {
+pub fn read(path: &str) -> Result<Option<Value>, ToolExit> {
     let text = std::fs::read_to_string(path);
     // Use the Java client's wording.
-    let text = text.map_err(|_| Ended::failed(format!("Unable to read file {path}")))?;
+    let text = text.map_err(|_| ToolExit::failed(format!("Unable to read file {path}")))?;
     Ok(serde_json::from_str(&text).ok())
 }
 
 /// Checks the file's optional version field. Only version 1 exists.
-pub fn check_version(file: &Value) -> Result<(), Ended> {
+pub fn check_version(file: &Value) -> Result<(), ToolExit> {
     match file.get("version").unwrap_or(&Value::from(1)) {
         version if *version == 1 => Ok(()),
-        version => Err(Ended::failed(format!(
+        version => Err(ToolExit::failed(format!(
             "Not supported version field value {version}"
         ))),
     }
 }
 
-pub fn field<'a>(entry: &'a Value, name: &str) -> Result<&'a Value, Ended> {
-    let missing = || Ended::failed(format!("No such field exists: `{name}`"));
+pub fn field<'a>(entry: &'a Value, name: &str) -> Result<&'a Value, ToolExit> {
+    let missing = || ToolExit::failed(format!("No such field exists: `{name}`"));
     entry.get(name).ok_or_else(missing)
 }
 
-pub fn text(entry: &Value, name: &str) -> Result<String, Ended> {
+pub fn text(entry: &Value, name: &str) -> Result<String, ToolExit> {
     let value = field(entry, name)?;
     let text = value.as_str().map(str::to_owned);
-    text.ok_or_else(|| Ended::failed(format!("Expected `String` value, received {value}")))
+    text.ok_or_else(|| ToolExit::failed(format!("Expected `String` value, received {value}")))
 }
 
-pub fn integer<T: TryFrom<i64>>(entry: &Value, name: &str) -> Result<T, Ended> {
+pub fn integer<T: TryFrom<i64>>(entry: &Value, name: &str) -> Result<T, ToolExit> {
     let value = field(entry, name)?;
     let number = value.as_i64().and_then(|number| number.try_into().ok());
-    number.ok_or_else(|| Ended::failed(format!("Expected `Integer` value, received {value}")))
+    number.ok_or_else(|| ToolExit::failed(format!("Expected `Integer` value, received {value}")))
 }
 
-pub fn partition(entry: &Value) -> Result<TopicPartition, Ended> {
+pub fn partition(entry: &Value) -> Result<TopicPartition, ToolExit> {
     let topic = text(entry, "topic")?;
     Ok(TopicPartition::new(topic, integer(entry, "partition")?))
 }

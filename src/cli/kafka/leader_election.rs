@@ -8,46 +8,46 @@ use dohle_client::{Refusal, To};
 use dohle_protocol::messages::elect_leaders_request::TopicPartitions;
 use dohle_protocol::messages::{ElectLeadersRequest, StrBytes, TopicName};
 
-use super::flags::{Given, Takes};
-use super::{Ended, ask, client, java, joined, json_file};
+use super::flags::{Arity, ToolArgs};
+use super::{ToolExit, ask, client, java, joined, json_file};
 use crate::println_line;
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("command-config", Takes::Value),
-    ("admin.config", Takes::Value),
-    ("election-type", Takes::Value),
-    ("topic", Takes::Value),
-    ("partition", Takes::Value),
-    ("all-topic-partitions", Takes::Nothing),
-    ("path-to-json-file", Takes::Value),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("command-config", Arity::Value),
+    ("admin.config", Arity::Value),
+    ("election-type", Arity::Value),
+    ("topic", Arity::Value),
+    ("partition", Arity::Value),
+    ("all-topic-partitions", Arity::Nothing),
+    ("path-to-json-file", Arity::Value),
 ];
 
 const WITHIN_MS: i32 = 30_000;
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
-fn check(given: &Given) -> Result<(), Ended> {
-    let has = |name| given.has(name);
+fn check(args: &ToolArgs) -> Result<(), ToolExit> {
+    let has = |name| args.has(name);
     let needed = ["bootstrap-server", "election-type"];
     let missing: Vec<&str> = needed.into_iter().filter(|name| !has(name)).collect();
     if !missing.is_empty() {
         let missing = missing.join(", ");
-        return Err(Ended::failed(format!(
+        return Err(ToolExit::failed(format!(
             "Missing required option(s): {missing}"
         )));
     }
-    given.apart("admin.config", &["command-config"])?;
+    args.apart("admin.config", &["command-config"])?;
     let scopes = ["topic", "all-topic-partitions", "path-to-json-file"];
     if scopes.iter().filter(|name| has(name)).count() != 1 {
         let scopes = scopes.join(", ");
-        return Err(Ended::failed(format!(
+        return Err(ToolExit::failed(format!(
             "One and only one of the following options is required: {scopes}"
         )));
     }
     match (has("topic"), has("partition")) {
-        (true, false) => Err(Ended::failed("Missing required option(s): partition")),
-        (false, true) => Err(Ended::failed(
+        (true, false) => Err(ToolExit::failed("Missing required option(s): partition")),
+        (false, true) => Err(ToolExit::failed(
             "Option partition is only allowed if topic is used",
         )),
         _ => Ok(()),
@@ -55,23 +55,23 @@ fn check(given: &Given) -> Result<(), Ended> {
 }
 
 /// `None` means all partitions of the cluster.
-fn partitions(given: &Given) -> Result<Option<Vec<TopicPartition>>, Ended> {
-    if let (Some(topic), Some(partition)) = (given.text("topic"), given.number("partition")?) {
+fn partitions(args: &ToolArgs) -> Result<Option<Vec<TopicPartition>>, ToolExit> {
+    if let (Some(topic), Some(partition)) = (args.text("topic"), args.number("partition")?) {
         return Ok(Some(vec![TopicPartition::new(topic, partition)]));
     }
-    let Some(path) = given.text("path-to-json-file") else {
+    let Some(path) = args.text("path-to-json-file") else {
         return Ok(None);
     };
-    let empty = || Ended::failed("Replica election data is empty");
+    let empty = || ToolExit::failed("Replica election data is empty");
     let file = json_file::read(path)?.ok_or_else(empty)?;
-    let missing = || Ended::failed("Replica election data is missing \"partitions\" field");
+    let missing = || ToolExit::failed("Replica election data is missing \"partitions\" field");
     let list = file.get("partitions").and_then(|list| list.as_array());
     let list = list.ok_or_else(missing)?.iter().map(json_file::partition);
     let list: Vec<TopicPartition> = list.collect::<Result<_, _>>()?;
     let twice = json_file::twice(list.iter());
     match twice.is_empty() {
         true => Ok(Some(list)),
-        false => Err(Ended::failed(format!(
+        false => Err(ToolExit::failed(format!(
             "Replica election data contains duplicate partitions: [{}]",
             twice.join(", ")
         ))),
@@ -98,37 +98,37 @@ fn request(kind: i8, partitions: Option<Vec<TopicPartition>>) -> ElectLeadersReq
         .with_timeout_ms(WITHIN_MS)
 }
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    let named = given.text("election-type").map(str::to_uppercase);
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    let named = args.text("election-type").map(str::to_uppercase);
     let kind = match named.as_deref() {
         None | Some("PREFERRED") => PREFERRED,
         Some("UNCLEAN") => UNCLEAN,
         Some(_) => {
-            let said = given.text("election-type").unwrap_or_default();
-            return Err(Ended::failed(format!(
-                "Cannot parse argument '{said}' of option election-type"
+            let election_type = args.text("election-type").unwrap_or_default();
+            return Err(ToolExit::failed(format!(
+                "Cannot parse argument '{election_type}' of option election-type"
             )));
         }
     };
-    check(given)?;
-    if given.has("admin.config") {
+    check(args)?;
+    if args.has("admin.config") {
         println_line(
             "Option --admin.config has been deprecated and will be removed in a future version. Use --command-config instead.",
         );
     }
     let named = named.unwrap_or_default();
-    let request = request(kind, partitions(given)?);
-    let client = client(given)?;
+    let request = request(kind, partitions(args)?);
+    let client = client(args)?;
     ask(async {
-        let answer = client.ask(To::Controller, &request).await?;
-        if let Some(refusal) = Refusal::of(answer.error_code, None) {
+        let response = client.ask(To::Controller, &request).await?;
+        if let Some(refusal) = Refusal::of(response.error_code, None) {
             if refusal.code == ErrorCode::ClusterAuthorizationFailed {
                 println_line("Not authorized to perform leader election");
             }
             return Err(refusal.about("the election").into());
         }
         let (mut elected, mut needless, mut failed) = (Vec::new(), Vec::new(), Vec::new());
-        for topic in answer.replica_election_results {
+        for topic in response.replica_election_results {
             for result in topic.partition_result {
                 let partition = format!("{}-{}", topic.topic.as_str(), result.partition_id);
                 match Refusal::of(result.error_code, result.error_message.as_deref()) {
@@ -153,14 +153,14 @@ pub fn run(given: &Given) -> Result<(), Ended> {
             ));
         }
         for (partition, refusal) in &failed {
-            let why = java::exception(refusal);
+            let reason = java::exception(refusal);
             println_line(&format!(
-                "Error completing leader election ({named}) for partition: {partition}: {why}"
+                "Error completing leader election ({named}) for partition: {partition}: {reason}"
             ));
         }
         match failed.len() {
             0 => Ok(()),
-            count => Err(Ended::failed(format!(
+            count => Err(ToolExit::failed(format!(
                 "{count} replica(s) could not be elected"
             ))),
         }

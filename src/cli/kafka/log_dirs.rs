@@ -6,16 +6,16 @@ use dohle_client::Refusal;
 use dohle_protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
 use serde::Serialize;
 
-use super::flags::{Given, Takes};
-use super::{Ended, ask, client, java, joined};
+use super::flags::{Arity, ToolArgs};
+use super::{ToolExit, ask, client, java, joined};
 use crate::println_line;
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("command-config", Takes::Value),
-    ("describe", Takes::Nothing),
-    ("topic-list", Takes::Value),
-    ("broker-list", Takes::Value),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("command-config", Arity::Value),
+    ("describe", Arity::Nothing),
+    ("topic-list", Arity::Value),
+    ("broker-list", Arity::Value),
 ];
 
 /// The fields are in the same order as in Kafka's tool.
@@ -49,35 +49,35 @@ struct Partition {
     is_future: bool,
 }
 
-fn words<'a>(given: &'a Given, name: &str) -> impl Iterator<Item = &'a str> {
-    let list = given.text(name).unwrap_or_default();
+fn words<'a>(args: &'a ToolArgs, name: &str) -> impl Iterator<Item = &'a str> {
+    let list = args.text(name).unwrap_or_default();
     list.split(',').filter(|word| !word.is_empty())
 }
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    given.needs(&["bootstrap-server", "describe"])?;
-    let topics: BTreeSet<&str> = words(given, "topic-list").collect();
-    let named = words(given, "broker-list").map(|id| {
-        let wrong = || Ended::failed(format!("For input string: \"{id}\""));
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    args.needs(&["bootstrap-server", "describe"])?;
+    let topics: BTreeSet<&str> = words(args, "topic-list").collect();
+    let named = words(args, "broker-list").map(|id| {
+        let wrong = || ToolExit::failed(format!("For input string: \"{id}\""));
         id.parse().map_err(|_| wrong())
     });
     let named: BTreeSet<i32> = named.collect::<Result<_, _>>()?;
-    let client = client(given)?;
+    let client = client(args)?;
     ask(async {
         let brokers = client.live_brokers().await?;
         let all: BTreeSet<i32> = brokers.iter().map(|broker| broker.node_id.0).collect();
         let missing: Vec<&i32> = named.difference(&all).collect();
         if !missing.is_empty() {
-            return Err(Ended::failed(format!(
+            return Err(ToolExit::failed(format!(
                 "ERROR: The given brokers do not exist from --broker-list: {}. Current existent brokers: {}",
                 joined(missing, ","),
                 joined(&all, ",")
             )));
         }
-        let asked = if named.is_empty() { all } else { named };
+        let requested = if named.is_empty() { all } else { named };
         println_line("Querying brokers for log directories information");
         let mut brokers = Vec::new();
-        for broker in &asked {
+        for broker in &requested {
             let dirs = client.log_dirs(*broker).await?;
             let log_dirs = dirs.into_iter().map(|dir| shown(dir, &topics));
             brokers.push(Broker {
@@ -85,16 +85,16 @@ pub fn run(given: &Given) -> Result<(), Ended> {
                 log_dirs: log_dirs.collect(),
             });
         }
-        let asked = joined(&asked, ",");
+        let requested = joined(&requested, ",");
         println_line(&format!(
-            "Received log directory information from brokers {asked}"
+            "Received log directory information from brokers {requested}"
         ));
         let shown = Shown {
             brokers,
             version: 1,
         };
         let shown = serde_json::to_string(&shown);
-        println_line(&shown.map_err(|error| Ended::failed(error.to_string()))?);
+        println_line(&shown.map_err(|error| ToolExit::failed(error.to_string()))?);
         Ok(())
     })
 }

@@ -13,66 +13,69 @@ use dohle_protocol::messages::{
 };
 use jiff::Timestamp;
 
-use super::flags::{Given, Takes};
+use super::flags::{Arity, ToolArgs};
 use super::table::tabs;
-use super::{Ended, ask, client, joined};
+use super::{ToolExit, ask, client, joined};
 use crate::{print_text, println_line};
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("bootstrap-controller", Takes::Value),
-    ("command-config", Takes::Value),
-    ("status", Takes::Nothing),
-    ("replication", Takes::Nothing),
-    ("human-readable", Takes::Nothing),
-    ("dry-run", Takes::Nothing),
-    ("controller-id", Takes::Value),
-    ("i", Takes::Value),
-    ("controller-directory-id", Takes::Value),
-    ("d", Takes::Value),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("bootstrap-controller", Arity::Value),
+    ("command-config", Arity::Value),
+    ("status", Arity::Nothing),
+    ("replication", Arity::Nothing),
+    ("human-readable", Arity::Nothing),
+    ("dry-run", Arity::Nothing),
+    ("controller-id", Arity::Value),
+    ("i", Arity::Value),
+    ("controller-directory-id", Arity::Value),
+    ("d", Arity::Value),
 ];
 
 /// How long a new controller may take to catch up.
 const WITHIN_MS: i32 = 30_000;
 
-pub fn run(given: &Given) -> Result<(), Ended> {
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     if !["bootstrap-server", "bootstrap-controller"]
         .iter()
-        .any(|name| given.has(name))
+        .any(|name| args.has(name))
     {
-        return Err(Ended::usage(
+        return Err(ToolExit::usage(
             "kafka-metadata-quorum: error: one of the arguments --bootstrap-server --bootstrap-controller is required",
         ));
     }
-    match given.words.as_slice() {
-        [command] if command == "describe" => describe(given),
-        [command] if command == "add-controller" => add(given),
-        [command] if command == "remove-controller" => remove(given),
-        _ => Err(Ended::usage(
+    match args.words.as_slice() {
+        [command] if command == "describe" => describe(args),
+        [command] if command == "add-controller" => add(args),
+        [command] if command == "remove-controller" => remove(args),
+        _ => Err(ToolExit::usage(
             "kafka-metadata-quorum: error: expected one of describe, add-controller, remove-controller",
         )),
     }
 }
 
 /// The leader's description of the quorum.
-async fn quorum(client: &Client) -> Result<(PartitionData, Vec<Node>), Ended> {
+async fn quorum(client: &Client) -> Result<(PartitionData, Vec<Node>), ToolExit> {
     let topic = TopicName(StrBytes::from_static_str("__cluster_metadata"));
     let topic = TopicData::default().with_topic_name(topic);
     let topic = topic.with_partitions(vec![Asked::default()]);
     let request = DescribeQuorumRequest::default().with_topics(vec![topic]);
-    let answer = client.ask(To::Any, &request).await?;
-    let refused = Refusal::of(answer.error_code, answer.error_message.as_deref());
-    let mut partitions = answer.topics.into_iter().flat_map(|topic| topic.partitions);
+    let response = client.ask(To::Any, &request).await?;
+    let refused = Refusal::of(response.error_code, response.error_message.as_deref());
+    let mut partitions = response
+        .topics
+        .into_iter()
+        .flat_map(|topic| topic.partitions);
     let partition = partitions.next().unwrap_or_default();
     let of_partition = || Refusal::of(partition.error_code, partition.error_message.as_deref());
     match refused.or_else(of_partition) {
         Some(refusal) => Err(refusal.about("the ensemble").into()),
-        None => Ok((partition, answer.nodes)),
+        None => Ok((partition, response.nodes)),
     }
 }
 
-fn describe(given: &Given) -> Result<(), Ended> {
-    let told = match ["status", "replication", "human-readable"].map(|name| given.has(name)) {
+fn describe(args: &ToolArgs) -> Result<(), ToolExit> {
+    let message = match ["status", "replication", "human-readable"].map(|name| args.has(name)) {
         [true, true, _] => {
             "Only one of --status or --replication should be specified with describe sub-command"
         }
@@ -82,14 +85,14 @@ fn describe(given: &Given) -> Result<(), Ended> {
         [true, _, true] => "The option --human-readable is only supported along with --replication",
         _ => "",
     };
-    if !told.is_empty() {
-        return Err(Ended::failed(told));
+    if !message.is_empty() {
+        return Err(ToolExit::failed(message));
     }
-    let client = client(given)?;
+    let client = client(args)?;
     ask(async {
-        if given.has("replication") {
+        if args.has("replication") {
             let (state, _) = quorum(&client).await?;
-            let now = given.has("human-readable").then(Timestamp::now);
+            let now = args.has("human-readable").then(Timestamp::now);
             print_text(&replication(&state, now.map(Timestamp::as_millisecond)));
             return Ok(());
         }
@@ -212,9 +215,9 @@ struct Controller {
 }
 
 impl Controller {
-    fn of(path: &str) -> Result<Self, Ended> {
+    fn of(path: &str) -> Result<Self, ToolExit> {
         let pairs = config::client_options(path.as_ref());
-        let pairs = pairs.map_err(|error| Ended::failed(error.to_string()))?;
+        let pairs = pairs.map_err(|error| ToolExit::failed(error.to_string()))?;
         let option = |name: &str| {
             let mut pairs = pairs.iter().rev();
             pairs
@@ -224,16 +227,16 @@ impl Controller {
         let valid = "Is this a valid controller configuration file?";
         let id = option("node.id").and_then(|id| id.parse().ok());
         let id = id.ok_or_else(|| {
-            Ended::failed(format!("node.id not found in configuration file. {valid}"))
+            ToolExit::failed(format!("node.id not found in configuration file. {valid}"))
         })?;
         if !option("process.roles").is_some_and(|roles| roles.contains("controller")) {
-            return Err(Ended::failed(format!(
+            return Err(ToolExit::failed(format!(
                 "process.roles did not contain 'controller' in configuration file. {valid}"
             )));
         }
         let dir = option("metadata.log.dir").or_else(|| option("log.dirs")?.split(',').next());
         let dir = dir.ok_or_else(|| {
-            Ended::failed(format!(
+            ToolExit::failed(format!(
                 "Neither metadata.log.dir nor log.dirs were found. {valid}"
             ))
         })?;
@@ -245,20 +248,22 @@ impl Controller {
     }
 }
 
-fn directory_id(dir: &str) -> Result<TopicId, Ended> {
+fn directory_id(dir: &str) -> Result<TopicId, ToolExit> {
     let path = std::path::Path::new(dir).join("meta.properties");
-    let unreadable = || Ended::failed(format!("Unable to read meta.properties from {dir}"));
+    let unreadable = || ToolExit::failed(format!("Unable to read meta.properties from {dir}"));
     let pairs = config::client_options(&path).map_err(|_| unreadable())?;
     let mut pairs = pairs.iter();
     let id = pairs.find(|(name, _)| name == "directory.id");
     let id = id.and_then(|(_, id)| id.parse().ok());
-    id.ok_or_else(|| Ended::failed(format!("No directory id found in {dir}")))
+    id.ok_or_else(|| ToolExit::failed(format!("No directory id found in {dir}")))
 }
 
 /// The endpoints at which the other controllers reach the new one.
-fn listeners<'a>(option: &impl Fn(&str) -> Option<&'a str>) -> Result<Vec<VoterListener>, Ended> {
+fn listeners<'a>(
+    option: &impl Fn(&str) -> Option<&'a str>,
+) -> Result<Vec<VoterListener>, ToolExit> {
     let names = option("controller.listener.names").ok_or_else(|| {
-        Ended::failed(
+        ToolExit::failed(
             "controller.listener.names was not found. Is this a valid controller configuration file?",
         )
     })?;
@@ -276,7 +281,7 @@ fn listeners<'a>(option: &impl Fn(&str) -> Option<&'a str>) -> Result<Vec<VoterL
                 .then_some((host, port.parse().ok()?))
         });
         let missing = || {
-            Ended::failed(format!(
+            ToolExit::failed(format!(
                 "Cannot find information about controller listener name: {name}"
             ))
         };
@@ -292,9 +297,9 @@ fn listeners<'a>(option: &impl Fn(&str) -> Option<&'a str>) -> Result<Vec<VoterL
     listeners.collect()
 }
 
-fn add(given: &Given) -> Result<(), Ended> {
-    let path = given.text("command-config").ok_or_else(|| {
-        Ended::failed(
+fn add(args: &ToolArgs) -> Result<(), ToolExit> {
+    let path = args.text("command-config").ok_or_else(|| {
+        ToolExit::failed(
             "You must supply the configuration file of the controller you are adding when using add-controller.",
         )
     })?;
@@ -311,14 +316,14 @@ fn add(given: &Given) -> Result<(), Ended> {
         )
     });
     let endpoints = joined(endpoints, ", ");
-    let done = match given.has("dry-run") {
+    let done = match args.has("dry-run") {
         true => "DRY RUN of adding",
         false => "Added",
     };
-    let told =
+    let message =
         format!("{done} controller {id} with directory id {directory} and endpoints: {endpoints}");
-    if given.has("dry-run") {
-        println_line(&told);
+    if args.has("dry-run") {
+        println_line(&message);
         return Ok(());
     }
     let request = AddRaftVoterRequest {
@@ -329,53 +334,55 @@ fn add(given: &Given) -> Result<(), Ended> {
         listeners,
         ..AddRaftVoterRequest::default()
     };
-    let client = client(given)?;
+    let client = client(args)?;
     ask(async {
-        let answer = client.ask(To::Any, &request).await?;
-        if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
+        let response = client.ask(To::Any, &request).await?;
+        if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
             return Err(refusal.about(format!("controller {id}")).into());
         }
-        println_line(&told);
+        println_line(&message);
         Ok(())
     })
 }
 
-fn remove(given: &Given) -> Result<(), Ended> {
-    let id: Option<i32> = given.number("controller-id")?.or(given.number("i")?);
-    let directory = given.text("controller-directory-id").or(given.text("d"));
+fn remove(args: &ToolArgs) -> Result<(), ToolExit> {
+    let id: Option<i32> = args.number("controller-id")?.or(args.number("i")?);
+    let directory = args.text("controller-directory-id").or(args.text("d"));
     let (Some(id), Some(text)) = (id, directory) else {
-        return Err(Ended::usage(
+        return Err(ToolExit::usage(
             "kafka-metadata-quorum: error: --controller-id/-i and --controller-directory-id/-d are required",
         ));
     };
     if id < 0 {
-        return Err(Ended::failed(format!(
+        return Err(ToolExit::failed(format!(
             "Invalid negative --controller-id: {id}"
         )));
     }
-    let directory: TopicId = text
-        .parse()
-        .map_err(|_| Ended::failed(format!("Failed to parse --controller-directory-id: {text}")))?;
-    let is_tried = given.has("dry-run");
+    let directory: TopicId = text.parse().map_err(|_| {
+        ToolExit::failed(format!("Failed to parse --controller-directory-id: {text}"))
+    })?;
+    let is_tried = args.has("dry-run");
     let done = if is_tried {
         "DRY RUN of removing "
     } else {
         "Removed "
     };
-    let told = format!("{done} KRaft controller {id} with directory id {directory}");
-    let client = client(given)?;
+    let message = format!("{done} KRaft controller {id} with directory id {directory}");
+    let client = client(args)?;
     ask(async {
         if !is_tried {
             let request = RemoveRaftVoterRequest::default()
                 .with_cluster_id(None)
                 .with_voter_id(id)
                 .with_voter_directory_id(directory.0);
-            let answer = client.ask(To::Any, &request).await?;
-            if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
+            let response = client.ask(To::Any, &request).await?;
+            if let Some(refusal) =
+                Refusal::of(response.error_code, response.error_message.as_deref())
+            {
                 return Err(refusal.about(format!("controller {id}")).into());
             }
         }
-        println_line(&told);
+        println_line(&message);
         Ok(())
     })
 }

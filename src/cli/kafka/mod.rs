@@ -47,14 +47,14 @@ use dohle_client::{Client, ClientError, Refusal};
 use regex::Regex;
 
 use super::connect::{self};
-use super::{complain, println_line};
+use super::{print_error, println_line};
 use crate::connect::{Failure, block_on};
 use crate::terminal;
-use flags::{Given, Takes};
+use flags::{Arity, ToolArgs};
 
 /// A tool's unsuccessful exit.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Ended {
+pub struct ToolExit {
     /// The message for standard error. Empty if the error was already printed.
     pub told: String,
     /// A broker's error message, without the exception class that `told` starts with.
@@ -63,21 +63,21 @@ pub struct Ended {
     status: u8,
 }
 
-impl Ended {
+impl ToolExit {
     /// An error for invalid or conflicting options.
-    pub fn usage(told: impl Into<String>) -> Self {
+    pub fn usage(message: impl Into<String>) -> Self {
         Self {
-            told: told.into(),
+            told: message.into(),
             broker_message: None,
             is_usage: true,
             status: 1,
         }
     }
 
-    pub fn failed(told: impl Into<String>) -> Self {
+    pub fn failed(message: impl Into<String>) -> Self {
         Self {
             is_usage: false,
-            ..Self::usage(told)
+            ..Self::usage(message)
         }
     }
 
@@ -98,13 +98,13 @@ impl Ended {
     }
 }
 
-impl From<Failure> for Ended {
+impl From<Failure> for ToolExit {
     fn from(failure: Failure) -> Self {
         Self::failed(failure.0)
     }
 }
 
-impl From<ClientError> for Ended {
+impl From<ClientError> for ToolExit {
     fn from(error: ClientError) -> Self {
         let is_refusal = matches!(error, ClientError::Refused { .. });
         Self {
@@ -116,8 +116,8 @@ impl From<ClientError> for Ended {
 
 struct Tool {
     name: &'static str,
-    flags: &'static [(&'static str, Takes)],
-    run: fn(&Given) -> Result<(), Ended>,
+    flags: &'static [(&'static str, Arity)],
+    run: fn(&ToolArgs) -> Result<(), ToolExit>,
 }
 
 macro_rules! tools {
@@ -169,46 +169,46 @@ pub fn run(mut words: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     let words: Vec<String> = words
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
-    let ended = Given::parse(tool.flags, &words).and_then(|given| {
-        if given.has("version") {
+    let ended = ToolArgs::parse(tool.flags, &words).and_then(|args| {
+        if args.has("version") {
             println_line(&format!("{} (dohle)", dohle_base::KAFKA_VERSION));
             return Ok(());
         }
-        if given.has("help") {
-            return Err(Ended::usage(""));
+        if args.has("help") {
+            return Err(ToolExit::usage(""));
         }
-        (tool.run)(&given)
+        (tool.run)(&args)
     });
     let Err(ended) = ended else {
         return Some(ExitCode::SUCCESS);
     };
     if !ended.told.is_empty() {
-        complain_plainly(&ended.told);
+        print_plain_error(&ended.told);
     }
     if ended.is_usage {
         let options = tool.flags.iter().map(|(name, takes)| match takes {
-            Takes::Nothing => format!("--{name}"),
-            Takes::Value => format!("--{name} VALUE"),
-            Takes::Perhaps => format!("--{name} [VALUE]"),
-            Takes::Many => format!("--{name} VALUE …"),
+            Arity::Nothing => format!("--{name}"),
+            Arity::Value => format!("--{name} VALUE"),
+            Arity::Perhaps => format!("--{name} [VALUE]"),
+            Arity::Many => format!("--{name} VALUE …"),
         });
         let options: Vec<String> = options.collect();
-        complain_plainly(&format!("{}: {}", tool.name, options.join("  ")));
+        print_plain_error(&format!("{}: {}", tool.name, options.join("  ")));
     }
     Some(ExitCode::from(ended.status))
 }
 
 /// Prints to standard error without the program's name, because scripts match Kafka's exact messages.
-fn complain_plainly(text: &str) {
+fn print_plain_error(text: &str) {
     terminal::eprint_text(&format!("{text}\n"));
 }
 
 /// Compiles a regular expression that must match the whole topic name. Commas separate alternatives.
-fn topic_pattern(wanted: &str) -> Result<Regex, Ended> {
+fn topic_pattern(wanted: &str) -> Result<Regex, ToolExit> {
     let wanted = wanted.replace(',', "|").replace(' ', "");
     let wanted = wanted.trim_matches(['"', '\'']);
     let pattern = Regex::new(&format!("^(?:{wanted})$"));
-    pattern.map_err(|_| Ended::failed(format!("{wanted} is an invalid regex.")))
+    pattern.map_err(|_| ToolExit::failed(format!("{wanted} is an invalid regex.")))
 }
 
 /// `a, b`.
@@ -221,19 +221,19 @@ fn joined(items: impl IntoIterator<Item: ToString>, by: &str) -> String {
 type Properties = BTreeMap<String, String>;
 
 /// Merges the client properties from a file and from the command line. The command line takes precedence.
-fn properties(given: &Given) -> Result<Properties, Ended> {
+fn properties(args: &ToolArgs) -> Result<Properties, ToolExit> {
     let files = [
         "command-config",
         "admin.config",
         "producer.config",
         "consumer.config",
     ];
-    let file = files.iter().find_map(|name| given.text(name));
+    let file = files.iter().find_map(|name| args.text(name));
     let file = file.filter(|file| !file.is_empty());
     let mut properties = Properties::new();
     if let Some(file) = file {
         let pairs = config::client_options(file.as_ref());
-        properties.extend(pairs.map_err(|error| Ended::failed(error.to_string()))?);
+        properties.extend(pairs.map_err(|error| ToolExit::failed(error.to_string()))?);
     }
     for name in [
         "producer-property",
@@ -241,48 +241,48 @@ fn properties(given: &Given) -> Result<Properties, Ended> {
         "producer-props",
         "command-property",
     ] {
-        let pairs = given.pairs(name).into_iter();
+        let pairs = args.pairs(name).into_iter();
         properties.extend(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())));
     }
     Ok(properties)
 }
 
 /// Creates a client from the options common to all tools.
-fn client(given: &Given) -> Result<Client, Ended> {
-    let properties = properties(given)?;
+fn client(args: &ToolArgs) -> Result<Client, ToolExit> {
+    let properties = properties(args)?;
     // The two options are equivalent, because every dohle node forwards controller requests.
     let servers = ["bootstrap-server", "bootstrap-controller"];
     for name in servers {
         // Like Kafka's tools, do not guess which of two clusters is meant.
-        if given
+        if args
             .all(name)
             .iter()
-            .any(|server| Some(server.as_str()) != given.text(name))
+            .any(|server| Some(server.as_str()) != args.text(name))
         {
-            given.once(&[name])?;
+            args.once(&[name])?;
         }
     }
-    let server = servers.iter().find_map(|name| given.text(name));
+    let server = servers.iter().find_map(|name| args.text(name));
     if server.is_none() && !properties.contains_key("bootstrap.servers") {
-        given.needs(&["bootstrap-server"])?;
+        args.needs(&["bootstrap-server"])?;
     }
     let made = connect::client(&properties.into_iter().collect::<Vec<_>>(), "", server);
-    made.map_err(Ended::failed)
+    made.map_err(ToolExit::failed)
 }
 
 /// Fails if a response has an error code.
-fn check_response(code: i16, message: Option<&str>) -> Result<(), Ended> {
+fn check_response(code: i16, message: Option<&str>) -> Result<(), ToolExit> {
     match Refusal::of(code, message) {
-        Some(refusal) => Err(Ended::failed(java::exception(&refusal))),
+        Some(refusal) => Err(ToolExit::failed(java::exception(&refusal))),
         None => Ok(()),
     }
 }
 
 /// Runs a tool's requests to completion.
-fn ask(future: impl Future<Output = Result<(), Ended>>) -> Result<(), Ended> {
+fn ask(future: impl Future<Output = Result<(), ToolExit>>) -> Result<(), ToolExit> {
     // Keep the tool's own errors separate from runtime failures.
     let ended = block_on(async { Ok(future.await) });
-    ended.map_err(Ended::from)?
+    ended.map_err(ToolExit::from)?
 }
 
 /// `dohle install-tools DIR`: creates symbolic links to this program under the names of Kafka's tools.
@@ -297,7 +297,7 @@ pub fn install(dir: &Path) -> Result<(), String> {
             match std::fs::symlink_metadata(&link) {
                 Ok(found) if found.is_symlink() => std::fs::remove_file(&link).map_err(failed)?,
                 Ok(_) => {
-                    complain(&format!(
+                    print_error(&format!(
                         "{} already exists and is not a symbolic link; skipping it",
                         link.display()
                     ));

@@ -7,36 +7,36 @@ use dohle_client::{Client, NewRecord, Producer, ProducerOptions};
 use rand::Rng as _;
 
 use super::console_producer::{acks, compression};
-use super::flags::{Given, Takes};
-use super::{Ended, ask, client, properties};
+use super::flags::{Arity, ToolArgs};
+use super::{ToolExit, ask, client, properties};
 use crate::println_line;
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("command-config", Takes::Value),
-    ("command-property", Takes::Many),
-    ("producer.config", Takes::Value),
-    ("producer-props", Takes::Many),
-    ("topic", Takes::Value),
-    ("num-records", Takes::Value),
-    ("record-size", Takes::Value),
-    ("payload-file", Takes::Value),
-    ("payload-delimiter", Takes::Value),
-    ("payload-monotonic", Takes::Nothing),
-    ("throughput", Takes::Value),
-    ("warmup-records", Takes::Value),
-    ("reporting-interval", Takes::Value),
-    ("print-metrics", Takes::Nothing),
-    ("transactional-id", Takes::Value),
-    ("transaction-duration-ms", Takes::Value),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("command-config", Arity::Value),
+    ("command-property", Arity::Many),
+    ("producer.config", Arity::Value),
+    ("producer-props", Arity::Many),
+    ("topic", Arity::Value),
+    ("num-records", Arity::Value),
+    ("record-size", Arity::Value),
+    ("payload-file", Arity::Value),
+    ("payload-delimiter", Arity::Value),
+    ("payload-monotonic", Arity::Nothing),
+    ("throughput", Arity::Value),
+    ("warmup-records", Arity::Value),
+    ("reporting-interval", Arity::Value),
+    ("print-metrics", Arity::Nothing),
+    ("transactional-id", Arity::Value),
+    ("transaction-duration-ms", Arity::Value),
 ];
 
 /// The number of latencies to keep, sampled evenly over the test.
 const SAMPLES: u64 = 500_000;
 const MIB: f64 = (1 << 20) as f64;
 
-fn usage(told: &str) -> Ended {
-    Ended::usage(format!("kafka-producer-perf-test: error: {told}"))
+fn usage(message: &str) -> ToolExit {
+    ToolExit::usage(format!("kafka-producer-perf-test: error: {message}"))
 }
 
 /// The source of record values.
@@ -48,12 +48,12 @@ enum Payload {
 }
 
 impl Payload {
-    fn of(given: &Given) -> Result<Self, Ended> {
-        let size = given.number::<usize>("record-size")?;
+    fn of(args: &ToolArgs) -> Result<Self, ToolExit> {
+        let size = args.number::<usize>("record-size")?;
         match (
             size,
-            given.text("payload-file"),
-            given.has("payload-monotonic"),
+            args.text("payload-file"),
+            args.has("payload-monotonic"),
         ) {
             (Some(0), ..) => Err(usage("--record-size should be greater than zero.")),
             (Some(size), None, false) => Ok(Self::Random(size)),
@@ -61,10 +61,12 @@ impl Payload {
                 println_line(&format!("Reading payloads from: {path}"));
                 let text = std::fs::read(path).unwrap_or_default();
                 if text.is_empty() {
-                    return Err(Ended::failed("File does not exist or empty file provided."));
+                    return Err(ToolExit::failed(
+                        "File does not exist or empty file provided.",
+                    ));
                 }
                 let text = String::from_utf8_lossy(&text);
-                let delimiter = given.text("payload-delimiter").unwrap_or("\\n");
+                let delimiter = args.text("payload-delimiter").unwrap_or("\\n");
                 let delimiter = delimiter.replace("\\n", "\n");
                 let lines = text.trim_end_matches(&delimiter).split(&delimiter);
                 let lines: Vec<Vec<u8>> = lines.map(|line| line.as_bytes().to_vec()).collect();
@@ -225,27 +227,27 @@ struct Test {
 }
 
 impl Test {
-    fn of(given: &Given) -> Result<Self, Ended> {
+    fn of(args: &ToolArgs) -> Result<Self, ToolExit> {
         for name in ["topic", "num-records", "throughput"] {
-            if !given.has(name) {
+            if !args.has(name) {
                 return Err(usage(&format!("argument --{name} is required")));
             }
         }
-        let lasts_ms = given.number::<i64>("transaction-duration-ms")?;
+        let lasts_ms = args.number::<i64>("transaction-duration-ms")?;
         if lasts_ms.is_some_and(|ms| ms <= 0) {
             return Err(usage(
                 "--transaction-duration-ms should be greater than zero.",
             ));
         }
-        let id = given.text("transactional-id").map(str::to_owned);
-        let id = id.or(properties(given)?.remove("transactional.id"));
+        let id = args.text("transactional-id").map(str::to_owned);
+        let id = id.or(properties(args)?.remove("transactional.id"));
         let unnamed = || format!("performance-producer-{:016x}", rand::rng().next_u64());
         let lasts = Duration::from_millis(lasts_ms.map_or(3_000, i64::unsigned_abs));
-        let records = given.number::<i64>("num-records")?.unwrap_or(0);
+        let records = args.number::<i64>("num-records")?.unwrap_or(0);
         let records = u64::try_from(records).unwrap_or(0);
-        let warmup = given.number::<i64>("warmup-records")?.unwrap_or(0);
+        let warmup = args.number::<i64>("warmup-records")?.unwrap_or(0);
         let warmup = u64::try_from(warmup).unwrap_or(0);
-        let every = given.number("reporting-interval")?.unwrap_or(5_000);
+        let every = args.number("reporting-interval")?.unwrap_or(5_000);
         if records == 0 {
             return Err(usage("--num-records should be greater than zero."));
         }
@@ -258,46 +260,46 @@ impl Test {
             return Err(usage("--reporting-interval should be greater than zero."));
         }
         Ok(Self {
-            topic: given.text("topic").unwrap_or_default().to_owned(),
+            topic: args.text("topic").unwrap_or_default().to_owned(),
             records,
             warmup,
             transactions: id.or(lasts_ms.map(|_| unnamed())).map(|id| (id, lasts)),
-            payload: Payload::of(given)?,
-            throughput: given.number("throughput")?.filter(|rate| *rate > 0.0),
+            payload: Payload::of(args)?,
+            throughput: args.number("throughput")?.filter(|rate| *rate > 0.0),
             every: Duration::from_millis(every),
         })
     }
 
     /// When a record is due.
-    fn due(&self, at: u64, began: Instant) -> Option<Instant> {
+    fn due(&self, at: u64, started: Instant) -> Option<Instant> {
         let seconds = at as f64 / self.throughput?;
-        Some(began + Duration::try_from_secs_f64(seconds).ok()?)
+        Some(started + Duration::try_from_secs_f64(seconds).ok()?)
     }
 }
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    let test = Test::of(given)?;
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    let test = Test::of(args)?;
     for (old, new) in [
         ("producer-props", "command-property"),
         ("producer.config", "command-config"),
     ] {
-        if given.has(old) {
+        if args.has(old) {
             println_line(&format!(
                 "Option --{old} has been deprecated and will be removed in a future version. Use --{new} instead."
             ));
         }
     }
-    let properties = properties(given)?;
+    let properties = properties(args)?;
     let options = ProducerOptions {
-        acks: acks(given, &properties)?,
-        compression: compression(given, &properties)?,
+        acks: acks(args, &properties)?,
+        compression: compression(args, &properties)?,
         creates_topic: true,
     };
-    let client = client(given)?;
+    let client = client(args)?;
     ask(write(&client, &test, options))
 }
 
-async fn write(client: &Client, test: &Test, options: ProducerOptions) -> Result<(), Ended> {
+async fn write(client: &Client, test: &Test, options: ProducerOptions) -> Result<(), ToolExit> {
     if test.warmup > 0 {
         println_line(&format!(
             "Warmup first {} records. Steady state results will print after the complete test summary.",
@@ -311,7 +313,7 @@ async fn write(client: &Client, test: &Test, options: ProducerOptions) -> Result
     let mut committed = Instant::now();
     let mut stats = Stats::new(test.records, test.every, false);
     let mut steady: Option<Stats> = None;
-    let began = Instant::now();
+    let started = Instant::now();
     let mut record = Vec::new();
     // Each pending record's start time and size, and whether it counts toward the steady state.
     let mut waiting: Vec<(Instant, usize, bool)> = Vec::new();
@@ -326,7 +328,7 @@ async fn write(client: &Client, test: &Test, options: ProducerOptions) -> Result
             ..NewRecord::default()
         })?;
         waiting.push((Instant::now(), record.len(), steady.is_some()));
-        let due = test.due(at + 1, began);
+        let due = test.due(at + 1, started);
         let is_early = due.is_some_and(|due| due > Instant::now());
         if is_enough || is_early || at + 1 == test.records {
             producer.flush(&mut Vec::new()).await?;
@@ -365,11 +367,11 @@ mod tests {
     #[test]
     fn results_are_written_as_by_kafka() {
         let mut stats = Stats::new(4, Duration::from_secs(5), false);
-        let began = stats.all.since;
+        let started = stats.all.since;
         for ms in [1, 2, 3, 10] {
-            stats.add(ms, 1 << 20, began);
+            stats.add(ms, 1 << 20, started);
         }
-        let total = stats.total(began + Duration::from_secs(2));
+        let total = stats.total(started + Duration::from_secs(2));
         assert_eq!(
             total,
             "4 records sent, 2.000000 records/sec (2.00 MB/sec), 4.00 ms avg latency, 10.00 ms max latency, \
@@ -381,10 +383,13 @@ mod tests {
     fn records_are_due_at_an_even_pace() {
         let words = "--topic t --num-records 10 --record-size 5 --throughput 4";
         let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
-        let test = Test::of(&Given::parse(FLAGS, &words).unwrap());
+        let test = Test::of(&ToolArgs::parse(FLAGS, &words).unwrap());
         let test = test.unwrap_or_else(|ended| panic!("{}", ended.told));
-        let began = Instant::now();
-        assert_eq!(test.due(2, began), Some(began + Duration::from_millis(500)));
+        let started = Instant::now();
+        assert_eq!(
+            test.due(2, started),
+            Some(started + Duration::from_millis(500))
+        );
         let mut record = Vec::new();
         test.payload.fill(0, &mut record);
         assert!(record.len() == 5 && record.iter().all(u8::is_ascii_uppercase));

@@ -15,7 +15,7 @@ use dohle_security::scram::{MIN_ITERATIONS, ScramMechanism};
 
 use super::configs::{Change, Entities};
 use super::java;
-use super::{Ended, joined};
+use super::{ToolExit, joined};
 use crate::println_line;
 use crate::quotas::alter_quotas;
 use crate::terminal::secrets::HIDDEN;
@@ -48,7 +48,7 @@ type Quotas = BTreeMap<String, f64>;
 async fn quotas(
     client: &Client,
     entities: &Entities,
-) -> Result<Vec<(Vec<EntityData>, Quotas)>, Ended> {
+) -> Result<Vec<(Vec<EntityData>, Quotas)>, ToolExit> {
     let names = entities
         .names
         .iter()
@@ -67,11 +67,11 @@ async fn quotas(
     let request = DescribeClientQuotasRequest::default()
         .with_components(components.collect())
         .with_strict(true);
-    let answer = client.ask(To::Any, &request).await?;
-    if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
+    let response = client.ask(To::Any, &request).await?;
+    if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
         return Err(refusal.about("the quotas").into());
     }
-    let entries = answer.entries.unwrap_or_default().into_iter();
+    let entries = response.entries.unwrap_or_default().into_iter();
     let entries = entries.map(|entry| {
         let values = entry.values.iter();
         let values = values.map(|value| (value.key.to_string(), value.value));
@@ -96,7 +96,7 @@ fn shown(entity: &[EntityData], quotas: &Quotas) -> String {
     format!("Quota configs for {parts} are {values}")
 }
 
-pub async fn describe(client: &Client, entities: &Entities) -> Result<(), Ended> {
+pub async fn describe(client: &Client, entities: &Entities) -> Result<(), ToolExit> {
     for (entity, quotas) in quotas(client, entities).await? {
         println_line(&shown(&entity, &quotas));
     }
@@ -131,7 +131,7 @@ fn is_of_clients(key: &str) -> bool {
 }
 
 /// Rejects configs that the entity type does not support, and changes that mix quotas with passwords.
-fn check(entities: &Entities, change: &Change) -> Result<(), Ended> {
+fn check(entities: &Entities, change: &Change) -> Result<(), ToolExit> {
     let added: Vec<&String> = change.added.keys().collect();
     let deleted: Vec<&String> = change.deleted.iter().collect();
     let is_user = entities.kinds == ["users"];
@@ -155,7 +155,7 @@ fn check(entities: &Entities, change: &Change) -> Result<(), Ended> {
             (_, true) => format!("quota and SCRAM credential configs can be {done} for 'users'"),
             _ => format!("quota configs can be {done} for 'clients'"),
         };
-        return Err(Ended::failed(format!(
+        return Err(ToolExit::failed(format!(
             "Only {what} using --bootstrap-server. Unexpected config names: {odd}"
         )));
     }
@@ -163,7 +163,7 @@ fn check(entities: &Entities, change: &Change) -> Result<(), Ended> {
     if !all().any(|key| is_scram(key)) {
         return Ok(());
     }
-    let told = match () {
+    let message = match () {
         () if entities.names.iter().any(String::is_empty) => {
             "The use of --entity-default or --user-defaults is not allowed with User SCRAM Credentials using --bootstrap-server."
         }
@@ -172,10 +172,10 @@ fn check(entities: &Entities, change: &Change) -> Result<(), Ended> {
         }
         () => return Ok(()),
     };
-    Err(Ended::failed(told))
+    Err(ToolExit::failed(message))
 }
 
-pub async fn alter(client: &Client, entities: &Entities, change: &Change) -> Result<(), Ended> {
+pub async fn alter(client: &Client, entities: &Entities, change: &Change) -> Result<(), ToolExit> {
     check(entities, change)?;
     let changes_scram = change
         .added
@@ -195,17 +195,17 @@ pub async fn alter(client: &Client, entities: &Entities, change: &Change) -> Res
         .collect();
     if !missing.is_empty() {
         let missing = joined(missing, ",");
-        return Err(Ended::failed(format!("Invalid config(s): {missing}")));
+        return Err(ToolExit::failed(format!("Invalid config(s): {missing}")));
     }
     let set = change.added.iter().map(|(key, value)| {
         let number = value.parse();
         let number = number.map_err(|_| {
-            Ended::failed(format!(
+            ToolExit::failed(format!(
                 "Cannot parse quota configuration value for {key}: {value}"
             ))
         });
         let op = OpData::default().with_key(text(key));
-        Ok::<_, Ended>(op.with_value(number?))
+        Ok::<_, ToolExit>(op.with_value(number?))
     });
     let mut ops: Vec<OpData> = set.collect::<Result<_, _>>()?;
     ops.extend(change.deleted.iter().map(|key| {
@@ -221,8 +221,8 @@ pub async fn alter(client: &Client, entities: &Entities, change: &Change) -> Res
 }
 
 /// Parses `iterations=8192,password=…`.
-fn parse_credential(name: &str, value: &str) -> Result<(i32, String), Ended> {
-    let invalid = || Ended::failed(format!("Invalid credential property {name}={HIDDEN}"));
+fn parse_credential(name: &str, value: &str) -> Result<(i32, String), ToolExit> {
+    let invalid = || ToolExit::failed(format!("Invalid credential property {name}={HIDDEN}"));
     let (iterations, rest) = match value.strip_prefix("iterations=") {
         Some(rest) => rest.split_once(',').ok_or_else(invalid)?,
         None => ("-1", value),
@@ -233,14 +233,14 @@ fn parse_credential(name: &str, value: &str) -> Result<(i32, String), Ended> {
         iterations => iterations,
     };
     match iterations < MIN_ITERATIONS {
-        true => Err(Ended::failed(format!(
+        true => Err(ToolExit::failed(format!(
             "Iterations {iterations} is less than the minimum {MIN_ITERATIONS} required for {name}"
         ))),
         false => Ok((iterations, password.to_owned())),
     }
 }
 
-async fn alter_scram(client: &Client, user: &str, change: &Change) -> Result<(), Ended> {
+async fn alter_scram(client: &Client, user: &str, change: &Change) -> Result<(), ToolExit> {
     let mut request = AlterUserScramCredentialsRequest::default();
     for (name, value) in &change.added {
         if let Some(mechanism) = ScramMechanism::named(name) {

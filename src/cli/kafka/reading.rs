@@ -9,16 +9,16 @@ use dohle_client::{Client, Committed, Fetched, Member, Position, Range, Read, Re
 use regex::Regex;
 use tokio::time::{Instant, sleep};
 
-use super::Ended;
+use super::ToolExit;
 
 /// Kafka's `auto.commit.interval.ms`.
 const COMMIT_EVERY: Duration = Duration::from_secs(5);
 /// How often to check for new topics and partitions.
-const LOOK_EVERY: Duration = Duration::from_secs(30);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a reader without partitions sleeps between polls.
 const IDLE_FOR: Duration = Duration::from_millis(200);
 
-pub struct Wanted {
+pub struct ReadOptions {
     pub topic: Option<String>,
     pub include: Option<Regex>,
     pub partition: Option<i32>,
@@ -34,9 +34,9 @@ pub struct Wanted {
     pub committed: bool,
 }
 
-pub struct Reading<'a> {
+pub struct ReadSession<'a> {
     client: &'a Client,
-    wanted: &'a Wanted,
+    options: &'a ReadOptions,
     member: Option<Member<'a>>,
     /// The partition count of each topic.
     topics: BTreeMap<String, usize>,
@@ -44,71 +44,77 @@ pub struct Reading<'a> {
     /// The next offset of each assigned partition.
     next: BTreeMap<TopicPartition, i64>,
     saved: Instant,
-    looked: Instant,
+    refreshed_at: Instant,
 }
 
-async fn topics(client: &Client, wanted: &Wanted) -> Result<BTreeMap<String, usize>, Ended> {
-    let found = match &wanted.topic {
+async fn topics(
+    client: &Client,
+    options: &ReadOptions,
+) -> Result<BTreeMap<String, usize>, ToolExit> {
+    let found = match &options.topic {
         Some(topic) => vec![client.topic_soon(topic).await?],
         None => client.metadata(None, false).await?.topics,
     };
     let found = found.iter().filter_map(|topic| {
         let name = topic.name.as_ref()?.as_str();
         let fits = |include: &Regex| !topic.is_internal && include.is_match(name);
-        let fits = wanted.include.as_ref().is_none_or(fits);
+        let fits = options.include.as_ref().is_none_or(fits);
         fits.then(|| (name.to_owned(), topic.partitions.len()))
     });
     Ok(found.collect())
 }
 
-impl<'a> Reading<'a> {
-    pub async fn begin(client: &'a Client, wanted: &'a Wanted) -> Result<Self, Ended> {
+impl<'a> ReadSession<'a> {
+    pub async fn begin(client: &'a Client, options: &'a ReadOptions) -> Result<Self, ToolExit> {
         let mut reading = Self {
             client,
-            wanted,
-            member: wanted
+            options,
+            member: options
                 .group
                 .as_ref()
                 .map(|group| Member::new(client, group)),
-            topics: topics(client, wanted).await?,
+            topics: topics(client, options).await?,
             reader: None,
             next: BTreeMap::new(),
             saved: Instant::now(),
-            looked: Instant::now(),
+            refreshed_at: Instant::now(),
         };
         reading.take_share().await?;
         Ok(reading)
     }
 
-    async fn positions(&self, from: Moment) -> Result<BTreeMap<TopicPartition, Position>, Ended> {
+    async fn positions(
+        &self,
+        from: Moment,
+    ) -> Result<BTreeMap<TopicPartition, Position>, ToolExit> {
         let topics: Vec<&str> = self.topics.keys().map(String::as_str).collect();
         let range = Range {
             from,
             to: None,
-            partitions: self.wanted.partition.into_iter().collect(),
-            committed: self.wanted.committed,
+            partitions: self.options.partition.into_iter().collect(),
+            committed: self.options.committed,
         };
         Ok(self.client.positions(&topics, &range).await?)
     }
 
     /// Determines the assigned partitions and their starting offsets.
-    async fn take_share(&mut self) -> Result<(), Ended> {
+    async fn take_share(&mut self) -> Result<(), ToolExit> {
         let topics: Vec<&str> = self.topics.keys().map(String::as_str).collect();
         let share = match &mut self.member {
             Some(member) => Some(member.join(&topics).await?),
             None => None,
         };
-        let mut positions = self.positions(self.wanted.from).await?;
+        let mut positions = self.positions(self.options.from).await?;
         positions.retain(|partition, _| share.iter().all(|share| share.contains(partition)));
         let mut known = std::mem::take(&mut self.next);
-        if let Some(group) = &self.wanted.group {
+        if let Some(group) = &self.options.group {
             let coordinator = self.client.coordinator(group).await?;
             let ends = self.positions(Moment::End).await?;
             for (partition, at) in self.client.committed(group, coordinator).await? {
                 // An offset past the log end belongs to a log that no longer exists.
                 if ends
                     .get(&partition)
-                    .is_some_and(|end| self.wanted.committed || at.offset <= end.next)
+                    .is_some_and(|end| self.options.committed || at.offset <= end.next)
                 {
                     let next = known.entry(partition).or_insert(at.offset);
                     *next = at.offset.max(*next);
@@ -121,15 +127,15 @@ impl<'a> Reading<'a> {
         }
         let is_idle = positions.is_empty();
         self.reader =
-            (!is_idle).then(|| Reader::new(self.client, positions, self.wanted.committed));
+            (!is_idle).then(|| Reader::new(self.client, positions, self.options.committed));
         Ok(())
     }
 
-    async fn has_changed(&mut self) -> Result<bool, Ended> {
-        if self.looked.elapsed() > LOOK_EVERY {
-            self.looked = Instant::now();
+    async fn has_changed(&mut self) -> Result<bool, ToolExit> {
+        if self.refreshed_at.elapsed() > REFRESH_INTERVAL {
+            self.refreshed_at = Instant::now();
             // Ignore errors. The next fetch detects an unreachable cluster.
-            let found = topics(self.client, self.wanted).await.ok();
+            let found = topics(self.client, self.options).await.ok();
             if let Some(found) = found.filter(|found| *found != self.topics) {
                 self.topics = found;
                 return Ok(true);
@@ -142,7 +148,7 @@ impl<'a> Reading<'a> {
     }
 
     /// Returns the fetched records, or none after half a second. The caller reports its progress with `seen`.
-    pub async fn next(&mut self) -> Result<Vec<Fetched>, Ended> {
+    pub async fn next(&mut self) -> Result<Vec<Fetched>, ToolExit> {
         if self.has_changed().await? {
             self.commit().await?;
             self.take_share().await?;
@@ -172,10 +178,10 @@ impl<'a> Reading<'a> {
     }
 
     /// Also commits partitions without new records, so that the group resumes at their starting offsets.
-    async fn commit(&mut self) -> Result<(), Ended> {
+    async fn commit(&mut self) -> Result<(), ToolExit> {
         self.saved = Instant::now();
         let member = self.member.as_ref();
-        let Some(member) = member.filter(|_| self.wanted.commits && !self.next.is_empty()) else {
+        let Some(member) = member.filter(|_| self.options.commits && !self.next.is_empty()) else {
             return Ok(());
         };
         let offsets = self.next.iter().map(|(partition, offset)| {
@@ -187,7 +193,7 @@ impl<'a> Reading<'a> {
             (partition.clone(), at)
         });
         if !member.commit(&offsets.collect()).await? {
-            super::complain_plainly(
+            super::print_plain_error(
                 "WARN: offsets could not be committed: some records may be read again",
             );
         }
@@ -195,7 +201,7 @@ impl<'a> Reading<'a> {
     }
 
     /// Commits, and leaves the group.
-    pub async fn end(mut self) -> Result<(), Ended> {
+    pub async fn end(mut self) -> Result<(), ToolExit> {
         let committed = self.commit().await;
         if let Some(member) = self.member {
             member.leave().await;

@@ -12,33 +12,33 @@ use dohle_protocol::messages::alter_replica_log_dirs_request::{
 use dohle_protocol::messages::{AlterReplicaLogDirsRequest, StrBytes, TopicName};
 use tokio::time::Instant;
 
-use super::flags::{Given, Takes};
+use super::flags::{Arity, ToolArgs};
 use super::reassign_plan::{self, Plan, Replica, Throttles};
-use super::{Ended, ask, client, java, joined};
+use super::{ToolExit, ask, client, java, joined};
 use crate::configs::{self, Resource, changes};
-use crate::reassign::{Places, alter, moving, spread};
+use crate::reassign::{Assignments, alter, moving, spread};
 use crate::{print_text, println_line};
 use dohle_client::configs::BROKER;
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Perhaps),
-    ("bootstrap-controller", Takes::Perhaps),
-    ("command-config", Takes::Value),
-    ("generate", Takes::Nothing),
-    ("execute", Takes::Nothing),
-    ("verify", Takes::Nothing),
-    ("cancel", Takes::Nothing),
-    ("list", Takes::Nothing),
-    ("reassignment-json-file", Takes::Value),
-    ("topics-to-move-json-file", Takes::Value),
-    ("broker-list", Takes::Value),
-    ("disable-rack-aware", Takes::Nothing),
-    ("throttle", Takes::Value),
-    ("replica-alter-log-dirs-throttle", Takes::Value),
-    ("timeout", Takes::Value),
-    ("additional", Takes::Nothing),
-    ("preserve-throttles", Takes::Nothing),
-    ("disallow-replication-factor-change", Takes::Nothing),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Perhaps),
+    ("bootstrap-controller", Arity::Perhaps),
+    ("command-config", Arity::Value),
+    ("generate", Arity::Nothing),
+    ("execute", Arity::Nothing),
+    ("verify", Arity::Nothing),
+    ("cancel", Arity::Nothing),
+    ("list", Arity::Nothing),
+    ("reassignment-json-file", Arity::Value),
+    ("topics-to-move-json-file", Arity::Value),
+    ("broker-list", Arity::Value),
+    ("disable-rack-aware", Arity::Nothing),
+    ("throttle", Arity::Value),
+    ("replica-alter-log-dirs-throttle", Arity::Value),
+    ("timeout", Arity::Value),
+    ("additional", Arity::Nothing),
+    ("preserve-throttles", Arity::Nothing),
+    ("disallow-replication-factor-change", Arity::Nothing),
 ];
 
 /// The required and optional options of each action.
@@ -86,17 +86,17 @@ const TOPIC_THROTTLES: [&str; 2] = [
 const TIMEOUT_MS: u64 = 10_000;
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-fn action(given: &Given) -> Result<&'static str, Ended> {
-    let action = given.action(&ACTIONS.map(|(name, ..)| name))?;
-    let servers = ["bootstrap-server", "bootstrap-controller"].map(|name| given.has(name));
+fn action(args: &ToolArgs) -> Result<&'static str, ToolExit> {
+    let action = args.action(&ACTIONS.map(|(name, ..)| name))?;
+    let servers = ["bootstrap-server", "bootstrap-controller"].map(|name| args.has(name));
     match servers {
         [true, true] => {
-            return Err(Ended::usage(
+            return Err(ToolExit::usage(
                 "Please don't specify both --bootstrap-server and --bootstrap-controller",
             ));
         }
         [false, false] => {
-            return Err(Ended::usage(
+            return Err(ToolExit::usage(
                 "Please specify either --bootstrap-server or --bootstrap-controller",
             ));
         }
@@ -104,7 +104,7 @@ fn action(given: &Given) -> Result<&'static str, Ended> {
     }
     let of_action = ACTIONS.iter().find(|(name, ..)| *name == action);
     let (_, needed, allowed) = of_action.copied().unwrap_or_default();
-    given.needs(needed)?;
+    args.needs(needed)?;
     let of_all = ["bootstrap-server", "bootstrap-controller", "command-config"];
     let fits = |name: &str| {
         name == action
@@ -112,28 +112,28 @@ fn action(given: &Given) -> Result<&'static str, Ended> {
             || allowed.contains(&name)
             || of_all.contains(&name)
     };
-    let mut said = FLAGS
+    let mut chosen = FLAGS
         .iter()
         .map(|(name, _)| *name)
-        .filter(|name| given.has(name));
-    match said.find(|name| !fits(name)) {
-        Some(name) => Err(Ended::usage(format!(
+        .filter(|name| args.has(name));
+    match chosen.find(|name| !fits(name)) {
+        Some(name) => Err(ToolExit::usage(format!(
             "Option \"[{name}]\" can't be used with action \"[{action}]\""
         ))),
         None => Ok(action),
     }
 }
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    let action = action(given)?;
-    let path = given.text("reassignment-json-file").unwrap_or_default();
-    let done = client(given).and_then(|client| {
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    let action = action(args)?;
+    let path = args.text("reassignment-json-file").unwrap_or_default();
+    let done = client(args).and_then(|client| {
         ask(async {
             match action {
-                "generate" => generate(&client, given).await,
-                "execute" => execute(&client, given, &Plan::read(path, true)?).await,
-                "verify" => verify(&client, given, &Plan::read(path, false)?).await,
-                "cancel" => cancel(&client, given, &Plan::read(path, false)?).await,
+                "generate" => generate(&client, args).await,
+                "execute" => execute(&client, args, &Plan::read(path, true)?).await,
+                "verify" => verify(&client, args, &Plan::read(path, false)?).await,
+                "cancel" => cancel(&client, args, &Plan::read(path, false)?).await,
                 _ => list(&client).await,
             }
         })
@@ -142,18 +142,18 @@ pub fn run(given: &Given) -> Result<(), Ended> {
         true => ended,
         false => {
             println_line(&format!("Error: {}", ended.told));
-            Ended::quietly(1)
+            ToolExit::quietly(1)
         }
     })
 }
 
 /// Prints an error to standard output, without a prefix.
-fn tersely(told: &str) -> Ended {
-    println_line(told);
-    Ended::quietly(1)
+fn tersely(message: &str) -> ToolExit {
+    println_line(message);
+    ToolExit::quietly(1)
 }
 
-async fn list(client: &Client) -> Result<(), Ended> {
+async fn list(client: &Client) -> Result<(), ToolExit> {
     let moving = moving(client).await?;
     if moving.is_empty() {
         println_line("No partition reassignments found.");
@@ -183,7 +183,7 @@ async fn list(client: &Client) -> Result<(), Ended> {
 async fn places(
     client: &Client,
     topics: &BTreeSet<&str>,
-) -> Result<BTreeMap<TopicPartition, Vec<i32>>, Ended> {
+) -> Result<BTreeMap<TopicPartition, Vec<i32>>, ToolExit> {
     let named: Vec<&str> = topics.iter().copied().collect();
     let mut places = BTreeMap::new();
     for topic in client.metadata(Some(&named), false).await?.topics {
@@ -236,7 +236,7 @@ async fn dirs(client: &Client, replicas: &BTreeSet<Replica>) -> Result<Dirs, Cli
 async fn with_dirs(
     client: &Client,
     places: BTreeMap<TopicPartition, Vec<i32>>,
-) -> Result<Plan, Ended> {
+) -> Result<Plan, ToolExit> {
     let replicas = places.iter().flat_map(|(partition, brokers)| {
         brokers.iter().map(|broker| Replica {
             broker: *broker,
@@ -262,24 +262,24 @@ fn by_racks(brokers: &[(i32, Option<String>)]) -> Vec<i32> {
     rounds.copied().collect()
 }
 
-async fn generate(client: &Client, given: &Given) -> Result<(), Ended> {
-    let named = given.text("broker-list").unwrap_or_default().split(',');
+async fn generate(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    let named = args.text("broker-list").unwrap_or_default().split(',');
     let named = named.map(|id| {
-        let wrong = || Ended::failed(format!("For input string: \"{id}\""));
+        let wrong = || ToolExit::failed(format!("For input string: \"{id}\""));
         id.trim().parse::<i32>().map_err(|_| wrong())
     });
     let named: Vec<i32> = named.collect::<Result<_, _>>()?;
     let known: BTreeSet<i32> = named.iter().copied().collect();
     if known.len() < named.len() {
-        return Err(Ended::failed("Broker list contains duplicate entries"));
+        return Err(ToolExit::failed("Broker list contains duplicate entries"));
     }
-    let topics = reassign_plan::topics(given.text("topics-to-move-json-file").unwrap_or_default())?;
+    let topics = reassign_plan::topics(args.text("topics-to-move-json-file").unwrap_or_default())?;
     let places = places(client, &topics.iter().map(String::as_str).collect()).await?;
     let alive = client.live_brokers().await?;
     let alive = alive
         .iter()
         .filter(|broker| known.contains(&broker.node_id.0));
-    let knows_racks = !given.has("disable-rack-aware");
+    let knows_racks = !args.has("disable-rack-aware");
     let brokers = alive.map(|broker| {
         let rack = broker.rack.as_ref().filter(|_| knows_racks);
         (broker.node_id.0, rack.map(ToString::to_string))
@@ -287,7 +287,7 @@ async fn generate(client: &Client, given: &Given) -> Result<(), Ended> {
     let brokers: Vec<(i32, Option<String>)> = brokers.collect();
     let without = brokers.iter().filter(|(_, rack)| rack.is_none()).count();
     if knows_racks && without != 0 && without != brokers.len() {
-        return Err(Ended::failed(
+        return Err(ToolExit::failed(
             "Not all brokers have rack information. Add --disable-rack-aware in command line to make replica assignment without rack information.",
         ));
     }
@@ -302,7 +302,7 @@ async fn generate(client: &Client, given: &Given) -> Result<(), Ended> {
             .collect();
         let copies = of_topic.first().map_or(0, |(_, copies)| *copies);
         if copies > ring.len() {
-            return Err(Ended::failed(format!(
+            return Err(ToolExit::failed(format!(
                 "The target replication factor of {copies} cannot be reached because only {} broker(s) are registered.",
                 ring.len()
             )));
@@ -325,9 +325,9 @@ async fn generate(client: &Client, given: &Given) -> Result<(), Ended> {
     Ok(())
 }
 
-async fn execute(client: &Client, given: &Given, plan: &Plan) -> Result<(), Ended> {
+async fn execute(client: &Client, args: &ToolArgs, plan: &Plan) -> Result<(), ToolExit> {
     let moving = moving(client).await?;
-    if !given.has("additional") && !moving.is_empty() {
+    if !args.has("additional") && !moving.is_empty() {
         return Err(tersely(
             "Cannot execute because there is an existing partition assignment.  Use --additional to override this and create a new partition assignment in addition to the existing one. The --additional flag can also be used to change the throttle by resubmitting the current reassignment.",
         ));
@@ -336,7 +336,7 @@ async fn execute(client: &Client, given: &Given, plan: &Plan) -> Result<(), Ende
     let alive: BTreeSet<i32> = alive.iter().map(|broker| broker.node_id.0).collect();
     let mut wanted = plan.places.values().flatten();
     if let Some(id) = wanted.find(|id| !alive.contains(id)) {
-        return Err(Ended::failed(format!("Unknown broker id {id}")));
+        return Err(ToolExit::failed(format!("Unknown broker id {id}")));
     }
     let mut current = places(client, &plan.topics()).await?;
     current.retain(|partition, _| plan.places.contains_key(partition));
@@ -347,7 +347,7 @@ async fn execute(client: &Client, given: &Given, plan: &Plan) -> Result<(), Ende
     let missing = joined(missing, ", ");
     if !missing.is_empty() {
         let class = java::class(ErrorCode::UnknownTopicOrPartition);
-        return Err(Ended::failed(format!(
+        return Err(ToolExit::failed(format!(
             "{class}: Unable to find partition: {missing}"
         )));
     }
@@ -358,16 +358,16 @@ async fn execute(client: &Client, given: &Given, plan: &Plan) -> Result<(), Ende
     ));
     throttle(
         client,
-        given,
+        args,
         plan,
         &Throttles::of(&moving, &plan.places, &before.places),
     )
     .await?;
     let wanted = plan.places.iter();
-    let wanted: Places = wanted
+    let wanted: Assignments = wanted
         .map(|(partition, ids)| (partition.clone(), Some(ids.clone())))
         .collect();
-    let may_change = !given.has("disallow-replication-factor-change");
+    let may_change = !args.has("disallow-replication-factor-change");
     let refused = alter(client, &wanted, may_change).await?;
     if !refused.is_empty() {
         let refused = refused.iter();
@@ -383,11 +383,11 @@ async fn execute(client: &Client, given: &Given, plan: &Plan) -> Result<(), Ende
     println_line(&format!(
         "Successfully started partition reassignment{plural} for {partitions}"
     ));
-    move_dirs(client, given, plan.dirs.clone()).await
+    move_dirs(client, args, plan.dirs.clone()).await
 }
 
-async fn set(client: &Client, resource: &Resource, set: &[String]) -> Result<(), Ended> {
-    let changes = changes(set, &[]).map_err(Ended::failed)?;
+async fn set(client: &Client, resource: &Resource, set: &[String]) -> Result<(), ToolExit> {
+    let changes = changes(set, &[]).map_err(ToolExit::failed)?;
     Ok(configs::alter(client, resource, changes).await?)
 }
 
@@ -400,12 +400,12 @@ fn broker(id: i32) -> Resource {
 
 async fn throttle(
     client: &Client,
-    given: &Given,
+    args: &ToolArgs,
     plan: &Plan,
     throttles: &Throttles,
-) -> Result<(), Ended> {
-    let rate = given.number::<i64>("throttle")?.filter(|rate| *rate >= 0);
-    let dirs_rate = given.number::<i64>("replica-alter-log-dirs-throttle")?;
+) -> Result<(), ToolExit> {
+    let rate = args.number::<i64>("throttle")?.filter(|rate| *rate >= 0);
+    let dirs_rate = args.number::<i64>("replica-alter-log-dirs-throttle")?;
     let dirs_rate = dirs_rate.filter(|rate| *rate >= 0);
     if rate.is_none() && dirs_rate.is_none() {
         return Ok(());
@@ -444,13 +444,13 @@ async fn throttle(
     Ok(())
 }
 
-async fn unthrottle(client: &Client, plan: &Plan) -> Result<(), Ended> {
+async fn unthrottle(client: &Client, plan: &Plan) -> Result<(), ToolExit> {
     let alive = client.live_brokers().await?;
     let mut brokers: BTreeSet<i32> = alive.iter().map(|broker| broker.node_id.0).collect();
     brokers.extend(plan.places.values().flatten());
     let reset = |names: &[&str]| {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        changes(&[], &names).map_err(Ended::failed)
+        changes(&[], &names).map_err(ToolExit::failed)
     };
     let plural = |count: usize| if count == 1 { "" } else { "s" };
     println_line(&format!(
@@ -474,7 +474,7 @@ async fn unthrottle(client: &Client, plan: &Plan) -> Result<(), Ended> {
 }
 
 /// Prints whether each replica is in its target directory. Returns true while any is still moving.
-async fn verify_dirs(client: &Client, plan: &Plan) -> Result<bool, Ended> {
+async fn verify_dirs(client: &Client, plan: &Plan) -> Result<bool, ToolExit> {
     let found = dirs(client, &plan.dirs.keys().cloned().collect()).await?;
     let mut moves = false;
     let mut lines = Vec::new();
@@ -506,7 +506,7 @@ async fn verify_dirs(client: &Client, plan: &Plan) -> Result<bool, Ended> {
     Ok(moves)
 }
 
-async fn verify(client: &Client, given: &Given, plan: &Plan) -> Result<(), Ended> {
+async fn verify(client: &Client, args: &ToolArgs, plan: &Plan) -> Result<(), ToolExit> {
     let moving = moving(client).await?;
     let active = moving
         .iter()
@@ -537,17 +537,17 @@ async fn verify(client: &Client, given: &Given, plan: &Plan) -> Result<(), Ended
         );
     }
     let dirs_move = verify_dirs(client, plan).await?;
-    if active.is_empty() && !dirs_move && !given.has("preserve-throttles") {
+    if active.is_empty() && !dirs_move && !args.has("preserve-throttles") {
         unthrottle(client, plan).await?;
     }
     Ok(())
 }
 
-async fn cancel(client: &Client, given: &Given, plan: &Plan) -> Result<(), Ended> {
+async fn cancel(client: &Client, args: &ToolArgs, plan: &Plan) -> Result<(), ToolExit> {
     let moving = moving(client).await?.into_iter();
     let active = moving.map(|one| TopicPartition::new(one.topic, one.partition));
     let active = active.filter(|partition| plan.places.contains_key(partition));
-    let active: Places = active.map(|partition| (partition, None)).collect();
+    let active: Assignments = active.map(|partition| (partition, None)).collect();
     let plural = if active.len() == 1 { "" } else { "s" };
     if active.is_empty() {
         println_line("None of the specified partition reassignments are active.");
@@ -575,9 +575,9 @@ async fn cancel(client: &Client, given: &Given, plan: &Plan) -> Result<(), Ended
     match back.is_empty() {
         // No trailing newline, as in Kafka's tool.
         true => print_text("None of the specified partition moves are active."),
-        false => move_dirs(client, given, back).await?,
+        false => move_dirs(client, args, back).await?,
     }
-    match given.has("preserve-throttles") {
+    match args.has("preserve-throttles") {
         true => Ok(()),
         false => unthrottle(client, plan).await,
     }
@@ -586,10 +586,10 @@ async fn cancel(client: &Client, given: &Given, plan: &Plan) -> Result<(), Ended
 /// Retries until each broker has started its move, because a broker cannot move a replica that it has not created yet.
 async fn move_dirs(
     client: &Client,
-    given: &Given,
+    args: &ToolArgs,
     mut waiting: BTreeMap<Replica, String>,
-) -> Result<(), Ended> {
-    let within = Duration::from_millis(given.number("timeout")?.unwrap_or(TIMEOUT_MS));
+) -> Result<(), ToolExit> {
+    let within = Duration::from_millis(args.number("timeout")?.unwrap_or(TIMEOUT_MS));
     let deadline = Instant::now() + within;
     while !waiting.is_empty() {
         for (replica, dir) in waiting.clone() {
@@ -616,7 +616,7 @@ async fn move_dirs(
 }
 
 /// Returns false if the broker does not have the replica yet.
-async fn begins(client: &Client, replica: &Replica, dir: &str) -> Result<bool, Ended> {
+async fn begins(client: &Client, replica: &Replica, dir: &str) -> Result<bool, ToolExit> {
     let text = |text: &str| StrBytes::from_string(text.to_owned());
     let Replica { broker, partition } = replica;
     let topic = AlterReplicaLogDirTopic::default()
@@ -626,12 +626,14 @@ async fn begins(client: &Client, replica: &Replica, dir: &str) -> Result<bool, E
         .with_path(text(dir))
         .with_topics(vec![topic]);
     let request = AlterReplicaLogDirsRequest::default().with_dirs(vec![dir]);
-    let answer = client.ask(To::Broker(*broker), &request).await?;
-    let mut results = answer.results.iter().flat_map(|topic| &topic.partitions);
+    let response = client.ask(To::Broker(*broker), &request).await?;
+    let mut results = response.results.iter().flat_map(|topic| &topic.partitions);
     match results.find_map(|result| Refusal::of(result.error_code, None)) {
         None => Ok(true),
         Some(refusal) if refusal.code == ErrorCode::ReplicaNotAvailable => Ok(false),
-        Some(_) => Err(Ended::failed(format!("Failed to alter dir for {replica}"))),
+        Some(_) => Err(ToolExit::failed(format!(
+            "Failed to alter dir for {replica}"
+        ))),
     }
 }
 
@@ -651,7 +653,7 @@ mod tests {
     fn an_action_takes_what_it_needs() {
         let parse = |words: &str| {
             let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
-            action(&Given::parse(FLAGS, &words).unwrap()).map_err(|ended| ended.told)
+            action(&ToolArgs::parse(FLAGS, &words).unwrap()).map_err(|ended| ended.told)
         };
         assert_eq!(parse("--bootstrap-server a --list"), Ok("list"));
         for (words, part) in [

@@ -7,7 +7,7 @@ use dohle_base::types::TopicPartition;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{Ended, joined, json_file};
+use super::{ToolExit, joined, json_file};
 use crate::reassign::Moving;
 
 /// A replica. Replicas sort in the order in which Kafka's tool lists them.
@@ -33,15 +33,15 @@ pub struct Plan {
 /// The directory name that allows any log directory.
 const ANY: &str = "any";
 
-fn list<'a>(entry: &'a Value, name: &str) -> Result<&'a [Value], Ended> {
+fn list<'a>(entry: &'a Value, name: &str) -> Result<&'a [Value], ToolExit> {
     let value = json_file::field(entry, name)?;
-    let wrong = || Ended::failed(format!("Expected JSON array, received {value}"));
+    let wrong = || ToolExit::failed(format!("Expected JSON array, received {value}"));
     value.as_array().map(Vec::as_slice).ok_or_else(wrong)
 }
 
-fn entries(path: &str, name: &str) -> Result<Vec<Value>, Ended> {
+fn entries(path: &str, name: &str) -> Result<Vec<Value>, ToolExit> {
     let file = json_file::read(path)?;
-    let file = file.ok_or_else(|| Ended::failed("The input string is not a valid JSON"))?;
+    let file = file.ok_or_else(|| ToolExit::failed("The input string is not a valid JSON"))?;
     json_file::check_version(&file)?;
     match file.get(name) {
         Some(_) => Ok(list(&file, name)?.to_vec()),
@@ -50,7 +50,7 @@ fn entries(path: &str, name: &str) -> Result<Vec<Value>, Ended> {
 }
 
 /// Reads the topics in `--topics-to-move-json-file`.
-pub fn topics(path: &str) -> Result<Vec<String>, Ended> {
+pub fn topics(path: &str) -> Result<Vec<String>, ToolExit> {
     let topics = entries(path, "topics")?;
     let topics = topics.iter().map(|entry| json_file::text(entry, "topic"));
     let topics: Vec<String> = topics.collect::<Result<_, _>>()?;
@@ -58,7 +58,7 @@ pub fn topics(path: &str) -> Result<Vec<String>, Ended> {
     let twice: BTreeSet<&String> = topics.iter().filter(|topic| !seen.insert(*topic)).collect();
     match twice.is_empty() {
         true => Ok(topics),
-        false => Err(Ended::failed(format!(
+        false => Err(ToolExit::failed(format!(
             "List of topics to reassign contains duplicate entries: [{}]",
             joined(twice, ", ")
         ))),
@@ -72,13 +72,13 @@ fn twice_in(ids: &[i32]) -> BTreeSet<i32> {
 
 impl Plan {
     /// Reads `--reassignment-json-file`. With `is_executed`, also validates the plan.
-    pub fn read(path: &str, is_executed: bool) -> Result<Self, Ended> {
+    pub fn read(path: &str, is_executed: bool) -> Result<Self, ToolExit> {
         let mut plan = Self::default();
         let mut all = Vec::new();
         for entry in entries(path, "partitions")? {
             let partition = json_file::partition(&entry)?;
             let wrong = |value: &Value| {
-                Ended::failed(format!("Expected `Integer` value, received {value}"))
+                ToolExit::failed(format!("Expected `Integer` value, received {value}"))
             };
             let replicas = list(&entry, "replicas")?.iter().map(|id| {
                 let id = id.as_i64().and_then(|id| i32::try_from(id).ok());
@@ -88,7 +88,7 @@ impl Plan {
             if entry.get("log_dirs").is_some() {
                 let dirs = list(&entry, "log_dirs")?;
                 if dirs.len() != replicas.len() {
-                    return Err(Ended::failed(format!(
+                    return Err(ToolExit::failed(format!(
                         "Size of replicas list [{}] is different from size of log dirs list [{}] for partition {partition}",
                         joined(&replicas, ", "),
                         joined(
@@ -117,16 +117,18 @@ impl Plan {
         Ok(plan)
     }
 
-    fn check(&self, all: &[TopicPartition]) -> Result<(), Ended> {
+    fn check(&self, all: &[TopicPartition]) -> Result<(), ToolExit> {
         if self.places.is_empty() {
-            return Err(Ended::failed("Partition reassignment list cannot be empty"));
+            return Err(ToolExit::failed(
+                "Partition reassignment list cannot be empty",
+            ));
         }
         if self.places.values().any(Vec::is_empty) {
-            return Err(Ended::failed("Partition replica list cannot be empty"));
+            return Err(ToolExit::failed("Partition replica list cannot be empty"));
         }
         let twice = json_file::twice(all.iter());
         if !twice.is_empty() {
-            return Err(Ended::failed(format!(
+            return Err(ToolExit::failed(format!(
                 "Partition reassignment contains duplicate topic partitions: {}",
                 twice.join(",")
             )));
@@ -142,7 +144,7 @@ impl Plan {
         let twice = joined(twice, ". ");
         match twice.is_empty() {
             true => Ok(()),
-            false => Err(Ended::failed(format!(
+            false => Err(ToolExit::failed(format!(
                 "Partition replica lists may not contain duplicate entries: {twice}"
             ))),
         }

@@ -9,12 +9,12 @@ use dohle_client::{Client, Range};
 use jiff::{SignedDuration, Span, Timestamp};
 
 use super::consumer_groups::width;
-use super::flags::Given;
-use super::{Ended, complain_plainly};
+use super::flags::ToolArgs;
+use super::{ToolExit, print_plain_error};
 use crate::{print_text, println_line};
 
 /// Parses repeated `topic` or `topic:0,1` arguments. An empty partition list means all partitions.
-pub fn named(topics: &[String]) -> Result<BTreeMap<String, Vec<i32>>, Ended> {
+pub fn named(topics: &[String]) -> Result<BTreeMap<String, Vec<i32>>, ToolExit> {
     let mut named: BTreeMap<String, Option<BTreeSet<i32>>> = BTreeMap::new();
     for topic in topics {
         let Some((name, partitions)) = topic.split_once(':') else {
@@ -22,7 +22,7 @@ pub fn named(topics: &[String]) -> Result<BTreeMap<String, Vec<i32>>, Ended> {
             continue;
         };
         if partitions.is_empty() {
-            return Err(Ended::usage(format!(
+            return Err(ToolExit::usage(format!(
                 "Invalid topic arg '{topic}', expected topic name and partitions"
             )));
         }
@@ -31,7 +31,7 @@ pub fn named(topics: &[String]) -> Result<BTreeMap<String, Vec<i32>>, Ended> {
             .or_insert(Some(BTreeSet::new()));
         for partition in partitions.split(',') {
             let wrong = |_| {
-                Ended::usage(format!(
+                ToolExit::usage(format!(
                     "Invalid partition '{partition}' specified in topic arg '{topic}''"
                 ))
             };
@@ -74,38 +74,38 @@ pub enum Target {
     ShiftBy(i64),
 }
 
-pub fn target(given: &Given) -> Result<Target, Ended> {
-    let wrong = |option: &str| Ended::usage(format!("Invalid value for option {option}"));
-    if let Some(shift) = given.number("shift-by")? {
+pub fn target(args: &ToolArgs) -> Result<Target, ToolExit> {
+    let wrong = |option: &str| ToolExit::usage(format!("Invalid value for option {option}"));
+    if let Some(shift) = args.number("shift-by")? {
         return Ok(Target::ShiftBy(shift));
     }
-    if let Some(offset) = given.number::<i64>("to-offset")? {
+    if let Some(offset) = args.number::<i64>("to-offset")? {
         return Ok(Target::At(Moment::Offset(offset)));
     }
-    if let Some(text) = given.text("to-datetime") {
+    if let Some(text) = args.text("to-datetime") {
         let time = text
             .parse()
             .or_else(|_| format!("{text}Z").parse::<Timestamp>());
         let time = time.map_err(|_| wrong("to-datetime"))?;
         return Ok(Target::At(Moment::Time(time.as_millisecond())));
     }
-    if let Some(text) = given.text("by-duration") {
+    if let Some(text) = args.text("by-duration") {
         let ms = duration_ms(text).ok_or_else(|| wrong("by-duration"))?;
         return Ok(Target::At(Moment::Time(log_position::before_now(ms))));
     }
-    match ["to-earliest", "to-latest", "to-current"].map(|name| given.has(name)) {
+    match ["to-earliest", "to-latest", "to-current"].map(|name| args.has(name)) {
         [true, ..] => Ok(Target::At(Moment::Start)),
         [_, true, _] => Ok(Target::At(Moment::End)),
         [.., true] => Ok(Target::Current),
-        _ => Err(Ended::usage(
+        _ => Err(ToolExit::usage(
             "Option [reset-offsets] requires one of the following scenarios: to-offset, shift-by, to-datetime, by-duration, to-earliest, to-latest, to-current",
         )),
     }
 }
 
-pub async fn reset(client: &Client, groups: &[String], given: &Given) -> Result<(), Ended> {
-    let plan = apply(client, groups, given).await?;
-    print_text(&match given.has("export") {
+pub async fn reset(client: &Client, groups: &[String], args: &ToolArgs) -> Result<(), ToolExit> {
+    let plan = apply(client, groups, args).await?;
+    print_text(&match args.has("export") {
         true => exported(&plan),
         false => planned(&plan),
     });
@@ -116,38 +116,38 @@ pub async fn reset(client: &Client, groups: &[String], given: &Given) -> Result<
 pub async fn apply<'a>(
     client: &Client,
     groups: &'a [String],
-    given: &Given,
-) -> Result<Plan<'a>, Ended> {
-    let is_planned = given.has("from-file");
-    if given.has("execute") && given.has("dry-run") {
-        return Err(Ended::usage(
+    args: &ToolArgs,
+) -> Result<Plan<'a>, ToolExit> {
+    let is_planned = args.has("from-file");
+    if args.has("execute") && args.has("dry-run") {
+        return Err(ToolExit::usage(
             "Option [reset-offsets] only accepts one of [execute] and [dry-run]",
         ));
     }
-    if !given.has("execute") && !given.has("dry-run") {
-        complain_plainly(
+    if !args.has("execute") && !args.has("dry-run") {
+        print_plain_error(
             "WARN: No action will be performed as the --execute option is missing. In version 5.0, this command will require either --dry-run or --execute to be specified. You should add the --dry-run option explicitly if you are scripting this command and want to keep the current default behavior without prompting.",
         );
     }
     for (at, scenario) in SCENARIOS.iter().enumerate() {
-        given.apart(scenario, SCENARIOS.get(at + 1..).unwrap_or_default())?;
+        args.apart(scenario, SCENARIOS.get(at + 1..).unwrap_or_default())?;
     }
-    if !given.has("topic") && !given.has("all-topics") && !is_planned {
-        return Err(Ended::usage(
+    if !args.has("topic") && !args.has("all-topics") && !is_planned {
+        return Err(ToolExit::usage(
             "One of the reset scopes should be defined: --all-topics, --topic.",
         ));
     }
-    let plan = match given.text("from-file") {
+    let plan = match args.text("from-file") {
         Some(file) => Some(read_plan(file, groups)?),
         None => None,
     };
     let target = match is_planned {
         true => Target::Current,
-        false => target(given)?,
+        false => target(args)?,
     };
-    let topics = match given.has("all-topics") {
+    let topics = match args.has("all-topics") {
         true => BTreeMap::new(),
-        false => named(given.all("topic"))?,
+        false => named(args.all("topic"))?,
     };
     let mut all = BTreeMap::new();
     for name in groups {
@@ -173,8 +173,8 @@ pub async fn apply<'a>(
             }
             None => wanted(client, &committed, &topics, &target).await,
         };
-        let offsets = offsets.map_err(Ended::without_class)?;
-        if given.has("execute") && !offsets.is_empty() {
+        let offsets = offsets.map_err(ToolExit::without_class)?;
+        if args.has("execute") && !offsets.is_empty() {
             client.commit(name, &offsets).await?;
         }
         all.insert(name.as_str(), offsets);
@@ -186,7 +186,7 @@ pub async fn apply<'a>(
 async fn within_logs(
     client: &Client,
     plan: &BTreeMap<TopicPartition, i64>,
-) -> Result<BTreeMap<TopicPartition, i64>, Ended> {
+) -> Result<BTreeMap<TopicPartition, i64>, ToolExit> {
     let mut offsets = BTreeMap::new();
     let topics: BTreeSet<&str> = plan.keys().map(|key| &*key.topic).collect();
     for topic in topics {
@@ -235,9 +235,9 @@ fn cell(text: &str) -> String {
 fn read_plan(
     file: &str,
     groups: &[String],
-) -> Result<BTreeMap<String, BTreeMap<TopicPartition, i64>>, Ended> {
+) -> Result<BTreeMap<String, BTreeMap<TopicPartition, i64>>, ToolExit> {
     let text = std::fs::read_to_string(file);
-    let text = text.map_err(|_| Ended::failed(format!("Unable to read file {file}")))?;
+    let text = text.map_err(|_| ToolExit::failed(format!("Unable to read file {file}")))?;
     let mut plan: BTreeMap<String, BTreeMap<TopicPartition, i64>> = BTreeMap::new();
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let cells = cells(line);
@@ -254,7 +254,7 @@ fn read_plan(
             Some((group, partition, offset.parse().ok()?))
         });
         let (group, partition, offset) = entry.ok_or_else(|| {
-            Ended::failed(format!(
+            ToolExit::failed(format!(
                 "{file}: invalid line {line}; expected topic,partition,offset"
             ))
         })?;
@@ -271,7 +271,7 @@ pub async fn wanted(
     committed: &BTreeMap<TopicPartition, i64>,
     topics: &BTreeMap<String, Vec<i32>>,
     target: &Target,
-) -> Result<BTreeMap<TopicPartition, i64>, Ended> {
+) -> Result<BTreeMap<TopicPartition, i64>, ToolExit> {
     let mut wanted = BTreeMap::new();
     let read: BTreeSet<String> = committed.keys().map(|key| key.topic.to_string()).collect();
     let of_all: BTreeMap<String, Vec<i32>> =
@@ -307,7 +307,7 @@ pub async fn wanted(
                     .saturating_add(*by)
                     .clamp(start, position.until.max(start)),
                 (Target::ShiftBy(_), None) => {
-                    return Err(Ended::usage(format!(
+                    return Err(ToolExit::usage(format!(
                         "Cannot shift offset for partition {partition} since there is no current committed offset"
                     )));
                 }

@@ -13,33 +13,33 @@ use dohle_protocol::messages::{
 };
 
 use super::consumer_groups::assignment;
-use super::flags::{Given, Takes};
+use super::flags::{Arity, ToolArgs};
 use super::typed_groups::{self, GroupType, or_dash};
-use super::{Ended, ask, check_response, client, complain_plainly, java, reset_offsets, table};
+use super::{ToolExit, ask, check_response, client, java, print_plain_error, reset_offsets, table};
 use crate::{print_text, println_line};
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("command-config", Takes::Value),
-    ("timeout", Takes::Value),
-    ("list", Takes::Nothing),
-    ("describe", Takes::Nothing),
-    ("delete", Takes::Nothing),
-    ("reset-offsets", Takes::Nothing),
-    ("delete-offsets", Takes::Nothing),
-    ("group", Takes::Value),
-    ("all-groups", Takes::Nothing),
-    ("topic", Takes::Value),
-    ("all-topics", Takes::Nothing),
-    ("members", Takes::Nothing),
-    ("offsets", Takes::Nothing),
-    ("state", Takes::Perhaps),
-    ("verbose", Takes::Nothing),
-    ("dry-run", Takes::Nothing),
-    ("execute", Takes::Nothing),
-    ("to-datetime", Takes::Value),
-    ("to-earliest", Takes::Nothing),
-    ("to-latest", Takes::Nothing),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("command-config", Arity::Value),
+    ("timeout", Arity::Value),
+    ("list", Arity::Nothing),
+    ("describe", Arity::Nothing),
+    ("delete", Arity::Nothing),
+    ("reset-offsets", Arity::Nothing),
+    ("delete-offsets", Arity::Nothing),
+    ("group", Arity::Value),
+    ("all-groups", Arity::Nothing),
+    ("topic", Arity::Value),
+    ("all-topics", Arity::Nothing),
+    ("members", Arity::Nothing),
+    ("offsets", Arity::Nothing),
+    ("state", Arity::Perhaps),
+    ("verbose", Arity::Nothing),
+    ("dry-run", Arity::Nothing),
+    ("execute", Arity::Nothing),
+    ("to-datetime", Arity::Value),
+    ("to-earliest", Arity::Nothing),
+    ("to-latest", Arity::Nothing),
 ];
 
 const SHARE: GroupType = GroupType {
@@ -47,24 +47,26 @@ const SHARE: GroupType = GroupType {
     states: &["Stable", "Empty", "Dead"],
 };
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    let action = typed_groups::action(given, &["topic", "all-topics"])?;
-    given.apart("delete-offsets", &["all-topics"])?;
-    let client = client(given)?;
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    let action = typed_groups::action(args, &["topic", "all-topics"])?;
+    args.apart("delete-offsets", &["all-topics"])?;
+    let client = client(args)?;
     let outcome = ask(async {
-        let ids = SHARE.selected(&client, given).await?;
+        let ids = SHARE.selected(&client, args).await?;
         match (action, ids.as_slice()) {
-            ("list", _) => SHARE.list(&client, given).await,
+            ("list", _) => SHARE.list(&client, args).await,
             ("delete", _) => SHARE.delete(&client, &ids).await.map(drop),
             ("describe", _) => {
                 for id in &ids {
-                    describe(&client, id, given).await?;
+                    describe(&client, id, args).await?;
                 }
                 Ok(())
             }
-            ("delete-offsets", [id]) => delete_offsets(&client, id, given).await,
-            (_, [id]) if given.has("group") => reset(&client, id, given).await,
-            _ => Err(Ended::usage(format!("Option [{action}] takes one [group]"))),
+            ("delete-offsets", [id]) => delete_offsets(&client, id, args).await,
+            (_, [id]) if args.has("group") => reset(&client, id, args).await,
+            _ => Err(ToolExit::usage(format!(
+                "Option [{action}] takes one [group]"
+            ))),
         }
     });
     SHARE.report(outcome, 0)
@@ -75,10 +77,10 @@ fn group_id(id: &str) -> GroupId {
 }
 
 /// `None` if no group has this id.
-async fn find(client: &Client, id: &str) -> Result<Option<Group>, Ended> {
+async fn find(client: &Client, id: &str) -> Result<Option<Group>, ToolExit> {
     match client.any_group(id).await {
         Ok((group, Reads::Records)) => Ok(Some(group)),
-        Ok(_) => Err(Ended::failed(format!(
+        Ok(_) => Err(ToolExit::failed(format!(
             "{}: Group {id} is not a share group.",
             java::class(ErrorCode::GroupIdNotFound)
         ))),
@@ -87,12 +89,12 @@ async fn find(client: &Client, id: &str) -> Result<Option<Group>, Ended> {
     }
 }
 
-async fn describe(client: &Client, id: &str, given: &Given) -> Result<(), Ended> {
+async fn describe(client: &Client, id: &str, args: &ToolArgs) -> Result<(), ToolExit> {
     let Some(group) = find(client, id).await? else {
         let class = java::class(ErrorCode::GroupIdNotFound);
-        return Err(Ended::failed(format!("{class}: Group {id} not found.")));
+        return Err(ToolExit::failed(format!("{class}: Group {id} not found.")));
     };
-    let hidden: &[&str] = match given.has("verbose") {
+    let hidden: &[&str] = match args.has("verbose") {
         true => &[],
         false => &[
             "LEADER-EPOCH",
@@ -101,13 +103,13 @@ async fn describe(client: &Client, id: &str, given: &Given) -> Result<(), Ended>
             "ASSIGNMENT-EPOCH",
         ],
     };
-    if !given.has("members") && !given.has("state") {
+    if !args.has("members") && !args.has("state") {
         return print_offsets(client, &group, hidden).await;
     }
     if group.members.is_empty() {
-        complain_plainly(&format!("\nShare group '{id}' has no active members."));
+        print_plain_error(&format!("\nShare group '{id}' has no active members."));
     }
-    if given.has("state") {
+    if args.has("state") {
         let address = typed_groups::address(client, group.coordinator).await?;
         print_text(&format!("\n{}", state(&group, &address, hidden)));
     } else if !group.members.is_empty() {
@@ -161,7 +163,7 @@ fn members(group: &Group, hidden: &[&str]) -> String {
     table::spaces_without(hidden, &columns, &rows.collect::<Vec<_>>())
 }
 
-async fn print_offsets(client: &Client, group: &Group, hidden: &[&str]) -> Result<(), Ended> {
+async fn print_offsets(client: &Client, group: &Group, hidden: &[&str]) -> Result<(), ToolExit> {
     let id = &group.group;
     let request = DescribeShareGroupOffsetsRequest {
         groups: vec![DescribeShareGroupOffsetsRequestGroup {
@@ -209,36 +211,36 @@ async fn print_offsets(client: &Client, group: &Group, hidden: &[&str]) -> Resul
     Ok(())
 }
 
-async fn reset(client: &Client, id: &str, given: &Given) -> Result<(), Ended> {
-    given.apart("to-datetime", &["to-earliest", "to-latest"])?;
-    given.apart("to-earliest", &["to-latest"])?;
-    if given.has("topic") == given.has("all-topics") {
-        return Err(Ended::usage(
+async fn reset(client: &Client, id: &str, args: &ToolArgs) -> Result<(), ToolExit> {
+    args.apart("to-datetime", &["to-earliest", "to-latest"])?;
+    args.apart("to-earliest", &["to-latest"])?;
+    if args.has("topic") == args.has("all-topics") {
+        return Err(ToolExit::usage(
             "Option [reset-offsets] takes the option: [topic] or [all-topics]",
         ));
     }
-    if !given.has("to-datetime") && !given.has("to-earliest") && !given.has("to-latest") {
-        return Err(Ended::usage(
+    if !args.has("to-datetime") && !args.has("to-earliest") && !args.has("to-latest") {
+        return Err(ToolExit::usage(
             "Option [reset-offsets] takes one of these options: [to-datetime], [to-earliest], [to-latest]",
         ));
     }
-    let target = reset_offsets::target(given)?;
-    let topics = reset_offsets::named(given.all("topic"))?;
+    let target = reset_offsets::target(args)?;
+    let topics = reset_offsets::named(args.all("topic"))?;
     // Setting offsets creates a group that does not exist yet.
     let group = find(client, id).await?.unwrap_or_default();
     if !group.members.is_empty() {
-        return Err(Ended::usage(format!("Share group '{id}' is not empty.")));
+        return Err(ToolExit::usage(format!("Share group '{id}' is not empty.")));
     }
     let offsets = reset_offsets::wanted(client, &group.committed, &topics, &target).await?;
-    if given.has("execute") && !offsets.is_empty() {
+    if args.has("execute") && !offsets.is_empty() {
         client.set_share_offsets(id, &offsets).await?;
     }
     print_text(&reset_offsets::planned(&BTreeMap::from([(id, offsets)])));
     Ok(())
 }
 
-async fn delete_offsets(client: &Client, id: &str, given: &Given) -> Result<(), Ended> {
-    let topics = given.all("topic").iter().map(|topic| {
+async fn delete_offsets(client: &Client, id: &str, args: &ToolArgs) -> Result<(), ToolExit> {
+    let topics = args.all("topic").iter().map(|topic| {
         let name = TopicName(StrBytes::from_string(topic.clone()));
         DeleteShareGroupOffsetsRequestTopic::default().with_topic_name(name)
     });
@@ -258,7 +260,7 @@ async fn delete_offsets(client: &Client, id: &str, given: &Given) -> Result<(), 
     if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
         let status = format!("Error: {}", java::message(&refusal));
         println_line(&format!("\n{status}"));
-        let topics = given.all("topic").iter();
+        let topics = args.all("topic").iter();
         rows = topics
             .map(|topic| vec![topic.clone(), status.clone()])
             .collect();

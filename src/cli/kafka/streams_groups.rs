@@ -11,10 +11,12 @@ use dohle_protocol::messages::{
     DeleteTopicsRequest, GroupId, StrBytes, StreamsGroupDescribeRequest, TopicName,
 };
 
-use super::flags::{Given, Takes};
+use super::flags::{Arity, ToolArgs};
 use super::reset_offsets::{self, Plan};
 use super::typed_groups::{self, GroupType, or_dash};
-use super::{Ended, ask, check_response, client, complain_plainly, consumer_groups, joined, table};
+use super::{
+    ToolExit, ask, check_response, client, consumer_groups, joined, print_plain_error, table,
+};
 use crate::groups::{ends, progress};
 use crate::{print_text, println_line};
 
@@ -23,36 +25,36 @@ const DELETE_INTERNAL: &str = "delete-internal-topic";
 const DELETE_ALL_INTERNAL: &str = "delete-all-internal-topics";
 const DELETE_TIMEOUT_MS: i32 = 30_000;
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("command-config", Takes::Value),
-    ("timeout", Takes::Value),
-    ("list", Takes::Nothing),
-    ("describe", Takes::Nothing),
-    ("delete", Takes::Nothing),
-    ("reset-offsets", Takes::Nothing),
-    ("delete-offsets", Takes::Nothing),
-    ("group", Takes::Value),
-    ("all-groups", Takes::Nothing),
-    ("input-topic", Takes::Value),
-    (ALL_INPUTS, Takes::Nothing),
-    (DELETE_INTERNAL, Takes::Value),
-    (DELETE_ALL_INTERNAL, Takes::Nothing),
-    ("members", Takes::Nothing),
-    ("offsets", Takes::Nothing),
-    ("state", Takes::Perhaps),
-    ("verbose", Takes::Nothing),
-    ("dry-run", Takes::Nothing),
-    ("execute", Takes::Nothing),
-    ("export", Takes::Nothing),
-    ("to-offset", Takes::Value),
-    ("to-datetime", Takes::Value),
-    ("by-duration", Takes::Value),
-    ("to-earliest", Takes::Nothing),
-    ("to-latest", Takes::Nothing),
-    ("to-current", Takes::Nothing),
-    ("shift-by", Takes::Value),
-    ("from-file", Takes::Value),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("command-config", Arity::Value),
+    ("timeout", Arity::Value),
+    ("list", Arity::Nothing),
+    ("describe", Arity::Nothing),
+    ("delete", Arity::Nothing),
+    ("reset-offsets", Arity::Nothing),
+    ("delete-offsets", Arity::Nothing),
+    ("group", Arity::Value),
+    ("all-groups", Arity::Nothing),
+    ("input-topic", Arity::Value),
+    (ALL_INPUTS, Arity::Nothing),
+    (DELETE_INTERNAL, Arity::Value),
+    (DELETE_ALL_INTERNAL, Arity::Nothing),
+    ("members", Arity::Nothing),
+    ("offsets", Arity::Nothing),
+    ("state", Arity::Perhaps),
+    ("verbose", Arity::Nothing),
+    ("dry-run", Arity::Nothing),
+    ("execute", Arity::Nothing),
+    ("export", Arity::Nothing),
+    ("to-offset", Arity::Value),
+    ("to-datetime", Arity::Value),
+    ("by-duration", Arity::Value),
+    ("to-earliest", Arity::Nothing),
+    ("to-latest", Arity::Nothing),
+    ("to-current", Arity::Nothing),
+    ("shift-by", Arity::Value),
+    ("from-file", Arity::Value),
 ];
 
 const STREAMS: GroupType = GroupType {
@@ -67,27 +69,27 @@ const STREAMS: GroupType = GroupType {
     ],
 };
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    let action = typed_groups::action(given, &["input-topic", ALL_INPUTS])?;
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    let action = typed_groups::action(args, &["input-topic", ALL_INPUTS])?;
     for option in [DELETE_INTERNAL, DELETE_ALL_INTERNAL] {
-        given.apart(option, &["list", "describe", "delete-offsets", "dry-run"])?;
+        args.apart(option, &["list", "describe", "delete-offsets", "dry-run"])?;
     }
-    given.apart(DELETE_INTERNAL, &["delete", DELETE_ALL_INTERNAL])?;
-    let client = client(given)?;
+    args.apart(DELETE_INTERNAL, &["delete", DELETE_ALL_INTERNAL])?;
+    let client = client(args)?;
     let outcome = ask(async {
-        let ids = STREAMS.selected(&client, given).await?;
+        let ids = STREAMS.selected(&client, args).await?;
         match action {
-            "list" => STREAMS.list(&client, given).await,
-            "delete" => delete(&client, &ids, given).await,
-            "reset-offsets" => reset(&client, &ids, given).await,
+            "list" => STREAMS.list(&client, args).await,
+            "delete" => delete(&client, &ids, args).await,
+            "reset-offsets" => reset(&client, &ids, args).await,
             _ => {
                 for id in &ids {
                     let found = StreamsGroup::find(&client, id).await?;
                     if action == "describe" {
-                        describe(&client, &found, given).await?;
+                        describe(&client, &found, args).await?;
                     } else {
-                        let given = given.with_values("topic", found.selected_inputs(given));
-                        consumer_groups::delete_offsets(&client, &given).await?;
+                        let args = args.with_values("topic", found.selected_inputs(args));
+                        consumer_groups::delete_offsets(&client, &args).await?;
                     }
                 }
                 Ok(())
@@ -104,7 +106,7 @@ struct StreamsGroup {
 }
 
 impl StreamsGroup {
-    async fn find(client: &Client, id: &str) -> Result<Self, Ended> {
+    async fn find(client: &Client, id: &str) -> Result<Self, ToolExit> {
         let group = client.group(id).await?;
         let request = StreamsGroupDescribeRequest {
             group_ids: vec![GroupId(StrBytes::from_string(id.to_owned()))],
@@ -112,7 +114,7 @@ impl StreamsGroup {
         };
         let response = client.ask(To::Broker(group.coordinator), &request).await?;
         let Some(description) = response.groups.into_iter().next() else {
-            return Err(Ended::failed(format!(
+            return Err(ToolExit::failed(format!(
                 "Streams group '{id}' does not exist."
             )));
         };
@@ -140,9 +142,9 @@ impl StreamsGroup {
     }
 
     /// The selected input topics, each as `topic` or `topic:partition`.
-    fn selected_inputs(&self, given: &Given) -> Vec<String> {
-        if !given.has(ALL_INPUTS) {
-            return given.all("input-topic").to_vec();
+    fn selected_inputs(&self, args: &ToolArgs) -> Vec<String> {
+        if !args.has(ALL_INPUTS) {
+            return args.all("input-topic").to_vec();
         }
         let inputs = self.group.committed.keys();
         let inputs = inputs.filter(|key| self.is_input(&key.topic));
@@ -151,7 +153,7 @@ impl StreamsGroup {
     }
 
     /// The internal topics that the options select for deletion.
-    fn selected_internal_topics(&self, given: &Given) -> Result<BTreeSet<String>, Ended> {
+    fn selected_internal_topics(&self, args: &ToolArgs) -> Result<BTreeSet<String>, ToolExit> {
         let id = &self.group.group;
         let topics = self.subtopologies().iter().flat_map(|part| {
             let changelogs = part.state_changelog_topics.iter();
@@ -160,12 +162,12 @@ impl StreamsGroup {
         let mut topics: BTreeSet<String> = topics.map(|topic| topic.name.to_string()).collect();
         // An input topic can also serve as a changelog, and must survive.
         topics.retain(|topic| !self.is_input(topic) && has_internal_name(id, topic));
-        if given.has(DELETE_ALL_INTERNAL) {
+        if args.has(DELETE_ALL_INTERNAL) {
             return Ok(topics);
         }
-        let named = given.all(DELETE_INTERNAL);
+        let named = args.all(DELETE_INTERNAL);
         match named.iter().find(|topic| !topics.contains(*topic)) {
-            Some(topic) => Err(Ended::failed(format!(
+            Some(topic) => Err(ToolExit::failed(format!(
                 "'{topic}' is not an internal topic of the group '{id}'."
             ))),
             None => Ok(named.iter().cloned().collect()),
@@ -186,7 +188,7 @@ fn has_internal_name(application: &str, topic: &str) -> bool {
         && (is_join || ENDINGS.iter().any(|ending| topic.ends_with(ending)))
 }
 
-async fn delete_topics(client: &Client, topics: BTreeSet<String>) -> Result<(), Ended> {
+async fn delete_topics(client: &Client, topics: BTreeSet<String>) -> Result<(), ToolExit> {
     if topics.is_empty() {
         return Ok(());
     }
@@ -202,13 +204,13 @@ async fn delete_topics(client: &Client, topics: BTreeSet<String>) -> Result<(), 
     Ok(())
 }
 
-async fn delete(client: &Client, ids: &[String], given: &Given) -> Result<(), Ended> {
+async fn delete(client: &Client, ids: &[String], args: &ToolArgs) -> Result<(), ToolExit> {
     // The topology is deleted with the group, so it is read first.
     let mut internal = Vec::new();
-    if given.has(DELETE_ALL_INTERNAL) {
+    if args.has(DELETE_ALL_INTERNAL) {
         for id in ids {
             let found = StreamsGroup::find(client, id).await?;
-            internal.push((id, found.selected_internal_topics(given)?));
+            internal.push((id, found.selected_internal_topics(args)?));
         }
     }
     let deleted = STREAMS.delete(client, ids).await?;
@@ -223,10 +225,10 @@ async fn delete(client: &Client, ids: &[String], given: &Given) -> Result<(), En
     Ok(())
 }
 
-async fn reset(client: &Client, ids: &[String], given: &Given) -> Result<(), Ended> {
+async fn reset(client: &Client, ids: &[String], args: &ToolArgs) -> Result<(), ToolExit> {
     let scopes = ["input-topic", ALL_INPUTS, "from-file"];
-    if !scopes.iter().any(|scope| given.has(scope)) {
-        return Err(Ended::usage(
+    if !scopes.iter().any(|scope| args.has(scope)) {
+        return Err(ToolExit::usage(
             "One of the reset scopes should be defined: --all-input-topics, --input-topic.",
         ));
     }
@@ -240,23 +242,23 @@ async fn reset(client: &Client, ids: &[String], given: &Given) -> Result<(), End
             ));
             continue;
         }
-        let internal = found.selected_internal_topics(given)?;
-        let inputs = found.selected_inputs(given);
+        let internal = found.selected_internal_topics(args)?;
+        let inputs = found.selected_inputs(args);
         if !inputs.iter().all(|input| found.reads(input)) {
             println_line(&format!(
                 "\nError: One or more topics are not part of the group '{id}'."
             ));
             continue;
         }
-        if !inputs.is_empty() || given.has("from-file") {
-            let given = given.with_values("topic", inputs);
-            plan.extend(reset_offsets::apply(client, std::slice::from_ref(id), &given).await?);
+        if !inputs.is_empty() || args.has("from-file") {
+            let args = args.with_values("topic", inputs);
+            plan.extend(reset_offsets::apply(client, std::slice::from_ref(id), &args).await?);
         }
-        if given.has("execute") {
+        if args.has("execute") {
             delete_topics(client, internal).await?;
         }
     }
-    if given.has("export") {
+    if args.has("export") {
         print_text(&reset_offsets::exported(&plan));
         return Ok(());
     }
@@ -281,20 +283,20 @@ async fn reset(client: &Client, ids: &[String], given: &Given) -> Result<(), End
     Ok(())
 }
 
-async fn describe(client: &Client, found: &StreamsGroup, given: &Given) -> Result<(), Ended> {
-    let (group, is_verbose) = (&found.group, given.has("verbose"));
+async fn describe(client: &Client, found: &StreamsGroup, args: &ToolArgs) -> Result<(), ToolExit> {
+    let (group, is_verbose) = (&found.group, args.has("verbose"));
     if group.members.is_empty() {
         let id = &group.group;
         let notice = format!("Streams group '{id}' has no active members.");
-        match given.has("state") {
+        match args.has("state") {
             true => println_line(&format!("\nError: {notice}")),
-            false => complain_plainly(&notice),
+            false => print_plain_error(&notice),
         }
     }
-    if given.has("state") {
+    if args.has("state") {
         let address = typed_groups::address(client, group.coordinator).await?;
         print_text(&state(found, &address, is_verbose));
-    } else if !given.has("members") {
+    } else if !args.has("members") {
         print_text(&offsets(client, group, is_verbose).await?);
     } else if !group.members.is_empty() {
         print_text(&members(&found.description, is_verbose));
@@ -392,7 +394,7 @@ fn members(group: &DescribedGroup, is_verbose: bool) -> String {
     table::spaces_without(hidden, &columns, &rows.collect::<Vec<_>>())
 }
 
-async fn offsets(client: &Client, group: &Group, is_verbose: bool) -> Result<String, Ended> {
+async fn offsets(client: &Client, group: &Group, is_verbose: bool) -> Result<String, ToolExit> {
     let ends = ends(client, group).await?;
     let leaders = client.leaders_of(ends.keys()).await?;
     let starts = client.offsets(&leaders, When::Start, false).await?;

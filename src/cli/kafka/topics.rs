@@ -19,36 +19,36 @@ use dohle_protocol::messages::{
     TopicName,
 };
 
-use super::flags::{Given, Takes};
-use super::{Ended, ask, client, complain_plainly, java, joined, topic_pattern};
+use super::flags::{Arity, ToolArgs};
+use super::{ToolExit, ask, client, java, joined, print_plain_error, topic_pattern};
 use crate::configs::{self, Resource};
 use crate::reassign::{Moving, moving};
 use crate::{print_text, println_line};
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("command-config", Takes::Value),
-    ("list", Takes::Nothing),
-    ("create", Takes::Nothing),
-    ("delete", Takes::Nothing),
-    ("alter", Takes::Nothing),
-    ("describe", Takes::Nothing),
-    ("topic", Takes::Value),
-    ("topic-id", Takes::Value),
-    ("config", Takes::Value),
-    ("delete-config", Takes::Value),
-    ("partitions", Takes::Value),
-    ("replication-factor", Takes::Value),
-    ("replica-assignment", Takes::Value),
-    ("under-replicated-partitions", Takes::Nothing),
-    ("unavailable-partitions", Takes::Nothing),
-    ("under-min-isr-partitions", Takes::Nothing),
-    ("at-min-isr-partitions", Takes::Nothing),
-    ("topics-with-overrides", Takes::Nothing),
-    ("if-exists", Takes::Nothing),
-    ("if-not-exists", Takes::Nothing),
-    ("exclude-internal", Takes::Nothing),
-    ("partition-size-limit-per-response", Takes::Value),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("command-config", Arity::Value),
+    ("list", Arity::Nothing),
+    ("create", Arity::Nothing),
+    ("delete", Arity::Nothing),
+    ("alter", Arity::Nothing),
+    ("describe", Arity::Nothing),
+    ("topic", Arity::Value),
+    ("topic-id", Arity::Value),
+    ("config", Arity::Value),
+    ("delete-config", Arity::Value),
+    ("partitions", Arity::Value),
+    ("replication-factor", Arity::Value),
+    ("replica-assignment", Arity::Value),
+    ("under-replicated-partitions", Arity::Nothing),
+    ("unavailable-partitions", Arity::Nothing),
+    ("under-min-isr-partitions", Arity::Nothing),
+    ("at-min-isr-partitions", Arity::Nothing),
+    ("topics-with-overrides", Arity::Nothing),
+    ("if-exists", Arity::Nothing),
+    ("if-not-exists", Arity::Nothing),
+    ("exclude-internal", Arity::Nothing),
+    ("partition-size-limit-per-response", Arity::Value),
 ];
 
 const ACTIONS: [&str; 5] = ["list", "create", "delete", "alter", "describe"];
@@ -56,17 +56,17 @@ const WITHIN_MS: i32 = 30_000;
 /// The config source code of a default value.
 const DEFAULT: i8 = 5;
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    let mut actions = ACTIONS.iter().filter(|action| given.has(action));
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    let mut actions = ACTIONS.iter().filter(|action| args.has(action));
     let (Some(action), None) = (actions.next(), actions.next()) else {
-        return Err(Ended::usage(
+        return Err(ToolExit::usage(
             "Command must include exactly one action: --list, --describe, --create, --alter or --delete",
         ));
     };
-    check(given, action)?;
-    let client = client(given)?;
+    check(args, action)?;
+    let client = client(args)?;
     let done = ask(async {
-        given.once(&[
+        args.once(&[
             "topic",
             "topic-id",
             "partitions",
@@ -75,14 +75,14 @@ pub fn run(given: &Given) -> Result<(), Ended> {
         ])?;
         match *action {
             "list" => {
-                let topics = topics(&client, given).await?;
+                let topics = topics(&client, args).await?;
                 println_line(&topics.join("\n"));
                 Ok(())
             }
-            "create" => create(&client, given).await,
-            "delete" => delete(&client, given).await,
-            "alter" => alter(&client, given).await,
-            _ => describe(&client, given).await,
+            "create" => create(&client, args).await,
+            "delete" => delete(&client, args).await,
+            "alter" => alter(&client, args).await,
+            _ => describe(&client, args).await,
         }
     });
     done.map_err(|ended| match ended.told.is_empty() {
@@ -93,7 +93,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
                 "Error while executing topic command : {}",
                 ended.told
             ));
-            Ended::quietly(1)
+            ToolExit::quietly(1)
         }
     })
 }
@@ -107,29 +107,29 @@ const REPORTS: [&str; 4] = [
 ];
 
 /// Rejects options that would be ignored, so that `--delete --partitions 0` cannot delete a topic.
-fn check(given: &Given, action: &str) -> Result<(), Ended> {
-    if given.has("delete-config") {
-        complain_plainly(
+fn check(args: &ToolArgs, action: &str) -> Result<(), ToolExit> {
+    if args.has("delete-config") {
+        print_plain_error(
             "delete-config option is no longer supported and deprecated since version 4.0. The config will be fully removed in future releases.",
         );
     }
-    if !given.has("bootstrap-server") {
-        return Err(Ended::usage("--bootstrap-server must be specified"));
+    if !args.has("bootstrap-server") {
+        return Err(ToolExit::usage("--bootstrap-server must be specified"));
     }
     match action {
-        "describe" if given.has("if-exists") && !given.has("topic") && !given.has("topic-id") => {
-            return Err(Ended::usage(
+        "describe" if args.has("if-exists") && !args.has("topic") && !args.has("topic-id") => {
+            return Err(ToolExit::usage(
                 "--topic or --topic-id is required to describe a topic",
             ));
         }
-        "alter" if given.has("config") => {
-            return Err(Ended::usage(
+        "alter" if args.has("config") => {
+            return Err(ToolExit::usage(
                 "Option combination \"[[config], [bootstrap-server]]\" can't be used with option \"[alter]\" (To alter topic configurations, the kafka-configs tool can be used.)",
             ));
         }
         "list" | "describe" => {}
-        "alter" => given.needs(&["topic", "partitions"])?,
-        _ => given.needs(&["topic"])?,
+        "alter" => args.needs(&["topic", "partitions"])?,
+        _ => args.needs(&["topic"])?,
     }
     let of_actions: [(&[&str], &[&str]); 6] = [
         (
@@ -146,14 +146,14 @@ fn check(given: &Given, action: &str) -> Result<(), Ended> {
         .iter()
         .filter(|(_, actions)| !actions.contains(&action));
     for option in foreign.flat_map(|(options, _)| *options) {
-        given.apart(option, &[action])?;
+        args.apart(option, &[action])?;
     }
     if action == "create" {
-        given.apart("replica-assignment", &["partitions", "replication-factor"])?;
+        args.apart("replica-assignment", &["partitions", "replication-factor"])?;
     }
     REPORTS
         .iter()
-        .try_for_each(|report| given.apart(report, &["topics-with-overrides"]))
+        .try_for_each(|report| args.apart(report, &["topics-with-overrides"]))
 }
 
 fn text(text: &str) -> StrBytes {
@@ -161,14 +161,14 @@ fn text(text: &str) -> StrBytes {
 }
 
 /// Fails with the broker's error message, or with the error's name if there is no message.
-fn refused(refusal: Refusal) -> Ended {
-    Ended::failed(refusal.told.unwrap_or_else(|| refusal.code.to_string()))
+fn refused(refusal: Refusal) -> ToolExit {
+    ToolExit::failed(refusal.told.unwrap_or_else(|| refusal.code.to_string()))
 }
 
 /// The topics whose whole names match the regular expression. Commas separate alternatives.
-async fn topics(client: &Client, given: &Given) -> Result<Vec<String>, Ended> {
-    let wanted = given.text("topic").map(topic_pattern).transpose()?;
-    let without_internal = given.has("exclude-internal");
+async fn topics(client: &Client, args: &ToolArgs) -> Result<Vec<String>, ToolExit> {
+    let wanted = args.text("topic").map(topic_pattern).transpose()?;
+    let without_internal = args.has("exclude-internal");
     let found = client.metadata(None, false).await?.topics;
     let names = found.iter().filter_map(|topic| {
         let name = topic.name.as_ref()?.as_str();
@@ -181,19 +181,19 @@ async fn topics(client: &Client, given: &Given) -> Result<Vec<String>, Ended> {
 }
 
 /// Like `topics`, for actions that require a matching topic.
-async fn existing(client: &Client, given: &Given) -> Result<Vec<String>, Ended> {
-    let found = topics(client, given).await?;
-    match given.text("topic").filter(|topic| !topic.is_empty()) {
-        Some(topic) if found.is_empty() && !given.has("if-exists") => Err(Ended::failed(format!(
-            "Topic '{topic}' does not exist as expected"
-        ))),
+async fn existing(client: &Client, args: &ToolArgs) -> Result<Vec<String>, ToolExit> {
+    let found = topics(client, args).await?;
+    match args.text("topic").filter(|topic| !topic.is_empty()) {
+        Some(topic) if found.is_empty() && !args.has("if-exists") => Err(ToolExit::failed(
+            format!("Topic '{topic}' does not exist as expected"),
+        )),
         _ => Ok(found),
     }
 }
 
 /// Parses `1:2,2:3`, which lists the replicas of partition 0, partition 1, and so on.
-fn assignment(given: &Given) -> Result<Vec<Vec<BrokerId>>, Ended> {
-    let Some(text) = given
+fn assignment(args: &ToolArgs) -> Result<Vec<Vec<BrokerId>>, ToolExit> {
+    let Some(text) = args
         .text("replica-assignment")
         .filter(|text| !text.is_empty())
     else {
@@ -203,11 +203,12 @@ fn assignment(given: &Given) -> Result<Vec<Vec<BrokerId>>, Ended> {
     for partition in text.split(',') {
         let ids = partition.split(':').map(|id| id.trim().parse::<i32>());
         let ids: Result<Vec<i32>, _> = ids.collect();
-        let ids = ids.map_err(|_| Ended::failed(format!("For input string: \"{partition}\"")))?;
+        let ids =
+            ids.map_err(|_| ToolExit::failed(format!("For input string: \"{partition}\"")))?;
         let mut seen = BTreeSet::new();
         let twice: BTreeSet<&i32> = ids.iter().filter(|id| !seen.insert(**id)).collect();
         if !twice.is_empty() {
-            return Err(Ended::failed(format!(
+            return Err(ToolExit::failed(format!(
                 "Partition replica lists may not contain duplicate entries: {}",
                 joined(twice, ",")
             )));
@@ -217,7 +218,7 @@ fn assignment(given: &Given) -> Result<Vec<Vec<BrokerId>>, Ended> {
             .is_some_and(|first| first.len() != ids.len())
         {
             let at = partitions.len();
-            return Err(Ended::failed(format!(
+            return Err(ToolExit::failed(format!(
                 "Partition {at} has different replication factor: {ids:?}"
             )));
         }
@@ -226,35 +227,35 @@ fn assignment(given: &Given) -> Result<Vec<Vec<BrokerId>>, Ended> {
     Ok(partitions)
 }
 
-async fn create(client: &Client, given: &Given) -> Result<(), Ended> {
-    let name = given.text("topic").unwrap_or_default();
+async fn create(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    let name = args.text("topic").unwrap_or_default();
     if name.contains(['.', '_']) {
         println_line(
             "WARNING: Due to limitations in metric names, topics with a period ('.') or underscore ('_') could collide. \
              To avoid issues it is best to use either, but not both.",
         );
     }
-    let partitions = given.number::<i32>("partitions")?;
-    let replicas = given.number::<i16>("replication-factor")?;
+    let partitions = args.number::<i32>("partitions")?;
+    let replicas = args.number::<i16>("replication-factor")?;
     if partitions.is_some_and(|count| count < 1) {
-        return Err(Ended::failed("The partitions must be greater than 0"));
+        return Err(ToolExit::failed("The partitions must be greater than 0"));
     }
     if replicas.is_some_and(|count| count < 1) {
-        return Err(Ended::failed(
+        return Err(ToolExit::failed(
             "The replication factor must be between 1 and 32767 inclusive",
         ));
     }
-    let configs = given.all("config").iter().map(|config| {
+    let configs = args.all("config").iter().map(|config| {
         let pair = config.split_once('=');
         let (key, value) = pair.ok_or_else(|| {
-            Ended::failed(
+            ToolExit::failed(
                 "requirement failed: Invalid topic config: all configs to be added must be in the format \"key=val\".",
             )
         })?;
         let config = CreatableTopicConfig::default().with_name(text(key.trim()));
         Ok(config.with_value(Some(text(value.trim()))))
     });
-    let assigned = assignment(given)?.into_iter().zip(0..);
+    let assigned = assignment(args)?.into_iter().zip(0..);
     let assigned = assigned.map(|(brokers, index)| {
         let partition = CreatableReplicaAssignment::default().with_partition_index(index);
         partition.with_broker_ids(brokers)
@@ -264,19 +265,19 @@ async fn create(client: &Client, given: &Given) -> Result<(), Ended> {
         .with_num_partitions(partitions.unwrap_or(-1))
         .with_replication_factor(replicas.unwrap_or(-1))
         .with_assignments(assigned.collect())
-        .with_configs(configs.collect::<Result<_, Ended>>()?);
+        .with_configs(configs.collect::<Result<_, ToolExit>>()?);
     let request = CreateTopicsRequest::default()
         .with_topics(vec![topic])
         .with_timeout_ms(WITHIN_MS);
-    let answer = client.ask(To::Controller, &request).await?;
-    let mut results = answer.topics.iter();
+    let response = client.ask(To::Controller, &request).await?;
+    let mut results = response.topics.iter();
     let refusal =
         results.find_map(|result| Refusal::of(result.error_code, result.error_message.as_deref()));
     match refusal {
         None => println_line(&format!("Created topic {name}.")),
         Some(refusal) => {
             let is_there = refusal.code == ErrorCode::TopicAlreadyExists;
-            if !(is_there && given.has("if-not-exists")) {
+            if !(is_there && args.has("if-not-exists")) {
                 return Err(refused(refusal));
             }
         }
@@ -284,8 +285,8 @@ async fn create(client: &Client, given: &Given) -> Result<(), Ended> {
     Ok(())
 }
 
-async fn delete(client: &Client, given: &Given) -> Result<(), Ended> {
-    let topics = existing(client, given).await?;
+async fn delete(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    let topics = existing(client, args).await?;
     if topics.is_empty() {
         return Ok(());
     }
@@ -293,18 +294,18 @@ async fn delete(client: &Client, given: &Given) -> Result<(), Ended> {
     let request = DeleteTopicsRequest::default()
         .with_topic_names(names.collect())
         .with_timeout_ms(WITHIN_MS);
-    let answer = client.ask(To::Controller, &request).await?;
-    let mut results = answer.responses.iter();
+    let response = client.ask(To::Controller, &request).await?;
+    let mut results = response.responses.iter();
     let refusal =
         results.find_map(|result| Refusal::of(result.error_code, result.error_message.as_deref()));
     refusal.map_or(Ok(()), |refusal| Err(refused(refusal)))
 }
 
-async fn alter(client: &Client, given: &Given) -> Result<(), Ended> {
-    let count = given.number::<i32>("partitions")?.unwrap_or_default();
-    let assigned = assignment(given)?;
+async fn alter(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    let count = args.number::<i32>("partitions")?.unwrap_or_default();
+    let assigned = assignment(args)?;
     let mut changed = Vec::new();
-    for name in existing(client, given).await? {
+    for name in existing(client, args).await? {
         let there = client.topic(&name, false).await?.partitions.len();
         let new = assigned
             .iter()
@@ -324,21 +325,21 @@ async fn alter(client: &Client, given: &Given) -> Result<(), Ended> {
     let request = CreatePartitionsRequest::default()
         .with_topics(changed)
         .with_timeout_ms(WITHIN_MS);
-    let answer = client.ask(To::Controller, &request).await?;
-    let mut results = answer.results.iter();
+    let response = client.ask(To::Controller, &request).await?;
+    let mut results = response.results.iter();
     let refusal =
         results.find_map(|result| Refusal::of(result.error_code, result.error_message.as_deref()));
     refusal.map_or(Ok(()), |refusal| Err(refused(refusal)))
 }
 
 /// The filter for the partitions to describe.
-struct Wanted<'a> {
-    given: &'a Given,
+struct PartitionFilter<'a> {
+    given: &'a ToolArgs,
     live: BTreeSet<i32>,
     moving: Vec<Moving>,
 }
 
-impl Wanted<'_> {
+impl PartitionFilter<'_> {
     fn moves(&self, topic: &str, state: &Partition) -> Option<&Moving> {
         let key = (topic, state.partition_index);
         let at = self
@@ -357,8 +358,8 @@ impl Wanted<'_> {
     }
 }
 
-async fn describe(client: &Client, given: &Given) -> Result<(), Ended> {
-    let id = given.text("topic-id");
+async fn describe(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    let id = args.text("topic-id");
     let names = match id.filter(|id| *id != TopicId::ZERO.to_string()) {
         Some(wanted) => {
             let found = client.metadata(None, false).await?.topics;
@@ -366,18 +367,18 @@ async fn describe(client: &Client, given: &Given) -> Result<(), Ended> {
                 .iter()
                 .find(|topic| TopicId(topic.topic_id).to_string() == wanted);
             let name = found.and_then(|topic| Some(topic.name.as_ref()?.to_string()));
-            if name.is_none() && !given.has("if-exists") {
-                return Err(Ended::failed(format!(
+            if name.is_none() && !args.has("if-exists") {
+                return Err(ToolExit::failed(format!(
                     "TopicId '{wanted}' does not exist as expected"
                 )));
             }
             name.into_iter().collect()
         }
-        None => existing(client, given).await?,
+        None => existing(client, args).await?,
     };
     let brokers = client.live_brokers().await?;
-    let wanted = Wanted {
-        given,
+    let wanted = PartitionFilter {
+        given: args,
         live: brokers.iter().map(|broker| broker.node_id.0).collect(),
         // A user who may not list reassignments still sees the rest.
         moving: soon(moving(client)).await.unwrap_or_default(),
@@ -398,9 +399,9 @@ fn ids(brokers: &[BrokerId]) -> String {
 fn shown(
     topic: &DescribedTopic,
     configs: &[DescribeConfigsResourceResult],
-    wanted: &Wanted<'_>,
+    filter: &PartitionFilter<'_>,
 ) -> String {
-    let only = |name| wanted.given.has(name);
+    let only = |name| filter.given.has(name);
     let is_report = REPORTS.iter().any(|name| only(name));
     let set = configs.iter();
     let mut set: Vec<_> = set
@@ -423,7 +424,7 @@ fn shown(
     if !is_report && (!only("topics-with-overrides") || !set.is_empty()) {
         let factor = partitions
             .first()
-            .map_or(0, |first| wanted.factor(name, first));
+            .map_or(0, |first| filter.factor(name, first));
         text += &format!(
             "Topic: {name}\tTopicId: {id}\tPartitionCount: {}\tReplicationFactor: {factor}\tConfigs: {}\n",
             partitions.len(),
@@ -441,8 +442,8 @@ fn shown(
     for state in partitions {
         let (leader, isr) = (state.leader_id.0, state.isr_nodes.len());
         let is_wanted = !is_report
-            || (only("under-replicated-partitions") && isr < wanted.factor(name, state))
-            || (only("unavailable-partitions") && !wanted.live.contains(&leader))
+            || (only("under-replicated-partitions") && isr < filter.factor(name, state))
+            || (only("unavailable-partitions") && !filter.live.contains(&leader))
             || (only("under-min-isr-partitions") && (leader < 0 || isr < min_isr))
             || (only("at-min-isr-partitions") && isr == min_isr);
         if !is_wanted {
@@ -454,7 +455,7 @@ fn shown(
         };
         // Brokers before 4.0 do not report the ELR.
         let elr = |nodes: &Option<Vec<BrokerId>>| nodes.as_deref().map_or("N/A".to_owned(), ids);
-        let moves = wanted.moves(name, state).map_or(String::new(), |moves| {
+        let moves = filter.moves(name, state).map_or(String::new(), |moves| {
             let (adding, removing) = (ids(&moves.adding), ids(&moves.removing));
             format!("\tAdding Replicas: {adding}\tRemoving Replicas: {removing}")
         });
@@ -474,9 +475,9 @@ fn shown(
 mod tests {
     use super::*;
 
-    fn given(words: &str) -> Given {
+    fn given(words: &str) -> ToolArgs {
         let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
-        Given::parse(FLAGS, &words).unwrap()
+        ToolArgs::parse(FLAGS, &words).unwrap()
     }
 
     fn described() -> (DescribedTopic, Vec<DescribeConfigsResourceResult>) {
@@ -528,7 +529,7 @@ mod tests {
         ];
         for (words, expected) in table {
             let given = given(words);
-            let wanted = Wanted {
+            let wanted = PartitionFilter {
                 given: &given,
                 live: BTreeSet::from([1, 2]),
                 moving: Vec::new(),
@@ -548,7 +549,7 @@ mod tests {
                 adding: vec![BrokerId(1)],
                 removing: Vec::new(),
             };
-            let wanted = Wanted {
+            let wanted = PartitionFilter {
                 given: &given(words),
                 live: BTreeSet::new(),
                 moving: vec![moves],

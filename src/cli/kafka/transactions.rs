@@ -14,33 +14,33 @@ use dohle_protocol::messages::{
 };
 use jiff::Timestamp;
 
-use super::flags::{Given, Takes};
+use super::flags::{Arity, ToolArgs};
 use super::table::tabs;
-use super::{Ended, ask, client, java};
+use super::{ToolExit, ask, client, java};
 use crate::print_text;
 use crate::transactions::partitions_of;
 
-pub const FLAGS: &[(&str, Takes)] = &[
-    ("bootstrap-server", Takes::Value),
-    ("command-config", Takes::Value),
-    ("duration-filter", Takes::Value),
-    ("transactional-id-pattern", Takes::Value),
-    ("transactional-id", Takes::Value),
-    ("transactionalId", Takes::Value),
-    ("broker-id", Takes::Value),
-    ("topic", Takes::Value),
-    ("partition", Takes::Value),
-    ("start-offset", Takes::Value),
-    ("producer-id", Takes::Value),
-    ("producer-epoch", Takes::Value),
-    ("coordinator-epoch", Takes::Value),
-    ("max-transaction-timeout", Takes::Value),
+pub const FLAGS: &[(&str, Arity)] = &[
+    ("bootstrap-server", Arity::Value),
+    ("command-config", Arity::Value),
+    ("duration-filter", Arity::Value),
+    ("transactional-id-pattern", Arity::Value),
+    ("transactional-id", Arity::Value),
+    ("transactionalId", Arity::Value),
+    ("broker-id", Arity::Value),
+    ("topic", Arity::Value),
+    ("partition", Arity::Value),
+    ("start-offset", Arity::Value),
+    ("producer-id", Arity::Value),
+    ("producer-epoch", Arity::Value),
+    ("coordinator-epoch", Arity::Value),
+    ("max-transaction-timeout", Arity::Value),
 ];
 
 const MINUTE_MS: i64 = 60_000;
 
-pub fn run(given: &Given) -> Result<(), Ended> {
-    let command = match given.words.as_slice() {
+pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
+    let command = match args.words.as_slice() {
         [command] => command.as_str(),
         _ => "",
     };
@@ -50,34 +50,34 @@ pub fn run(given: &Given) -> Result<(), Ended> {
         "describe-producers" | "abort" => &["topic", "partition"],
         "forceTerminateTransaction" => &["transactionalId"],
         _ => {
-            return Err(Ended::usage(
+            return Err(ToolExit::usage(
                 "kafka-transactions.sh: error: expected one of list, describe, describe-producers, abort, find-hanging, forceTerminateTransaction",
             ));
         }
     };
-    if !given.has("bootstrap-server") {
-        return Err(Ended::usage(
+    if !args.has("bootstrap-server") {
+        return Err(ToolExit::usage(
             "kafka-transactions.sh: error: argument --bootstrap-server is required",
         ));
     }
-    given.needs(needs)?;
-    let client = client(given)?;
+    args.needs(needs)?;
+    let client = client(args)?;
     ask(async {
         match command {
-            "list" => list(&client, given).await,
-            "describe" => describe(&client, given).await,
-            "describe-producers" => describe_producers(&client, given).await,
-            "abort" => abort(&client, given).await,
-            "find-hanging" => find_hanging(&client, given).await,
-            _ => terminate(&client, given).await,
+            "list" => list(&client, args).await,
+            "describe" => describe(&client, args).await,
+            "describe-producers" => describe_producers(&client, args).await,
+            "abort" => abort(&client, args).await,
+            "find-hanging" => find_hanging(&client, args).await,
+            _ => terminate(&client, args).await,
         }
     })
 }
 
 /// Formats an error as Kafka's tool does: the operation, then the cause.
-fn failed(what: String, why: &str) -> Ended {
-    Ended::failed(format!(
-        "{what}: {why}. Enable debug logging for additional detail."
+fn failed(what: String, reason: &str) -> ToolExit {
+    ToolExit::failed(format!(
+        "{what}: {reason}. Enable debug logging for additional detail."
     ))
 }
 
@@ -85,12 +85,12 @@ fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-async fn list(client: &Client, given: &Given) -> Result<(), Ended> {
+async fn list(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
     let mut request = ListTransactionsRequest::default().with_duration_filter(-1);
-    if let Some(ms) = given.number("duration-filter")? {
+    if let Some(ms) = args.number("duration-filter")? {
         request.duration_filter = ms;
     }
-    request.transactional_id_pattern = given.text("transactional-id-pattern").map(text);
+    request.transactional_id_pattern = args.text("transactional-id-pattern").map(text);
     let found = client.transactions(&request).await;
     let found = found.map_err(|error| {
         failed(
@@ -116,10 +116,10 @@ async fn list(client: &Client, given: &Given) -> Result<(), Ended> {
     Ok(())
 }
 
-async fn describe(client: &Client, given: &Given) -> Result<(), Ended> {
-    let id = given.text("transactional-id").unwrap_or_default();
+async fn describe(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    let id = args.text("transactional-id").unwrap_or_default();
     let (coordinator, state) = client.transaction(id).await.map_err(|error| {
-        let why = match &error {
+        let reason = match &error {
             ClientError::Refused { refusal, .. }
                 if refusal.code == ErrorCode::TransactionalIdNotFound =>
             {
@@ -127,10 +127,10 @@ async fn describe(client: &Client, given: &Given) -> Result<(), Ended> {
             }
             error => java::error_message(error),
         };
-        failed(format!("Failed to describe transaction state of transactional-id `{id}`"), &why)
+        failed(format!("Failed to describe transaction state of transactional-id `{id}`"), &reason)
     })?;
     let since = state.transaction_start_time_ms;
-    let (began, lasts) = match since {
+    let (started, lasts) = match since {
         0.. => {
             let lasts = Timestamp::now().as_millisecond() - since;
             (since.to_string(), lasts.to_string())
@@ -144,7 +144,7 @@ async fn describe(client: &Client, given: &Given) -> Result<(), Ended> {
         state.producer_epoch.to_string(),
         state.transaction_state.to_string(),
         state.transaction_timeout_ms.to_string(),
-        began,
+        started,
         lasts,
         partitions_of(&state).join(","),
     ];
@@ -163,15 +163,15 @@ async fn describe(client: &Client, given: &Given) -> Result<(), Ended> {
     Ok(())
 }
 
-fn partition(given: &Given) -> Result<TopicPartition, Ended> {
-    let index = given.number("partition")?.unwrap_or_default();
-    let topic = given.text("topic").unwrap_or_default();
+fn partition(args: &ToolArgs) -> Result<TopicPartition, ToolExit> {
+    let index = args.number("partition")?.unwrap_or_default();
+    let topic = args.text("topic").unwrap_or_default();
     Ok(TopicPartition::new(topic, index))
 }
 
-async fn describe_producers(client: &Client, given: &Given) -> Result<(), Ended> {
-    let partition = partition(given)?;
-    let broker = given.number("broker-id")?;
+async fn describe_producers(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    let partition = partition(args)?;
+    let broker = args.number("broker-id")?;
     let found = client
         .producers(&BTreeSet::from([partition.clone()]), broker)
         .await;
@@ -217,11 +217,11 @@ struct Marker {
 
 async fn marker(
     client: &Client,
-    given: &Given,
+    args: &ToolArgs,
     partition: &TopicPartition,
-) -> Result<Marker, Ended> {
-    let start: Option<i64> = given.number("start-offset")?;
-    let producer: Option<i64> = given.number("producer-id")?;
+) -> Result<Marker, ToolExit> {
+    let start: Option<i64> = args.number("start-offset")?;
+    let producer: Option<i64> = args.number("producer-id")?;
     match (start, producer) {
         (Some(start), _) => {
             let found = client
@@ -234,7 +234,7 @@ async fn marker(
             let mut states = found.into_iter().flat_map(|(_, states)| states);
             let state = states.find(|state| state.current_txn_start_offset == start);
             let state = state.ok_or_else(|| {
-                Ended::failed(format!(
+                ToolExit::failed(format!(
                     "Could not find any open transactions starting at offset {start} on partition {partition}"
                 ))
             })?;
@@ -245,9 +245,10 @@ async fn marker(
             })
         }
         (None, Some(producer)) => {
-            let missing = |name: &str| Ended::failed(format!("Missing required argument --{name}"));
-            let epoch = given.number("producer-epoch")?;
-            let coordinator_epoch: Option<i32> = given.number("coordinator-epoch")?;
+            let missing =
+                |name: &str| ToolExit::failed(format!("Missing required argument --{name}"));
+            let epoch = args.number("producer-epoch")?;
+            let coordinator_epoch: Option<i32> = args.number("coordinator-epoch")?;
             Ok(Marker {
                 producer,
                 epoch: epoch.ok_or_else(|| missing("producer-epoch"))?,
@@ -257,19 +258,19 @@ async fn marker(
                     .max(0),
             })
         }
-        (None, None) => Err(Ended::failed(
+        (None, None) => Err(ToolExit::failed(
             "The transaction to abort must be identified either with --start-offset (for brokers on 3.0 or above) or with --producer-id, --producer-epoch, and --coordinator-epoch (for older brokers)",
         )),
     }
 }
 
-async fn abort(client: &Client, given: &Given) -> Result<(), Ended> {
-    let partition = partition(given)?;
+async fn abort(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    let partition = partition(args)?;
     let Marker {
         producer,
         epoch,
         coordinator_epoch,
-    } = marker(client, given, &partition).await?;
+    } = marker(client, args, &partition).await?;
     let leaders = client.leaders_of([&partition].into_iter()).await?;
     let leader = leaders.get(&partition).copied().unwrap_or(-1);
     let topic = WritableTxnMarkerTopic {
@@ -289,8 +290,8 @@ async fn abort(client: &Client, given: &Given) -> Result<(), Ended> {
         markers: vec![marker],
         ..WriteTxnMarkersRequest::default()
     };
-    let answer = client.ask(To::Broker(leader), &request).await?;
-    let topics = answer.markers.iter().flat_map(|marker| &marker.topics);
+    let response = client.ask(To::Broker(leader), &request).await?;
+    let topics = response.markers.iter().flat_map(|marker| &marker.topics);
     let mut partitions = topics.flat_map(|topic| &topic.partitions);
     match partitions.find_map(|state| Refusal::of(state.error_code, None)) {
         None => Ok(()),
@@ -304,8 +305,8 @@ async fn abort(client: &Client, given: &Given) -> Result<(), Ended> {
 }
 
 /// Requests a new producer epoch, which aborts the id's open transaction.
-async fn terminate(client: &Client, given: &Given) -> Result<(), Ended> {
-    let id = given.text("transactionalId").unwrap_or_default();
+async fn terminate(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    let id = args.text("transactionalId").unwrap_or_default();
     client.fence_producer(id).await.map_err(|error| {
         let what = format!("Failed to force terminate transactionalId `{id}`");
         failed(what, &java::error_message(&error))
@@ -313,12 +314,12 @@ async fn terminate(client: &Client, given: &Given) -> Result<(), Ended> {
 }
 
 /// The partitions to search.
-async fn searched(client: &Client, given: &Given) -> Result<BTreeSet<TopicPartition>, Ended> {
-    let broker: Option<i32> = given.number("broker-id")?;
-    if given.has("partition") {
-        return Ok(BTreeSet::from([partition(given)?]));
+async fn searched(client: &Client, args: &ToolArgs) -> Result<BTreeSet<TopicPartition>, ToolExit> {
+    let broker: Option<i32> = args.number("broker-id")?;
+    if args.has("partition") {
+        return Ok(BTreeSet::from([partition(args)?]));
     }
-    let topic = given.text("topic");
+    let topic = args.text("topic");
     let named: Option<Vec<&str>> = topic.map(|topic| vec![topic]);
     let mut found = BTreeSet::new();
     for topic in client.metadata(named.as_deref(), false).await?.topics {
@@ -338,21 +339,21 @@ async fn searched(client: &Client, given: &Given) -> Result<BTreeSet<TopicPartit
 }
 
 /// Finds transactions that have been open for longer than a coordinator allows, and that no coordinator will complete.
-async fn find_hanging(client: &Client, given: &Given) -> Result<(), Ended> {
-    if !given.has("topic") && !given.has("broker-id") {
-        return Err(Ended::failed(
+async fn find_hanging(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+    if !args.has("topic") && !args.has("broker-id") {
+        return Err(ToolExit::failed(
             "The `find-hanging` command requires either --topic or --broker-id to limit the scope of the search",
         ));
     }
-    if given.has("partition") && !given.has("topic") {
-        return Err(Ended::failed(
+    if args.has("partition") && !args.has("topic") {
+        return Err(ToolExit::failed(
             "The --partition argument requires --topic to be provided",
         ));
     }
-    let timeout: i64 = given.number("max-transaction-timeout")?.unwrap_or(15);
-    let partitions = searched(client, given).await?;
+    let timeout: i64 = args.number("max-transaction-timeout")?.unwrap_or(15);
+    let partitions = searched(client, args).await?;
     let found = client
-        .producers(&partitions, given.number("broker-id")?)
+        .producers(&partitions, args.number("broker-id")?)
         .await?;
     let now = Timestamp::now().as_millisecond();
     let mut open = Vec::new();

@@ -2,8 +2,8 @@
 
 use dohle_client::{Client, ListedGroup};
 
-use super::flags::Given;
-use super::{Ended, java, joined, table};
+use super::flags::ToolArgs;
+use super::{ToolExit, java, joined, table};
 use crate::{print_text, println_line};
 
 const ACTIONS: [&str; 5] = [
@@ -21,44 +21,44 @@ pub struct GroupType {
 }
 
 /// Returns the action. `topic_options` are rejected where the action would ignore them, so that `--delete --topic` deletes no group.
-pub fn action(given: &Given, topic_options: &[&str]) -> Result<&'static str, Ended> {
-    let action = given.action(&ACTIONS)?;
-    given.needs(&["bootstrap-server"])?;
-    given.apart("group", &["all-groups", "list"])?;
+pub fn action(args: &ToolArgs, topic_options: &[&str]) -> Result<&'static str, ToolExit> {
+    let action = args.action(&ACTIONS)?;
+    args.needs(&["bootstrap-server"])?;
+    args.apart("group", &["all-groups", "list"])?;
     for without_topics in ["list", "describe", "delete"] {
-        given.apart(without_topics, topic_options)?;
+        args.apart(without_topics, topic_options)?;
     }
     // These actions have no preview.
-    given.apart("dry-run", &["delete", "delete-offsets"])?;
+    args.apart("dry-run", &["delete", "delete-offsets"])?;
     let views = ["members", "offsets", "state"].into_iter();
-    let views = views.filter(|view| given.has(view)).count();
-    let has_state = given.text("state").is_some_and(|state| !state.is_empty());
-    let has_topics = topic_options.iter().any(|option| given.has(option));
+    let views = views.filter(|view| args.has(view)).count();
+    let has_state = args.text("state").is_some_and(|state| !state.is_empty());
+    let has_topics = topic_options.iter().any(|option| args.has(option));
     let fault = match action {
         "list" => return Ok(action),
-        _ if !given.has("group") && !given.has("all-groups") => {
+        _ if !args.has("group") && !args.has("all-groups") => {
             "takes one of these options: [group], [all-groups]"
         }
         "describe" if views > 1 => {
             "takes at most one of these options: [members], [offsets], [state]"
         }
         "describe" if has_state => "does not take a value for [state]",
-        "delete-offsets" if given.all("group").len() != 1 || !has_topics => {
+        "delete-offsets" if args.all("group").len() != 1 || !has_topics => {
             "takes one group and at least one topic"
         }
-        "reset-offsets" if given.has("execute") && given.has("dry-run") => {
+        "reset-offsets" if args.has("execute") && args.has("dry-run") => {
             "only accepts one of [execute] and [dry-run]"
         }
-        "reset-offsets" if !given.has("execute") && !given.has("dry-run") => {
+        "reset-offsets" if !args.has("execute") && !args.has("dry-run") => {
             "takes the option: [execute] or [dry-run]"
         }
         _ => return Ok(action),
     };
-    Err(Ended::usage(format!("Option [{action}] {fault}")))
+    Err(ToolExit::usage(format!("Option [{action}] {fault}")))
 }
 
 /// The `host:port` of a coordinator.
-pub async fn address(client: &Client, broker: i32) -> Result<String, Ended> {
+pub async fn address(client: &Client, broker: i32) -> Result<String, ToolExit> {
     let brokers = client.metadata(Some(&[]), false).await?.brokers;
     let found = brokers.iter().find(|one| one.node_id.0 == broker);
     Ok(found.map_or(String::new(), |one| {
@@ -71,34 +71,38 @@ pub fn or_dash(number: Option<i64>) -> String {
 }
 
 impl GroupType {
-    async fn groups(&self, client: &Client) -> Result<Vec<ListedGroup>, Ended> {
+    async fn groups(&self, client: &Client) -> Result<Vec<ListedGroup>, ToolExit> {
         let mut groups = client.groups().await?;
         groups.retain(|group| group.kind.eq_ignore_ascii_case(self.name));
         Ok(groups)
     }
 
     /// The ids that `--group` or `--all-groups` selects.
-    pub async fn selected(&self, client: &Client, given: &Given) -> Result<Vec<String>, Ended> {
-        if !given.has("all-groups") {
-            return Ok(given.all("group").to_vec());
+    pub async fn selected(
+        &self,
+        client: &Client,
+        args: &ToolArgs,
+    ) -> Result<Vec<String>, ToolExit> {
+        if !args.has("all-groups") {
+            return Ok(args.all("group").to_vec());
         }
         let groups = self.groups(client).await?.into_iter();
         Ok(groups.map(|group| group.group).collect())
     }
 
-    pub async fn list(&self, client: &Client, given: &Given) -> Result<(), Ended> {
-        let list = given.text("state").unwrap_or_default();
+    pub async fn list(&self, client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
+        let list = args.text("state").unwrap_or_default();
         let states = list.split(',').map(str::trim);
         let states: Vec<&str> = states.filter(|state| !state.is_empty()).collect();
         if !states.iter().all(|state| is_among(self.states, state)) {
             let valid = self.states.join(", ");
-            return Err(Ended::usage(format!(
+            return Err(ToolExit::usage(format!(
                 "Invalid state list '{list}'. Valid states are: {valid}"
             )));
         }
         let mut groups = self.groups(client).await?;
         groups.retain(|group| states.is_empty() || is_among(&states, &group.state));
-        if given.has("state") {
+        if args.has("state") {
             let rows = groups.into_iter().map(|one| vec![one.group, one.state]);
             let rows: Vec<Vec<String>> = rows.collect();
             print_text(&table::spaces(&[("GROUP", 15), ("STATE", 0)], &rows));
@@ -111,7 +115,7 @@ impl GroupType {
     }
 
     /// Deletes those of `ids` that have this type, prints the outcome, and returns the ids of the deleted groups.
-    pub async fn delete(&self, client: &Client, ids: &[String]) -> Result<Vec<String>, Ended> {
+    pub async fn delete(&self, client: &Client, ids: &[String]) -> Result<Vec<String>, ToolExit> {
         let (kind, groups) = (self.name, self.groups(client).await?);
         let (mut deleted, mut failures) = (Vec::new(), Vec::new());
         for id in ids {
@@ -148,14 +152,14 @@ impl GroupType {
     }
 
     /// Prints a failure on standard output, as Kafka's group tools do, and exits with `status`.
-    pub fn report(&self, outcome: Result<(), Ended>, status: u8) -> Result<(), Ended> {
+    pub fn report(&self, outcome: Result<(), ToolExit>, status: u8) -> Result<(), ToolExit> {
         match outcome {
             Err(ended) if !ended.is_usage && !ended.told.is_empty() => {
                 let (kind, cause) = (self.name, ended.told);
                 println_line(&format!(
                     "\nError: Executing {kind} group command failed due to {cause}"
                 ));
-                Err(Ended::quietly(status))
+                Err(ToolExit::quietly(status))
             }
             outcome => outcome,
         }
@@ -176,7 +180,7 @@ mod tests {
         let parse = |line: &str| {
             let line = format!("--bootstrap-server a {line}");
             let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-            action(&Given::parse(FLAGS, &words).unwrap(), &["topic"])
+            action(&ToolArgs::parse(FLAGS, &words).unwrap(), &["topic"])
         };
         assert_eq!(parse("--delete --group g"), Ok("delete"));
         for (line, cause) in [

@@ -10,7 +10,7 @@ use dohle_schema::Format;
 use dohle_schema::limits::MAX_SCHEMA_BYTES;
 use serde_json::Value;
 
-use crate::terminal::complain;
+use crate::terminal::print_error;
 
 /// Leaves room for UTF-16 and CRLF. The registry enforces the exact limit.
 const MAX_FILE_BYTES: u64 = 4 * MAX_SCHEMA_BYTES as u64;
@@ -47,7 +47,7 @@ impl SchemaFile {
                 let known = infer(&self.file, &text);
                 let known = known.or_else(|| current().filter(|one| *one != Format::Protobuf));
                 known.unwrap_or_else(|| {
-                    complain(
+                    print_error(
                         "assuming that the schema is Avro; for JSON Schema, add --format json",
                     );
                     Format::Avro

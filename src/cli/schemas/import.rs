@@ -16,7 +16,7 @@ use crate::output::{OutputArgs, Rows};
 use crate::progress::Progress;
 use crate::registry_connection::{authorization, tls};
 use crate::selection::Properties;
-use crate::terminal::{complain, password, plain};
+use crate::terminal::{password, plain, print_error};
 
 const IMPORT: &str = "IMPORT";
 const MAX_REPORTED_CONFLICTS: usize = 50;
@@ -105,7 +105,9 @@ impl Import {
         }
         writer.pin_default_context(&source)?;
         if copied.versions.values().any(|one| one.rule_set.is_some()) {
-            complain("warning: the source has rule sets, which are not supported and not copied");
+            print_error(
+                "warning: the source has rule sets, which are not supported and not copied",
+            );
         }
         if !self.dry_run {
             writer.write(&copied, &steps)?;
@@ -146,7 +148,7 @@ impl Settings {
         let (existing, current_mode) = read(target)?;
         for name in ["defaultRuleSet", "overrideRuleSet"] {
             if config.remove(name).is_some() {
-                complain(&format!(
+                print_error(&format!(
                     "warning: {}: {name} is not supported and not copied",
                     scope_path("config", scope)
                 ));
@@ -216,7 +218,7 @@ impl Writer<'_> {
         if let Some((_, Some(mode))) = modes.last()
             && mode != "READWRITE"
         {
-            complain(&format!(
+            print_error(&format!(
                 "the registry is in {mode} mode; to register new schemas, send {{\"mode\":\"READWRITE\"}} with PUT /mode"
             ));
         }

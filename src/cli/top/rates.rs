@@ -7,7 +7,7 @@ use dohle_client::facts::{GroupSnapshot, Snapshot};
 use dohle_client::lag;
 use dohle_explain::diagnostics::TopicActivity;
 
-use super::table::{Cell, Column, Figure, SortKey, Table, View};
+use super::table::{Cell, Column, PartialSum, SortKey, Table, View};
 
 /// Matches the brokers' window for byte rates, and covers two automatic commits of a consumer.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -106,7 +106,7 @@ impl History {
     }
 
     fn topic_rows(&self, latest: &Snapshot) -> Vec<Vec<Cell>> {
-        let mut topics: BTreeMap<&str, (Figure, u32)> = BTreeMap::new();
+        let mut topics: BTreeMap<&str, (PartialSum, u32)> = BTreeMap::new();
         for partition in latest.ends.keys() {
             let (records, partitions) = topics.entry(&*partition.topic).or_default();
             records.add_term(self.rate(&|snapshot| *snapshot.ends.get(partition)?));
@@ -132,7 +132,7 @@ impl History {
                 Cell::Rate(records),
                 Cell::Bytes(written),
                 Cell::Bytes(read),
-                Cell::Count(Figure::exact(partitions.into())),
+                Cell::Count(PartialSum::exact(partitions.into())),
             ]);
         }
         rows
@@ -140,11 +140,11 @@ impl History {
 
     fn group_row(&self, name: &str, group: &GroupSnapshot) -> Vec<Cell> {
         let total = lag::total(&group.partitions);
-        let lag = Figure {
+        let lag = PartialSum {
             at_least: total.at_least as f64,
             is_partial: total.exact().is_none(),
         };
-        let mut records = Figure {
+        let mut records = PartialSum {
             at_least: 0.0,
             is_partial: group.partitions.is_empty(),
         };
@@ -166,8 +166,8 @@ impl History {
 }
 
 /// The bytes written and read per second.
-fn byte_rates(snapshot: &Snapshot, activities: &[&TopicActivity]) -> (Figure, Figure) {
-    let zero = Figure {
+fn byte_rates(snapshot: &Snapshot, activities: &[&TopicActivity]) -> (PartialSum, PartialSum) {
+    let zero = PartialSum {
         at_least: 0.0,
         is_partial: !snapshot.unreported_brokers.is_empty(),
     };
@@ -193,7 +193,7 @@ fn client_rows(snapshot: &Snapshot) -> Vec<Vec<Cell>> {
             Cell::Text(client.client_id.clone()),
             Cell::Bytes(written),
             Cell::Bytes(read),
-            Cell::Count(Figure::exact(client.throttled_percent.into())),
+            Cell::Count(PartialSum::exact(client.throttled_percent.into())),
             Cell::Text(client.address.clone()),
             Cell::Text(client.user.clone()),
             Cell::Text(topics.join(",")),

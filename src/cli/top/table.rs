@@ -36,12 +36,12 @@ pub enum SortKey {
 
 /// A sum of which some terms may be unknown.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Figure {
+pub struct PartialSum {
     pub at_least: f64,
     pub is_partial: bool,
 }
 
-impl Figure {
+impl PartialSum {
     pub fn exact(value: f64) -> Self {
         Self {
             at_least: value,
@@ -66,9 +66,9 @@ impl Figure {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Cell {
     Text(String),
-    Count(Figure),
-    Rate(Figure),
-    Bytes(Figure),
+    Count(PartialSum),
+    Rate(PartialSum),
+    Bytes(PartialSum),
 }
 
 fn count(value: f64) -> String {
@@ -118,7 +118,7 @@ impl Cell {
         }
     }
 
-    fn figure(&self) -> Option<Figure> {
+    fn figure(&self) -> Option<PartialSum> {
         match self {
             Self::Text(_) => None,
             Self::Count(figure) | Self::Rate(figure) | Self::Bytes(figure) => Some(*figure),
@@ -273,8 +273,8 @@ impl Table {
 pub mod tests {
     use super::*;
 
-    fn partial(at_least: f64) -> Figure {
-        Figure {
+    fn partial(at_least: f64) -> PartialSum {
+        PartialSum {
             at_least,
             is_partial: true,
         }
@@ -291,10 +291,14 @@ pub mod tests {
             vec![name, Cell::Rate(rate), Cell::Bytes(bytes)]
         };
         let rows = vec![
-            row("idle", Figure::exact(0.0), Figure::exact(0.0)),
+            row("idle", PartialSum::exact(0.0), PartialSum::exact(0.0)),
             row("offline\u{1b}", partial(0.0), partial(0.0)),
-            row("busy", partial(1500.0), Figure::exact(1536.0)),
-            row(&"长".repeat(20), Figure::exact(0.01), Figure::exact(9e6)),
+            row("busy", partial(1500.0), PartialSum::exact(1536.0)),
+            row(
+                &"长".repeat(20),
+                PartialSum::exact(0.01),
+                PartialSum::exact(9e6),
+            ),
         ];
         Table {
             view,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::{BoxFuture, join_all};
 
-use super::ask_inside;
+use super::query_diagnostics;
 use crate::{Client, ClientError, To};
 use dohle_explain::broker::{BrokerFacts, State};
 use dohle_explain::diagnostics::Question;
@@ -60,16 +60,16 @@ pub fn brokers(client: &Client) -> BoxFuture<'_, Result<Vec<BrokerFacts>, Client
 /// Adds the health report of each broker that should be alive, and marks those that do not respond.
 pub fn ask_brokers(client: &Client, brokers: Vec<BrokerFacts>) -> BoxFuture<'_, Vec<BrokerFacts>> {
     Box::pin(async move {
-        let asked = brokers.into_iter().map(|mut facts| async move {
+        let requests = brokers.into_iter().map(|mut facts| async move {
             if facts.state == State::Alive {
-                match ask_inside(client, To::Broker(facts.id), &Question::Health).await {
+                match query_diagnostics(client, To::Broker(facts.id), &Question::Health).await {
                     Ok(health) => facts.health = health,
                     Err(_) => facts.state = State::Silent,
                 }
             }
             facts
         });
-        join_all(asked).await
+        join_all(requests).await
     })
 }
 

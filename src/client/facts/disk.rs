@@ -19,13 +19,13 @@ type Disks = (Vec<DirFacts>, BTreeMap<String, TopicFacts>);
 /// The directories of all brokers that respond. Fails if none does. Without `sizes`, the potentially long partition lists are omitted.
 async fn dirs(client: &Client, sizes: bool) -> Result<Vec<DirFacts>, ClientError> {
     let brokers = client.live_brokers().await?;
-    let asked = brokers.into_iter().map(|broker| async move {
+    let requests = brokers.into_iter().map(|broker| async move {
         let (id, host) = (broker.node_id.0, broker.host.to_string());
         soon(dirs_of(client, (id, host), sizes)).await
     });
     let (mut dirs, mut failed) = (Vec::new(), None);
-    for answer in join_all(asked).await {
-        match answer {
+    for response in join_all(requests).await {
+        match response {
             Ok(found) => dirs.extend(found),
             Err(error) => failed = Some(error),
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
-use super::{ask_inside, client_reports};
+use super::{client_reports, query_diagnostics};
 use crate::log_position::before_now;
 use crate::{Client, ClientError, Group, GroupMember, Reads, To, When};
 use dohle_base::types::TopicPartition;
@@ -52,14 +52,14 @@ pub async fn any_group(
     name: &str,
     waits: impl FnOnce(),
 ) -> Result<(GroupFacts, Reads), ClientError> {
-    let began = Instant::now();
+    let started = Instant::now();
     let (before, reads) = look(client, name).await?;
     if !before.needs_second_look() {
         return Ok((before, reads));
     }
     waits();
     sleep(LOOK_FOR).await;
-    let elapsed_ms = i64::try_from(began.elapsed().as_millis()).unwrap_or(i64::MAX);
+    let elapsed_ms = i64::try_from(started.elapsed().as_millis()).unwrap_or(i64::MAX);
     let (mut now, reads) = look(client, name).await?;
     now.elapsed_ms = elapsed_ms;
     let earlier = before
@@ -202,9 +202,9 @@ fn facts_of(member: &GroupMember, known: Option<&[ClientActivity]>) -> MemberFac
 /// A dohle coordinator reports the cause. With other coordinators, infer which members still own partitions that are assigned to others.
 async fn rebalance(client: &Client, group: &Group) -> Option<Rebalance> {
     let question = Question::Rebalance(group.group.clone());
-    let told = ask_inside(client, To::Broker(group.coordinator), &question).await;
-    if let Ok(Some(Some(told))) = told {
-        return Some(told);
+    let diagnostics = query_diagnostics(client, To::Broker(group.coordinator), &question).await;
+    if let Ok(Some(Some(diagnostics))) = diagnostics {
+        return Some(diagnostics);
     }
     let holds = |member: &&GroupMember| {
         let target = member.target.as_ref();

@@ -55,19 +55,19 @@ use dohle_explain::diagnostics::{ClientActivity, Health, Question, TAG, merged};
 use dohle_protocol::messages::DescribeClusterRequest;
 
 /// A hanging broker must not block the report on the others.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Times out after a few seconds.
 pub async fn soon<T>(
     asked: impl Future<Output = Result<T, ClientError>>,
 ) -> Result<T, ClientError> {
-    let answer = tokio::time::timeout(ANSWER_WITHIN, asked).await;
-    answer
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, asked).await;
+    response
         .map_err(|_| ClientError::Other("timed out waiting for a broker to respond".to_owned()))?
 }
 
 /// Asks one broker for its own diagnostics. `None` if the broker is not dohle, or does not allow this user.
-async fn ask_inside<T: DeserializeOwned>(
+async fn query_diagnostics<T: DeserializeOwned>(
     client: &Client,
     to: To,
     question: &Question,
@@ -75,14 +75,18 @@ async fn ask_inside<T: DeserializeOwned>(
     let question = Bytes::from(serde_json::to_vec(question).unwrap_or_default());
     let request = DescribeClusterRequest::default()
         .with_unknown_tagged_fields(BTreeMap::from([(TAG, question)]));
-    let answer = soon(client.ask(to, &request)).await?;
-    let told = answer.unknown_tagged_fields.get(&TAG);
-    Ok(told.and_then(|told| serde_json::from_slice(told).ok()))
+    let response = soon(client.ask(to, &request)).await?;
+    let diagnostics = response.unknown_tagged_fields.get(&TAG);
+    Ok(diagnostics.and_then(|diagnostics| serde_json::from_slice(diagnostics).ok()))
 }
 
 /// The health of the first broker that the client reaches.
 pub fn health(client: &Client) -> BoxFuture<'_, Option<Health>> {
-    Box::pin(async move { ask_inside(client, To::Any, &Question::Health).await.ok()? })
+    Box::pin(async move {
+        query_diagnostics(client, To::Any, &Question::Health)
+            .await
+            .ok()?
+    })
 }
 
 /// The connected clients and their traffic; `None` if no broker reports them.
@@ -106,7 +110,7 @@ pub fn client_reports(client: &Client) -> BoxFuture<'_, Result<ClientReports, Cl
         let ids: Vec<i32> = brokers.iter().map(|broker| broker.node_id.0).collect();
         let requests = ids.into_iter().map(|id| async move {
             let response: Result<Option<Vec<ClientActivity>>, ClientError> =
-                ask_inside(client, To::Broker(id), &Question::Clients).await;
+                query_diagnostics(client, To::Broker(id), &Question::Clients).await;
             (id, response)
         });
         let (mut reports, mut silent_brokers) = (Vec::new(), Vec::new());

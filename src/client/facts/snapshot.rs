@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::{BoxFuture, join_all, join3};
 
-use super::{ask_inside, soon};
+use super::{query_diagnostics, soon};
 use crate::lag::{self, PartitionLags};
 use crate::{Client, ClientError, To, When};
 use dohle_base::types::TopicPartition;
@@ -72,7 +72,7 @@ pub fn snapshot(client: &Client) -> BoxFuture<'_, Result<Snapshot, ClientError>>
 }
 
 async fn clients_of(client: &Client, broker: i32) -> (i32, Option<Vec<ClientActivity>>) {
-    let reported = ask_inside(client, To::Broker(broker), &Question::Clients).await;
+    let reported = query_diagnostics(client, To::Broker(broker), &Question::Clients).await;
     (broker, reported.ok().flatten())
 }
 

@@ -22,12 +22,12 @@ pub fn with_stalled_disks<'a>(
     Box::pin(async move {
         let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
         let ids: Vec<i32> = alive.map(|facts| facts.id).collect();
-        let asked = ids.into_iter().map(|id| async move {
+        let requests = ids.into_iter().map(|id| async move {
             let disks = ask(client, id).await.unwrap_or_default();
             let found = disks.iter().map(|disk| explain(id, disk));
             found.collect::<Vec<_>>()
         });
-        let stalled = join_all(asked).await.into_iter().flatten();
+        let stalled = join_all(requests).await.into_iter().flatten();
         stalled.chain(findings).collect()
     })
 }

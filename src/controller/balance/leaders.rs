@@ -2,17 +2,17 @@
 
 use std::collections::VecDeque;
 
-use super::{At, Placed, Spread};
+use super::{BrokerIndex, PlacedPartition, Spread};
 
 /// Partitions indexed by preferred leader and follower. Stale entries are dropped when a lookup meets them.
 struct Turns {
     members: usize,
     partitions: Vec<Vec<usize>>,
-    may_change: fn(&Placed) -> bool,
+    may_change: fn(&PlacedPartition) -> bool,
 }
 
 impl Turns {
-    fn of(spread: &Spread<'_>, may_change: fn(&Placed) -> bool) -> Self {
+    fn of(spread: &Spread<'_>, may_change: fn(&PlacedPartition) -> bool) -> Self {
         let members = spread.members.len();
         let mut turns = Self {
             members,
@@ -45,7 +45,7 @@ impl Turns {
     }
 
     /// A partition that could be led by `to` instead of `from`.
-    fn find(&mut self, spread: &Spread<'_>, from: At, to: At) -> Option<usize> {
+    fn find(&mut self, spread: &Spread<'_>, from: BrokerIndex, to: BrokerIndex) -> Option<usize> {
         let of_both = self.partitions.get_mut(from * self.members + to)?;
         while let Some(index) = of_both.last().copied() {
             let replicas = spread.partitions.get(index).map(|placed| &placed.replicas);
@@ -61,13 +61,14 @@ impl Turns {
 impl Spread<'_> {
     /// Reorders the partitions that `may_change` until no broker can pass a leadership, directly or through other brokers, to a broker
     /// that has at least two fewer.
-    pub(super) fn even_leaders(&mut self, may_change: fn(&Placed) -> bool) {
+    pub(super) fn even_leaders(&mut self, may_change: fn(&PlacedPartition) -> bool) {
         let mut turns = Turns::of(self, may_change);
         loop {
-            let mut by_load: Vec<At> = (0..self.members.len()).collect();
+            let mut by_load: Vec<BrokerIndex> = (0..self.members.len()).collect();
             by_load.sort_by_key(|at| std::cmp::Reverse(self.leaders(*at)));
             let mut paths = by_load.into_iter();
-            let Some(path) = paths.find_map(|from| self.way_down(&mut turns, from)) else {
+            let Some(path) = paths.find_map(|from| self.path_to_less_loaded(&mut turns, from))
+            else {
                 return;
             };
             for (from, to) in path {
@@ -79,13 +80,17 @@ impl Spread<'_> {
         }
     }
 
-    fn leaders(&self, at: At) -> u32 {
+    fn leaders(&self, at: BrokerIndex) -> u32 {
         self.members.get(at).map_or(0, |member| member.leaders)
     }
 
     /// The shortest path to a broker with at least two fewer leaderships. Each step passes on one partition.
-    fn way_down(&self, turns: &mut Turns, from: At) -> Option<Vec<(At, At)>> {
-        let mut came_from: Vec<Option<At>> = vec![None; self.members.len()];
+    fn path_to_less_loaded(
+        &self,
+        turns: &mut Turns,
+        from: BrokerIndex,
+    ) -> Option<Vec<(BrokerIndex, BrokerIndex)>> {
+        let mut came_from: Vec<Option<BrokerIndex>> = vec![None; self.members.len()];
         let mut next = VecDeque::from([from]);
         while let Some(at) = next.pop_front() {
             if self.leaders(at) + 2 <= self.leaders(from) {
@@ -111,7 +116,7 @@ impl Spread<'_> {
         None
     }
 
-    fn turn(&mut self, index: usize, to: At) {
+    fn turn(&mut self, index: usize, to: BrokerIndex) {
         let Some(placed) = self.partitions.get_mut(index) else {
             return;
         };

@@ -60,7 +60,7 @@ pub fn moving(image: &MetadataImage) -> usize {
 }
 
 /// Whether a reassignment can progress: it has a leader to copy from, and a broker that is copying.
-fn gets_on(image: &MetadataImage, state: &PartitionState) -> bool {
+fn can_progress(image: &MetadataImage, state: &PartitionState) -> bool {
     let mut copies = state.adding_replicas().iter();
     state.leader != NodeId::NONE && copies.any(|id| !state.isr.contains(id) && image.is_active(*id))
 }
@@ -74,7 +74,9 @@ pub fn next(
     bytes: &dyn Fn(TopicId, PartitionId) -> u64,
 ) -> Steps {
     let states = image.topics().flat_map(|topic| topic.partitions());
-    let copying = states.filter(|(_, state)| gets_on(image, state)).count();
+    let copying = states
+        .filter(|(_, state)| can_progress(image, state))
+        .count();
     let plan = plan(image, &task.leaving, task.scope, bytes);
     let copied = plan.moves.iter().filter(|one| one.copies > 0);
     let copied = copied.take(at_once.saturating_sub(copying));

@@ -94,10 +94,14 @@ pub fn changes(image: &MetadataImage, link: &str, source: &BTreeSet<Grant>) -> O
     // A grant that already exists may come from an earlier link or from an import.
     let is_new = |grant: &&Grant| !brought.contains(*grant);
     let new: Vec<Grant> = source.iter().filter(is_new).cloned().collect();
-    let gone = brought.iter().filter(|grant| !source.contains(**grant));
-    let gone: Vec<Grant> = gone.map(|grant| (*grant).clone()).collect();
+    let removed = brought.iter().filter(|grant| !source.contains(**grant));
+    let removed: Vec<Grant> = removed.map(|grant| (*grant).clone()).collect();
     let link = link.to_owned();
-    (!new.is_empty() || !gone.is_empty()).then_some(Bring { link, new, gone })
+    (!new.is_empty() || !removed.is_empty()).then_some(Bring {
+        link,
+        new,
+        gone: removed,
+    })
 }
 
 /// Returns the records that create or remove a grant, or the reason why this cluster cannot accept it.
@@ -127,14 +131,14 @@ pub fn records(
     Ok(records.into_iter().map(Record::Security).collect())
 }
 
-pub(super) fn bring(image: &MetadataImage, bring: &Bring) -> Result<Vec<Record>, ApiError> {
+pub(super) fn sync_grants(image: &MetadataImage, bring: &Bring) -> Result<Vec<Record>, ApiError> {
     known(image, &bring.link)?;
     let here = here(image);
     let mut scratch = image.clone();
     let mut all = Vec::new();
     // A quota whose limit changed is removed and then added again.
-    let gone = bring.gone.iter().map(|grant| (grant, false));
-    for (grant, is_there) in gone.chain(bring.new.iter().map(|grant| (grant, true))) {
+    let removed = bring.gone.iter().map(|grant| (grant, false));
+    for (grant, is_there) in removed.chain(bring.new.iter().map(|grant| (grant, true))) {
         if is_there != here.contains(grant) {
             let changed = records(&scratch, grant, is_there)?;
             replay_on_scratch(&mut scratch, &changed);

@@ -305,7 +305,7 @@ pub struct LinksImage {
     links: OrdMap<Arc<str>, Arc<Link>>,
     topics: OrdMap<Arc<str>, Arc<LinkedTopic>>,
     /// By link.
-    beside: OrdMap<Arc<str>, Beside>,
+    beside: OrdMap<Arc<str>, LinkState>,
     /// By topic.
     copies: OrdMap<Arc<str>, i16>,
     /// These ids are kept after their topics and links are deleted.
@@ -314,7 +314,7 @@ pub struct LinksImage {
 
 /// A link's state other than its topics.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Beside {
+struct LinkState {
     groups: OrdMap<Arc<str>, Arc<LinkedGroup>>,
     notes: OrdMap<NodeId, Arc<Notes>>,
     brought: OrdSet<Grant>,
@@ -368,8 +368,8 @@ impl LinksImage {
     /// A node's latest notes.
     pub fn notes(&self, link: &str, node: NodeId) -> &[Note] {
         let beside = self.beside.get(link);
-        let said = beside.and_then(|beside| beside.notes.get(&node));
-        said.map_or(&[][..], |said| said.notes.as_slice())
+        let notes = beside.and_then(|beside| beside.notes.get(&node));
+        notes.map_or(&[][..], |notes| notes.notes.as_slice())
     }
 
     /// The ACLs and quotas that a link has created in this cluster.

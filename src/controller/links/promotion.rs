@@ -85,8 +85,8 @@ pub(super) fn begin(image: &MetadataImage, promote: &Promote) -> Result<Vec<Reco
     let mut records = Vec::new();
     for linked in wanted {
         match (state, linked.why_stopped()) {
-            (MirrorState::Own, _) => records.extend(make_own(image, linked, None)),
-            (MirrorState::Promoting, Some(why)) => return refuse(why),
+            (MirrorState::Own, _) => records.extend(promote_topic(image, linked, None)),
+            (MirrorState::Promoting, Some(reason)) => return refuse(reason),
             _ if linked.state == state => {}
             _ => records.push(Record::Link(LinkRecord::Topic(LinkedTopic {
                 state,
@@ -153,13 +153,17 @@ pub(super) fn end(image: &MetadataImage, promoted: &Promoted) -> Result<Vec<Reco
         return refuse(format!("Topic {} is not being promoted", promoted.topic));
     }
     match linked.why_stopped() {
-        Some(why) => refuse(why),
-        None => Ok(make_own(image, linked, Some(promoted))),
+        Some(reason) => refuse(reason),
+        None => Ok(promote_topic(image, linked, Some(promoted))),
     }
 }
 
 /// Promotes all partitions at once, so producers never see a partially writable topic.
-fn make_own(image: &MetadataImage, linked: &LinkedTopic, seen: Option<&Promoted>) -> Vec<Record> {
+fn promote_topic(
+    image: &MetadataImage,
+    linked: &LinkedTopic,
+    seen: Option<&Promoted>,
+) -> Vec<Record> {
     let Some(topic) = image.topic(&linked.name) else {
         return Vec::new();
     };

@@ -37,12 +37,12 @@ fn is_wanted(image: &MetadataImage, (link, wanted): (&Link, &TopicPattern), topi
 /// Returns the commands needed to catch up with the source. Changes that are already in the image are omitted.
 pub fn news(image: &MetadataImage, link: &Link, source: &[SourceTopic]) -> Vec<LinkCommand> {
     // The pattern of a stored link is always valid.
-    let Ok(wanted) = TopicPattern::new(&link.topics) else {
+    let Ok(pattern) = TopicPattern::new(&link.topics) else {
         return Vec::new();
     };
     let news = source.iter().filter_map(|topic| {
         let Some(here) = image.topic(&topic.name) else {
-            return is_wanted(image, (link, &wanted), &topic.name).then(|| {
+            return is_wanted(image, (link, &pattern), &topic.name).then(|| {
                 LinkCommand::MirrorTopic(MirrorTopic {
                     link: link.name.clone(),
                     name: topic.name.clone(),
@@ -93,10 +93,10 @@ pub struct Absent {
 
 pub fn absent(image: &MetadataImage, link: &Link, source: &[SourceTopic]) -> Absent {
     let mut absent = Absent::default();
-    let Ok(wanted) = TopicPattern::new(&link.topics) else {
+    let Ok(pattern) = TopicPattern::new(&link.topics) else {
         return absent;
     };
-    let is_meant = |topic: &&SourceTopic| is_wanted(image, (link, &wanted), &topic.name);
+    let is_meant = |topic: &&SourceTopic| is_wanted(image, (link, &pattern), &topic.name);
     for topic in source.iter().filter(is_meant) {
         let linked = image.links().topic(&topic.name);
         match image.topic(&topic.name) {
@@ -110,7 +110,7 @@ pub fn absent(image: &MetadataImage, link: &Link, source: &[SourceTopic]) -> Abs
 
 /// Explains why a topic of `Absent::taken` is not mirrored.
 #[doc(hidden)]
-pub fn why_taken(image: &MetadataImage, topic: &str) -> String {
+pub fn name_conflict(image: &MetadataImage, topic: &str) -> String {
     let linked = image.links().topic(topic);
     match linked.filter(|linked| linked.state != MirrorState::Own) {
         Some(other) => format!(
@@ -210,7 +210,7 @@ mod tests {
         assert!(look(&[has("orders", 0, 3)]).is_empty());
         assert_eq!(look(&[has("orders", 70, 5)]), ["MadeAgain"]);
         assert!(look(&[has("orders", 70, 5)]).is_empty());
-        assert!(why_taken(&image, "orders").contains("cluster link old already mirrors"));
-        assert!(why_taken(&image, "own").contains("Delete the existing topic"));
+        assert!(name_conflict(&image, "orders").contains("cluster link old already mirrors"));
+        assert!(name_conflict(&image, "own").contains("Delete the existing topic"));
     }
 }

@@ -173,9 +173,9 @@ fn a_link_is_made_once_and_of_what_can_be_read() {
         (link("old", "("), "--topics (: Not a regular expression"),
         (orders(&[0]), "Cluster link old does not exist"),
     ];
-    for (command, why) in table {
+    for (command, reason) in table {
         let refused = ask(&mut image, command).unwrap_err();
-        assert!(refused.starts_with(why), "{refused}");
+        assert!(refused.starts_with(reason), "{refused}");
     }
     let refused = ask(&mut image, link("old", "*")).unwrap_err();
     assert!(refused.ends_with("use '.*' instead of '*'"), "{refused}");

@@ -9,7 +9,7 @@ use super::{Assignment, MemberSpec};
 use crate::consumer::TopicPartitions;
 use dohle_base::types::TopicId;
 
-type Place = (TopicId, i32);
+type TopicIdPartition = (TopicId, i32);
 
 /// Distributes the assignable partitions among the members.
 pub fn assign(members: &[MemberSpec], partitions: &TopicPartitions) -> Assignment {
@@ -23,7 +23,7 @@ pub fn assign(members: &[MemberSpec], partitions: &TopicPartitions) -> Assignmen
         let topic = *topic;
         of_topic.map(move |partition| (topic, *partition))
     };
-    let portions: Vec<Vec<Place>> = match first {
+    let portions: Vec<Vec<TopicIdPartition>> = match first {
         Some(first) if is_homogeneous => vec![first.subscribed.iter().flat_map(places).collect()],
         _ => partitions
             .keys()
@@ -51,17 +51,21 @@ pub fn assign(members: &[MemberSpec], partitions: &TopicPartitions) -> Assignmen
 struct Share {
     member: usize,
     count: usize,
-    has: BTreeSet<Place>,
+    has: BTreeSet<TopicIdPartition>,
 }
 
-fn share_out(places: &[Place], members: &[(usize, &MemberSpec)]) -> Vec<(usize, BTreeSet<Place>)> {
+fn share_out(
+    places: &[TopicIdPartition],
+    members: &[(usize, &MemberSpec)],
+) -> Vec<(usize, BTreeSet<TopicIdPartition>)> {
     if members.is_empty() {
         return Vec::new();
     }
     let sharing = members.len().div_ceil(places.len());
     let total = sharing * places.len();
     let up_to = |member: usize| (total * member).div_ceil(members.len());
-    let mut holders: BTreeMap<Place, usize> = places.iter().map(|place| (*place, 0)).collect();
+    let mut holders: BTreeMap<TopicIdPartition, usize> =
+        places.iter().map(|place| (*place, 0)).collect();
     let mut shares: Vec<Share> = Vec::with_capacity(members.len());
     for (at, (member, spec)) in members.iter().enumerate() {
         let count = up_to(at + 1) - up_to(at);

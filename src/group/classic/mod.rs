@@ -28,7 +28,7 @@ pub(crate) use heartbeat::heartbeat;
 pub(crate) use join::join;
 pub(crate) use leave::leave;
 pub(crate) use rebalance::{
-    answer_everybody, expire_join, expire_session, expire_sync, prepare_rebalance, schedule_session,
+    expire_join, expire_session, expire_sync, fail_all_waiters, prepare_rebalance, schedule_session,
 };
 pub(crate) use static_member::settle_static_rejoin;
 pub(crate) use sync::{settle_sync, sync};

@@ -17,8 +17,8 @@ use dohle_base::error::ErrorCode;
 pub const NEW_MEMBER_JOIN_TIMEOUT_MS: i64 = 5 * 60 * 1000;
 
 /// How often an initial rebalance checks for pending members, and the maximum time that it waits for them.
-const ON_THE_WAY_STEP_MS: i32 = 10;
-const ON_THE_WAY_MS: i32 = 200;
+const PENDING_JOIN_STEP_MS: i32 = 10;
+const PENDING_JOIN_MS: i32 = 200;
 
 pub(super) fn reply_join(turn: &mut Turn<'_>, token: Option<ReplyToken>, reply: JoinGroupReply) {
     if let Some(token) = token {
@@ -187,7 +187,7 @@ pub(crate) fn expire_join(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
         return;
     };
     if !group.new_member_added || waited.remaining_ms == 0 {
-        if is_somebody_on_the_way(group, waited) {
+        if has_pending_join(group, waited) {
             wait_on(group, turn, waited);
         } else {
             complete_join(group, turn);
@@ -209,19 +209,19 @@ pub(crate) fn expire_join(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
 
 /// A member that has just received its id rejoins immediately. Waiting for it puts members that start together into the same generation.
 /// Otherwise the others would learn of it only at their next heartbeats.
-fn is_somebody_on_the_way(group: &ClassicGroup, waited: InitialRebalance) -> bool {
+fn has_pending_join(group: &ClassicGroup, waited: InitialRebalance) -> bool {
     let has_just_come = waited.waited_on_ms > 0 && group.new_member_added;
-    waited.waited_on_ms < ON_THE_WAY_MS && (has_just_come || !group.pending_join.is_empty())
+    waited.waited_on_ms < PENDING_JOIN_MS && (has_just_come || !group.pending_join.is_empty())
 }
 
 fn wait_on(group: &mut ClassicGroup, turn: &mut Turn<'_>, waited: InitialRebalance) {
     group.new_member_added = false;
     group.initial_rebalance = Some(InitialRebalance {
         remaining_ms: 0,
-        waited_on_ms: waited.waited_on_ms + ON_THE_WAY_STEP_MS,
+        waited_on_ms: waited.waited_on_ms + PENDING_JOIN_STEP_MS,
         ..waited
     });
-    let step_ms = i64::from(ON_THE_WAY_STEP_MS);
+    let step_ms = i64::from(PENDING_JOIN_STEP_MS);
     turn.schedule(TimerKey::Join(group.group_id.clone()), step_ms);
 }
 
@@ -267,7 +267,7 @@ pub(crate) fn expire_session(group: &mut ClassicGroup, turn: &mut Turn<'_>, memb
 }
 
 /// Fails all waiting requests, because the group is moving to another coordinator or was never stored.
-pub(crate) fn answer_everybody(group: &mut ClassicGroup, turn: &mut Turn<'_>, error: ErrorCode) {
+pub(crate) fn fail_all_waiters(group: &mut ClassicGroup, turn: &mut Turn<'_>, error: ErrorCode) {
     for member_id in group.member_ids() {
         let token = group.take_join(&member_id);
         reply_join(

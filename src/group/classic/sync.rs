@@ -73,8 +73,8 @@ fn validate(group: &ClassicGroup, request: &SyncGroup) -> Result<(), ErrorCode> 
     if !group.is_generation_of(&request.member_id, request.generation) {
         return Err(ErrorCode::IllegalGeneration);
     }
-    let differs = |asked: &Option<Arc<str>>, known: &Option<Arc<str>>| {
-        asked.is_some() && known.is_some() && asked != known
+    let differs = |requested: &Option<Arc<str>>, known: &Option<Arc<str>>| {
+        requested.is_some() && known.is_some() && requested != known
     };
     if differs(&request.protocol_type, &group.protocol_type)
         || differs(&request.protocol_name, &group.protocol_name)

@@ -178,8 +178,10 @@ pub(super) fn sync(draft: &mut Draft, request: &SyncGroup) -> Result<SyncGroupRe
     let instance_id = request.group_instance_id.as_ref();
     let member = classic_member(draft, &request.member_id, instance_id, request.generation)?;
     let (protocol, metadata) = first_protocol(&member);
-    let is_other = |asked: &Option<Arc<str>>, known: &str| {
-        asked.as_ref().is_some_and(|asked| **asked != *known)
+    let is_other = |requested: &Option<Arc<str>>, known: &str| {
+        requested
+            .as_ref()
+            .is_some_and(|requested| **requested != *known)
     };
     if is_other(&request.protocol_type, PROTOCOL_TYPE)
         || is_other(&request.protocol_name, &protocol)

@@ -17,7 +17,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Now;
 
 /// Returns the consumer group if it has members. An empty group takes the type of the next member to join.
-pub(crate) fn lives<'a>(
+pub(crate) fn nonempty_consumer_group<'a>(
     hard: &'a GroupCoordinatorState,
     group_id: &str,
 ) -> Option<&'a ConsumerGroup> {
@@ -34,7 +34,7 @@ impl GroupCoordinatorShard {
         (out, now): (&mut GroupDecision, Now),
     ) -> bool {
         let draft = self.draft(hard, &request.group_id, now);
-        let Some(before) = migration::gives_way(&draft, request) else {
+        let Some(before) = migration::replaced_static_member(&draft, request) else {
             return false;
         };
         // If there are no other members, the join simply creates a new group.
@@ -187,7 +187,7 @@ impl GroupCoordinatorShard {
         (out, now): (&mut GroupDecision, Now),
     ) {
         if let (Some(group), mut turn) = self.parts(group_id, out, now) {
-            classic::answer_everybody(group, &mut turn, ErrorCode::RebalanceInProgress);
+            classic::fail_all_waiters(group, &mut turn, ErrorCode::RebalanceInProgress);
             for member_id in group.member_ids() {
                 turn.timers
                     .cancel(&TimerKey::Session(group_id.clone(), member_id));

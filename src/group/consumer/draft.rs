@@ -87,7 +87,7 @@ impl Draft {
             };
             heartbeats::interval_ms(delay_ms + handover_ms, 0, configured_ms)
         } else if member.current.state != MemberState::Stable {
-            let rest_ms = heartbeats::at_rest_ms(self.seen.changed_at, self.now.tick);
+            let rest_ms = heartbeats::unchanged_ms(self.seen.changed_at, self.now.tick);
             heartbeats::interval_ms(rest_ms, self.group.reconciling_count(), configured_ms)
         } else {
             self.heartbeat_interval_ms()

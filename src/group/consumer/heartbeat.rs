@@ -36,7 +36,7 @@ pub(super) fn heartbeat(
     let says_everything = request.rebalance_timeout_ms != -1
         && (request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some())
         && request.owned.is_some();
-    let told = request.member_epoch == 0
+    let sends_assignment = request.member_epoch == 0
         || says_everything
         || member.current.assigned != updated.current.assigned;
     Ok(ConsumerGroupHeartbeatReply {
@@ -45,7 +45,7 @@ pub(super) fn heartbeat(
         member_id: Some(member_id),
         member_epoch: updated.current.epoch,
         heartbeat_interval_ms: draft.next_heartbeat_ms(&updated),
-        assignment: told.then(|| without_epochs(&updated.current)),
+        assignment: sends_assignment.then(|| without_epochs(&updated.current)),
     })
 }
 
@@ -126,7 +126,7 @@ fn update_subscription(
     let mut names_changed = false;
     let mut regex_changed = false;
     let is_new = draft.group.member(&member.member_id).is_none();
-    if is_new || !says_nothing_new(&member.metadata, request) {
+    if is_new || !is_unchanged(&member.metadata, request) {
         let metadata = updated_metadata(&member.metadata, request);
         names_changed = metadata.subscribed_topic_names != member.metadata.subscribed_topic_names;
         regex_changed = metadata.subscribed_topic_regex != member.metadata.subscribed_topic_regex;
@@ -142,7 +142,7 @@ fn update_subscription(
     Ok(subscription_changed)
 }
 
-fn says_nothing_new(metadata: &MemberMetadata, request: &ConsumerGroupHeartbeat) -> bool {
+fn is_unchanged(metadata: &MemberMetadata, request: &ConsumerGroupHeartbeat) -> bool {
     request.instance_id.is_none()
         && request.rack_id.is_none()
         && request.rebalance_timeout_ms == -1

@@ -26,10 +26,10 @@ use dohle_protocol::consumer_protocol::{
 /// Converts the classic group into the draft, or returns the reason why it cannot be converted.
 pub(super) fn upgrade(draft: &mut Draft, classic: &ClassicGroup) -> Result<(), Refusal> {
     let group_id = draft.group_id.clone();
-    let refused = |why: &str| {
-        let why =
-            format!("Cannot upgrade classic group {group_id} to consumer group because {why}.");
-        Refusal::new(ErrorCode::GroupIdNotFound, why)
+    let refused = |reason: &str| {
+        let reason =
+            format!("Cannot upgrade classic group {group_id} to consumer group because {reason}.");
+        Refusal::new(ErrorCode::GroupIdNotFound, reason)
     };
     let config = draft.config.consumer.clone();
     if !config.migration_policy.allows_upgrade() {
@@ -56,8 +56,8 @@ pub(super) fn upgrade(draft: &mut Draft, classic: &ClassicGroup) -> Result<(), R
         let subscription = Subscription::decode(&member.metadata(&protocol)).map_err(malformed)?;
         let (assigned, has_user_data) = decode_assignment(&member.assignment).map_err(malformed)?;
         if has_user_data {
-            let why = "an unsupported custom assignor is in use. Please refer to the documentation or switch to a default assignor before re-attempting the upgrade";
-            return Err(refused(why));
+            let reason = "an unsupported custom assignor is in use. Please refer to the documentation or switch to a default assignor before re-attempting the upgrade";
+            return Err(refused(reason));
         }
         members.push((member, subscription, by_id(&assigned, &draft.cluster.image)));
     }
@@ -124,7 +124,7 @@ fn metadata(member: &ClassicGroupMember, subscription: &Subscription) -> MemberM
 }
 
 /// The static member that a classic member replaces, if it is the last one that uses the consumer protocol. Without it, the group can be downgraded.
-pub(super) fn gives_way(draft: &Draft, request: &JoinGroup) -> Option<Arc<Member>> {
+pub(super) fn replaced_static_member(draft: &Draft, request: &JoinGroup) -> Option<Arc<Member>> {
     let instance_id = request.group_instance_id.as_ref();
     let instance_id = instance_id.filter(|_| request.member_id.is_empty())?;
     let before = draft.group.static_member(instance_id)?;

@@ -43,7 +43,7 @@ pub use records::{
     AssignedPartitions, ConsumerRecord, MemberMetadata, TargetMetadata, TopicPartitions,
 };
 
-pub(crate) use classic_requests::lives;
+pub(crate) use classic_requests::nonempty_consumer_group;
 pub(crate) use describe::described_as_classic;
 pub(crate) use offsets::{check_commit, check_txn_commit, validate_fetch};
 pub(crate) use pattern_cache::PatternCache;

@@ -294,10 +294,10 @@ fn changes<'a>(
 
 fn compile(pattern: &str, max_bytes: usize) -> Result<Regex, Refusal> {
     let refused = |reason: &str| {
-        let why = format!(
+        let cause = format!(
             "SubscribedTopicRegex `{pattern}` is not a valid regular expression: {reason}."
         );
-        Refusal::new(ErrorCode::InvalidRegularExpression, why)
+        Refusal::new(ErrorCode::InvalidRegularExpression, cause)
     };
     let translated = re2::translate(pattern).map_err(|error| refused(&error.to_string()))?;
     let mut builder = RegexBuilder::new(&format!(r"\A(?:{translated})\z"));

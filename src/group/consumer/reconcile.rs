@@ -57,8 +57,8 @@ pub(super) fn reconcile(
             step.next(draft, target_epoch)
         }
         MemberState::Unknown(_) => {
-            let why = "The consumer group member is in a unknown state. The member must abandon all its partitions and rejoin.";
-            return Err(Refusal::new(ErrorCode::FencedMemberEpoch, why));
+            let reason = "The consumer group member is in a unknown state. The member must abandon all its partitions and rejoin.";
+            return Err(Refusal::new(ErrorCode::FencedMemberEpoch, reason));
         }
     };
     if next == **current {

@@ -89,14 +89,14 @@ impl GroupCoordinatorShard {
         id: &str,
         had_joined: bool,
     ) -> Refusal {
-        let why = if self.group(id).is_some() || hard.is_not_classic(id) {
+        let reason = if self.group(id).is_some() || hard.is_not_classic(id) {
             format!("Group {id} is not a {} group.", G::TYPE)
         } else if had_joined {
             format!("{} group {id} not found.", G::TITLE)
         } else {
             format!("Group {id} not found.")
         };
-        Refusal::new(ErrorCode::GroupIdNotFound, why)
+        Refusal::new(ErrorCode::GroupIdNotFound, reason)
     }
 }
 
@@ -245,7 +245,7 @@ impl<G: Group> Draft<G> {
 
     /// The interval is short after a change and then grows to the configured one, because members receive assignments only in heartbeats.
     pub fn heartbeat_interval_ms(&mut self) -> i32 {
-        let rest_ms = heartbeats::at_rest_ms(*G::changed_at(&mut self.seen), self.now.tick);
+        let rest_ms = heartbeats::unchanged_ms(*G::changed_at(&mut self.seen), self.now.tick);
         let size = self.group.membership().members.len();
         let configured = G::intervals(&self.settings).heartbeat_interval_ms;
         heartbeats::interval_ms(rest_ms.max(self.assignment_delay_ms()), size, configured)

@@ -52,14 +52,14 @@ impl Draft {
         let updated = self.member(member_id)?;
         let initialize = self.initialize();
         self.renew_session(member_id);
-        let told = request.member_epoch == 0
+        let sends_assignment = request.member_epoch == 0
             || request.subscribed_topic_names.is_some()
             || before.current.assigned != updated.current.assigned;
         Ok(ShareGroupHeartbeatReply {
             member_id: Some(member_id.clone()),
             member_epoch: updated.current.epoch,
             heartbeat_interval_ms: self.heartbeat_interval_ms(),
-            assignment: told.then(|| updated.current.assigned.clone()),
+            assignment: sends_assignment.then(|| updated.current.assigned.clone()),
             initialize,
             ..ShareGroupHeartbeatReply::failed(ErrorCode::None)
         })
@@ -286,9 +286,9 @@ fn check_epoch(member: &Member, received: i32) -> Result<(), Refusal> {
         if received > known {
             return refusal;
         }
-        let why = format!(
+        let reason = format!(
             "The share group member has a smaller member epoch ({received}) than the one known by the group coordinator ({known}), and it does not match the previous member epoch ({previous}). The member must abandon all its partitions and rejoin."
         );
-        Refusal::new(refusal.error, why)
+        Refusal::new(refusal.error, reason)
     })
 }

@@ -219,8 +219,8 @@ pub(crate) fn refuse_share_group(hard: &GroupCoordinatorState, request: &Request
             Some(Reply::JoinGroup(JoinGroupReply::failed("", error)))
         }
         Request::ConsumerGroupHeartbeat(request) if is_share(&request.group_id) => {
-            let why = format!("Group {} is not a consumer group.", request.group_id);
-            let refused = ConsumerGroupHeartbeatReply::refused(Refusal::new(error, why));
+            let reason = format!("Group {} is not a consumer group.", request.group_id);
+            let refused = ConsumerGroupHeartbeatReply::refused(Refusal::new(error, reason));
             Some(Reply::ConsumerGroupHeartbeat(refused))
         }
         Request::OffsetCommit(commit) if is_share(&commit.group_id) => {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::task::{Duties, Role, Task};
 
 /// A standby task goes to the best candidate among this many least loaded members.
-const LOOKED_AT: usize = 256;
+const MAX_CANDIDATES: usize = 256;
 
 #[derive(Debug, Clone, Default)]
 pub struct MemberSpec {
@@ -263,7 +263,10 @@ fn assign_standby<'a>(slots: &mut [Slot<'a>], loads: &mut Loads<'a>, replicas: u
             let kept = kept.filter(|seat| loads.of(*seat) < share);
             let seats = kept.chain(loads.least_first());
             let mut best: Option<(usize, RankedMember<'a>)> = None;
-            for seat in seats.filter(|seat| !slot.is_beside(*seat)).take(LOOKED_AT) {
+            for seat in seats
+                .filter(|seat| !slot.is_beside(*seat))
+                .take(MAX_CANDIDATES)
+            {
                 let likeness = slot.likeness(seat);
                 if best.is_none_or(|(least, _)| likeness < least) {
                     best = Some((likeness, seat));

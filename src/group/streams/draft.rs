@@ -36,7 +36,7 @@ pub struct Seen {
     pub(super) warming: OrdMap<Task, Warmup>,
     pub(super) description: Option<Arc<TopologyDescription>>,
     /// No member is asked for the description before this time.
-    pub(super) asks_again_at: Tick,
+    pub(super) next_request_at: Tick,
 }
 
 pub type Draft = server_assigned::Draft<StreamsGroup>;

@@ -31,7 +31,7 @@ impl Member {
     }
 
     /// All of the member's tasks, including those pending revocation.
-    fn holdings(&self) -> impl Iterator<Item = Holding> {
+    fn holdings(&self) -> impl Iterator<Item = TaskOwner> {
         let current = &self.current;
         let duties = current.assigned.keys();
         let duties = duties.chain(current.pending_revocation.keys());
@@ -40,7 +40,7 @@ impl Member {
 }
 
 /// A task, a role, and the member that has the task in that role.
-type Holding = (Task, Role, Arc<str>);
+type TaskOwner = (Task, Role, Arc<str>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamsGroup {
@@ -50,7 +50,7 @@ pub struct StreamsGroup {
     membership: Membership<Self>,
     /// The members' tasks, ordered by task. While a compacted log is replayed, two members may briefly have the same task, so entries do not
     /// replace each other.
-    holdings: OrdSet<Holding>,
+    holdings: OrdSet<TaskOwner>,
 }
 
 impl Default for StreamsGroup {
@@ -121,7 +121,7 @@ impl StreamsGroup {
 
     /// The members that currently have the task, with their roles.
     pub fn holders<'a>(&'a self, task: &'a Task) -> impl Iterator<Item = (Role, &'a Arc<Member>)> {
-        let first: Holding = (task.clone(), Role::Active, Arc::default());
+        let first: TaskOwner = (task.clone(), Role::Active, Arc::default());
         let holdings = self.holdings.range(first..);
         let holdings = holdings.take_while(move |(held, ..)| held == task);
         holdings.filter_map(|(_, role, member_id)| Some((*role, self.member(member_id)?)))
@@ -170,7 +170,7 @@ impl StreamsGroup {
     #[cfg(any(test, feature = "test-hooks"))]
     pub fn check(&self) {
         let holdings = self.members().flat_map(|member| member.holdings());
-        assert_eq!(holdings.collect::<OrdSet<Holding>>(), self.holdings);
+        assert_eq!(holdings.collect::<OrdSet<TaskOwner>>(), self.holdings);
         for (task, ..) in &self.holdings {
             let active = self.holders(task).filter(|(role, _)| *role == Role::Active);
             assert!(active.count() <= 1, "{task:?} is active twice");

@@ -26,8 +26,8 @@ const MAX_MEMBER_BYTES: usize = 64 * 1024;
 /// How long a member has to send the description before another member is asked.
 const DESCRIBES_WITHIN_MS: i64 = 30_000;
 
-fn invalid(why: impl Into<String>) -> Refusal {
-    Refusal::new(ErrorCode::InvalidRequest, why)
+fn invalid(reason: impl Into<String>) -> Refusal {
+    Refusal::new(ErrorCode::InvalidRequest, reason)
 }
 
 pub(super) fn heartbeat(
@@ -208,8 +208,8 @@ fn update_metadata(
     let has_moved = metadata.process_id != known.process_id;
     // Only a joining member is known to have no tasks.
     if has_moved && request.member_epoch != 0 {
-        let why = "A member must rejoin the group to change its process ID.";
-        return Err(Refusal::new(ErrorCode::FencedMemberEpoch, why));
+        let reason = "A member must rejoin the group to change its process ID.";
+        return Err(Refusal::new(ErrorCode::FencedMemberEpoch, reason));
     }
     // A static member that returns with another host or client id keeps its tasks.
     let matters = is_new
@@ -293,8 +293,8 @@ fn update_progress(draft: &mut Draft, topology: &Topology, request: &StreamsHear
     }
     let known = draft.seen.progress.get(&request.member_id).cloned();
     let known = known.unwrap_or_default();
-    let kept = |said: &Option<TaskOffsets>, known: &TaskOffsets| {
-        let offsets = said.as_ref().unwrap_or(known).iter();
+    let kept = |reported: &Option<TaskOffsets>, known: &TaskOffsets| {
+        let offsets = reported.as_ref().unwrap_or(known).iter();
         let offsets = offsets.filter_map(|(task, offset)| {
             let task = Task {
                 subtopology: topology.subtopology(&task.subtopology)?.id.clone(),
@@ -360,9 +360,9 @@ fn missing_tags(draft: &Draft, member: &Member) -> Option<Status> {
 /// Only one member at a time is asked for the topology description.
 fn asks_for_description(draft: &mut Draft) -> bool {
     let is_wanted = draft.settings.keeps_descriptions && draft.seen.description.is_none();
-    let asks = is_wanted && draft.seen.asks_again_at <= draft.now.tick;
+    let asks = is_wanted && draft.seen.next_request_at <= draft.now.tick;
     if asks {
-        draft.seen.asks_again_at = draft.now.tick.plus_ms(DESCRIBES_WITHIN_MS);
+        draft.seen.next_request_at = draft.now.tick.plus_ms(DESCRIBES_WITHIN_MS);
     }
     asks
 }
@@ -375,7 +375,7 @@ fn heartbeat_interval_ms(draft: &Draft, plan: &Plan) -> i32 {
     if !plan.is_ready() && plan.missing.is_empty() {
         return configured;
     }
-    let rest_ms = heartbeats::at_rest_ms(draft.seen.changed_at, draft.now.tick);
+    let rest_ms = heartbeats::unchanged_ms(draft.seen.changed_at, draft.now.tick);
     let interval_ms = match target::due_in_ms(draft) {
         0 => rest_ms,
         due_in_ms => due_in_ms,

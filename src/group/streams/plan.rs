@@ -205,8 +205,8 @@ impl Planner<'_> {
         let mut tasks = BTreeMap::new();
         for one in &self.topology.subtopologies {
             let Some(most) = one.inputs().filter_map(|t| self.partitions(t)).max() else {
-                let why = format!("No source topics found for subtopology {}", one.id);
-                return Err(Fault::Topology(invalid(why)));
+                let reason = format!("No source topics found for subtopology {}", one.id);
+                return Err(Fault::Topology(invalid(reason)));
             };
             tasks.insert(one.id.clone(), most);
             for topic in &one.changelog_topics {

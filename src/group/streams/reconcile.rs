@@ -32,7 +32,7 @@ pub(super) fn reconcile(draft: &mut Draft, member: &Member, owned: Option<&Dutie
             if assigned.contains_key(duty) {
                 continue;
             }
-            if is_in_the_way(&draft.group, member, duty) {
+            if is_blocked(&draft.group, member, duty) {
                 state = MemberState::UnreleasedTasks;
             } else {
                 let is_active = duty.0 == Role::Active;
@@ -59,7 +59,7 @@ pub(super) fn reconcile(draft: &mut Draft, member: &Member, owned: Option<&Dutie
 }
 
 /// Whether another member holds the task in a role that blocks this duty. This member has already revoked its own copy of the task.
-fn is_in_the_way(group: &StreamsGroup, member: &Member, (role, task): &Duty) -> bool {
+fn is_blocked(group: &StreamsGroup, member: &Member, (role, task): &Duty) -> bool {
     group.holders(task).any(|(its_role, holder)| {
         let are_both_active = *role == Role::Active && its_role == Role::Active;
         let is_beside = holder.metadata.process_id == member.metadata.process_id;
@@ -74,7 +74,7 @@ pub(super) fn part_with_doubles(draft: &mut Draft, member_id: &Arc<str>) {
     };
     let mut next = CurrentAssignment::clone(&member.current);
     for held in [&mut next.assigned, &mut next.pending_revocation] {
-        held.retain(|duty, _| !is_in_the_way(&draft.group, &member, duty));
+        held.retain(|duty, _| !is_blocked(&draft.group, &member, duty));
     }
     if next != *member.current {
         let next = Some(Arc::new(next));

@@ -126,19 +126,19 @@ impl GroupCoordinatorShard {
         draft.member(&update.member_id)?;
         let known = draft.group.topology.as_ref().map_or(-1, |one| one.epoch);
         if update.topology_epoch != known {
-            let why = format!(
+            let reason = format!(
                 "Topology epoch {} does not match the group's current topology epoch {known}.",
                 update.topology_epoch
             );
-            return Err(Refusal::new(ErrorCode::InvalidRequest, why));
+            return Err(Refusal::new(ErrorCode::InvalidRequest, reason));
         }
         let size = update.description.size();
         let others = self.streams_seen.iter().filter(|(id, _)| **id != group_id);
         let others = others.filter_map(|(_, seen)| Some(seen.description.as_ref()?.size()));
         if size > description::MAX_BYTES || size + others.sum::<usize>() > MAX_DESCRIPTIONS_BYTES {
-            let why = "The topology description is too large for the coordinator to store.";
+            let reason = "The topology description is too large for the coordinator to store.";
             let error = ErrorCode::StreamsTopologyDescriptionUpdateFailed;
-            return Err(Refusal::new(error, why));
+            return Err(Refusal::new(error, reason));
         }
         draft.seen.description = Some(update.description);
         self.streams_seen.insert(group_id, draft.seen);
@@ -191,8 +191,8 @@ pub(crate) fn refuse_streams_group(
         }
         Request::ConsumerGroupHeartbeat(request) => {
             hard.streams_group(&request.group_id)?;
-            let why = format!("Group {} is not a consumer group.", request.group_id);
-            let refusal = Refusal::new(ErrorCode::GroupIdNotFound, why);
+            let reason = format!("Group {} is not a consumer group.", request.group_id);
+            let refusal = Refusal::new(ErrorCode::GroupIdNotFound, reason);
             let refused = ConsumerGroupHeartbeatReply::refused(refusal);
             Some(Reply::ConsumerGroupHeartbeat(refused))
         }

@@ -49,8 +49,8 @@ pub struct CopartitionGroup {
     pub repartition_source_topics: Vec<i16>,
 }
 
-pub(super) fn invalid(why: impl Into<String>) -> Refusal {
-    Refusal::new(ErrorCode::StreamsInvalidTopology, why)
+pub(super) fn invalid(reason: impl Into<String>) -> Refusal {
+    Refusal::new(ErrorCode::StreamsInvalidTopology, reason)
 }
 
 impl Subtopology {

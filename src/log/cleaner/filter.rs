@@ -58,13 +58,13 @@ pub(super) struct Filtered {
 #[derive(Debug, Default)]
 pub(super) struct BatchFilter {
     pub(super) plain: Vec<u8>,
-    kept: Vec<Kept>,
+    kept: Vec<RetainedRecord>,
     written: Vec<u8>,
 }
 
 /// A retained record: its byte range and its delta.
 #[derive(Debug, Clone, Copy)]
-struct Kept {
+struct RetainedRecord {
     start: usize,
     end: usize,
     timestamp_delta: i64,
@@ -142,7 +142,7 @@ impl BatchFilter {
             let record = raw_record::next(&mut rest)?;
             if header.is_control() || rules.retains(header, &record, found) {
                 tombstones |= !record.has_value;
-                self.kept.push(Kept {
+                self.kept.push(RetainedRecord {
                     start,
                     end: records.len() - rest.len(),
                     timestamp_delta: record.timestamp_delta,
@@ -161,7 +161,7 @@ impl BatchFilter {
         out: &mut Vec<u8>,
     ) -> Result<BatchHeader, BatchError> {
         let stamped = header.timestamp_type() == TimestampType::LogAppendTime;
-        let timestamp = |kept: &Kept| {
+        let timestamp = |kept: &RetainedRecord| {
             if stamped {
                 header.max_timestamp.0
             } else {
@@ -256,7 +256,7 @@ pub(crate) fn retain_records(
             key: record.key,
             has_value: record.has_value,
         }) {
-            filter.kept.push(Kept {
+            filter.kept.push(RetainedRecord {
                 start,
                 end: records.len() - rest.len(),
                 timestamp_delta: record.timestamp_delta,

@@ -37,13 +37,13 @@ pub(super) struct OffsetMap {
 impl OffsetMap {
     /// Allocates nothing yet. `load_factor` is the maximum fraction of slots in use.
     pub(super) fn new(memory_bytes: u64, load_factor: f64, secret: (u64, u64)) -> Self {
-        let most = usize::try_from(memory_bytes / SLOT_BYTES).unwrap_or(usize::MAX);
+        let max = usize::try_from(memory_bytes / SLOT_BYTES).unwrap_or(usize::MAX);
         Self {
             slots: Vec::new(),
             homes: 0,
             len: 0,
             limit: 0,
-            most_slots: most.max(2),
+            most_slots: max.max(2),
             load_factor,
             latest: Offset(-1),
             hasher: SipHasher13::new_with_keys(secret.0, secret.1),

@@ -49,7 +49,7 @@ impl Cleaning {
     }
 
     /// Records appended after a truncation to `end` are dirty.
-    pub(crate) fn log_was_cut(&mut self, end: Offset) {
+    pub(crate) fn on_truncated(&mut self, end: Offset) {
         self.abort();
         self.checkpoint = self.checkpoint.map(|clean| clean.min(end));
     }

@@ -72,7 +72,7 @@ pub(super) fn write_replaces(
     Ok(file)
 }
 
-fn rename_if_there(storage: &dyn Storage, from: &Path, to: &Path) -> io::Result<bool> {
+fn rename_if_exists(storage: &dyn Storage, from: &Path, to: &Path) -> io::Result<bool> {
     match storage.rename(from, to) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -151,7 +151,7 @@ impl PartitionLog {
                 place(dir, base, kind, CLEANED),
                 place(dir, base, kind, SWAP),
             );
-            if rename_if_there(storage, &from, &to)? {
+            if rename_if_exists(storage, &from, &to)? {
                 copied.push(kind);
             }
         }
@@ -162,7 +162,7 @@ impl PartitionLog {
             for kind in SEGMENT.into_iter().chain(snapshot) {
                 let from = place(dir, *offset, kind, "");
                 let to = place(dir, *offset, kind, DELETED);
-                if rename_if_there(storage, &from, &to)? {
+                if rename_if_exists(storage, &from, &to)? {
                     old.push(to);
                 }
             }

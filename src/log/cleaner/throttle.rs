@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Throttle {
@@ -18,7 +18,7 @@ impl Throttle {
         let since = *self.since.get_or_insert(now);
         self.bytes += bytes as f64;
         let elapsed = now.saturating_sub(since);
-        if elapsed < LOOK_EVERY {
+        if elapsed < CHECK_INTERVAL {
             return Duration::ZERO;
         }
         let allowed = Duration::try_from_secs_f64(self.bytes / bytes_per_second.max(1.0));

@@ -1,7 +1,7 @@
 //! Checks who owns a log directory. `meta.properties` names the cluster and node; other files show that the directory belongs to
 //! Apache Kafka or was never meant to be a log directory.
 //!
-//! Startup inspects every directory (`look`) and evaluates them together (`judge`) before it writes to any (`mark`), so that one unmounted
+//! Startup inspects every directory (`inspect`) and evaluates them together (`validate`) before it writes to any (`mark`), so that one unmounted
 //! or wiped disk cannot make the healthy ones look wrong.
 
 use std::path::{Path, PathBuf};
@@ -38,7 +38,7 @@ pub(crate) struct StartingNode<'a> {
 
 /// The state of a directory before anything is written to it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Seen {
+pub(crate) struct InspectedDir {
     pub(crate) path: PathBuf,
     /// The contents of `meta.properties`. A new directory has none.
     meta: Option<String>,
@@ -51,7 +51,7 @@ pub(crate) struct Seen {
     is_half_imported: bool,
 }
 
-impl Seen {
+impl InspectedDir {
     fn value(&self, key: &str) -> Option<String> {
         let lines = self.meta.as_deref()?.lines();
         lines
@@ -71,11 +71,11 @@ impl Seen {
     }
 }
 
-pub(crate) fn look(storage: &dyn Storage, dir: &Path) -> Result<Seen, OpenError> {
+pub(crate) fn inspect(storage: &dyn Storage, dir: &Path) -> Result<InspectedDir, OpenError> {
     let path = dir.join(META_PROPERTIES);
     let meta = checkpoint::read_text(storage, &path).map_err(OpenError::at(&path))?;
     let mut kafkas = KAFKAS_OWN.into_iter();
-    let mut seen = Seen {
+    let mut seen = InspectedDir {
         path: dir.to_owned(),
         kafkas: kafkas.find(|name| storage.exists(&dir.join(name))),
         has_metadata: storage.exists(&dir.join(ZAB_DIR)),
@@ -100,7 +100,7 @@ pub(crate) fn look(storage: &dyn Storage, dir: &Path) -> Result<Seen, OpenError>
 
 /// Checks that the directories, in the order of `log.dirs`, can all belong to this node. Runs before anything is written, so a failure leaves
 /// them untouched.
-pub(crate) fn judge(dirs: &[Seen], claimant: StartingNode<'_>) -> Result<(), OpenError> {
+pub(crate) fn validate(dirs: &[InspectedDir], claimant: StartingNode<'_>) -> Result<(), OpenError> {
     for (at, dir) in dirs.iter().enumerate() {
         if let Some(found) = dir.kafkas {
             let dir = dir.path.clone();
@@ -134,7 +134,7 @@ pub(crate) fn judge(dirs: &[Seen], claimant: StartingNode<'_>) -> Result<(), Ope
         }
     }
     if claimant.cluster.is_none() {
-        judge_metadata(dirs, claimant.admitted)?;
+        validate_metadata(dirs, claimant.admitted)?;
     }
     match dirs.iter().find(|dir| dir.holds.is_some()) {
         Some(dir) if dir.is_half_imported && !claimant.admitted.other_files => {
@@ -150,7 +150,7 @@ pub(crate) fn judge(dirs: &[Seen], claimant: StartingNode<'_>) -> Result<(), Ope
 }
 
 /// The metadata is stored in the first directory. Starting without it would bootstrap a new cluster next to the existing logs.
-fn judge_metadata(dirs: &[Seen], admitted: Admitted) -> Result<(), OpenError> {
+fn validate_metadata(dirs: &[InspectedDir], admitted: Admitted) -> Result<(), OpenError> {
     let Some((first, others)) = dirs.split_first().filter(|(first, _)| !first.has_metadata) else {
         return Ok(());
     };
@@ -181,7 +181,7 @@ fn judge_metadata(dirs: &[Seen], admitted: Admitted) -> Result<(), OpenError> {
 /// Marks a directory as belonging to this node, and to its cluster if it has one. Returns the directory id.
 pub(crate) fn mark(
     storage: &dyn Storage,
-    dir: &Seen,
+    dir: &InspectedDir,
     claimant: StartingNode<'_>,
 ) -> Result<TopicId, OpenError> {
     let (node, cluster) = (claimant.node, claimant.cluster);

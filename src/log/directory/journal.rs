@@ -151,7 +151,7 @@ impl Journal {
         let mut writing = self.writing.lock();
         let group = self.begin_group(&mut writing)?;
         let mut entries = 0;
-        for part in parts.iter().filter(|part| !part.is_outdated()) {
+        for part in parts.iter().filter(|part| !part.is_stale()) {
             let id = (part.topic_id, part.partition);
             put_entry(group, id, EntryKind::Batches, part.from, part.len);
             let room = group.push_zeroes(part.bytes());

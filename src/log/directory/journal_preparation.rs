@@ -13,8 +13,8 @@ use dohle_base::disk::storage::File;
 const HURRIED_STEP_BYTES: usize = 256 << 10;
 const STEP_BYTES: usize = 128 << 10;
 /// The pause after a step, as a multiple of the step's duration.
-const REST_FACTOR: u32 = if cfg!(test) { 0 } else { 20 };
-const LONGEST_REST: Duration = Duration::from_secs(2);
+const PAUSE_FACTOR: u32 = if cfg!(test) { 0 } else { 20 };
+const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Level {
@@ -73,7 +73,7 @@ pub(crate) fn fill(file: &dyn File, length: u64, urgency: &Urgency) -> io::Resul
         };
         let left = usize::try_from(length - position).unwrap_or(step);
         let chunk = zeros.get(..left.min(step)).unwrap_or(&zeros);
-        let began = Instant::now();
+        let started = Instant::now();
         file.write_at(&mut [IoSlice::new(chunk)], position)?;
         position += chunk.len() as u64;
         // One sync of the whole file would delay every other flush on the disk for as long as it takes.
@@ -81,7 +81,7 @@ pub(crate) fn fill(file: &dyn File, length: u64, urgency: &Urgency) -> io::Resul
             file.sync_data()?;
         }
         if level == Level::Leisure {
-            rest = (began.elapsed() * REST_FACTOR).min(LONGEST_REST);
+            rest = (started.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
         }
     }
     file.sync_data()

@@ -233,10 +233,10 @@ impl LogManager {
         };
         let mut seen = Vec::new();
         self.for_each_online(|dir| {
-            seen.push(claim::look(&*self.storage, dir.path())?);
+            seen.push(claim::inspect(&*self.storage, dir.path())?);
             Ok(())
         })?;
-        claim::judge(&seen, claimant).inspect_err(|_| self.leave_as_found(&seen))?;
+        claim::validate(&seen, claimant).inspect_err(|_| self.leave_as_found(&seen))?;
         let mut claimed = Vec::new();
         self.for_each_online(|dir| {
             if let Some(seen) = seen.iter().find(|seen| seen.path == dir.path()) {
@@ -250,7 +250,7 @@ impl LogManager {
     }
 
     /// Removes the lock file from directories that do not belong to dohle.
-    fn leave_as_found(&self, seen: &[claim::Seen]) {
+    fn leave_as_found(&self, seen: &[claim::InspectedDir]) {
         let somebodys = seen.iter().filter(|dir| dir.is_somebodys());
         for lock in somebodys.map(|dir| dir.path.join(LOCK)) {
             if self.new_locks.contains(&lock) {
@@ -325,10 +325,10 @@ impl LogManager {
     pub fn put_stray_aside(
         &self,
         log: PartitionLog,
-        why: &str,
+        reason: &str,
         now: TimestampMs,
     ) -> io::Result<()> {
-        self.store_of(log.directory())?.put_aside(log, why, now)
+        self.store_of(log.directory())?.put_aside(log, reason, now)
     }
 
     /// Schedules the deletion of files that retention has renamed.

@@ -18,7 +18,7 @@ use dohle_protocol::record_batch::BatchHeader;
 use siphasher::sip128::SipHasher13;
 
 use super::repair_source::ReplicaSource;
-use super::replica_reader::{Found, ReplicaReader};
+use super::replica_reader::{ReadOutcome, ReplicaReader};
 use super::scan::Depth;
 use super::stored::{Part, StoredSegment, walk_log};
 use crate::cleaner::retain_records;
@@ -279,12 +279,12 @@ impl<'a> Splice<'a> {
         let mut next = offsets.start;
         while next < local.until || obsolete.awaits_marker() {
             next = match reader.seek(next) {
-                Found::Batch(header, batch) => {
+                ReadOutcome::Batch(header, batch) => {
                     obsolete.observe(&header, &batch, local)?;
                     header.next_offset()
                 }
                 // Replicas that are damaged in different places must still repair each other.
-                Found::Unknown(until) => {
+                ReadOutcome::Unknown(until) => {
                     walk_log(
                         &self.log.segments,
                         next,
@@ -299,7 +299,7 @@ impl<'a> Splice<'a> {
                     )?;
                     until
                 }
-                Found::End | Found::Unreachable => return Ok(false),
+                ReadOutcome::End | ReadOutcome::Unreachable => return Ok(false),
             };
         }
         self.obsolete = Some(obsolete);
@@ -343,9 +343,9 @@ impl Pruner<'_> {
                 continue;
             }
             let (theirs, bytes) = match reader.seek(ours.base_offset) {
-                Found::Batch(header, bytes) => (header, bytes),
-                Found::Unknown(_) | Found::End => continue,
-                Found::Unreachable => {
+                ReadOutcome::Batch(header, bytes) => (header, bytes),
+                ReadOutcome::Unknown(_) | ReadOutcome::End => continue,
+                ReadOutcome::Unreachable => {
                     self.unreachable = Some(reader.replica);
                     return Err(io::ErrorKind::ConnectionAborted.into());
                 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::blocks::{Block, Blocks, Point, add_to_checksum};
 use super::lost_range::MAX_MARKER_BYTES;
-use super::replica_reader::{Found, ReplicaReader};
+use super::replica_reader::{ReadOutcome, ReplicaReader};
 use super::scan::{Depth, FoundBatch, Unchecked, scan_unchecked};
 use super::window::{CHUNK_BYTES, Window};
 use crate::partition::append_as_leader::marker_of;
@@ -169,13 +169,13 @@ impl Replicas<'_> {
             let mut next = start.offset;
             while size < len && !self.shortfall.unreachable.contains(&replica) {
                 match reader.seek(next) {
-                    Found::Batch(header, batch) => {
+                    ReadOutcome::Batch(header, batch) => {
                         (next, size) = (header.next_offset(), size + batch.len());
                         checksum = add_to_checksum(checksum, &header);
                         batches.push(batch);
                     }
-                    Found::Unreachable => drop(self.shortfall.unreachable.insert(replica)),
-                    Found::Unknown(_) | Found::End => break,
+                    ReadOutcome::Unreachable => drop(self.shortfall.unreachable.insert(replica)),
+                    ReadOutcome::Unknown(_) | ReadOutcome::End => break,
                 }
             }
             if size == len && Some(checksum) == block.checksum() {
@@ -196,11 +196,11 @@ impl Replicas<'_> {
         let mut remaining = (block.end.position - start.position) as usize;
         while !self.shortfall.unreachable.contains(&id) {
             match reader.seek(next) {
-                Found::Batch(header, batch) if batch.len() <= remaining => {
+                ReadOutcome::Batch(header, batch) if batch.len() <= remaining => {
                     (next, remaining) = (header.next_offset(), remaining - batch.len());
                     batches.push((header, batch));
                 }
-                Found::Unreachable => drop(self.shortfall.unreachable.insert(id)),
+                ReadOutcome::Unreachable => drop(self.shortfall.unreachable.insert(id)),
                 _ => return Some(batches),
             }
             if remaining == 0 && !batches.is_empty() {

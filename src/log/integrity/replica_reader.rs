@@ -10,7 +10,7 @@ use dohle_base::types::{NodeId, Offset};
 use dohle_protocol::record_batch::{BatchHeader, Batches, verify_crc};
 
 #[derive(Debug, Clone)]
-pub(super) enum Found {
+pub(super) enum ReadOutcome {
     /// The first batch that ends after the offset.
     Batch(BatchHeader, Bytes),
     /// The replica has damage, or has deleted its records, up to this offset.
@@ -26,7 +26,7 @@ pub(super) struct ReplicaReader<'a> {
     epochs: &'a LeaderEpochCache,
     batches: VecDeque<(BatchHeader, Bytes)>,
     /// The last result, if it was no batch.
-    obstacle: Option<Found>,
+    obstacle: Option<ReadOutcome>,
 }
 
 impl<'a> ReplicaReader<'a> {
@@ -44,24 +44,24 @@ impl<'a> ReplicaReader<'a> {
         }
     }
 
-    pub fn seek(&mut self, offset: Offset) -> Found {
+    pub fn seek(&mut self, offset: Offset) -> ReadOutcome {
         let is_passed = |(header, _): &mut (BatchHeader, Bytes)| header.next_offset() <= offset;
         while self.batches.pop_front_if(is_passed).is_some() {}
         self.obstacle
-            .take_if(|found| matches!(found, Found::Unknown(until) if *until <= offset));
+            .take_if(|found| matches!(found, ReadOutcome::Unknown(until) if *until <= offset));
         if self.batches.is_empty() && self.obstacle.is_none() {
             self.obstacle = self.fetch(offset);
         }
         match self.batches.front() {
-            Some((header, bytes)) => Found::Batch(*header, bytes.clone()),
-            None => self.obstacle.clone().unwrap_or(Found::End),
+            Some((header, bytes)) => ReadOutcome::Batch(*header, bytes.clone()),
+            None => self.obstacle.clone().unwrap_or(ReadOutcome::End),
         }
     }
 
     /// Returns the obstacle, if there is no batch.
-    fn fetch(&mut self, offset: Offset) -> Option<Found> {
+    fn fetch(&mut self, offset: Offset) -> Option<ReadOutcome> {
         if self.source.is_cancelled() {
-            return Some(Found::Unreachable);
+            return Some(ReadOutcome::Unreachable);
         }
         let records = match self.source.read(self.replica, offset) {
             ReplicaAnswer::Records { records, .. } => records,
@@ -70,10 +70,10 @@ impl<'a> ReplicaReader<'a> {
             | ReplicaAnswer::Deleted { log_start: until }
                 if until > offset =>
             {
-                return Some(Found::Unknown(until));
+                return Some(ReadOutcome::Unknown(until));
             }
-            ReplicaAnswer::Unreachable => return Some(Found::Unreachable),
-            _ => return Some(Found::End),
+            ReplicaAnswer::Unreachable => return Some(ReadOutcome::Unreachable),
+            _ => return Some(ReadOutcome::End),
         };
         for (header, bytes) in Batches::new(&records).map_while(Result::ok) {
             let recorded = self.epochs.epoch_of(header.last_offset());
@@ -84,6 +84,6 @@ impl<'a> ReplicaReader<'a> {
                 self.batches.push_back((header, records.slice_ref(bytes)));
             }
         }
-        self.batches.is_empty().then_some(Found::End)
+        self.batches.is_empty().then_some(ReadOutcome::End)
     }
 }

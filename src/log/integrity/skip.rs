@@ -61,7 +61,7 @@ pub(super) struct Replacement {
 
 /// A marker whose original offset is unknown.
 #[derive(Debug, Clone, Copy)]
-struct Ending {
+struct UnplacedMarker {
     producer: ProducerId,
     first: Offset,
     committed: bool,
@@ -69,7 +69,7 @@ struct Ending {
 }
 
 /// The batches that have their place in the range, by base offset.
-type Placed = BTreeMap<Offset, (BatchHeader, Vec<u8>)>;
+type PlacedBatches = BTreeMap<Offset, (BatchHeader, Vec<u8>)>;
 
 impl SkipPlan {
     pub fn new(
@@ -105,7 +105,7 @@ impl SkipPlan {
             return Ok(replacement);
         }
         replacement.decided_from = unproven.map(|ending| ending.first).min();
-        let mut placed = Placed::new();
+        let mut placed = PlacedBatches::new();
         for (producer, entry) in self.producers.entries() {
             if let Some((at, batch)) = last_header(producer, entry, offsets)? {
                 place(&mut placed, at, batch, epochs)?;
@@ -119,7 +119,7 @@ impl SkipPlan {
             }
         }
         // A marker must precede its producer's later transactions in the range.
-        let limit = |placed: &Placed, ending: &Ending| {
+        let limit = |placed: &PlacedBatches, ending: &UnplacedMarker| {
             let mut headers = placed.values().map(|(header, _)| header);
             let own =
                 headers.find(|one| one.producer_id == ending.producer && one.is_transactional());
@@ -154,7 +154,11 @@ impl SkipPlan {
     }
 
     /// The transactions that are open where the range starts, except those that were aborted or are still open.
-    fn endings(&self, offsets: &Range<Offset>, before: &ProducerStateManager) -> Vec<Ending> {
+    fn endings(
+        &self,
+        offsets: &Range<Offset>,
+        before: &ProducerStateManager,
+    ) -> Vec<UnplacedMarker> {
         let index = self.aborted.as_deref().unwrap_or_default();
         let own = self.segments.first().and_then(|one| one.aborted.as_deref());
         let ending = |(first, producer): (Offset, ProducerId)| {
@@ -174,7 +178,7 @@ impl SkipPlan {
             let open_from = self.producers.entry(producer);
             let open_from = open_from.and_then(|entry| entry.current_txn_first_offset);
             let is_open = open_from.is_some_and(|from| from <= last);
-            (!is_open).then_some(Ending {
+            (!is_open).then_some(UnplacedMarker {
                 producer,
                 first,
                 committed: is_proven || self.skip.undecided == Some(Outcome::Commit),
@@ -189,7 +193,7 @@ impl SkipPlan {
     fn next_markers(
         &self,
         offset: Offset,
-        endings: &[Ending],
+        endings: &[UnplacedMarker],
     ) -> io::Result<(HashMap<ProducerId, bool>, bool)> {
         let (mut next, mut has_seen_all) = (HashMap::new(), true);
         walk_log(&self.segments, offset, Depth::HEADERS, &mut |part| {
@@ -258,7 +262,7 @@ fn last_header(
 }
 
 fn place(
-    placed: &mut Placed,
+    placed: &mut PlacedBatches,
     at: Offset,
     mut batch: Vec<u8>,
     epochs: &LeaderEpochCache,
@@ -270,7 +274,7 @@ fn place(
     Ok(())
 }
 
-fn free_ranges(placed: &Placed, offsets: &Range<Offset>) -> Vec<Range<Offset>> {
+fn free_ranges(placed: &PlacedBatches, offsets: &Range<Offset>) -> Vec<Range<Offset>> {
     let headers = || placed.values().map(|(header, _)| header);
     let starts = [offsets.start]
         .into_iter()
@@ -281,7 +285,11 @@ fn free_ranges(placed: &Placed, offsets: &Range<Offset>) -> Vec<Range<Offset>> {
 }
 
 /// Adds one empty batch per leader epoch. Consumers move past its offsets, and other replicas copy it.
-fn fill(placed: &mut Placed, free: Range<Offset>, epochs: &LeaderEpochCache) -> io::Result<()> {
+fn fill(
+    placed: &mut PlacedBatches,
+    free: Range<Offset>,
+    epochs: &LeaderEpochCache,
+) -> io::Result<()> {
     let changes = epochs.entries().iter().map(|(_, start)| *start);
     let ends = changes.filter(|start| free.start < *start && *start < free.end);
     let mut start = free.start;

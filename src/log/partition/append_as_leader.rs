@@ -157,13 +157,13 @@ impl PartitionLog {
         }
         let written = active.write(&*storage, slices);
         if written.is_err() {
-            self.cut_unrecorded();
+            self.truncate_unrecorded();
         }
         written
     }
 
     /// Truncates bytes after the last batch. This may fail as the write did, but the next append overwrites them, or recovery truncates them.
-    fn cut_unrecorded(&self) {
+    fn truncate_unrecorded(&self) {
         if let Ok(active) = self.active() {
             let end = u64::from(active.size());
             let file = active.file(&*self.storage);
@@ -186,7 +186,7 @@ impl PartitionLog {
         if let Some(aborted) = aborted
             && let Err(error) = active.record_aborted(&*storage, aborted)
         {
-            self.cut_unrecorded();
+            self.truncate_unrecorded();
             return Err(error);
         }
         let position = active.size();

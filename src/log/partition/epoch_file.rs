@@ -30,13 +30,13 @@ pub(crate) struct EpochFile(Arc<Mutex<UnderWay>>);
 #[derive(Debug)]
 pub(crate) struct NewEpochs {
     number: u64,
-    under_way: Arc<Mutex<UnderWay>>,
+    in_flight: Arc<Mutex<UnderWay>>,
     dir: PathBuf,
 }
 
 impl EpochFile {
     /// Whether a flush has a pending version that it has not renamed yet.
-    pub(crate) fn is_under_way(&self) -> bool {
+    pub(crate) fn is_in_flight(&self) -> bool {
         self.0.lock().waiting.is_some()
     }
 
@@ -74,7 +74,7 @@ impl EpochFile {
         under_way.waiting = Some(under_way.last);
         let new = NewEpochs {
             number: under_way.last,
-            under_way: Arc::clone(&self.0),
+            in_flight: Arc::clone(&self.0),
             dir: dir.to_owned(),
         };
         Ok((file, new))
@@ -84,7 +84,7 @@ impl EpochFile {
 impl NewEpochs {
     /// The rename is durable once the directory has been synced.
     pub(crate) fn put_in_place(&self, storage: &dyn Storage) -> io::Result<()> {
-        let mut under_way = self.under_way.lock();
+        let mut under_way = self.in_flight.lock();
         if under_way.waiting == Some(self.number) {
             storage.rename(&self.dir.join(NEW_EPOCHS), &self.dir.join(LEADER_EPOCHS))?;
             under_way.waiting = None;

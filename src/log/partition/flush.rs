@@ -118,7 +118,7 @@ pub struct JournalPart {
     pub len: u32,
     /// The log is durable up to this point once the work is done.
     pub up_to: FlushPoint,
-    outdated: Arc<AtomicBool>,
+    stale: Arc<AtomicBool>,
 }
 
 impl JournalPart {
@@ -127,8 +127,8 @@ impl JournalPart {
     }
 
     /// Whether the log has since been truncated or deleted, so that this range of the file may hold different data.
-    pub(crate) fn is_outdated(&self) -> bool {
-        self.outdated.load(Ordering::Acquire)
+    pub(crate) fn is_stale(&self) -> bool {
+        self.stale.load(Ordering::Acquire)
     }
 }
 
@@ -138,7 +138,7 @@ pub struct FlushesInFlight {
     count: usize,
     cut_to: Option<Offset>,
     /// Shared by the journal parts created since the last truncation. `None` if there are none.
-    outdated: Option<Arc<AtomicBool>>,
+    stale: Option<Arc<AtomicBool>>,
     /// The small files that these flushes sync, and whether they sync directories. A later flush may finish first, so it must sync the same.
     small_files: Vec<Arc<dyn File>>,
     syncs_names: bool,
@@ -152,11 +152,11 @@ impl FlushesInFlight {
     }
 
     /// Flushes in progress do not cover records that are appended beyond `end` after this truncation.
-    pub(crate) fn log_was_cut(&mut self, end: Offset) {
+    pub(crate) fn on_truncated(&mut self, end: Offset) {
         if self.count > 0 {
             self.cut_to = Some(self.cut_to.map_or(end, |earlier| earlier.min(end)));
         }
-        if let Some(outdated) = self.outdated.take() {
+        if let Some(outdated) = self.stale.take() {
             outdated.store(true, Ordering::Release);
         }
     }
@@ -192,7 +192,7 @@ impl PartitionLog {
 
     /// Prepares the flush before a clean close, including the leader epochs, so that the close need not sync them.
     pub fn begin_last_flush(&mut self) -> io::Result<Option<FlushWork>> {
-        match self.is_made() && self.has_news_of_epochs() {
+        match self.is_made() && self.has_epoch_changes() {
             true => self.begin_flush_of_all().map(Some),
             false => self.begin_flush(),
         }
@@ -328,7 +328,7 @@ impl PartitionLog {
             position: mark.position,
             len: up_to.position - mark.position,
             up_to,
-            outdated: Arc::clone(self.flushes.outdated.get_or_insert_default()),
+            stale: Arc::clone(self.flushes.stale.get_or_insert_default()),
         }))
     }
 

@@ -51,25 +51,27 @@ impl LeaderEpochCache {
         self.entries.get(at).map(|(epoch, _)| *epoch)
     }
 
-    /// For OffsetForLeaderEpoch: the largest epoch not above `wanted`, and its end offset. Returns `None` if the cache has no information about
-    /// `wanted`.
+    /// For OffsetForLeaderEpoch: the largest epoch not above `requested`, and its end offset. Returns `None` if the cache has no information about
+    /// `requested`.
     pub fn end_offset_for(
         &self,
-        wanted: LeaderEpoch,
+        requested: LeaderEpoch,
         log_end: Offset,
     ) -> Option<(LeaderEpoch, Offset)> {
-        if wanted == LeaderEpoch::UNKNOWN || self.latest()? < wanted {
+        if requested == LeaderEpoch::UNKNOWN || self.latest()? < requested {
             return None;
         }
-        let after = self.entries.partition_point(|(epoch, _)| *epoch <= wanted);
+        let after = self
+            .entries
+            .partition_point(|(epoch, _)| *epoch <= requested);
         let end = self
             .entries
             .get(after)
             .map_or(log_end, |(_, next_start)| *next_start);
         match after.checked_sub(1).and_then(|at| self.entries.get(at)) {
             Some((epoch, _)) => Some((*epoch, end)),
-            // `wanted` is older than every cached epoch, so it ended no later than the start of the first.
-            None => Some((wanted, end)),
+            // `requested` is older than every cached epoch, so it ended no later than the start of the first.
+            None => Some((requested, end)),
         }
     }
 

@@ -16,7 +16,7 @@ use super::leader_epoch_cache::LeaderEpochCache;
 use super::log_config::LogConfig;
 use crate::cleaner::Cleaning;
 use crate::directory::checkpoint::{self, PartitionMetadata};
-use crate::directory::replica_store::Life;
+use crate::directory::replica_store::LogIncarnation;
 use crate::integrity::manifest_file::ManifestFile;
 use crate::producers::producer_recovery::{snapshot_path, write_snapshot};
 use crate::producers::producer_snapshot;
@@ -139,7 +139,7 @@ pub struct PartitionLog {
     /// The journal may have entries for this log.
     pub(crate) is_journaled: bool,
     /// Determines which checkpoints apply to this log.
-    pub life: Life,
+    pub incarnation: LogIncarnation,
     pub(crate) cleaning: Cleaning,
     pub(crate) verifications: Verifications,
     pub(crate) manifest: ManifestFile,
@@ -180,7 +180,7 @@ impl PartitionLog {
             unsynced: Vec::new(),
             flushes: FlushesInFlight::default(),
             is_journaled: false,
-            life: Life::default(),
+            incarnation: LogIncarnation::default(),
             cleaning: Cleaning::default(),
             verifications: Verifications::default(),
             manifest: ManifestFile::default(),
@@ -308,7 +308,7 @@ impl PartitionLog {
     pub fn metadata(&self) -> PartitionMetadata {
         PartitionMetadata {
             topic_id: self.topic_id,
-            after_checkpoint: self.life.after_checkpoint,
+            after_checkpoint: self.incarnation.after_checkpoint,
         }
     }
 
@@ -468,7 +468,7 @@ impl PartitionLog {
 
     /// Updates the leader epoch file, for a flush or a clean close.
     pub(crate) fn write_epochs(&mut self) -> io::Result<()> {
-        if self.epochs_dirty || self.epoch_began || self.epoch_file.is_under_way() {
+        if self.epochs_dirty || self.epoch_began || self.epoch_file.is_in_flight() {
             let epochs = self.epochs.entries();
             self.epoch_file.write(&*self.storage, &self.dir, epochs)?;
             self.epochs_dirty = false;
@@ -479,7 +479,7 @@ impl PartitionLog {
 
     /// Like `write_epochs`, but the flush syncs the file along with the others. Returns `None` if the epochs are already durable.
     pub(crate) fn prepare_epochs(&mut self) -> io::Result<Option<(Arc<dyn File>, NewEpochs)>> {
-        if self.epoch_file.is_under_way() {
+        if self.epoch_file.is_in_flight() {
             // This flush may finish before the one that has the pending version.
             self.write_epochs()?;
         }
@@ -494,12 +494,12 @@ impl PartitionLog {
     }
 
     /// Prevents a flush in progress from overwriting another log's epoch file.
-    pub(crate) fn give_up_epochs_under_way(&mut self) {
+    pub(crate) fn cancel_epochs_in_flight(&mut self) {
         self.epochs_dirty |= self.epoch_file.give_up();
     }
 
     /// An epoch without records carries no information: the next epoch starts at the same offset and replaces it.
-    pub(crate) fn has_news_of_epochs(&self) -> bool {
+    pub(crate) fn has_epoch_changes(&self) -> bool {
         let latest = self.epochs.entries().last();
         self.epochs_dirty
             || self.epoch_began && latest.is_some_and(|(_, start)| *start < self.log_end)
@@ -533,7 +533,7 @@ impl PartitionLog {
         if self.unmade {
             return Ok(());
         }
-        if self.has_news_of_epochs() || self.epoch_file.is_under_way() {
+        if self.has_epoch_changes() || self.epoch_file.is_in_flight() {
             self.write_epochs()?;
         }
         // Only a closing manifest records damage in the indexes of the active segment.
@@ -580,7 +580,7 @@ impl PartitionLog {
 
     /// Records that the directory was renamed.
     pub(crate) fn moved_to(&mut self, dir: PathBuf) {
-        self.give_up_epochs_under_way();
+        self.cancel_epochs_in_flight();
         self.manifest.cancel_updates();
         self.dir = dir.into();
         self.cleaning.abort();

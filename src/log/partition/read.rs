@@ -19,13 +19,13 @@ use dohle_protocol::record_walk::{MAX_DECOMPRESSED_BYTES, RecordShape, RecordSin
 
 /// The byte range of a batch in its segment.
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct BatchLocation {
     position: u32,
     size: u32,
     base_offset: Offset,
 }
 
-impl From<RecentBatch> for Place {
+impl From<RecentBatch> for BatchLocation {
     fn from(batch: RecentBatch) -> Self {
         Self {
             position: batch.position,
@@ -35,7 +35,7 @@ impl From<RecentBatch> for Place {
     }
 }
 
-impl From<ScannedBatch> for Place {
+impl From<ScannedBatch> for BatchLocation {
     fn from(batch: ScannedBatch) -> Self {
         Self {
             position: batch.position,
@@ -185,7 +185,11 @@ impl PartitionLog {
     }
 
     /// The first batch of a segment that ends at or after an offset, once the block around it is verified.
-    fn verified_place(&self, guard: &ReadGuard<'_>, offset: Offset) -> io::Result<Option<Place>> {
+    fn verified_place(
+        &self,
+        guard: &ReadGuard<'_>,
+        offset: Offset,
+    ) -> io::Result<Option<BatchLocation>> {
         if !guard.require_look_up(offset)? {
             return Ok(None);
         }
@@ -201,7 +205,7 @@ impl PartitionLog {
     fn slice(
         &self,
         reader: SegmentReader<'_>,
-        first: Place,
+        first: BatchLocation,
         last: Point,
         max_bytes: usize,
         min_one_batch: bool,
@@ -278,15 +282,19 @@ impl PartitionLog {
     }
 
     /// The first batch that ends at or after an offset.
-    fn place_of(&self, reader: SegmentReader<'_>, offset: Offset) -> io::Result<Option<Place>> {
+    fn place_of(
+        &self,
+        reader: SegmentReader<'_>,
+        offset: Offset,
+    ) -> io::Result<Option<BatchLocation>> {
         if let Some(recent) = self.recent_in(reader.segment)
             && let Some(first) = recent.front()
             && first.base_offset <= offset
         {
             let at = recent.partition_point(|batch| batch.last_offset < offset);
-            return Ok(recent.get(at).copied().map(Place::from));
+            return Ok(recent.get(at).copied().map(BatchLocation::from));
         }
-        Ok(reader.find(offset)?.map(Place::from))
+        Ok(reader.find(offset)?.map(BatchLocation::from))
     }
 
     /// Where a read ends at the latest: at the first batch that does not end before `bound`, or with the verified bytes.

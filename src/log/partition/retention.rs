@@ -86,8 +86,8 @@ impl PartitionLog {
         // The new segment's directory entry must be durable before the old ones are removed.
         self.storage.sync_dir(&self.dir)?;
         let mut paths = Vec::new();
-        let gone: Vec<_> = self.segments.drain(..count).collect();
-        self.retired_bytes -= gone
+        let removed: Vec<_> = self.segments.drain(..count).collect();
+        self.retired_bytes -= removed
             .iter()
             .map(|segment| u64::from(segment.size()))
             .sum::<u64>();
@@ -97,14 +97,14 @@ impl PartitionLog {
         self.producers.decided_below(self.log_start);
         self.epochs_dirty |= self.epochs.truncate_from_start(self.log_start);
         self.record_log_start()?;
-        for segment in &gone {
+        for segment in &removed {
             paths.extend(self.rename_doomed(segment.base_offset(), &DOOMED_FIRST)?);
         }
-        if gone.iter().any(LogSegment::has_aborted) {
+        if removed.iter().any(LogSegment::has_aborted) {
             // A segment that reappeared after a crash without its transaction index would expose aborted records.
             self.storage.sync_dir(&self.dir)?;
         }
-        for segment in &gone {
+        for segment in &removed {
             paths.extend(self.rename_doomed(segment.base_offset(), &[".txnindex"])?);
         }
         Ok(Some(FilesToDelete {

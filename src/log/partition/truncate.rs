@@ -17,7 +17,7 @@ use dohle_base::types::Offset;
 impl PartitionLog {
     /// Durably removes all records at or beyond `offset`. Returns false if there were none.
     pub fn truncate_to(&mut self, offset: Offset) -> io::Result<bool> {
-        let is_cut = self.cut_files(offset)?;
+        let is_cut = self.truncate_files(offset)?;
         if is_cut {
             self.active()?.file(&*self.storage)?.sync_data()?;
         }
@@ -25,7 +25,7 @@ impl PartitionLog {
     }
 
     /// Like `truncate_to`, but without the final sync. Nothing may be appended until that sync.
-    pub(crate) fn cut_files(&mut self, offset: Offset) -> io::Result<bool> {
+    pub(crate) fn truncate_files(&mut self, offset: Offset) -> io::Result<bool> {
         if offset >= self.log_end {
             // An epoch that started here without records may be unknown to the leader. A follower that sent it would be told to truncate forever.
             self.epochs_dirty |= self.epochs.truncate_from_end(self.log_end);
@@ -52,8 +52,8 @@ impl PartitionLog {
             .segments
             .partition_point(|segment| segment.base_offset() < offset)
             .max(1);
-        let gone = self.segments.split_off(keep);
-        LogSegment::remove_all(&*storage, &self.dir, &gone)?;
+        let removed = self.segments.split_off(keep);
+        LogSegment::remove_all(&*storage, &self.dir, &removed)?;
         let retired = self.segments.iter().rev().skip(1);
         self.retired_bytes = retired.map(|segment| u64::from(segment.size())).sum();
         let interval = self.config.index_interval_bytes;
@@ -91,18 +91,18 @@ impl PartitionLog {
             write_snapshot(&*storage, &staged, &producers)?.sync_data()?;
         }
         self.remove_manifest()?;
-        if let Some(life) = self.life.next() {
+        if let Some(life) = self.incarnation.next() {
             let path = self.dir.join(checkpoint::PARTITION_METADATA);
             let metadata = PartitionMetadata {
                 after_checkpoint: life.after_checkpoint,
                 ..self.metadata()
             };
             write_atomically(&*storage, &path, metadata.to_string().as_bytes())?;
-            self.life = life;
+            self.incarnation = life;
         }
         self.producers_unknown_from = None;
-        let gone = std::mem::take(&mut self.segments);
-        LogSegment::remove_all(&*storage, &self.dir, &gone)?;
+        let removed = std::mem::take(&mut self.segments);
+        LogSegment::remove_all(&*storage, &self.dir, &removed)?;
         self.retired_bytes = 0;
         self.unsynced.clear();
         if has_snapshot {
@@ -131,8 +131,8 @@ impl PartitionLog {
     /// Restarts an empty log at a batch that straddles its log end. The log start stays below the old end until it is set again.
     pub(crate) fn begin_with(&mut self, batch: Offset) -> io::Result<()> {
         self.remove_manifest()?;
-        let gone = std::mem::take(&mut self.segments);
-        LogSegment::remove_all(&*self.storage, &self.dir, &gone)?;
+        let removed = std::mem::take(&mut self.segments);
+        LogSegment::remove_all(&*self.storage, &self.dir, &removed)?;
         self.start_segment(batch)?;
         self.ended_at(batch);
         Ok(())
@@ -140,20 +140,20 @@ impl PartitionLog {
 
     /// Call this before another log takes this log's name.
     pub(crate) fn is_out_of_use(&mut self) {
-        self.give_up_epochs_under_way();
+        self.cancel_epochs_in_flight();
         self.manifest.cancel_updates();
-        self.flushes.log_was_cut(self.log_end);
+        self.flushes.on_truncated(self.log_end);
         self.cleaning.abort();
     }
 
     fn ended_at(&mut self, end: Offset) {
         self.log_end = end;
-        self.cleaning.log_was_cut(end);
+        self.cleaning.on_truncated(end);
         self.log_start = self.log_start.min(end);
         self.flushed = self.flushed.min(end);
         self.durable = self.durable.min(end);
         self.durable_mark = None;
-        self.flushes.log_was_cut(end);
+        self.flushes.on_truncated(end);
         self.snapshot_offset = None;
         self.recent.clear();
     }

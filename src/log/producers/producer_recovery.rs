@@ -16,7 +16,7 @@ use crate::directory::checkpoint::{SmallFile, read_small_file};
 use crate::integrity::lost_range::LostRange;
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::partition::partition_log::{PartitionLog, remove_files};
-use crate::segment::log_segment::{LogSegment, Walked, file_name};
+use crate::segment::log_segment::{LogSegment, WalkStep, file_name};
 use crate::segment::transaction_index::AbortedTxn;
 use dohle_base::disk::storage::{DirEntry, File, OpenMode, Storage};
 use dohle_base::types::Offset;
@@ -142,12 +142,12 @@ impl Replayed {
         let (mut remaining, mut aborted) = (offsets.clone(), Vec::new());
         while let Some(step) = segment.walk(sources.storage, sources.epochs, &mut remaining)? {
             match step {
-                Walked::Damage(start, end) => {
+                WalkStep::Damage(start, end) => {
                     let lost = LostRange::read(&*segment.file(sources.storage)?, start, end)?;
                     let index = segment.verified_aborted(sources.storage)?;
                     aborted.extend(self.on_damage(&lost, &index.unwrap_or_default()));
                 }
-                Walked::Batches(batches) => {
+                WalkStep::Batches(batches) => {
                     let wanted = batches.iter().filter(|one| {
                         one.header.last_offset() >= offsets.start
                             && one.header.base_offset < offsets.end

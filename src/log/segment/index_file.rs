@@ -21,7 +21,7 @@ pub(crate) trait IndexEntry: Copy {
     /// Whether this entry may follow `last` in a file.
     fn may_follow(&self, last: &Self) -> bool;
     /// Whether this entry adds information after `last`.
-    fn is_news_after(&self, last: &Self) -> bool;
+    fn advances_past(&self, last: &Self) -> bool;
 }
 
 /// The entries of the active segment.
@@ -71,7 +71,7 @@ impl<E: IndexEntry> IndexFile<E> {
         if self
             .entries
             .last()
-            .is_none_or(|last| entry.is_news_after(last))
+            .is_none_or(|last| entry.advances_past(last))
         {
             self.entries.push(entry);
         }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-pub(crate) use self::checked::Walked;
+pub(crate) use self::checked::WalkStep;
 use super::batch_scan::{BatchScan, ScannedBatch};
 use super::offset_index::{OffsetEntry, OffsetIndex};
 use super::segment_reader::{Reads, SegmentReader};

@@ -42,7 +42,7 @@ impl IndexEntry for OffsetEntry {
         self.relative_offset > last.relative_offset && self.position > last.position
     }
 
-    fn is_news_after(&self, last: &Self) -> bool {
+    fn advances_past(&self, last: &Self) -> bool {
         self.may_follow(last)
     }
 }

@@ -151,7 +151,7 @@ impl From<NotCached> for io::Error {
 struct CachedFile {
     inner: Arc<dyn File>,
     /// The number of bytes to prefetch from the position of a miss, or `None` for the whole file.
-    brings_in: Option<u64>,
+    read_ahead: Option<u64>,
 }
 
 impl File for CachedFile {
@@ -162,7 +162,7 @@ impl File for CachedFile {
     fn read_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
         match self.inner.read_cached_at(buf, position) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                let (from, len) = match self.brings_in {
+                let (from, len) = match self.read_ahead {
                     Some(len) => (position, len.max(buf.len() as u64)),
                     None => (0, self.inner.len()?),
                 };
@@ -247,7 +247,10 @@ impl SegmentReader<'_> {
     fn through(&self, inner: Arc<dyn File>, brings_in: Option<u64>) -> Arc<dyn File> {
         match self.reads {
             Reads::Blocking => inner,
-            Reads::Cached | Reads::CachedAfterOpen(_) => Arc::new(CachedFile { inner, brings_in }),
+            Reads::Cached | Reads::CachedAfterOpen(_) => Arc::new(CachedFile {
+                inner,
+                read_ahead: brings_in,
+            }),
         }
     }
 

@@ -43,7 +43,7 @@ impl IndexEntry for TimeEntry {
     }
 
     /// An entry is useful only if its timestamp is larger than the last one's.
-    fn is_news_after(&self, last: &Self) -> bool {
+    fn advances_past(&self, last: &Self) -> bool {
         self.timestamp > last.timestamp && self.relative_offset > last.relative_offset
     }
 }

@@ -17,7 +17,7 @@ use crate::partition::log_config::LogConfig;
 use crate::partition::partition_log::{LogParts, PartitionLog, remove_files};
 use crate::producers::producer_recovery::{ProducerSnapshots, Replayed, Sources};
 use crate::producers::producer_state_manager::ProducerStateManager;
-use crate::segment::log_segment::{Largest, LogSegment, Walked};
+use crate::segment::log_segment::{Largest, LogSegment, WalkStep};
 use dohle_base::disk::storage::{DirEntry, Storage};
 use dohle_base::types::{Offset, TimestampMs, TopicId, TopicPartition};
 use dohle_protocol::record_batch::BatchHeader;
@@ -64,7 +64,7 @@ pub(crate) fn open_cleaned(
         .map_or(Offset::ZERO, Manifest::end);
     open.log_start = contents.log_start;
     open.recovery_point = open.recovery_point.max(listed_end);
-    let mut opening = Opening::new(&*storage, &dir, &open, contents);
+    let mut opening = OpeningLog::new(&*storage, &dir, &open, contents);
     let clean_end = match open.clean {
         true => end_after_clean_shutdown(&*storage, &mut opening.contents.segments),
         false => None,
@@ -80,7 +80,7 @@ pub(crate) fn open_cleaned(
         opening.start_over()?;
         recovered = Some(Replayed::default());
     }
-    let Opening {
+    let OpeningLog {
         contents,
         mut epochs,
         are_epochs_changed,
@@ -143,7 +143,7 @@ pub(crate) fn open_cleaned(
 }
 
 /// A log whose directory has been listed, but whose producer state has not been rebuilt yet.
-struct Opening<'a> {
+struct OpeningLog<'a> {
     storage: &'a dyn Storage,
     dir: &'a Arc<Path>,
     open: &'a OpenLog,
@@ -152,7 +152,7 @@ struct Opening<'a> {
     are_epochs_changed: bool,
 }
 
-impl<'a> Opening<'a> {
+impl<'a> OpeningLog<'a> {
     fn new(
         storage: &'a dyn Storage,
         dir: &'a Arc<Path>,
@@ -319,7 +319,7 @@ impl<'a> Opening<'a> {
         for segment in self.contents.segments.iter().take(count) {
             let mut offsets = segment.all_offsets();
             while let Some(step) = segment.walk(self.storage, &none, &mut offsets)? {
-                let Walked::Batches(batches) = step else {
+                let WalkStep::Batches(batches) = step else {
                     continue;
                 };
                 for batch in batches {

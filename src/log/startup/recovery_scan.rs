@@ -17,7 +17,7 @@ use crate::producers::producer_recovery::{
     ProducerSnapshots, Replayed, Sources, record_producer, snapshot_path, write_snapshot,
 };
 use crate::producers::producer_state_manager::ProducerStateManager;
-use crate::segment::log_segment::{LARGEST_RELATIVE_OFFSET, LogSegment, Walked};
+use crate::segment::log_segment::{LARGEST_RELATIVE_OFFSET, LogSegment, WalkStep};
 use crate::segment::transaction_index::AbortedTxn;
 use dohle_base::disk::log_dir_storage::is_damage;
 use dohle_base::disk::storage::{File, Storage};
@@ -133,10 +133,10 @@ impl Recovery<'_> {
         let (mut listed, damaged_index) = (segment.all_offsets(), segment.state().damaged_index);
         while let Some(step) = segment.walk(self.storage, self.recorded_epochs, &mut listed)? {
             match step {
-                Walked::Batches(batches) => batches
+                WalkStep::Batches(batches) => batches
                     .iter()
                     .try_for_each(|batch| self.record(segment, batch))?,
-                Walked::Damage(start, end) => self.on_damage(segment, start, end)?,
+                WalkStep::Damage(start, end) => self.on_damage(segment, start, end)?,
             }
         }
         let has_damage = segment.state().blocks.has_damage();

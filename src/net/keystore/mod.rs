@@ -64,9 +64,9 @@ pub(crate) fn read(bytes: &[u8], passwords: Passwords<'_>) -> Result<Contents, S
     }
     match passwords.store {
         Some(password) => read_pkcs12(bytes, password),
-        None => read_pkcs12(bytes, "").or_else(|why| match without_digest(bytes) {
-            Some(open) => read_pkcs12(&open, "").map_err(|_| why),
-            None => Err(why),
+        None => read_pkcs12(bytes, "").or_else(|reason| match without_digest(bytes) {
+            Some(open) => read_pkcs12(&open, "").map_err(|_| reason),
+            None => Err(reason),
         }),
     }
 }
@@ -90,12 +90,12 @@ fn is_pkcs12(bytes: &[u8]) -> bool {
 
 fn read_pkcs12(bytes: &[u8], password: &str) -> Result<Contents, String> {
     let bags = Pkcs12Archive::from_pkcs12(bytes, password).map_err(|error| {
-        let why = match is_pkcs12(bytes) {
+        let reason = match is_pkcs12(bytes) {
             false => "not a PEM, PKCS#12 or JKS file",
             true if password.is_empty() => "the store password is required",
             true => "the store password is wrong, or the file is damaged",
         };
-        format!("{why} ({error})")
+        format!("{reason} ({error})")
     })?;
     let keys = bags.keys.iter().map(|key| KeyEntry {
         alias: key.friendly_name.clone().unwrap_or_default(),

@@ -283,13 +283,13 @@ fn a_certificate_that_keeps_brokers_out_is_refused() {
     let (of_any, roots) = own(None);
     let (of_servers, roots_of_servers) = own(Some(ExtendedKeyUsagePurpose::ServerAuth));
     assert_eq!(told((&of_any, &roots), ListenerUsers::Brokers), Ok(0));
-    for (store, roots, why) in [
+    for (store, roots, reason) in [
         (&of_servers, &roots_of_servers, "extendedKeyUsage"),
         (&of_any, &roots_of_servers, "not signed by any CA"),
     ] {
         let refused = told((store, roots), ListenerUsers::Brokers).unwrap_err();
         assert!(
-            refused.contains("brokers present") && refused.contains(why),
+            refused.contains("brokers present") && refused.contains(reason),
             "{refused}"
         );
         assert_eq!(told((store, roots), ListenerUsers::PerhapsBrokers), Ok(1));
@@ -380,9 +380,9 @@ fn the_log_hears_who_has_signed_the_certificate_of_a_stranger() {
     let shown = keystore::read_pem(certificate.as_bytes(), "")
         .unwrap()
         .trusted;
-    let told = |why| {
+    let told = |reason| {
         let noted = || {
-            note_refused(&shown[0], why);
+            note_refused(&shown[0], reason);
             REFUSED.with(Cell::take).unwrap()
         };
         REFUSED.sync_scope(Cell::default(), noted)

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::blocker::Blocker;
 use dohle_base::types::TopicId;
 use dohle_controller::image::MetadataImage;
-use dohle_controller::links::source::{SourceTopic, absent, why_taken};
+use dohle_controller::links::source::{SourceTopic, absent, name_conflict};
 use dohle_controller::links::{Link, LinkedTopic, MirrorState, Promote};
 
 /// Whether a request must pass `check_promotion`. Forced promotions and cancellations work without the source.
@@ -36,7 +36,7 @@ pub fn check_promotion(
     let absent = absent(image, link, source);
     let is_requested = |name: &&String| promote.is_of_everything() || promote.topics.contains(name);
     if let Some(topic) = absent.taken.iter().find(is_requested) {
-        return Err(why_taken(image, topic));
+        return Err(name_conflict(image, topic));
     }
     if let Some(topic) = absent.coming.iter().find(is_requested) {
         return Err(format!(

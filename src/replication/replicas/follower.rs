@@ -26,7 +26,7 @@ pub(super) struct Follower {
     early_report: Option<Durable>,
     pub(super) log_start: Offset,
     /// Whether it has fetched in this leader epoch, and since it last left the ISR.
-    pub(super) is_heard: bool,
+    pub(super) has_fetched: bool,
     /// `None` if it has not been caught up in this leadership term.
     pub(super) caught_up: Option<Tick>,
     /// The oldest and the newest log end that it has received but not acknowledged. Keeping only the newest would starve a follower whose
@@ -45,7 +45,7 @@ impl Follower {
             fetch_id: None,
             early_report: None,
             log_start: Offset(-1),
-            is_heard: false,
+            has_fetched: false,
             caught_up,
             unacknowledged: None,
             last_fetch: None,
@@ -65,7 +65,7 @@ impl Follower {
             let oldest = self.unacknowledged.map_or(newest, |[oldest, _]| oldest);
             self.unacknowledged = Some([oldest, newest]);
         }
-        self.is_heard = true;
+        self.has_fetched = true;
         self.broker_epoch = fetch.broker_epoch;
         self.fetch_offset = fetch.offset;
         self.last_fetch = Some((now, leader_end));
@@ -112,7 +112,7 @@ impl Follower {
 
     pub(super) fn has_caught_up(&self, log: LeaderLog) -> bool {
         let enough = log.high_watermark.max(log.reign_start);
-        self.is_heard && !self.is_damaged() && self.acknowledged >= Some(enough)
+        self.has_fetched && !self.is_damaged() && self.acknowledged >= Some(enough)
     }
 
     pub(super) fn is_damaged(&self) -> bool {

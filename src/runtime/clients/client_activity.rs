@@ -61,14 +61,14 @@ impl Flow {
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct ActivityEntry {
     client_id: Arc<str>,
     user: String,
     software: String,
     /// Throttle time in milliseconds.
     rested: Flow,
     /// When throttling ends. A single throttle can outlast the rate window.
-    rests_until: u64,
+    throttled_until: u64,
     /// Bytes written and read.
     topics: HashMap<Arc<str>, [Flow; 2]>,
     /// The interval of the last sweep for idle topics. Topics only become idle between intervals.
@@ -79,7 +79,7 @@ struct Seen {
 #[derive(Debug)]
 pub struct Activity {
     from: SocketAddr,
-    seen: Mutex<Seen>,
+    seen: Mutex<ActivityEntry>,
     /// The connection owns the descriptor; this is only its number.
     socket: OnceLock<RawFd>,
     was_refused: AtomicBool,
@@ -166,14 +166,14 @@ impl Activity {
     }
 
     pub fn rested(&self, ms: u64) {
-        self.rests_from(monotonic_clock(), ms);
+        self.record_throttle(monotonic_clock(), ms);
     }
 
     /// Overlapping throttle periods count once.
-    fn rests_from(&self, now: Tick, ms: u64) {
+    fn record_throttle(&self, now: Tick, ms: u64) {
         let mut seen = self.seen.lock();
-        let more = (now.0 + ms).saturating_sub(seen.rests_until.max(now.0));
-        seen.rests_until = seen.rests_until.max(now.0 + ms);
+        let more = (now.0 + ms).saturating_sub(seen.throttled_until.max(now.0));
+        seen.throttled_until = seen.throttled_until.max(now.0 + ms);
         seen.rested.add(now, more);
     }
 
@@ -212,7 +212,7 @@ impl Activity {
         topics.sort();
         // Convert milliseconds per second to percent.
         let rested = match seen.rested.per_second(now).min(1000) / 10 {
-            0 if seen.rests_until > now.0 + PART_MS => 100,
+            0 if seen.throttled_until > now.0 + PART_MS => 100,
             rested => rested,
         };
         ClientActivity {
@@ -308,10 +308,10 @@ mod tests {
     fn a_long_rest_is_shown_for_as_long_as_it_lasts() {
         let activity = Activity::of((Ipv4Addr::LOCALHOST, 5).into());
         let percent = |now| activity.shown(Tick(now)).throttled_percent;
-        activity.rests_from(Tick(0), 2_000);
-        activity.rests_from(Tick(0), 2_000);
+        activity.record_throttle(Tick(0), 2_000);
+        activity.record_throttle(Tick(0), 2_000);
         assert_eq!(percent(8_000), 25);
-        activity.rests_from(Tick(10_000), 60_000);
+        activity.record_throttle(Tick(10_000), 60_000);
         assert_eq!([percent(40_000), percent(71_000)], [100, 0]);
     }
 

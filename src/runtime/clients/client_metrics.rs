@@ -62,10 +62,10 @@ pub struct Values {
 
 impl Values {
     /// Keeps only the subscribed metrics.
-    pub fn read(data: &[u8], wanted: &Wanted) -> Result<Self, otlp::Malformed> {
+    pub fn read(data: &[u8], subscription: &Wanted) -> Result<Self, otlp::Malformed> {
         let mut values = Self::default();
         otlp::points(data, &mut |mut point| {
-            let mut prefixes = wanted.prefixes.iter();
+            let mut prefixes = subscription.prefixes.iter();
             let is_wanted = prefixes.any(|prefix| prefix == ALL || point.name.starts_with(prefix));
             if !is_wanted || !point.value.is_finite() {
                 return;
@@ -122,12 +122,12 @@ impl Subscription {
 
 /// The state kept per client.
 #[derive(Debug, Default)]
-struct Known {
+struct ClientInstance {
     client_id: String,
     subscription_id: i32,
     /// The earliest times of the client's next subscription request and next push.
-    asks_at: Tick,
-    pushes_at: Tick,
+    next_request_at: Tick,
+    next_push_at: Tick,
     has_ended: bool,
     forgotten_at: Tick,
     values: Arc<Values>,
@@ -138,7 +138,7 @@ struct State {
     /// The configs from which the subscriptions were parsed.
     set: Vec<ConfigOverrides>,
     subscriptions: Vec<Subscription>,
-    clients: BTreeMap<Uuid, Known>,
+    clients: BTreeMap<Uuid, ClientInstance>,
     by_end: BTreeSet<(Tick, Uuid)>,
     values: usize,
     left_out: u64,
@@ -180,24 +180,24 @@ impl State {
             && (end <= now || self.clients.len() > at_most)
         {
             self.by_end.pop_first();
-            let gone = self.clients.remove(&id);
-            self.values -= gone.map_or(0, |known| known.values.kept.len());
+            let removed = self.clients.remove(&id);
+            self.values -= removed.map_or(0, |known| known.values.kept.len());
         }
     }
 
     /// Records contact from the client. If its subscription has changed, it does not have to wait for the interval.
-    fn hear(&mut self, client: &Client, wanted: &Wanted, now: Tick) -> &mut Known {
+    fn touch(&mut self, client: &Client, subscription: &Wanted, now: Tick) -> &mut ClientInstance {
         let is_new = !self.clients.contains_key(&client.id);
         self.forget(now, MAX_CLIENTS - usize::from(is_new));
         let known = self.clients.entry(client.id).or_default();
         self.by_end.remove(&(known.forgotten_at, client.id));
-        known.forgotten_at = now.plus_ms(KEPT_MS.max(3 * i64::from(wanted.interval_ms)));
+        known.forgotten_at = now.plus_ms(KEPT_MS.max(3 * i64::from(subscription.interval_ms)));
         self.by_end.insert((known.forgotten_at, client.id));
         let client_id = client.says.get("client_id").map_or("", String::as_str);
         known.client_id = client_id.chars().take(MAX_CLIENT_ID_CHARS).collect();
-        if known.subscription_id != wanted.subscription_id {
-            known.subscription_id = wanted.subscription_id;
-            (known.asks_at, known.pushes_at) = (now, now);
+        if known.subscription_id != subscription.subscription_id {
+            known.subscription_id = subscription.subscription_id;
+            (known.next_request_at, known.next_push_at) = (now, now);
         }
         known
     }
@@ -212,14 +212,15 @@ impl ClientMetrics {
         now: Tick,
     ) -> Result<Wanted, ErrorCode> {
         let mut state = self.0.lock();
-        let wanted = state.wanted(image, client);
-        let known = state.hear(client, &wanted, now);
-        if now < known.asks_at {
+        let subscription = state.wanted(image, client);
+        let known = state.touch(client, &subscription, now);
+        if now < known.next_request_at {
             return Err(ErrorCode::ThrottlingQuotaExceeded);
         }
         // Clients spread their first push over the interval.
-        (known.asks_at, known.pushes_at) = (now.plus_ms(i64::from(wanted.interval_ms)), now);
-        Ok(wanted)
+        (known.next_request_at, known.next_push_at) =
+            (now.plus_ms(i64::from(subscription.interval_ms)), now);
+        Ok(subscription)
     }
 
     /// Checks that the client may push now, and returns its subscription. One push is allowed per interval, plus a final one on shutdown.
@@ -231,28 +232,28 @@ impl ClientMetrics {
         now: Tick,
     ) -> Result<Wanted, ErrorCode> {
         let mut state = self.0.lock();
-        let wanted = state.wanted(image, client);
-        let known = state.hear(client, &wanted, now);
+        let subscription = state.wanted(image, client);
+        let known = state.touch(client, &subscription, now);
         if known.has_ended {
             return Err(ErrorCode::InvalidRequest);
         }
         known.has_ended = push.is_last;
-        if now < known.pushes_at && !push.is_last {
+        if now < known.next_push_at && !push.is_last {
             return Err(ErrorCode::ThrottlingQuotaExceeded);
         }
-        known.pushes_at = now.plus_ms(i64::from(wanted.interval_ms));
-        if push.subscription_id != wanted.subscription_id {
-            known.asks_at = now;
+        known.next_push_at = now.plus_ms(i64::from(subscription.interval_ms));
+        if push.subscription_id != subscription.subscription_id {
+            known.next_request_at = now;
             return Err(ErrorCode::UnknownSubscriptionId);
         }
-        known.asks_at = known.pushes_at;
-        Ok(wanted)
+        known.next_request_at = known.next_push_at;
+        Ok(subscription)
     }
 
     /// Lets the client request its subscription again immediately, after an error.
     pub fn let_ask(&self, client: &Client) {
         if let Some(known) = self.0.lock().clients.get_mut(&client.id) {
-            known.asks_at = Tick(0);
+            known.next_request_at = Tick(0);
         }
     }
 

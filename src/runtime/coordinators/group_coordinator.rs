@@ -213,7 +213,7 @@ impl GroupCoordinators {
         }
         // Delete in steps: there may be millions of offsets, and the metadata already hides them.
         if !deleted.is_empty() {
-            self.shards.tell_all_in_steps(deletions(&deleted));
+            self.shards.broadcast_in_steps(deletions(&deleted));
         }
     }
 

@@ -177,21 +177,21 @@ async fn sample_repeatedly(node: &Node) {
         // The list is unavailable while a coordinator loads.
         share_groups = list_share_groups(node).await.unwrap_or(share_groups);
         let shared = share_rows(node, &share_groups).await;
-        let began = Instant::now();
+        let started = Instant::now();
         let (for_starts, for_ends) = long_work::at_once(|| remote_partitions(node, &shared));
-        let cost = began.elapsed();
+        let cost = started.elapsed();
         let starts = fetch_offsets(node, &mut client, &for_starts, When::Start).await;
         let ends = fetch_offsets(node, &mut client, &for_ends, When::End).await;
         *node.group_lag.ends.write() = ends;
         // The wait for the leaders does not count as cost.
-        let began = Instant::now();
-        let seconds = began.duration_since(last_sample).as_secs_f64();
+        let started = Instant::now();
+        let seconds = started.duration_since(last_sample).as_secs_f64();
         long_work::at_once(|| {
             let progresses = progresses(node, &shared, &starts);
             node.group_lag.record(node.now().0, progresses, seconds);
         });
-        last_sample = began;
-        pause = MIN_INTERVAL.max((cost + began.elapsed()) * COST_FACTOR);
+        last_sample = started;
+        pause = MIN_INTERVAL.max((cost + started.elapsed()) * COST_FACTOR);
     }
 }
 

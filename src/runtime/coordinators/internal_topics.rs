@@ -56,15 +56,15 @@ pub fn missing_replicas(node: &Node) -> Vec<MissingReplicas> {
 }
 
 /// Clients retry on this error.
-pub fn unavailable(why: Option<String>) -> ApiError {
+pub fn unavailable(reason: Option<String>) -> ApiError {
     ApiError {
-        message: why,
+        message: reason,
         ..ErrorCode::CoordinatorNotAvailable.into()
     }
 }
 
 /// A full disk keeps its own error code, which librdkafka shows with the reason. So do errors that a retry cannot fix, such as an invalid name.
-fn why_not_made(reply: Reply) -> ApiError {
+fn creation_error(reply: Reply) -> ApiError {
     let refused = match reply {
         Reply::CreateTopics(made) => made.into_iter().find_map(Result::err),
         _ => None,
@@ -108,7 +108,7 @@ impl Node {
             }
             Ok(_) if self.metadata().topic(name).is_some() => Ok(()),
             Ok(reply) => {
-                let error = why_not_made(reply);
+                let error = creation_error(reply);
                 dohle_base::warn!(%error, "failed to create internal topic {name}");
                 Err(error)
             }
@@ -173,7 +173,7 @@ mod tests {
         for (error, told) in [(full, full), (few, ErrorCode::CoordinatorNotAvailable)] {
             let refused = vec![Err(ApiError::new(error, "why"))];
             let expected = ApiError::new(told, "why");
-            assert_eq!(why_not_made(Reply::CreateTopics(refused)), expected);
+            assert_eq!(creation_error(Reply::CreateTopics(refused)), expected);
         }
     }
 }

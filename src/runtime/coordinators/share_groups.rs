@@ -44,13 +44,15 @@ impl Node {
     }
 
     /// Sends one share coordinator request per partition, concurrently.
-    async fn in_places(&self, group: &Arc<str>, asked: Vec<(Place, Asked)>) -> OfPlaces {
-        let asked = asked.into_iter().map(async |((topic, index), asked)| {
-            let key = ShareKey::new(group, topic, index);
-            let done = self.share_state(&key, asked).await;
-            ((topic, index), done.map(|_| ()))
-        });
-        join_all(asked).await.into_iter().collect()
+    async fn in_places(&self, group: &Arc<str>, operations: Vec<(Place, Asked)>) -> OfPlaces {
+        let operations = operations
+            .into_iter()
+            .map(async |((topic, index), operations)| {
+                let key = ShareKey::new(group, topic, index);
+                let done = self.share_state(&key, operations).await;
+                ((topic, index), done.map(|_| ()))
+            });
+        join_all(operations).await.into_iter().collect()
     }
 
     /// Initializes a group's share state, and notifies the group coordinator.
@@ -63,16 +65,16 @@ impl Node {
             state_epoch,
             partitions,
         } = initialize;
-        let asked = partitions.iter().flat_map(|(topic, offsets)| {
+        let operations = partitions.iter().flat_map(|(topic, offsets)| {
             offsets.iter().map(|(index, start_offset)| {
-                let asked = Asked::Initialize {
+                let operations = Asked::Initialize {
                     state_epoch: *state_epoch,
                     start_offset: *start_offset,
                 };
-                ((*topic, *index), asked)
+                ((*topic, *index), operations)
             })
         });
-        let mut made = self.in_places(group, asked.collect()).await;
+        let mut made = self.in_places(group, operations.collect()).await;
         // A topic is initialized as a whole, because partitions that are missing later are treated as newly added.
         let failed = made.iter().filter_map(|((topic, _), result)| {
             let refused = result.as_ref().err()?;
@@ -92,13 +94,13 @@ impl Node {
                 }
             }
             if !partitions.is_empty() {
-                let told = ShareRequest::Initialized {
+                let request = ShareRequest::Initialized {
                     group_id: Arc::clone(group),
                     partitions,
                     is_done,
                 };
                 // If the group coordinator misses this notification, it initializes the partitions again, without these offsets.
-                if let ShareReply::Done(Err(refusal)) = self.share_group(group, told).await
+                if let ShareReply::Done(Err(refusal)) = self.share_group(group, request).await
                     && is_done
                 {
                     for result in made.values_mut().filter(|result| result.is_ok()) {
@@ -118,8 +120,8 @@ impl Node {
     ) -> OfPlaces {
         let places = partitions.iter();
         let places = places.flat_map(|(topic, all)| all.iter().map(|index| (*topic, *index)));
-        let asked = places.map(|place| (place, Asked::Delete)).collect();
-        let deleted = self.in_places(group, asked).await;
+        let operations = places.map(|place| (place, Asked::Delete)).collect();
+        let deleted = self.in_places(group, operations).await;
         let failed: BTreeSet<TopicId> = deleted
             .iter()
             .filter(|(_, result)| result.is_err())
@@ -128,11 +130,11 @@ impl Node {
         let topics = partitions.keys().copied();
         let topics: Vec<TopicId> = topics.filter(|topic| !failed.contains(topic)).collect();
         if !topics.is_empty() {
-            let told = ShareRequest::OffsetsDeleted {
+            let request = ShareRequest::OffsetsDeleted {
                 group_id: Arc::clone(group),
                 topics,
             };
-            self.share_group(group, told).await;
+            self.share_group(group, request).await;
         }
         deleted
     }

@@ -31,7 +31,7 @@ use dohle_protocol::messages::{
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// Batches requests of the same group and kind.
-pub(crate) type Questions = RequestBatcher<(Arc<str>, Discriminant<Asked>), Request, Reply>;
+pub(crate) type StateRequests = RequestBatcher<(Arc<str>, Discriminant<Asked>), Request, Reply>;
 
 impl Asks for InitializeShareGroupStateRequest {
     const VERSION: i16 = 0;
@@ -61,12 +61,12 @@ fn is_passing(error: ErrorCode) -> bool {
 }
 
 impl Node {
-    pub async fn share_state(&self, key: &ShareKey, asked: Asked) -> Reply {
+    pub async fn share_state(&self, key: &ShareKey, operation: Asked) -> Reply {
         let within_ms = self.config().share_coordinator_write_timeout_ms;
         let within = Duration::from_millis(u64::try_from(within_ms).unwrap_or(0));
         let deadline = Instant::now() + within;
         loop {
-            let reply = self.ask_share_coordinator(key, asked.clone()).await;
+            let reply = self.ask_share_coordinator(key, operation.clone()).await;
             match &reply {
                 Err(refused) if is_passing(refused.error) && Instant::now() < deadline => {
                     tokio::time::sleep(RETRY_AFTER).await;
@@ -76,16 +76,19 @@ impl Node {
         }
     }
 
-    async fn ask_share_coordinator(&self, key: &ShareKey, asked: Asked) -> Reply {
+    async fn ask_share_coordinator(&self, key: &ShareKey, operation: Asked) -> Reply {
         let made = self.make_internal_topic(SHARE_GROUP_STATE).await;
         made.map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
         let index = self.share_coordinators.partition_of(&key.to_text());
         let image = self.metadata();
         let partition = image.partition(SHARE_GROUP_STATE, index);
         let leader = partition.map_or(NodeId::NONE, |partition| partition.leader);
-        let kind = (Arc::clone(&key.group), discriminant(&asked));
+        let kind = (Arc::clone(&key.group), discriminant(&operation));
         let key = key.clone();
-        let request = Request { key, asked };
+        let request = Request {
+            key,
+            asked: operation,
+        };
         match leader {
             NodeId::NONE => Err(ErrorCode::CoordinatorNotAvailable.into()),
             to if to == self.id => self.share_coordinators.request(request).await,
@@ -146,11 +149,16 @@ impl Node {
     }
 }
 
-fn to_initialize(Request { key, asked }: &Request) -> Option<initialize::InitializeStateData> {
+fn to_initialize(
+    Request {
+        key,
+        asked: operation,
+    }: &Request,
+) -> Option<initialize::InitializeStateData> {
     let Asked::Initialize {
         state_epoch,
         start_offset,
-    } = *asked
+    } = *operation
     else {
         return None;
     };
@@ -162,8 +170,13 @@ fn to_initialize(Request { key, asked }: &Request) -> Option<initialize::Initial
     Some(topic.with_partitions(vec![partition]))
 }
 
-fn to_read(Request { key, asked }: &Request) -> Option<read::ReadStateData> {
-    let Asked::Read { leader_epoch } = *asked else {
+fn to_read(
+    Request {
+        key,
+        asked: operation,
+    }: &Request,
+) -> Option<read::ReadStateData> {
+    let Asked::Read { leader_epoch } = *operation else {
         return None;
     };
     let partition = read::PartitionData::default()
@@ -173,8 +186,13 @@ fn to_read(Request { key, asked }: &Request) -> Option<read::ReadStateData> {
     Some(topic.with_partitions(vec![partition]))
 }
 
-fn to_write(Request { key, asked }: &Request) -> Option<write::WriteStateData> {
-    let Asked::Write(state) = asked else {
+fn to_write(
+    Request {
+        key,
+        asked: operation,
+    }: &Request,
+) -> Option<write::WriteStateData> {
+    let Asked::Write(state) = operation else {
         return None;
     };
     Some(write::WriteStateData {
@@ -203,19 +221,29 @@ fn written(partition: i32, state: &Write) -> write::PartitionData {
     }
 }
 
-fn to_delete(Request { key, asked }: &Request) -> Option<delete::DeleteStateData> {
+fn to_delete(
+    Request {
+        key,
+        asked: operation,
+    }: &Request,
+) -> Option<delete::DeleteStateData> {
     let partition = delete::PartitionData::default().with_partition(key.partition);
     let topic = delete::DeleteStateData::default().with_topic_id(key.topic.0);
-    matches!(asked, Asked::Delete).then(|| topic.with_partitions(vec![partition]))
+    matches!(operation, Asked::Delete).then(|| topic.with_partitions(vec![partition]))
 }
 
-fn to_sum_up(Request { key, asked }: &Request) -> Option<summary::ReadStateSummaryData> {
+fn to_sum_up(
+    Request {
+        key,
+        asked: operation,
+    }: &Request,
+) -> Option<summary::ReadStateSummaryData> {
     let partition = summary::PartitionData {
         partition: key.partition,
         leader_epoch: -1,
         ..summary::PartitionData::default()
     };
-    matches!(asked, Asked::Summary).then(|| summary::ReadStateSummaryData {
+    matches!(operation, Asked::Summary).then(|| summary::ReadStateSummaryData {
         topic_id: key.topic.0,
         partitions: vec![partition],
         ..summary::ReadStateSummaryData::default()

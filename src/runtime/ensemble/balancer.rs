@@ -25,7 +25,7 @@ use dohle_controller::disk_health;
 use dohle_controller::elect_leaders::without_candidates;
 use dohle_controller::image::MetadataImage;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between plans is at least this multiple of the planning time, so large clusters are planned less often.
 const PLANNING_SHARE: u32 = 20;
 /// The most preferred leader elections per command.
@@ -33,10 +33,10 @@ const ELECTIONS: u32 = 1_000;
 
 struct Balancer {
     node: Arc<Node>,
-    away_since: BTreeMap<NodeId, Instant>,
+    unavailable_since: BTreeMap<NodeId, Instant>,
     elections: Elections,
     /// The last logged counts of moving and pending partitions.
-    told: Option<(usize, usize)>,
+    last_logged: Option<(usize, usize)>,
     /// Partitions that need an operator's decision and have already been logged.
     undecided: BTreeMap<TopicId, Vec<PartitionId>>,
     /// How long the last round computed. Waiting for handovers and commits does not count.
@@ -46,14 +46,14 @@ struct Balancer {
 pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     let mut balancer = Balancer {
         elections: Elections::begin(monotonic_clock(), &node.config(), ELECTIONS),
-        away_since: BTreeMap::new(),
-        told: None,
+        unavailable_since: BTreeMap::new(),
+        last_logged: None,
         undecided: BTreeMap::new(),
         planning: Duration::ZERO,
         node,
     };
     let mut leads = false;
-    let mut pause = LOOK_EVERY;
+    let mut pause = CHECK_INTERVAL;
     loop {
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
@@ -65,7 +65,7 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
             balancer.node.controller_id() == balancer.node.id,
         );
         if !leads {
-            balancer.away_since.clear();
+            balancer.unavailable_since.clear();
             balancer.undecided.clear();
             balancer.plans(0);
             continue;
@@ -82,7 +82,7 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
         });
         balancer.planning = started.elapsed();
         balancer.spread().await;
-        pause = LOOK_EVERY.max(balancer.planning * PLANNING_SHARE);
+        pause = CHECK_INTERVAL.max(balancer.planning * PLANNING_SHARE);
     }
 }
 
@@ -114,10 +114,10 @@ impl Balancer {
         let image = self.node.metadata();
         let now = without_candidates(&image);
         for (id, partitions) in &now {
-            let told = self.undecided.get(id).map_or(&[][..], Vec::as_slice);
+            let logged = self.undecided.get(id).map_or(&[][..], Vec::as_slice);
             let new = partitions
                 .iter()
-                .filter(|one| told.binary_search(one).is_err());
+                .filter(|one| logged.binary_search(one).is_err());
             let partitions: Vec<i32> = new.map(|one| one.0).collect();
             if let Some(topic) = image.topic_by_id(*id).filter(|_| !partitions.is_empty()) {
                 dohle_base::warn!(
@@ -167,7 +167,8 @@ impl Balancer {
         self.planning += started.elapsed();
         if let Some(steps) = steps {
             let (moving, to_come) = (steps.moving, steps.plan.moves.len());
-            if self.told.replace((moving, to_come)) != Some((moving, to_come)) && to_come > 0 {
+            if self.last_logged.replace((moving, to_come)) != Some((moving, to_come)) && to_come > 0
+            {
                 dohle_base::info!(moving, to_come, "rebalancing replicas across brokers");
             }
             self.plans(steps.plan.moves.iter().map(|one| one.copies).sum());
@@ -189,11 +190,13 @@ impl Balancer {
     /// Returns the brokers that have been fenced for at least `patience`.
     fn gone(&mut self, image: &MetadataImage, patience: Duration) -> BTreeSet<NodeId> {
         let away: BTreeSet<NodeId> = image.brokers().filter(|b| b.fenced).map(|b| b.id).collect();
-        self.away_since.retain(|id, _| away.contains(id));
+        self.unavailable_since.retain(|id, _| away.contains(id));
         for id in away {
-            self.away_since.entry(id).or_insert_with(Instant::now);
+            self.unavailable_since
+                .entry(id)
+                .or_insert_with(Instant::now);
         }
-        let gone = self.away_since.iter();
+        let gone = self.unavailable_since.iter();
         let gone = gone.filter(|(_, since)| since.elapsed() >= patience);
         gone.map(|(id, _)| *id).collect()
     }

@@ -11,13 +11,13 @@ use tokio::sync::watch;
 use crate::node::Node;
 use dohle_controller::cluster_events;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     let mut before = node.metadata();
     loop {
         tokio::select! {
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             // A dropped sender also means shutdown.
             _ = shutdown.wait_for(|stopping| *stopping) => return,
         }
@@ -35,8 +35,8 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
         if node.controller_id() != node.id {
             continue;
         }
-        let told = tokio::task::spawn_blocking(move || cluster_events::between(&was, &after));
-        for event in told.await.unwrap_or_default() {
+        let events = tokio::task::spawn_blocking(move || cluster_events::between(&was, &after));
+        for event in events.await.unwrap_or_default() {
             match event.is_trouble {
                 true => dohle_base::warn!("{}", event.text),
                 false => dohle_base::info!("{}", event.text),

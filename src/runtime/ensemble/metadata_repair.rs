@@ -36,10 +36,14 @@ pub fn run<E: From<OpenError> + From<ZabPeerError>>(
         let is_outdated = rescued(logs).is_some_and(|rescued| rescued.zxid > last);
         // A start would create another cluster, without ACLs and users, or turn the newer topics into strays.
         if is_emptied || is_outdated {
-            let why = "the metadata log is missing, or older than the one that this node last used. If it is on a disk \
+            let reason = "the metadata log is missing, or older than the one that this node last used. If it is on a disk \
                        that is not mounted, mount the disk";
-            let (path, why) = (dir.clone(), why.to_owned());
-            let error = ZabLogError::Damaged { path, dir, why };
+            let (path, reason) = (dir.clone(), reason.to_owned());
+            let error = ZabLogError::Damaged {
+                path,
+                dir,
+                why: reason,
+            };
             return Err(ZabPeerError::from(error).into());
         }
     }

@@ -30,13 +30,13 @@ pub fn signing_key(
         _ => None,
     };
     let key = completed.map_or(key, |der| PrivateKeyDer::Pkcs8(der.into()));
-    let other = |why| {
+    let other = |reason| {
         OtherKey::read(&key)
             .map(|key| Arc::new(key) as _)
-            .ok_or(why)
+            .ok_or(reason)
     };
     let key = any_supported_type(&key).or_else(other);
-    let key = key.map_err(|why| why.to_string())?;
+    let key = key.map_err(|reason| reason.to_string())?;
     let public = key.public_key();
     if public.is_some_and(|public| *public != *certificate.public_key().raw) {
         return Err("the certificate does not match the private key".to_owned());

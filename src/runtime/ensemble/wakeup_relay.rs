@@ -13,7 +13,7 @@ use tokio::net::unix::pipe::Receiver;
 /// Items that were queued before the relay is dropped are still delivered.
 #[derive(Debug)]
 pub(crate) struct WakeupRelay<T> {
-    said: Arc<Mutex<Vec<T>>>,
+    queue: Arc<Mutex<Vec<T>>>,
     pipe: PipeWriter,
 }
 
@@ -22,20 +22,20 @@ impl<T: Send + 'static> WakeupRelay<T> {
     pub(crate) fn start(hear: impl FnMut(T) + Send + 'static) -> io::Result<Self> {
         let (reader, pipe) = io::pipe()?;
         let reader = Receiver::from_owned_fd(OwnedFd::from(reader))?;
-        let said = Arc::default();
-        tokio::spawn(listen(reader, Arc::clone(&said), hear));
-        Ok(Self { said, pipe })
+        let queue = Arc::default();
+        tokio::spawn(listen(reader, Arc::clone(&queue), hear));
+        Ok(Self { queue, pipe })
     }
 
-    /// Drains `news` into the queue. Blocks only on the queue's lock.
-    pub(crate) fn say(&self, news: &mut Vec<T>) {
-        if news.is_empty() {
+    /// Drains `items` into the queue. Blocks only on the queue's lock.
+    pub(crate) fn send_all(&self, items: &mut Vec<T>) {
+        if items.is_empty() {
             return;
         }
-        let mut said = self.said.lock();
-        let is_rung = !said.is_empty();
-        said.append(news);
-        drop(said);
+        let mut queue = self.queue.lock();
+        let is_rung = !queue.is_empty();
+        queue.append(items);
+        drop(queue);
         if !is_rung {
             self.ring();
         }
@@ -48,14 +48,14 @@ impl<T: Send + 'static> WakeupRelay<T> {
     }
 }
 
-async fn listen<T>(mut pipe: Receiver, said: Arc<Mutex<Vec<T>>>, mut hear: impl FnMut(T)) {
+async fn listen<T>(mut pipe: Receiver, queue: Arc<Mutex<Vec<T>>>, mut hear: impl FnMut(T)) {
     use tokio::io::AsyncReadExt;
     let mut rings = [0; 64];
     loop {
         let rung = pipe.read(&mut rings).await;
         // The last items were queued before the pipe was closed, so deliver them before exiting.
-        let news = std::mem::take(&mut *said.lock());
-        news.into_iter().for_each(&mut hear);
+        let items = std::mem::take(&mut *queue.lock());
+        items.into_iter().for_each(&mut hear);
         if !matches!(rung, Ok(1..)) {
             return;
         }
@@ -85,7 +85,7 @@ mod tests {
         let speaker = thread::spawn(move || {
             for news in (0..MANY).step_by(2) {
                 let mut news = vec![news, news + 1];
-                relay.say(&mut news);
+                relay.send_all(&mut news);
                 assert!(news.is_empty());
             }
         });
@@ -102,7 +102,7 @@ mod tests {
     async fn a_bell_that_is_not_heard_does_not_block_and_rings_once() {
         let (relay, mut heard) = relay();
         for news in 0..1_000_000 {
-            relay.say(&mut vec![news]);
+            relay.send_all(&mut vec![news]);
         }
         drop(relay);
         for expected in 0..1_000_000 {
@@ -117,7 +117,7 @@ mod tests {
         let (relay, heard) = runtime.block_on(async { relay() });
         drop(runtime);
         for news in 0..1_000_000 {
-            relay.say(&mut vec![news]);
+            relay.send_all(&mut vec![news]);
         }
         drop(heard);
     }

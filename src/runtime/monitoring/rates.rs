@@ -14,15 +14,15 @@ use dohle_explain::diagnostics::Stages;
 use dohle_explain::traffic::{Interval, Throughput};
 use dohle_replication::quota::Side;
 
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// One hour of samples, plus the preceding one.
-const LOOKS_KEPT: usize = 361;
+const MAX_SAMPLES: usize = 361;
 /// The API key of Produce.
 const PRODUCE: i16 = 0;
 
 /// One sample of the totals since startup.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-struct Look {
+struct CounterSample {
     at_ms: i64,
     records_in: f64,
     bytes_in: f64,
@@ -51,29 +51,29 @@ pub struct Past {
 
 #[derive(Debug, Default)]
 pub struct Rates {
-    looks: Mutex<VecDeque<Look>>,
+    samples: Mutex<VecDeque<CounterSample>>,
     topics: Mutex<Samples>,
 }
 
 impl Rates {
-    fn add(&self, look: Look) {
-        let mut looks = self.looks.lock();
-        if looks.len() == LOOKS_KEPT {
+    fn add(&self, look: CounterSample) {
+        let mut looks = self.samples.lock();
+        if looks.len() == MAX_SAMPLES {
             looks.pop_front();
         }
         looks.push_back(look);
     }
 
     pub fn past(&self) -> Past {
-        let looks = self.looks.lock();
+        let looks = self.samples.lock();
         let mut past = Past {
             until: looks.back().map_or(0, |look| look.at_ms),
-            every_seconds: LOOK_EVERY.as_secs(),
+            every_seconds: SAMPLE_INTERVAL.as_secs(),
             ..Past::default()
         };
         for (before, now) in looks.iter().zip(looks.iter().skip(1)) {
             let seconds = ((now.at_ms - before.at_ms) as f64 / 1000.0).max(0.001);
-            let rate = |of: fn(&Look) -> f64| ((of(now) - of(before)) / seconds).max(0.0);
+            let rate = |of: fn(&CounterSample) -> f64| ((of(now) - of(before)) / seconds).max(0.0);
             past.records_in.push(rate(|look| look.records_in));
             past.bytes_in.push(rate(|look| look.bytes_in));
             past.bytes_out.push(rate(|look| look.bytes_out));
@@ -87,10 +87,10 @@ impl Rates {
     }
 
     pub(super) fn intervals(&self, now_ms: i64) -> Vec<Interval> {
-        let looks = self.looks.lock();
+        let looks = self.samples.lock();
         let intervals = looks.iter().zip(looks.iter().skip(1)).map(|(start, end)| {
             let seconds = ((end.at_ms - start.at_ms) as f64 / 1000.0).max(0.001);
-            let rate = |of: fn(&Look) -> f64| ((of(end) - of(start)) / seconds).max(0.0);
+            let rate = |of: fn(&CounterSample) -> f64| ((of(end) - of(start)) / seconds).max(0.0);
             Interval {
                 start_age_ms: now_ms - start.at_ms,
                 end_age_ms: now_ms - end.at_ms,
@@ -120,7 +120,7 @@ pub(super) fn of_topics(node: &Node) -> BTreeMap<Arc<str>, Throughput> {
 
 /// The time that produce requests spent in each stage since the second-to-last sample.
 pub fn recent_produces(node: &Node) -> Stages {
-    let looks = node.rates.looks.lock();
+    let looks = node.rates.samples.lock();
     let before = looks.iter().nth_back(1).map(|look| look.produce_stages);
     produce_stages(node).since(before.unwrap_or_default())
 }
@@ -140,12 +140,12 @@ fn produce_stages(node: &Node) -> Stages {
     }
 }
 
-fn look(node: &Node) -> Look {
+fn take_sample(node: &Node) -> CounterSample {
     let (produces, produce_seconds) = node.metrics.staged(PRODUCE);
     let sample = Sample::take(node);
     let totals = node.rates.topics.lock().add(sample);
     let [records_in, bytes_in, records_out, bytes_out] = totals.map(|total| total as f64);
-    Look {
+    CounterSample {
         at_ms: node.now().0,
         records_in,
         bytes_in,
@@ -163,10 +163,10 @@ fn look(node: &Node) -> Look {
 pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     loop {
         let topic_count = node.metadata().topic_count();
-        let sample = crate::long_work::for_partitions(topic_count, || look(&node));
+        let sample = crate::long_work::for_partitions(topic_count, || take_sample(&node));
         node.rates.add(sample);
         tokio::select! {
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(SAMPLE_INTERVAL) => {}
             // A dropped sender also means shutdown.
             _ = shutdown.wait_for(|stopping| *stopping) => return,
         }
@@ -186,12 +186,12 @@ mod tests {
             (10_000, 50.0, 5.0, 0.01),
             (20_000, 50.0, 5.0, 0.01),
         ] {
-            rates.add(Look {
+            rates.add(CounterSample {
                 at_ms,
                 records_in,
                 produces,
                 produce_seconds,
-                ..Look::default()
+                ..CounterSample::default()
             });
         }
         let past = rates.past();

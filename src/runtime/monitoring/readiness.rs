@@ -133,7 +133,7 @@ impl Readiness {
                 let dir = place.dir.path().display().to_string();
                 let speed = place.flusher.monitor().status().health.speed;
                 match place.dir.failure() {
-                    Some(why) => json!({ "dir": dir, "state": "offline", "why": why }),
+                    Some(reason) => json!({ "dir": dir, "state": "offline", "why": reason }),
                     None => json!({
                         "dir": dir,
                         "state": match place.dir.space().refused() {

@@ -22,9 +22,9 @@ use crate::node::Node;
 use dohle_base::types::NodeId;
 use dohle_client::Client;
 use dohle_client::in_process::Incoming;
-use dohle_controller::request_target::{Addressee, LOOK_EVERY_MS};
+use dohle_controller::request_target::{POLL_INTERVAL_MS, RequestTarget};
 
-const LOOK_EVERY: Duration = Duration::from_millis(LOOK_EVERY_MS);
+const POLL_INTERVAL: Duration = Duration::from_millis(POLL_INTERVAL_MS);
 
 /// The maximum number of idle connections to one broker.
 pub(crate) const IDLE: usize = 16;
@@ -92,10 +92,10 @@ impl Node {
         request: &R,
     ) -> Result<R::Response, ConnectionError> {
         let timeout_ms = u64::try_from(self.config().request_timeout_ms).unwrap_or(0);
-        let asked = Addressee::of(&self.metadata(), to);
+        let target = RequestTarget::of(&self.metadata(), to);
         let answer = self.ask_within(to, request);
         let answer = tokio::time::timeout(Duration::from_millis(timeout_ms), answer);
-        let answer = while_there(answer, || asked.is_there(&self.metadata())).await;
+        let answer = while_live(answer, || target.is_live(&self.metadata())).await;
         let answer = answer.ok_or_else(|| io::Error::from(io::ErrorKind::HostUnreachable))?;
         answer.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
     }
@@ -136,10 +136,10 @@ impl Node {
 }
 
 /// Returns `None` if the broker disappears before it responds.
-async fn while_there<T>(answer: impl Future<Output = T>, is_there: impl Fn() -> bool) -> Option<T> {
+async fn while_live<T>(answer: impl Future<Output = T>, is_there: impl Fn() -> bool) -> Option<T> {
     let mut answer = pin!(answer);
     loop {
-        if let Ok(answer) = tokio::time::timeout(LOOK_EVERY, &mut answer).await {
+        if let Ok(answer) = tokio::time::timeout(POLL_INTERVAL, &mut answer).await {
             return Some(answer);
         }
         if !is_there() {
@@ -156,18 +156,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_answer_is_waited_for_as_long_as_there_is_somebody_to_give_it() {
-        let began = Instant::now();
+        let started = Instant::now();
         let slow = async {
             sleep(Duration::from_secs(20)).await;
             7
         };
-        assert_eq!(while_there(slow, || true).await, Some(7));
-        assert_eq!(began.elapsed(), Duration::from_secs(20));
+        assert_eq!(while_live(slow, || true).await, Some(7));
+        assert_eq!(started.elapsed(), Duration::from_secs(20));
 
-        let began = Instant::now();
-        let is_there = || began.elapsed() < Duration::from_secs(2);
+        let started = Instant::now();
+        let is_there = || started.elapsed() < Duration::from_secs(2);
         let never = sleep(Duration::from_secs(30));
-        assert_eq!(while_there(never, is_there).await, None);
-        assert_eq!(began.elapsed(), Duration::from_secs(2));
+        assert_eq!(while_live(never, is_there).await, None);
+        assert_eq!(started.elapsed(), Duration::from_secs(2));
     }
 }

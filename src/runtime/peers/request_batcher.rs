@@ -142,14 +142,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requests_take_turns_at_their_own_broker_only() {
-        let (doubler, began) = (Doubler::default(), Instant::now());
+        let (doubler, started) = (Doubler::default(), Instant::now());
         let busy = join_all((0..3 * IDLE).map(|kind| doubler.ask(1, kind, 1)));
         let other = async {
             doubler.ask(2, 0, 1).await;
-            began.elapsed()
+            started.elapsed()
         };
         let (_, other_took) = tokio::join!(busy, other);
-        assert_eq!((began.elapsed(), other_took), (3 * TAKES, TAKES));
+        assert_eq!((started.elapsed(), other_took), (3 * TAKES, TAKES));
     }
 
     #[tokio::test(start_paused = true)]

@@ -133,7 +133,7 @@ async fn wait_and_read(
         if found >= min_bytes || must_not_wait(targets, &results, params.isolation) {
             return results;
         }
-        let standing = Standing::new(targets, &results, params, min_bytes - found);
+        let standing = RegisteredWaiter::new(targets, &results, params, min_bytes - found);
         let deadline = started + params.max_wait.max(standing.download_wait);
         let woken = tokio::time::timeout_at(deadline, standing.waiter.wait()).await;
         drop(standing);
@@ -237,11 +237,11 @@ fn check_truncation(
     outcome: ReadOutcome,
 ) -> FetchResult {
     if let Some((_, cut)) = outcome.diverging {
-        let asked = &target.request;
-        if FollowerAlert::of(asked.log_start_offset) == Some(FollowerAlert::KeepsCommitted) {
+        let requested = &target.request;
+        if FollowerAlert::of(requested.log_start_offset) == Some(FollowerAlert::KeepsCommitted) {
             partition.on_truncation_refused(replica.node);
         }
-        let theirs = (asked.last_fetched_epoch, asked.fetch_offset);
+        let theirs = (requested.last_fetched_epoch, requested.fetch_offset);
         partition.before_cut(replica.node, theirs, cut)?;
     }
     Ok(outcome)
@@ -293,14 +293,14 @@ pub(super) fn must_not_wait(
 }
 
 /// A waiter's entry in its partitions' lists. Removed on drop, however the wait ends.
-struct Standing<'a> {
+struct RegisteredWaiter<'a> {
     targets: &'a [FetchTarget],
     waiter: Arc<FetchWaiter>,
     /// `remote.fetch.max.wait.ms` if a download is in progress, and otherwise zero.
     download_wait: Duration,
 }
 
-impl<'a> Standing<'a> {
+impl<'a> RegisteredWaiter<'a> {
     fn new(
         targets: &'a [FetchTarget],
         results: &[FetchResult],
@@ -327,7 +327,7 @@ impl<'a> Standing<'a> {
     }
 }
 
-impl Drop for Standing<'_> {
+impl Drop for RegisteredWaiter<'_> {
     fn drop(&mut self) {
         for target in self.targets {
             if let Ok(partition) = &target.partition {

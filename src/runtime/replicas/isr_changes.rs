@@ -34,7 +34,7 @@ const BATCH: usize = 2_000;
 /// The pause after the controller was unreachable, or rejected a change that it will accept once this node has newer metadata.
 const BACKOFF: Duration = Duration::from_millis(50);
 /// Kafka's default session timeout, for which its clients continue to see a dead broker.
-const TOLD_FOR_MS: i64 = 9_000;
+const DEAD_BROKER_LISTED_MS: i64 = 9_000;
 
 /// The partitions whose ISR should change.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ pub struct IsrChanges {
     /// The lease on all partitions that this node leads.
     lease: Arc<HeldLease>,
     /// Brokers that are registered but not active.
-    away: Mutex<NodeList>,
+    unavailable: Mutex<NodeList>,
     /// The current metadata, for the state of the other brokers' disks.
     image: ArcSwapOption<MetadataImage>,
     /// Until when each dead broker is still shown to clients. `None` before the first metadata image.
@@ -94,7 +94,7 @@ impl IsrChanges {
             lag_ms,
             followers_serve,
             lease: Arc::default(),
-            away: Mutex::new([].into()),
+            unavailable: Mutex::new([].into()),
             image: ArcSwapOption::empty(),
             died: Mutex::default(),
             due: Mutex::default(),
@@ -134,21 +134,21 @@ impl IsrChanges {
     }
 
     /// Returns whether a broker has become inactive since the last call.
-    pub(crate) fn see_who_is_away(&self, image: &MetadataImage) -> bool {
-        self.see_who_has_died(image, monotonic_clock());
+    pub(crate) fn update_unavailable(&self, image: &MetadataImage) -> bool {
+        self.update_dead(image, monotonic_clock());
         let away = image.brokers().filter(|broker| !broker.is_active());
         let away: NodeList = away.map(|broker| broker.id).collect();
-        let before = std::mem::replace(&mut *self.away.lock(), away.clone());
+        let before = std::mem::replace(&mut *self.unavailable.lock(), away.clone());
         away.iter().any(|node| !before.contains(node))
     }
 
     /// A broker that shuts down cleanly is hidden from clients immediately.
-    fn see_who_has_died(&self, image: &MetadataImage, now: Tick) {
+    fn update_dead(&self, image: &MetadataImage, now: Tick) {
         let mut died = self.died.lock();
         let before = died.take();
         let until = before
             .as_ref()
-            .map_or(Tick(0), |_| now.plus_ms(TOLD_FOR_MS));
+            .map_or(Tick(0), |_| now.plus_ms(DEAD_BROKER_LISTED_MS));
         let before = before.unwrap_or_default();
         let fenced = image.brokers().filter(|broker| broker.fenced);
         let ends = fenced.map(|broker| {
@@ -170,8 +170,8 @@ impl IsrChanges {
         until.is_some_and(|until| monotonic_clock() < *until)
     }
 
-    pub fn is_away(&self, node: NodeId) -> bool {
-        self.away.lock().contains(&node)
+    pub fn is_unavailable(&self, node: NodeId) -> bool {
+        self.unavailable.lock().contains(&node)
     }
 
     /// Called with every commit. Returns whether a broker has lost a log directory.
@@ -330,16 +330,16 @@ mod tests {
         let changes = IsrChanges::default();
         let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
         fence(&mut image, 1);
-        changes.see_who_has_died(&image, Tick(50));
+        changes.update_dead(&image, Tick(50));
         assert_eq!(until(&changes, 1), Some(Tick(0)), "it was away before");
         fence(&mut image, 2);
-        changes.see_who_has_died(&image, Tick(100));
+        changes.update_dead(&image, Tick(100));
         fence(&mut image, 3);
-        changes.see_who_has_died(&image, Tick(200));
+        changes.update_dead(&image, Tick(200));
         let found = [1, 2, 3].map(|node| until(&changes, node));
         assert_eq!(found, [0, 9_100, 9_200].map(|at| Some(Tick(at))));
         let back = cluster_of(&[(1, None), (2, None), (3, None)]);
-        changes.see_who_has_died(&back, Tick(300));
+        changes.update_dead(&back, Tick(300));
         assert_eq!(until(&changes, 2), None);
     }
 }

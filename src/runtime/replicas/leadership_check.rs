@@ -19,7 +19,7 @@ use dohle_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListO
 use dohle_protocol::messages::{BrokerId, ListOffsetsRequest, StrBytes};
 
 /// Short, because the client has its own timeout.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 const EARLIEST: i64 = -2;
 
 /// Partitions that this node certainly leads even without a lease, each with the leader epoch that was confirmed as the latest.
@@ -50,19 +50,23 @@ impl Node {
         }
         self.partitions.isr_changes().lease().wait().await;
         let mut led = BTreeMap::new();
-        let mut by_heir: BTreeMap<NodeId, BTreeMap<TopicPartition, LeaderEpoch>> = BTreeMap::new();
+        let mut by_successor: BTreeMap<NodeId, BTreeMap<TopicPartition, LeaderEpoch>> =
+            BTreeMap::new();
         for partition in unsure {
             let Some((epoch, heirs)) = partition.heirs() else {
                 continue;
             };
             let name = TopicPartition::new(Arc::clone(&partition.topic), partition.index.0);
-            for heir in heirs {
-                by_heir.entry(heir).or_default().insert(name.clone(), epoch);
+            for successor in heirs {
+                by_successor
+                    .entry(successor)
+                    .or_default()
+                    .insert(name.clone(), epoch);
             }
             led.insert(name, epoch);
         }
-        let asked = by_heir.into_iter().map(async |(heir, asked)| {
-            let confirmed = self.ask_heir(heir, &asked).await;
+        let asked = by_successor.into_iter().map(async |(successor, asked)| {
+            let confirmed = self.query_successor(successor, &asked).await;
             let names = asked.into_keys();
             names.filter(|name| !confirmed.contains(name)).collect()
         });
@@ -74,13 +78,14 @@ impl Node {
     }
 
     /// Returns the partitions for which the possible successor knows no later epoch.
-    async fn ask_heir(
+    async fn query_successor(
         &self,
-        heir: NodeId,
+        successor: NodeId,
         asked: &BTreeMap<TopicPartition, LeaderEpoch>,
     ) -> BTreeSet<TopicPartition> {
         let request = question(self.id, asked);
-        let answer = tokio::time::timeout(ANSWER_WITHIN, self.ask_broker(heir, &request)).await;
+        let answer =
+            tokio::time::timeout(RESPONSE_TIMEOUT, self.ask_broker(successor, &request)).await;
         let Ok(Ok(answer)) = answer else {
             return BTreeSet::new();
         };

@@ -16,8 +16,8 @@ use dohle_base::state_machine::Tick;
 use dohle_controller::MetadataImage;
 
 /// After a pause, the lease is renewed within this time. A node that is cut off gets no renewal, and redirects its clients.
-const PATIENCE: Duration = Duration::from_millis(500);
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const MAX_WAIT: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
 pub struct HeldLease {
@@ -86,13 +86,13 @@ impl HeldLease {
     /// Waits until the lease holds, for at most about one round trip to the ensemble. After one timeout, later calls return immediately, so
     /// that requests do not keep waiting while there is no quorum.
     pub async fn wait(&self) {
-        let began = Instant::now();
+        let started = Instant::now();
         let over = self.until.load(Ordering::Acquire);
         while !self.holds() && self.given_up.load(Ordering::Relaxed) != over {
-            if began.elapsed() >= PATIENCE {
+            if started.elapsed() >= MAX_WAIT {
                 self.given_up.store(over, Ordering::Relaxed);
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -167,13 +167,13 @@ mod tests {
     async fn where_no_quorum_answers_one_waits_and_the_others_do_not() {
         let lease = HeldLease::none();
         let waited = async || {
-            let began = Instant::now();
+            let started = Instant::now();
             lease.wait().await;
-            began.elapsed()
+            started.elapsed()
         };
-        assert!(waited().await >= PATIENCE);
+        assert!(waited().await >= MAX_WAIT);
         assert_eq!(waited().await, Duration::ZERO);
         lease.set(Tick(0));
-        assert!(waited().await >= PATIENCE, "there was an answer since");
+        assert!(waited().await >= MAX_WAIT, "there was an answer since");
     }
 }

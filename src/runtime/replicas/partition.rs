@@ -31,7 +31,7 @@ use self::admission::StateLock;
 use self::damage::Health;
 pub(crate) use self::flush::FlushStep;
 use self::flushed_bytes::FlushedBytes;
-use self::following::Cut;
+use self::following::TruncationState;
 use self::leading::Leading;
 use self::moving::FutureLog;
 pub use self::produce_error::ProduceError;
@@ -39,7 +39,7 @@ pub use self::statistics::{PartitionOffsets, TopicCounters};
 use self::tier::Tier;
 use super::fetch_waiter::FetchWaiter;
 use super::isr_changes::IsrChanges;
-use crate::storage::descriptor_budget::tell_of_limit;
+use crate::storage::descriptor_budget::warn_if_limit;
 use crate::storage::log_dirs::Place;
 use dohle_base::config::TopicConfig;
 use dohle_base::error::ErrorCode;
@@ -77,7 +77,7 @@ struct State {
     future: Option<Arc<FutureLog>>,
     /// Flushes are suspended while a copy replaces the log.
     flushes_held: bool,
-    cut: Cut,
+    cut: TruncationState,
     trust: Trust,
     health: Health,
     tier: Option<Box<Tier>>,
@@ -109,7 +109,7 @@ struct State {
     leading_from: Offset,
     high_watermark: Offset,
     /// The last stable offset of which waiting readers were last notified.
-    last_stable_told: Offset,
+    notified_last_stable: Offset,
     /// The total bytes appended, and how many of them are below the high watermark.
     appended_bytes: u64,
     /// The time of the last append.
@@ -157,7 +157,7 @@ impl Partition {
                 place,
                 future: None,
                 flushes_held: false,
-                cut: Cut::default(),
+                cut: TruncationState::default(),
                 trust: Trust::default(),
                 health: Health::default(),
                 tier: None,
@@ -176,7 +176,7 @@ impl Partition {
                 config,
                 leading_from: Offset::ZERO,
                 high_watermark: bounded,
-                last_stable_told: bounded,
+                notified_last_stable: bounded,
                 appended_bytes: 0,
                 appended_at: None,
                 readable_bytes: 0,
@@ -442,7 +442,7 @@ impl Partition {
     }
 
     /// Creates the directory of a new log, unless it exists or the partition is closed.
-    pub(crate) fn make_log(&self) {
+    pub(crate) fn create_log(&self) {
         let mut state = self.state.lock();
         if state.closed.is_some() {
             return;
@@ -538,10 +538,10 @@ impl State {
     }
 
     /// Wakes `read_committed` readers if the last stable offset has moved.
-    fn tell_last_stable(&mut self) {
+    fn notify_last_stable(&mut self) {
         let last_stable = self.last_stable_offset();
-        if last_stable != self.last_stable_told {
-            self.last_stable_told = last_stable;
+        if last_stable != self.notified_last_stable {
+            self.notified_last_stable = last_stable;
             for reader in &self.readers {
                 reader.more_is_stable();
             }
@@ -594,7 +594,7 @@ impl State {
             && self.log.restore_folder().unwrap_or(false)
         {
             partition.note_damage(self);
-        } else if !tell_of_limit(error) {
+        } else if !warn_if_limit(error) {
             if self.place.dir.is_online() {
                 dohle_base::error!(%partition, %error, "failed to write to the log; taking the partition offline");
             }

@@ -278,7 +278,7 @@ impl Partitions {
             after.is_stricter_than(before)
         });
         let has_lost_disk = self.isr_changes.see_disks(image, delta);
-        let has_one_gone = !delta.brokers.is_empty() && self.isr_changes.see_who_is_away(image);
+        let has_one_gone = !delta.brokers.is_empty() && self.isr_changes.update_unavailable(image);
         // Handle deletions first, because a new topic may have reused a name.
         let mut has_deleted = false;
         for change in delta.topics.values() {
@@ -396,8 +396,11 @@ impl Partitions {
                     }
                     continue;
                 }
-                Slot::None => (self.find_or_make(topic, index, state, configs, now), true),
-                Slot::Offline => (self.find_or_make(topic, index, state, configs, now), false),
+                Slot::None => (self.find_or_create(topic, index, state, configs, now), true),
+                Slot::Offline => (
+                    self.find_or_create(topic, index, state, configs, now),
+                    false,
+                ),
             };
             match partition {
                 Ok(partition) => {
@@ -426,7 +429,7 @@ impl Partitions {
                 }
             }
         }
-        self.name_those_begun_anew(topic);
+        self.log_recreated(topic);
     }
 
     fn slot(&self, topic: TopicId, index: PartitionId) -> Slot {
@@ -449,7 +452,7 @@ impl Partitions {
         }
     }
 
-    fn find_or_make(
+    fn find_or_create(
         &self,
         topic: &TopicImage,
         index: PartitionId,
@@ -462,7 +465,7 @@ impl Partitions {
             topic: Arc::clone(&topic.name),
             partition: index,
         };
-        self.make_name_free(&name);
+        self.release_name(&name);
         let log_config = LogConfig::from(&*config);
         let found = self.found_log(&name, topic.id, state, now)?;
         let doubt = self.doubt_of(&name, topic.id, found.as_ref());
@@ -472,8 +475,8 @@ impl Partitions {
                 (found.log, found.high_watermark)
             }
             None => {
-                let log = self.make_log(&name, topic.id, log_config, state)?;
-                self.note_made((topic.id, index), state);
+                let log = self.create_log(&name, topic.id, log_config, state)?;
+                self.note_created((topic.id, index), state);
                 (log, Offset::ZERO)
             }
         };
@@ -505,9 +508,9 @@ impl Partitions {
         }
     }
 
-    fn put_aside(&self, log: PartitionLog, why: &str, now: TimestampMs) {
+    fn put_aside(&self, log: PartitionLog, reason: &str, now: TimestampMs) {
         let partition = log.topic_partition().clone();
-        if let Err(error) = self.logs.put_stray_aside(log, why, now) {
+        if let Err(error) = self.logs.put_stray_aside(log, reason, now) {
             dohle_base::error!(%partition, %error, "failed to rename a stray log");
         }
     }

@@ -14,7 +14,7 @@ use dohle_base::config::BrokerConfig;
 use dohle_replication::quota::{Exceeded, Limits, Quotas, Side, Throttled};
 
 #[derive(Debug, Default)]
-struct Used {
+struct QuotaUsage {
     quotas: Mutex<Quotas>,
     bytes: AtomicU64,
     /// Includes replicas that are not throttled.
@@ -24,20 +24,20 @@ struct Used {
 #[derive(Debug)]
 pub struct ReplicationQuotas {
     config: Arc<ArcSwap<BrokerConfig>>,
-    leader: Used,
-    follower: Used,
+    leader: QuotaUsage,
+    follower: QuotaUsage,
 }
 
 impl ReplicationQuotas {
     pub fn new(config: Arc<ArcSwap<BrokerConfig>>) -> Self {
         Self {
             config,
-            leader: Used::default(),
-            follower: Used::default(),
+            leader: QuotaUsage::default(),
+            follower: QuotaUsage::default(),
         }
     }
 
-    fn used(&self, side: Side) -> &Used {
+    fn used(&self, side: Side) -> &QuotaUsage {
         match side {
             Side::Leader => &self.leader,
             Side::Follower => &self.follower,

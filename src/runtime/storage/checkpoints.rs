@@ -117,7 +117,7 @@ impl Partitions {
     pub fn settle_cuts(&self, cut: &[Arc<Partition>]) {
         let mut by_dir: BTreeMap<PathBuf, (Vec<CutLog>, Vec<&Arc<Partition>>)> = BTreeMap::new();
         for partition in cut {
-            if let Some((dir, cut)) = partition.take_cut() {
+            if let Some((dir, cut)) = partition.take_truncation() {
                 let (cuts, partitions) = by_dir.entry(dir.path().to_owned()).or_default();
                 cuts.push(cut);
                 partitions.push(partition);

@@ -23,7 +23,7 @@ const IDLE: Duration = Duration::from_secs(10);
 const STACK_BYTES: usize = 128 * 1024;
 
 #[derive(Debug)]
-struct Wanted {
+struct PendingRead {
     piece: NotCached,
     /// Sending or dropping this means that the range is cached, as far as that is possible.
     done: oneshot::Sender<()>,
@@ -31,7 +31,7 @@ struct Wanted {
 
 #[derive(Debug, Default)]
 struct Queue {
-    wanted: VecDeque<Wanted>,
+    wanted: VecDeque<PendingRead>,
     ahead: VecDeque<NotCached>,
     threads: usize,
     /// The threads that are waiting for work.
@@ -40,7 +40,7 @@ struct Queue {
 }
 
 enum Work {
-    Wanted(Wanted),
+    Wanted(PendingRead),
     Ahead(NotCached),
 }
 
@@ -89,7 +89,7 @@ impl ColdReads {
         let (done, read) = oneshot::channel();
         {
             let mut queue = self.shared.queue.lock();
-            queue.wanted.push_back(Wanted { piece, done });
+            queue.wanted.push_back(PendingRead { piece, done });
             self.call_a_thread(&mut queue);
         }
         let metrics = Arc::clone(&self.metrics);
@@ -167,7 +167,7 @@ impl Shared {
         let _counted = Counted(self);
         while let Some(work) = self.next() {
             match work {
-                Work::Wanted(Wanted { piece, done }) => {
+                Work::Wanted(PendingRead { piece, done }) => {
                     // The reader may have stopped waiting.
                     if !done.is_closed() {
                         piece.read_in();

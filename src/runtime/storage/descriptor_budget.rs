@@ -13,7 +13,7 @@ use dohle_base::disk::open_files::process_limit;
 use dohle_log::is_process_limit;
 
 /// Whether the error is a process resource limit. If so, logs a rate-limited warning rather than one per partition.
-pub(crate) fn tell_of_limit(error: &io::Error) -> bool {
+pub(crate) fn warn_if_limit(error: &io::Error) -> bool {
     static LINES: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
     let is_limit = is_process_limit(error);
     if is_limit && let Some(unlogged) = LINES.admit(Instant::now()) {

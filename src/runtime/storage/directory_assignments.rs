@@ -56,7 +56,7 @@ impl DirectoryAssignments {
     }
 
     /// Takes the unreported changes to failed and cordoned directories, if any.
-    pub(crate) fn take_news(&self, id: NodeId, epoch: Zxid) -> Option<ChangeBroker> {
+    pub(crate) fn take_dir_changes(&self, id: NodeId, epoch: Zxid) -> Option<ChangeBroker> {
         let (failed, cordoned) = (self.take_failed(), self.cordoned.lock().take());
         (!failed.is_empty() || cordoned.is_some()).then_some(ChangeBroker {
             id,
@@ -69,8 +69,8 @@ impl DirectoryAssignments {
         })
     }
 
-    /// Like `put_back`, for the result of `take_news`.
-    fn put_news_back(&self, change: ChangeBroker) {
+    /// Like `put_back`, for the result of `take_dir_changes`.
+    fn put_dir_changes_back(&self, change: ChangeBroker) {
         let failed = change.offline_directories.into_iter().flatten();
         failed.for_each(|dir| self.add_failed(dir));
         let mut cordoned = self.cordoned.lock();
@@ -123,12 +123,12 @@ pub async fn assign(node: &Node, assignments: Vec<DirectoryAssignment>) -> Resul
 }
 
 /// Reports failed and cordoned directories. On failure, the changes are requeued.
-async fn tell_news(node: &Node) -> Result<(), NotAssigned> {
+async fn report_dir_changes(node: &Node) -> Result<(), NotAssigned> {
     let assignments = node.partitions.assignments();
-    let Some(mut change) = assignments.take_news(node.id, Zxid::ZERO) else {
+    let Some(mut change) = assignments.take_dir_changes(node.id, Zxid::ZERO) else {
         return Ok(());
     };
-    let told = submit(node, |_, epoch| {
+    let result = submit(node, |_, epoch| {
         change.epoch = epoch;
         let mut change = change.clone();
         // The same list carries the health of the directories.
@@ -137,11 +137,11 @@ async fn tell_news(node: &Node) -> Result<(), NotAssigned> {
         }
         Command::ChangeBroker(change)
     });
-    let told = told.await;
-    if told.is_err() {
-        assignments.put_news_back(change);
+    let result = result.await;
+    if result.is_err() {
+        assignments.put_dir_changes_back(change);
     }
-    told
+    result
 }
 
 async fn submit(
@@ -165,7 +165,7 @@ pub async fn run(node: std::sync::Arc<Node>, mut shutdown: watch::Receiver<bool>
     let tell = async {
         let assignments = node.partitions.assignments();
         loop {
-            if let Err(error) = tell_news(&node).await {
+            if let Err(error) = report_dir_changes(&node).await {
                 dohle_base::warn!(%error, "cannot report failed log directories to the controller; retrying");
                 tokio::time::sleep(BACKOFF).await;
                 continue;
@@ -195,20 +195,20 @@ mod tests {
     fn news_of_directories_that_were_not_told_are_kept() {
         let assignments = DirectoryAssignments::default();
         let dir = |n| DirectoryId(uuid::Uuid::from_u128(n));
-        assert!(assignments.take_news(NodeId(1), Zxid(2)).is_none());
+        assert!(assignments.take_dir_changes(NodeId(1), Zxid(2)).is_none());
         assignments.add_failed(dir(1000));
         assignments.set_cordoned(vec![dir(1001)]);
-        let change = assignments.take_news(NodeId(1), Zxid(2)).unwrap();
-        assert!(assignments.take_news(NodeId(1), Zxid(2)).is_none());
+        let change = assignments.take_dir_changes(NodeId(1), Zxid(2)).unwrap();
+        assert!(assignments.take_dir_changes(NodeId(1), Zxid(2)).is_none());
         assignments.add_failed(dir(1002));
-        assignments.put_news_back(change.clone());
-        let again = assignments.take_news(NodeId(1), Zxid(3)).unwrap();
+        assignments.put_dir_changes_back(change.clone());
+        let again = assignments.take_dir_changes(NodeId(1), Zxid(3)).unwrap();
         assert_eq!(again.offline_directories, Some(vec![dir(1000), dir(1002)]));
         assert_eq!(again.cordoned_directories, Some(vec![dir(1001)]));
         // The newer change wins.
         assignments.set_cordoned(Vec::new());
-        assignments.put_news_back(change);
-        let again = assignments.take_news(NodeId(1), Zxid(3)).unwrap();
+        assignments.put_dir_changes_back(change);
+        let again = assignments.take_dir_changes(NodeId(1), Zxid(3)).unwrap();
         assert_eq!(again.cordoned_directories, Some(Vec::new()));
     }
 

@@ -54,7 +54,7 @@ struct LastRun {
 struct Totals {
     last_runs: BTreeMap<usize, LastRun>,
     dirtiest_ratio: f64,
-    last_look: Option<Instant>,
+    last_check: Option<Instant>,
     cleanings: u64,
     bytes_read: u64,
     bytes_written: u64,
@@ -65,7 +65,7 @@ pub struct LogCleaner {
     partitions: Arc<Partitions>,
     config: Arc<ArcSwap<BrokerConfig>>,
     state: Mutex<State>,
-    told: Condvar,
+    wakeup: Condvar,
     throttle: Mutex<Throttle>,
     started: Instant,
     /// Held while a worker chooses a log.
@@ -79,7 +79,7 @@ impl LogCleaner {
             partitions,
             config,
             state: Mutex::default(),
-            told: Condvar::new(),
+            wakeup: Condvar::new(),
             throttle: Mutex::default(),
             started: Instant::now(),
             choosing: Mutex::default(),
@@ -90,7 +90,7 @@ impl LogCleaner {
     /// Workers exit at their next buffer, and then `run` returns.
     pub fn stop(&self) {
         self.state.lock().stopping = true;
-        self.told.notify_all();
+        self.wakeup.notify_all();
     }
 
     /// Called when this broker's config has changed.
@@ -98,7 +98,7 @@ impl LogCleaner {
         let mut state = self.state.lock();
         state.changes += 1;
         state.dead.clear();
-        self.told.notify_all();
+        self.wakeup.notify_all();
     }
 
     fn wanted_workers(&self) -> usize {
@@ -123,7 +123,7 @@ impl LogCleaner {
                     if (0..self.wanted_workers()).any(|id| !known(&id)) {
                         break;
                     }
-                    self.told.wait(&mut state);
+                    self.wakeup.wait(&mut state);
                 }
                 if state.stopping {
                     break;
@@ -184,7 +184,7 @@ impl LogCleaner {
         let deadline = Instant::now() + time.min(LONGEST_WAIT);
         let mut state = self.state.lock();
         while !state.stopping && state.changes == changes {
-            if self.told.wait_until(&mut state, deadline).timed_out() {
+            if self.wakeup.wait_until(&mut state, deadline).timed_out() {
                 return;
             }
         }
@@ -196,7 +196,7 @@ impl LogCleaner {
         let Some((partition, plan, delay_ms)) = self.take_filthiest(now) else {
             return false;
         };
-        let began = Instant::now();
+        let started = Instant::now();
         let run = Run {
             cleaner: self,
             partition: &partition,
@@ -204,10 +204,10 @@ impl LogCleaner {
             now,
         };
         let result = run.clean();
-        let elapsed = began.elapsed();
+        let elapsed = started.elapsed();
         match &result {
             Ok(stats) => {
-                tell(&partition, &plan, stats, elapsed);
+                log_cleaning(&partition, &plan, stats, elapsed);
                 let mut totals = self.totals.lock();
                 totals.cleanings += 1;
                 totals.bytes_read += stats.bytes_read + stats.map_bytes_read;
@@ -253,7 +253,7 @@ impl LogCleaner {
         {
             let mut totals = self.totals.lock();
             totals.dirtiest_ratio = ratios.fold(0.0, f64::max);
-            totals.last_look = Some(Instant::now());
+            totals.last_check = Some(Instant::now());
         }
         let delays = candidates.iter().map(|(_, found)| found.delay_ms);
         let delay_ms = delays.max().unwrap_or(0);
@@ -310,7 +310,7 @@ impl Drop for WorkerGuard<'_> {
         if std::thread::panicking() {
             state.dead.insert(self.id);
         }
-        self.cleaner.told.notify_all();
+        self.cleaner.wakeup.notify_all();
     }
 }
 
@@ -350,12 +350,12 @@ impl Run<'_> {
         let result = cleaner.clean(self.plan, self.now, self);
         // Disk errors are expected if the log was deleted or moved meanwhile.
         match result {
-            Err(CleanError::Disk(_)) if !self.may_go_on() => Err(CleanError::Aborted),
+            Err(CleanError::Disk(_)) if !self.may_continue() => Err(CleanError::Aborted),
             result => result,
         }
     }
 
-    fn may_go_on(&self) -> bool {
+    fn may_continue(&self) -> bool {
         self.partition.with_log(|log| log.may_go_on_cleaning()) && self.partition.is_online()
     }
 
@@ -383,7 +383,7 @@ fn set_aside(partition: &Partition, error: &CleanError) {
     }
     partition.with_log(|log| log.mark_uncleanable());
     // Compaction resumes when the damage is repaired.
-    if partition.look_for_damage() {
+    if partition.collect_damage() {
         return;
     }
     dohle_base::error!(
@@ -393,7 +393,12 @@ fn set_aside(partition: &Partition, error: &CleanError) {
     );
 }
 
-fn tell(partition: &Partition, plan: &CleaningPlan, stats: &CleanerStats, elapsed: Duration) {
+fn log_cleaning(
+    partition: &Partition,
+    plan: &CleaningPlan,
+    stats: &CleanerStats,
+    elapsed: Duration,
+) {
     dohle_base::info!(
         %partition,
         from = %plan.first_dirty(),
@@ -429,7 +434,7 @@ impl CleaningHost for Run<'_> {
             }
             state.changes
         };
-        if !self.may_go_on() {
+        if !self.may_continue() {
             return Err(CleanError::Aborted);
         }
         let rate = cleaner.config.load().log_cleaner_io_max_bytes_per_second;
@@ -467,7 +472,7 @@ impl Collect for LogCleaner {
             let sum = |of: fn(&LastRun) -> u64| runs().map(of).sum::<u64>() as f64;
             let read = sum(|run| run.stats.bytes_read).max(1.0);
             let written = sum(|run| run.stats.bytes_written);
-            let last_look = totals.last_look.unwrap_or(self.started);
+            let last_look = totals.last_check.unwrap_or(self.started);
             for (spec, value) in [
                 (
                     table::CLEANER_MAX_BUFFER_UTILIZATION,

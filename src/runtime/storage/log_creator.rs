@@ -13,7 +13,7 @@ use crate::replicas::partition::Partition;
 
 /// The number of logs created between pauses.
 const STEP: usize = 16;
-const REST: Duration = Duration::from_millis(4);
+const PAUSE: Duration = Duration::from_millis(4);
 
 #[derive(Debug)]
 pub struct LogMaker {
@@ -46,19 +46,19 @@ impl LogMaker {
             return;
         };
         for (before, partition) in waiting.into_iter().enumerate() {
-            partition.make_log();
-            if rests_after(before + 1, self.queue.lock().is_none()) {
-                std::thread::sleep(REST);
+            partition.create_log();
+            if pauses_after(before + 1, self.queue.lock().is_none()) {
+                std::thread::sleep(PAUSE);
             }
         }
     }
 
     /// Does the thread's pending work synchronously.
     #[cfg(any(test, feature = "test-hooks"))]
-    pub fn make_waiting(&self) {
+    pub fn create_pending(&self) {
         let waiting = self.waiting.lock();
         let added = waiting.iter().flat_map(Receiver::try_iter);
-        added.for_each(|partition| partition.make_log());
+        added.for_each(|partition| partition.create_log());
     }
 
     pub fn stop(&self) {
@@ -67,7 +67,7 @@ impl LogMaker {
 }
 
 /// No pauses during shutdown, because the node waits for this thread.
-fn rests_after(made: usize, is_stopping: bool) -> bool {
+fn pauses_after(made: usize, is_stopping: bool) -> bool {
     made.is_multiple_of(STEP) && !is_stopping
 }
 
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn many_logs_are_made_in_small_steps_until_the_node_stops() {
-        let rests = |is_stopping| (1..=100).filter(move |made| rests_after(*made, is_stopping));
+        let rests = |is_stopping| (1..=100).filter(move |made| pauses_after(*made, is_stopping));
         assert_eq!(rests(false).collect::<Vec<_>>(), [16, 32, 48, 64, 80, 96]);
         assert_eq!(rests(true).count(), 0);
     }

@@ -146,7 +146,7 @@ impl LogDirs {
     pub async fn failed(&self) -> String {
         let mut fatal = self.fatal.subscribe();
         match fatal.wait_for(Option::is_some).await {
-            Ok(why) => why.clone().unwrap_or_default(),
+            Ok(reason) => reason.clone().unwrap_or_default(),
             // The sender lives as long as `self`.
             Err(_) => std::future::pending().await,
         }
@@ -155,14 +155,14 @@ impl LogDirs {
     fn on_failure(&self, dir: &LogDir, partitions: usize) {
         let dir_path = dir.path().display();
         dohle_base::error!(dir = %dir_path, count = partitions, "partitions are offline because their log directory failed");
-        let why = dir.failure().unwrap_or_default();
+        let reason = dir.failure().unwrap_or_default();
         let first = self.places.first();
         let fatal = if first.is_some_and(|place| !place.dir.is_online()) {
             format!(
-                "the log directory {dir_path}, which holds the cluster's metadata, has failed ({why})"
+                "the log directory {dir_path}, which holds the cluster's metadata, has failed ({reason})"
             )
         } else if self.offline() == self.places.len() {
-            format!("all log directories have failed; the last to fail was {dir_path} ({why})")
+            format!("all log directories have failed; the last to fail was {dir_path} ({reason})")
         } else {
             return;
         };

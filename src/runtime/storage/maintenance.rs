@@ -23,20 +23,20 @@ const FIRST_WITHIN: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub struct MaintenanceStop {
     stopping: Mutex<bool>,
-    told: Condvar,
+    wakeup: Condvar,
 }
 
 impl MaintenanceStop {
     pub fn stop(&self) {
         *self.stopping.lock() = true;
-        self.told.notify_all();
+        self.wakeup.notify_all();
     }
 
     /// Returns true if the thread should stop.
     pub(crate) fn wait_until(&self, deadline: Instant) -> bool {
         let mut stopping = self.stopping.lock();
         while !*stopping {
-            if self.told.wait_until(&mut stopping, deadline).timed_out() {
+            if self.wakeup.wait_until(&mut stopping, deadline).timed_out() {
                 return *stopping;
             }
         }

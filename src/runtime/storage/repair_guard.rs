@@ -28,10 +28,10 @@ impl Asks for DescribeClusterRequest {
 
 impl Node {
     /// One result for each reassignment, in order.
-    pub async fn check_repairs(&self, wanted: &[Reassignment]) -> Vec<Result<(), ApiError>> {
+    pub async fn check_repairs(&self, requested: &[Reassignment]) -> Vec<Result<(), ApiError>> {
         let image = self.metadata();
         let remaining = |one| remaining_replicas(&image, one);
-        let brokers: BTreeSet<NodeId> = wanted
+        let brokers: BTreeSet<NodeId> = requested
             .iter()
             .filter_map(remaining)
             .flatten()
@@ -40,7 +40,7 @@ impl Node {
         let reports = brokers.into_iter().map(|broker| self.damage_on(broker));
         let reports = join_all(reports).await;
         let damaged: Vec<DamagedReplica> = reports.into_iter().flatten().flatten().collect();
-        let results = wanted
+        let results = requested
             .iter()
             .map(|one| remaining(one).map_or(Ok(()), |replicas| check(one, replicas, &damaged)));
         results.collect()
@@ -60,23 +60,26 @@ impl Node {
 }
 
 /// The target replicas, if the reassignment removes some and adds none.
-fn remaining_replicas<'a>(image: &MetadataImage, wanted: &'a Reassignment) -> Option<&'a [NodeId]> {
+fn remaining_replicas<'a>(
+    image: &MetadataImage,
+    requested: &'a Reassignment,
+) -> Option<&'a [NodeId]> {
     let current = &image
-        .topic(&wanted.topic)?
-        .partition(wanted.partition)?
+        .topic(&requested.topic)?
+        .partition(requested.partition)?
         .replicas;
-    let target = wanted.replicas.as_deref()?;
+    let target = requested.replicas.as_deref()?;
     let only_removes = target.len() < current.len() && target.iter().all(|id| current.contains(id));
     only_removes.then_some(target)
 }
 
 /// Fails if every remaining replica lacks records, and another replica may still have them.
 fn check(
-    wanted: &Reassignment,
+    requested: &Reassignment,
     remaining: &[NodeId],
     damaged: &[DamagedReplica],
 ) -> Result<(), ApiError> {
-    let (topic, partition) = (&wanted.topic, wanted.partition.0);
+    let (topic, partition) = (&requested.topic, requested.partition.0);
     let report_of = |id: &NodeId| {
         damaged.iter().find(|replica| {
             (replica.broker, &replica.topic, replica.partition) == (id.0, topic, partition)
@@ -88,10 +91,10 @@ fn check(
     let Some(repairing) = reports.find(|replica| replica.state != RepairState::NoCopy) else {
         return Ok(());
     };
-    let why = format!(
+    let reason = format!(
         "Cannot remove replicas of {topic}-{partition}: all remaining replicas are damaged, and {}. Run `dohle explain {topic}-{partition}`, and \
          retry when the damage is repaired or skipped.",
         repairing.state
     );
-    Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, why))
+    Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, reason))
 }

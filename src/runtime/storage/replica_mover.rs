@@ -57,7 +57,7 @@ pub struct MoveContext<'a> {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Next {
+enum StepOutcome {
     Again(Duration),
     Over,
 }
@@ -122,12 +122,12 @@ impl ReplicaMover {
 
     fn step(&self, mut next: Move, context: &MoveContext<'_>) {
         let wait = match self.try_step(&mut next, context) {
-            Ok(Next::Over) => return,
+            Ok(StepOutcome::Over) => return,
             Err(MoveError::Over) => {
                 context.partitions.note_where_it_is(&next.partition);
                 return;
             }
-            Ok(Next::Again(wait)) => wait,
+            Ok(StepOutcome::Again(wait)) => wait,
             Err(MoveError::Io(error)) if is_disk_full(&error) || is_process_limit(&error) => {
                 BACKOFF
             }
@@ -144,17 +144,23 @@ impl ReplicaMover {
         self.changed.notify_one();
     }
 
-    fn try_step(&self, next: &mut Move, context: &MoveContext<'_>) -> Result<Next, MoveError> {
+    fn try_step(
+        &self,
+        next: &mut Move,
+        context: &MoveContext<'_>,
+    ) -> Result<StepOutcome, MoveError> {
         let partition = &next.partition;
         let Some(dir) = partition.future_dir() else {
             return Err(MoveError::Over);
         };
         if dir.space().refused() > Refused::Nobody {
-            return Ok(Next::Again(BACKOFF));
+            return Ok(StepOutcome::Again(BACKOFF));
         }
         let copied = partition.copy_to_future(PIECE_BYTES, context.now)?;
         if copied > 0 {
-            return Ok(Next::Again(self.pay(copied, context.bytes_per_second)));
+            return Ok(StepOutcome::Again(
+                self.pay(copied, context.bytes_per_second),
+            ));
         }
         partition.flush_future()?;
         if !next.assigned {
@@ -168,7 +174,7 @@ impl ReplicaMover {
             };
             if let Err(error) = (context.assign)(assignment) {
                 dohle_base::warn!(%partition, %error, "failed to report a replica's new log directory to the controller");
-                return Ok(Next::Again(BACKOFF));
+                return Ok(StepOutcome::Again(BACKOFF));
             }
             next.assigned = true;
         }
@@ -179,10 +185,10 @@ impl ReplicaMover {
                     context.partitions.checkpoint_dir(kind, dir.path());
                 }
                 dohle_base::info!(%partition, dir = %dir.path().display(), "moved replica to another log directory");
-                Ok(Next::Over)
+                Ok(StepOutcome::Over)
             }
-            Swap::InUse => Ok(Next::Again(IN_USE_WAIT)),
-            Swap::Behind => Ok(Next::Again(Duration::ZERO)),
+            Swap::InUse => Ok(StepOutcome::Again(IN_USE_WAIT)),
+            Swap::Behind => Ok(StepOutcome::Again(Duration::ZERO)),
         }
     }
 

@@ -17,7 +17,7 @@ use dohle_log::{LogDir, MinFree, Refused};
 /// How often to try to free space in a directory that is too full.
 const RELIEVE_INTERVAL: Duration = Duration::from_secs(2);
 /// The check interval when no directory needs a shorter one.
-const LOOK_AT_LEAST_EVERY: Duration = Duration::from_secs(1);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The main loop of the thread that monitors free space.
 pub fn run(node: &Arc<Node>, stop: &MaintenanceStop) {
@@ -52,7 +52,7 @@ pub fn look(partitions: &Partitions, config: &BrokerConfig, since: Duration) -> 
         percent: config.log_dirs_min_free_percent,
     };
     let mut looked = Looked {
-        look_again: LOOK_AT_LEAST_EVERY,
+        look_again: MAX_CHECK_INTERVAL,
         became_full: false,
     };
     // First, so that producers are never rejected because of cached data.
@@ -65,7 +65,7 @@ pub fn look(partitions: &Partitions, config: &BrokerConfig, since: Duration) -> 
             let seen = dir.space().look(space, min_free, since);
             looked.look_again = looked.look_again.min(seen.next);
             if seen.before != seen.now {
-                tell(dir, seen.before, seen.now);
+                log_change(dir, seen.before, seen.now);
                 looked.became_full |= seen.now > seen.before;
             }
         }
@@ -73,7 +73,7 @@ pub fn look(partitions: &Partitions, config: &BrokerConfig, since: Duration) -> 
     looked
 }
 
-fn tell(dir: &LogDir, before: Refused, now: Refused) {
+fn log_change(dir: &LogDir, before: Refused, now: Refused) {
     let (path, free, floor) = (
         dir.path().display(),
         dir.space().usable(),

@@ -51,17 +51,17 @@ async fn only_what_may_change_ends_the_wait_of_a_whole_fetch() {
                 isolation,
                 ..PARAMS
             };
-            let began = Instant::now();
+            let started = Instant::now();
             let quiet = target(&undurable(), 0);
             let results = fetch(&[refused(code), quiet], params).await;
             let waited = if waits { MINUTE } else { Duration::ZERO };
-            assert_eq!(began.elapsed(), waited, "{code} beside what is quiet");
+            assert_eq!(started.elapsed(), waited, "{code} beside what is quiet");
             assert_eq!(results[0].as_ref().err(), Some(&code));
             assert!(results[1].is_ok());
 
-            let began = Instant::now();
+            let started = Instant::now();
             fetch(&[refused(code), refused(code)], params).await;
-            assert_eq!(began.elapsed(), Duration::ZERO, "{code} alone");
+            assert_eq!(started.elapsed(), Duration::ZERO, "{code} alone");
         }
     }
 }
@@ -83,10 +83,10 @@ async fn records_and_a_deletion_end_a_wait_beside_what_is_unknown() {
         let waiting = fetch(&targets, PARAMS);
         tokio::pin!(waiting);
         assert!(tokio::time::timeout(second, &mut waiting).await.is_err());
-        let began = Instant::now();
+        let started = Instant::now();
         happens();
         waiting.await;
-        assert_eq!(began.elapsed(), Duration::ZERO, "{what}");
+        assert_eq!(started.elapsed(), Duration::ZERO, "{what}");
     }
 }
 
@@ -113,10 +113,10 @@ async fn a_throttled_follower_that_is_not_in_sync_waits_for_the_quota() {
             follower: Some(replica),
             ..PARAMS
         };
-        let began = Instant::now();
+        let started = Instant::now();
         let mut results = fetch(&[target(&partition, 0)], params).await;
         let outcome = results.pop().unwrap().unwrap();
-        (outcome.slice.is_some(), began.elapsed())
+        (outcome.slice.is_some(), started.elapsed())
     };
     assert_eq!(
         read(3).await,

@@ -218,10 +218,10 @@ async fn a_waiting_reader_is_woken_by_decisions_alone() {
     // More records are written, but they are behind the open transaction.
     plain(&partition, 100);
     assert!(tokio::time::timeout(second, &mut waiting).await.is_err());
-    let began = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     end(&partition, 7, true);
     let outcome = only(waiting.await);
-    assert_eq!(tokio::time::Instant::now(), began);
+    assert_eq!(tokio::time::Instant::now(), started);
     assert_eq!(stable(&outcome), (3, 3));
     assert!(found(&outcome).0.is_some());
     assert_eq!(partition.waiting_readers(), 0);
@@ -238,19 +238,19 @@ async fn a_flush_wakes_who_waits_for_a_marker() {
     tokio::pin!(waiting);
     let second = Duration::from_secs(1);
     assert!(tokio::time::timeout(second, &mut waiting).await.is_err());
-    let began = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     partition.flush();
     assert_eq!(stable(&only(waiting.await)), (2, 2));
-    assert_eq!(tokio::time::Instant::now(), began);
+    assert_eq!(tokio::time::Instant::now(), started);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_open_transaction_is_waited_for_as_long_as_was_asked() {
     let partition = undurable();
     send(&partition, 7, 0);
-    let began = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     let outcome = only(fetch(&[target(&partition, 0)], committed(MINUTE, 1)).await);
-    assert_eq!(began.elapsed(), MINUTE);
+    assert_eq!(started.elapsed(), MINUTE);
     assert_eq!(found(&outcome), (None, Some(vec![])));
     assert_eq!(stable(&outcome), (0, 1));
 }
@@ -278,9 +278,9 @@ async fn who_comes_from_behind_what_is_stable_is_answered_at_once() {
     let partition = undurable();
     send(&partition, 7, 0);
     plain(&partition, 10);
-    let began = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     let outcome = only(fetch(&[target(&partition, 1)], committed(MINUTE, 1)).await);
-    assert_eq!(began.elapsed(), Duration::ZERO);
+    assert_eq!(started.elapsed(), Duration::ZERO);
     assert_eq!(found(&outcome), (None, Some(vec![])));
 }
 
@@ -296,13 +296,13 @@ async fn the_end_of_a_segment_is_not_waited_at() {
             isolation,
             ..committed(MINUTE, 1 << 19)
         };
-        let began = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         let outcome = only(fetch(&[target(&partition, 0)], params).await);
-        assert_eq!(began.elapsed(), Duration::ZERO);
+        assert_eq!(started.elapsed(), Duration::ZERO);
         assert_eq!(found(&outcome).0.unwrap().0, 0);
         // There is no data after the last segment.
         let outcome = only(fetch(&[target(&partition, 1)], params).await);
-        assert_eq!(began.elapsed(), MINUTE);
+        assert_eq!(started.elapsed(), MINUTE);
         assert_eq!(found(&outcome).0.unwrap().0, 1);
     }
 }

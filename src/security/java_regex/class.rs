@@ -95,9 +95,9 @@ impl Translator {
         char::from_u32(code).ok_or_else(|| format!("invalid code point {code:x}"))
     }
 
-    fn digits(&mut self, radix: u32, most: usize) -> Result<u32, String> {
+    fn digits(&mut self, radix: u32, max: usize) -> Result<u32, String> {
         let mut code: Option<u32> = None;
-        for _ in 0..most {
+        for _ in 0..max {
             let Some(c) = self.rest.next_if(|c| c.is_digit(radix)) else {
                 break;
             };

@@ -166,7 +166,7 @@ impl Service {
             return Err(Cause::NoUserName.with("anonymous tickets are not accepted"));
         }
         let name = self.rules.apply(&client.to_string(), &self.default_realm);
-        name.map_err(|why| Cause::NoUserName.with(why))
+        name.map_err(|reason| Cause::NoUserName.with(reason))
     }
 }
 

@@ -47,7 +47,7 @@ impl ShortNameRules {
             "DEFAULT" => Ok(Rule::Default),
             text => match CustomRule::parse(text) {
                 Ok(rule) => Ok(Rule::Custom(Box::new(rule))),
-                Err(why) => Err(format!("invalid rule {text}: {why}")),
+                Err(reason) => Err(format!("invalid rule {text}: {reason}")),
             },
         });
         rules.collect::<Result<_, _>>().map(Self)

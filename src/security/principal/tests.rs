@@ -178,13 +178,13 @@ fn by_scram(accounts: &Everybody, name: &str, extension: &str) -> Option<Princip
 }
 
 fn may_do_everything(principal: &Principal) -> bool {
-    let asker = Requester {
+    let requester = Requester {
         principal,
         host: core::net::Ipv4Addr::LOCALHOST.into(),
     };
     let resource = (ResourceType::Cluster, "kafka-cluster");
     let authorizer = Authorizer::standard(SUPER_USERS, false);
-    authorizer.allows(&AclSet::default(), asker, Operation::Alter, resource)
+    authorizer.allows(&AclSet::default(), requester, Operation::Alter, resource)
 }
 
 #[test]

@@ -35,7 +35,7 @@ enum Phase {
 
 /// The context needed to handle a request's response.
 #[derive(Debug, Clone)]
-pub(super) enum About {
+pub(super) enum RequestKind {
     Membership,
     Commit(TopicId, Vec<(i32, i64)>),
     /// An offset fetch, with each partition's previously committed offset.
@@ -155,7 +155,11 @@ impl Member {
         owned.filter_map(|(partition, position)| position.map(|_| *partition))
     }
 
-    pub(super) fn next(&mut self, history: &mut History, chance: &mut Chance) -> (Request, About) {
+    pub(super) fn next(
+        &mut self,
+        history: &mut History,
+        chance: &mut Chance,
+    ) -> (Request, RequestKind) {
         let topic = self.topic.id;
         let has_dealt = self
             .deals
@@ -170,14 +174,14 @@ impl Member {
             Phase::Out => {
                 self.owned.clear();
                 self.by_pattern.iter_mut().for_each(|by| by.owned.clear());
-                (self.join(chance), About::Membership)
+                (self.join(chance), RequestKind::Membership)
             }
-            Phase::Joined(members) => (self.sync(members), About::Membership),
+            Phase::Joined(members) => (self.sync(members), RequestKind::Membership),
             Phase::In if !unknown.is_empty() => {
                 let before = unknown.iter();
                 let before =
                     before.map(|one| (*one, history.committed(&self.group, (topic, *one))));
-                let about = About::Positions(topic, before.collect());
+                let about = RequestKind::Positions(topic, before.collect());
                 (self.fetch(unknown), about)
             }
             Phase::In if !self.owned.is_empty() && chance.permille(500) => {
@@ -189,9 +193,9 @@ impl Member {
                         read.push((*partition, *position));
                     }
                 }
-                (self.commit(&read), About::Commit(topic, read))
+                (self.commit(&read), RequestKind::Commit(topic, read))
             }
-            Phase::In | Phase::Leaving | Phase::Gone => (self.heartbeat(), About::Membership),
+            Phase::In | Phase::Leaving | Phase::Gone => (self.heartbeat(), RequestKind::Membership),
         }
     }
 
@@ -322,7 +326,7 @@ impl Member {
     /// another coordinator.
     pub(super) fn hear(
         &mut self,
-        about: About,
+        about: RequestKind,
         reply: Reply,
         is_replica: bool,
         history: &mut History,
@@ -369,7 +373,7 @@ impl Member {
                 let answers = topics.into_iter().flat_map(|topic| topic.partitions);
                 let mut last = ErrorCode::None;
                 for (partition, error) in answers {
-                    let About::Commit(topic, read) = &about else {
+                    let RequestKind::Commit(topic, read) = &about else {
                         break;
                     };
                     let offset = read.iter().find(|(one, _)| *one == partition);
@@ -383,7 +387,7 @@ impl Member {
                 last
             }
             Reply::OffsetFetch(fetch) => {
-                if let About::Positions(topic, before) = about
+                if let RequestKind::Positions(topic, before) = about
                     && fetch.error == ErrorCode::None
                 {
                     // Ignore the response if the topic has since been recreated.

@@ -7,7 +7,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 
 use super::coordinator::{Coordinators, TOPIC, Topic};
 use super::history::History;
-use super::member::{About, Member};
+use super::member::{Member, RequestKind};
 use super::mutation::Mutation;
 use super::patterns::PATTERNS;
 use crate::chance::Chance;
@@ -25,7 +25,7 @@ const TOPIC_STAYS: u64 = 6_000;
 
 /// A member's protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Speaks {
+enum MemberProtocol {
     Classic,
     Consumer,
     /// The consumer protocol, with a subscription by one of the regular expressions.
@@ -35,21 +35,21 @@ enum Speaks {
 }
 
 /// Each member's group and protocol. A group is a consumer group while any member uses the consumer protocol.
-const MEMBERS: [(&str, Speaks); 14] = [
-    ("classic", Speaks::Classic),
-    ("classic", Speaks::Classic),
-    ("classic", Speaks::Classic),
-    ("consumer", Speaks::Consumer),
-    ("consumer", Speaks::Consumer),
-    ("both", Speaks::Classic),
-    ("both", Speaks::Classic),
-    ("both", Speaks::Classic),
-    ("both", Speaks::Consumer),
-    ("static", Speaks::Either),
-    ("static", Speaks::Either),
-    ("static", Speaks::Either),
-    ("pattern", Speaks::Pattern),
-    ("pattern", Speaks::Pattern),
+const MEMBERS: [(&str, MemberProtocol); 14] = [
+    ("classic", MemberProtocol::Classic),
+    ("classic", MemberProtocol::Classic),
+    ("classic", MemberProtocol::Classic),
+    ("consumer", MemberProtocol::Consumer),
+    ("consumer", MemberProtocol::Consumer),
+    ("both", MemberProtocol::Classic),
+    ("both", MemberProtocol::Classic),
+    ("both", MemberProtocol::Classic),
+    ("both", MemberProtocol::Consumer),
+    ("static", MemberProtocol::Either),
+    ("static", MemberProtocol::Either),
+    ("static", MemberProtocol::Either),
+    ("pattern", MemberProtocol::Pattern),
+    ("pattern", MemberProtocol::Pattern),
 ];
 const GROUPS: usize = 5;
 /// The request timeout. It is long because a join waits for the other members.
@@ -63,7 +63,7 @@ enum State {
 }
 
 struct Call {
-    about: About,
+    about: RequestKind,
     to: usize,
     deaths: u64,
     since: u64,
@@ -123,14 +123,14 @@ impl World {
         self.born += 1;
         let (group, speaks) = MEMBERS[at];
         let is_classic = match speaks {
-            Speaks::Either => self.cluster.chance.permille(600),
-            _ => speaks == Speaks::Classic,
+            MemberProtocol::Either => self.cluster.chance.permille(600),
+            _ => speaks == MemberProtocol::Classic,
         };
         let member = Member::new(self.born, group, is_classic, self.coordinators.topic());
         Client {
             member: match speaks {
-                Speaks::Either => member.named(&format!("i{at}")),
-                Speaks::Pattern => {
+                MemberProtocol::Either => member.named(&format!("i{at}")),
+                MemberProtocol::Pattern => {
                     let pattern = self.cluster.chance.pick(&PATTERNS).unwrap();
                     member.subscribed_by(pattern, &self.coordinators)
                 }

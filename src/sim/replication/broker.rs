@@ -87,7 +87,7 @@ impl SimBroker {
         match checkpoint {
             Some(kind) => self.partitions.checkpoint(*kind),
             None => {
-                self.partitions.maker().make_waiting();
+                self.partitions.maker().create_pending();
                 self.partitions.logs().remove_doomed(now);
             }
         }

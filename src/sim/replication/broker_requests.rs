@@ -7,7 +7,7 @@ use super::cluster::Cluster;
 use super::mutation::Mutation;
 use crate::chance::Chance;
 use dohle_base::types::NodeId;
-use dohle_controller::request_target::{Addressee, LOOK_EVERY_MS};
+use dohle_controller::request_target::{POLL_INTERVAL_MS, RequestTarget};
 
 /// `request.timeout.ms`
 const TIMEOUT_MS: u64 = 30_000;
@@ -18,10 +18,10 @@ const TOLERATED_MS: u64 = 250;
 type Process = (usize, u64);
 
 #[derive(Debug)]
-struct Errand {
+struct BrokerRequest {
     from: Process,
     to: Process,
-    addressee: Addressee,
+    addressee: RequestTarget,
     /// The sender's metadata version and the time at which it sent the request.
     sent: (usize, u64),
     next_look: u64,
@@ -30,15 +30,15 @@ struct Errand {
 }
 
 #[derive(Debug)]
-pub(super) struct Errands {
+pub(super) struct BrokerRequests {
     /// A separate generator, so that these requests do not affect the cluster's run.
     chance: Chance,
-    under_way: Option<Errand>,
+    under_way: Option<BrokerRequest>,
     /// The number of requests that were abandoned in favor of the next leader.
     pub(super) redirected: u64,
 }
 
-impl Errands {
+impl BrokerRequests {
     pub(super) fn new(cluster: &Cluster) -> Self {
         Self {
             chance: Chance::new(cluster.chance.clone().next()),
@@ -48,28 +48,28 @@ impl Errands {
     }
 
     pub(super) fn step(&mut self, cluster: &Cluster) -> Result<(), String> {
-        let Some(mut errand) = self.under_way.take() else {
+        let Some(mut request) = self.under_way.take() else {
             self.under_way = self.send(cluster);
             return Ok(());
         };
         let lives = |(at, deaths): Process| {
             cluster.nodes[at].is_running && cluster.nodes[at].deaths == deaths
         };
-        let answers = lives(errand.to) && !cluster.is_paused(errand.to.0);
-        if !lives(errand.from) || answers && self.chance.permille(20) {
+        let answers = lives(request.to) && !cluster.is_paused(request.to.0);
+        if !lives(request.from) || answers && self.chance.permille(20) {
             return Ok(());
         }
-        if cluster.is_paused(errand.from.0) {
-            errand.in_vain_since = None;
-        } else if !errand.waits_on(cluster)? {
+        if cluster.is_paused(request.from.0) {
+            request.in_vain_since = None;
+        } else if !request.waits_on(cluster)? {
             self.redirected += 1;
             return Ok(());
         }
-        self.under_way = Some(errand);
+        self.under_way = Some(request);
         Ok(())
     }
 
-    fn send(&mut self, cluster: &Cluster) -> Option<Errand> {
+    fn send(&mut self, cluster: &Cluster) -> Option<BrokerRequest> {
         let from = self.chance.below(cluster.nodes.len() as u64) as usize;
         let sender = &cluster.nodes[from];
         let known = &cluster.versions[sender.applied];
@@ -78,18 +78,18 @@ impl Errands {
             return None;
         }
         let to = leader.0 as usize - 1;
-        Some(Errand {
+        Some(BrokerRequest {
             from: (from, sender.deaths),
             to: (to, cluster.nodes[to].deaths),
-            addressee: Addressee::of(&known.image, leader),
+            addressee: RequestTarget::of(&known.image, leader),
             sent: (sender.applied, cluster.now),
-            next_look: cluster.now + LOOK_EVERY_MS,
+            next_look: cluster.now + POLL_INTERVAL_MS,
             in_vain_since: None,
         })
     }
 }
 
-impl Errand {
+impl BrokerRequest {
     /// Whether the sender keeps waiting.
     fn waits_on(&mut self, cluster: &Cluster) -> Result<bool, String> {
         let (now, (from, _), (to, _)) = (cluster.now, self.from, self.to);
@@ -99,8 +99,8 @@ impl Errand {
         let [then, by_now] = images.map(|image| image.broker(NodeId(asked)).unwrap());
         let is_replaced = then.fenced || by_now.fenced || by_now.incarnation != then.incarnation;
         if now >= self.next_look {
-            self.next_look = now + LOOK_EVERY_MS;
-            if cluster.mutation != Mutation::WaitForTheReplaced && !self.addressee.is_there(known) {
+            self.next_look = now + POLL_INTERVAL_MS;
+            if cluster.mutation != Mutation::WaitForTheReplaced && !self.addressee.is_live(known) {
                 return match is_replaced {
                     true => Ok(false),
                     false => Err(format!("node {sender} gives up on {asked}, which is there")),

@@ -18,7 +18,7 @@ use dohle_runtime::replicas::partition::CommitOutcome;
 const MOST_STRAYS: usize = 8;
 
 #[derive(Debug)]
-struct Answer {
+struct ProduceReply {
     /// The leadership term in which the batch was appended.
     reign: LeaderEpoch,
     offset: i64,
@@ -32,7 +32,7 @@ struct Connection {
     to: usize,
     deaths: u64,
     batches: VecDeque<Batch>,
-    answers: VecDeque<Result<Answer, ErrorCode>>,
+    answers: VecDeque<Result<ProduceReply, ErrorCode>>,
 }
 
 #[derive(Debug)]
@@ -134,7 +134,7 @@ impl Client {
         };
         let outcome = match answer {
             Err(error) => Err(*error),
-            Ok(Answer {
+            Ok(ProduceReply {
                 reign,
                 offset,
                 commit,
@@ -198,7 +198,7 @@ fn deliver(connection: Option<&mut Connection>, cluster: &mut Cluster) {
         let (_, reign) = cluster.reign_known_to(connection.to);
         connection
             .answers
-            .push_back(appended.map(|appended| Answer {
+            .push_back(appended.map(|appended| ProduceReply {
                 reign,
                 offset: appended.info.first_offset.0,
                 commit: appended.commit,

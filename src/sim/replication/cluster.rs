@@ -365,7 +365,7 @@ impl Cluster {
 
     /// Crashes a node, or sometimes stops it cleanly without a handover.
     fn crash(&mut self, at: usize) {
-        let luck = match self.is_durable() {
+        let outcome = match self.is_durable() {
             true => self.chance.pick(&[
                 CrashOutcome::Nothing,
                 CrashOutcome::Some,
@@ -373,31 +373,31 @@ impl Cluster {
             ]),
             false => None,
         };
-        let luck = luck.unwrap_or(CrashOutcome::Everything);
+        let outcome = outcome.unwrap_or(CrashOutcome::Everything);
         if self.chance.permille(150) {
-            return self.stop(at, luck);
+            return self.stop(at, outcome);
         }
         if self.chance.permille(300) {
             self.nodes[at].begins_something(&mut self.chance);
         }
-        self.lose_power(at, luck);
+        self.lose_power(at, outcome);
     }
 
-    /// Stops a node's process cleanly. `luck` determines whether the machine then loses power.
-    pub(super) fn stop(&mut self, at: usize, luck: CrashOutcome) {
+    /// Stops a node's process cleanly. `outcome` determines whether the machine then loses power.
+    pub(super) fn stop(&mut self, at: usize, outcome: CrashOutcome) {
         self.note(at, "stops");
         let known = &self.versions[self.nodes[at].applied].image;
         let epoch = known.broker(NodeId(self.nodes[at].id));
         let epoch = epoch.map(|broker| broker.epoch);
-        self.nodes[at].stop(epoch, luck, &mut self.chance);
+        self.nodes[at].stop(epoch, outcome, &mut self.chance);
     }
 
-    pub(crate) fn lose_power(&mut self, at: usize, luck: CrashOutcome) {
+    pub(crate) fn lose_power(&mut self, at: usize, outcome: CrashOutcome) {
         let offsets = self.nodes[at].partition.as_ref();
         let offsets = offsets.map(|partition| partition.offsets());
         self.note(at, &format!("loses its power at {offsets:?}"));
         self.owe(at);
-        self.nodes[at].crash(luck, &mut self.chance);
+        self.nodes[at].crash(outcome, &mut self.chance);
     }
 
     /// Records that a replica in the ISR or ELR must have all committed records on disk.

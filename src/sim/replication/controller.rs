@@ -7,7 +7,7 @@ use super::cluster::{Cluster, NODES};
 use super::mutation::Mutation;
 use super::versions::{TOPIC, Version};
 use dohle_base::types::{NodeId, PartitionId, TopicId, Zxid};
-use dohle_broker::stop::others_go_on;
+use dohle_broker::stop::has_other_in_sync;
 use dohle_controller::MetadataDelta;
 use dohle_controller::command::{
     AlterConfigOp, AlterPartition, AlterReassignments, AlterResourceConfigs, AssignReplicasToDirs,
@@ -322,7 +322,7 @@ impl Cluster {
     pub(super) fn takes_leave(&mut self, node: usize) {
         let id = NodeId(node as i32);
         let is_silent = self.mutation == Mutation::StopWithoutLeave && self.leader() != id.0;
-        if is_silent || !others_go_on(&self.image, id) {
+        if is_silent || !has_other_in_sync(&self.image, id) {
             return;
         }
         let command = Command::ChangeBroker(ChangeBroker {

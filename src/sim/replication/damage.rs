@@ -29,7 +29,7 @@ use dohle_runtime::storage::repairs::answer_of;
 
 /// Faults of earlier releases, put back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Mistake {
+enum InjectedBug {
     #[default]
     None,
     /// A missing first segment moves the log start.
@@ -55,7 +55,7 @@ enum Mistake {
 
 /// How the node fares when its file is damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Occasion {
+enum NodeCondition {
     Running,
     Stopped,
     Killed,
@@ -74,7 +74,7 @@ struct DamageWorld {
     world: World,
     /// Apart from the cluster's, so that the other faults of a seed stay the same.
     chance: Chance,
-    mistake: Mistake,
+    mistake: InjectedBug,
     damaged: Option<usize>,
     /// Each node's files at some earlier time.
     earlier: Vec<Snapshot>,
@@ -88,7 +88,7 @@ struct DamageWorld {
 struct Replicas<'a> {
     cluster: &'a Cluster,
     at: usize,
-    mistake: Mistake,
+    mistake: InjectedBug,
 }
 
 impl ReplicaSource for Replicas<'_> {
@@ -126,18 +126,18 @@ impl ReplicaSource for Replicas<'_> {
             Vec::new(),
         );
         match (self.mistake, answer) {
-            (Mistake::DamageConfirmsGap, ReplicaAnswer::Damaged { until }) => {
+            (InjectedBug::DamageConfirmsGap, ReplicaAnswer::Damaged { until }) => {
                 ReplicaAnswer::SuspectsGap { until }
             }
-            (Mistake::HolesAccepted, _) => ReplicaAnswer::Absent,
+            (InjectedBug::HolesAccepted, _) => ReplicaAnswer::Absent,
             (_, answer) => answer,
         }
     }
 }
 
 impl DamageWorld {
-    fn new(seed: u64, mistake: Mistake) -> Self {
-        let mutation = if mistake == Mistake::FollowersObey {
+    fn new(seed: u64, bug: InjectedBug) -> Self {
+        let mutation = if bug == InjectedBug::FollowersObey {
             Mutation::BelieveTheDisk
         } else {
             Mutation::None
@@ -149,7 +149,7 @@ impl DamageWorld {
             earlier: vec![Snapshot::default(); cluster.nodes.len()],
             world: World::with(cluster),
             chance: Chance::new(seed ^ 0x00da_3a6e),
-            mistake,
+            mistake: bug,
             damaged: None,
             is_sheltered: false,
             is_over: false,
@@ -205,7 +205,7 @@ impl DamageWorld {
             if let Some(partition) = node
                 .partition
                 .as_ref()
-                .filter(|_| self.mistake == Mistake::LogStartFollowsFiles)
+                .filter(|_| self.mistake == InjectedBug::LogStartFollowsFiles)
             {
                 partition.with_log(|log| {
                     let first = log
@@ -222,7 +222,7 @@ impl DamageWorld {
             if let Some(partition) = node
                 .partition
                 .as_ref()
-                .filter(|_| self.mistake == Mistake::UnverifiedReads)
+                .filter(|_| self.mistake == InjectedBug::UnverifiedReads)
             {
                 partition.with_log(|log| log.trust_files());
             }
@@ -233,7 +233,7 @@ impl DamageWorld {
             return Ok(());
         }
         match self.chance.below(100) {
-            0..=9 if self.mistake != Mistake::NoRepair => self.review(at),
+            0..=9 if self.mistake != InjectedBug::NoRepair => self.review(at),
             10..=11 if self.damaged == Some(at) && self.is_healed(at) => {
                 self.world.cluster.note(at, "is healed");
                 (self.damaged, self.is_sheltered) = (None, false);
@@ -261,11 +261,11 @@ impl DamageWorld {
     /// Returns whether the replica has damage.
     fn scrub(&self, at: usize) -> bool {
         self.partition(at)
-            .filter(|_| self.mistake != Mistake::UnverifiedReads)
+            .filter(|_| self.mistake != InjectedBug::UnverifiedReads)
             .is_some_and(|partition| {
                 partition.with_log(|log| log.scrub_now()).unwrap();
                 partition.update_manifest();
-                partition.look_for_damage()
+                partition.collect_damage()
             })
     }
 
@@ -328,7 +328,7 @@ impl DamageWorld {
                 mistake: self.mistake,
             };
             let repaired = partition.repair(broker.partitions().logs(), &replicas, None);
-            self.counts.repairs += u64::from(!partition.look_for_damage());
+            self.counts.repairs += u64::from(!partition.collect_damage());
             match is_interrupted {
                 true => cluster.lose_power(at, CrashOutcome::Some),
                 false => drop(repaired.unwrap()),
@@ -342,10 +342,10 @@ impl DamageWorld {
         let occasion = self
             .chance
             .pick(&[
-                Occasion::Running,
-                Occasion::Stopped,
-                Occasion::Killed,
-                Occasion::AllKilled,
+                NodeCondition::Running,
+                NodeCondition::Stopped,
+                NodeCondition::Killed,
+                NodeCondition::AllKilled,
             ])
             .unwrap();
         let (cluster, state) = (&self.world.cluster, self.world.cluster.state());
@@ -363,7 +363,7 @@ impl DamageWorld {
             return Ok(());
         };
         let is_flushed = partition.with_log(|log| log.durable_offset() == log.log_end_offset());
-        if occasion == Occasion::Running && !is_flushed || partition.future().is_some() {
+        if occasion == NodeCondition::Running && !is_flushed || partition.future().is_some() {
             return Ok(());
         }
         let (cluster, log_start) = (&mut self.world.cluster, partition.offsets().log_start);
@@ -373,10 +373,10 @@ impl DamageWorld {
                 .checkpoint(CheckpointKind::LogStartOffset);
         }
         match occasion {
-            Occasion::Running => {}
-            Occasion::Stopped => cluster.stop(at, CrashOutcome::Everything),
-            Occasion::Killed => cluster.lose_power(at, CrashOutcome::Some),
-            Occasion::AllKilled => (0..cluster.nodes.len())
+            NodeCondition::Running => {}
+            NodeCondition::Stopped => cluster.stop(at, CrashOutcome::Everything),
+            NodeCondition::Killed => cluster.lose_power(at, CrashOutcome::Some),
+            NodeCondition::AllKilled => (0..cluster.nodes.len())
                 .for_each(|at| cluster.lose_power(at, CrashOutcome::Everything)),
         }
         let harm = Harm::inflict(
@@ -390,10 +390,10 @@ impl DamageWorld {
         cluster.nodes[at].owes = (TopicId::ZERO, 0);
         (self.damaged, self.is_sheltered) = (Some(at), harm.may_hide_loss);
         self.counts.harms += 1;
-        if occasion == Occasion::Running && harm.is_of_identity {
+        if occasion == NodeCondition::Running && harm.is_of_identity {
             // These files are read only at startup.
             cluster.stop(at, CrashOutcome::Everything);
-        } else if occasion == Occasion::Running {
+        } else if occasion == NodeCondition::Running {
             // The page cache has dropped the file.
             partition.with_log(|log| log.distrust_files());
             return Ok(());

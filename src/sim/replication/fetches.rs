@@ -23,20 +23,20 @@ use dohle_runtime::storage::flusher::manual::forget_cut;
 
 /// A fetch response.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct SimFetchResponse {
     topic: TopicId,
     leader_epoch: LeaderEpoch,
     records: Vec<u8>,
     high_watermark: Offset,
     log_start: Offset,
-    cut: Option<Cut>,
+    cut: Option<Truncation>,
     /// The leader reads durable offsets.
     is_confirmed: bool,
 }
 
 /// How a follower must truncate its log.
 #[derive(Debug)]
-enum Cut {
+enum Truncation {
     Diverging(LeadersEpoch),
     /// The fetch offset is out of range, and the leader's local log starts here. A tiered partition adds its producer state.
     StartAgain(Offset, Option<Vec<u8>>),
@@ -46,7 +46,7 @@ enum Cut {
 
 /// A fetch request.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Asked {
+pub(crate) struct SimFetchRequest {
     topic: TopicId,
     position: Position,
     /// Present if the log is not flushed up to the position.
@@ -60,8 +60,8 @@ pub(crate) struct Asked {
 pub(crate) enum Fetch {
     Idle,
     /// Sent to a leader with this broker epoch, or waiting there.
-    Asked(NodeId, i64, Asked),
-    Answered(Answer),
+    Asked(NodeId, i64, SimFetchRequest),
+    Answered(SimFetchResponse),
 }
 
 impl Cluster {
@@ -71,8 +71,8 @@ impl Cluster {
         match std::mem::replace(&mut self.nodes[at].fetch, Fetch::Idle) {
             _ if is_lost => self.nodes[at].disconnect(self.mutation),
             Fetch::Idle => self.send_fetch(at),
-            Fetch::Asked(leader, broker_epoch, asked) => {
-                self.deliver_fetch(at, leader, broker_epoch, asked);
+            Fetch::Asked(leader, broker_epoch, request) => {
+                self.deliver_fetch(at, leader, broker_epoch, request);
             }
             Fetch::Answered(answer) => {
                 let now = self.time();
@@ -96,43 +96,51 @@ impl Cluster {
             node.disconnect(self.mutation);
             node.connection = connection;
         }
-        if let Some(asked) = node.next_fetch(FetchId(self.fetches), self.mutation) {
-            node.fetch = Fetch::Asked(leader, epoch, asked);
+        if let Some(request) = node.next_fetch(FetchId(self.fetches), self.mutation) {
+            node.fetch = Fetch::Asked(leader, epoch, request);
         }
     }
 
-    fn deliver_fetch(&mut self, at: usize, leader: NodeId, broker_epoch: i64, asked: Asked) {
+    fn deliver_fetch(
+        &mut self,
+        at: usize,
+        leader: NodeId,
+        broker_epoch: i64,
+        request: SimFetchRequest,
+    ) {
         let (me, to) = (NodeId(self.nodes[at].id), leader.0 as usize - 1);
         let ensemble = self.ensemble.as_ref();
         let is_cut = ensemble.is_some_and(|one| one.is_cut(at, to) || one.is_cut(to, at));
         // Any other fetch may arrive arbitrarily late, but a pipelined one belongs to its connection.
-        let is_closed = asked.durable.is_some()
+        let is_closed = request.durable.is_some()
             && self.nodes[at].connection != Some((leader, self.nodes[to].deaths));
         if is_cut || is_closed {
             return self.nodes[at].disconnect(self.mutation);
         }
-        let waiting = Fetch::Asked(leader, broker_epoch, asked);
+        let waiting = Fetch::Asked(leader, broker_epoch, request);
         if self.is_paused(to) {
             self.nodes[at].fetch = waiting;
             return;
         }
         // The first report may overtake its fetch.
-        if let Some(report) = self.nodes[at].flush_report(asked, self.mutation)
-            && let Ok(partition) = self.nodes[to].partition_of(asked.topic)
+        if let Some(report) = self.nodes[at].flush_report(request, self.mutation)
+            && let Ok(partition) = self.nodes[to].partition_of(request.topic)
             && !self.nodes[to].is_old_release
         {
             partition.on_flush_report(me, report);
             self.flush_reports += 1;
         }
-        let Some(mut answer) = self.nodes[to].answer(me, broker_epoch, asked, self.mutation) else {
+        let Some(mut answer) = self.nodes[to].answer(me, broker_epoch, request, self.mutation)
+        else {
             return;
         };
-        if let Some(Cut::StartAgain(_, producers)) = &mut answer.cut
+        if let Some(Truncation::StartAgain(_, producers)) = &mut answer.cut
             && self.drops_producer_state
         {
             *producers = None;
         }
-        let may_wait = asked.durable.is_some() && answer.records.is_empty() && answer.cut.is_none();
+        let may_wait =
+            request.durable.is_some() && answer.records.is_empty() && answer.cut.is_none();
         self.nodes[at].fetch = match may_wait && self.chance.permille(700) {
             true => waiting,
             false => Fetch::Answered(answer),
@@ -156,7 +164,7 @@ impl SimNode {
     }
 
     /// `None` if the node does not follow, or must wait for a flush.
-    fn next_fetch(&mut self, fetch: FetchId, mutation: Mutation) -> Option<Asked> {
+    fn next_fetch(&mut self, fetch: FetchId, mutation: Mutation) -> Option<SimFetchRequest> {
         let partition = self.partition.clone()?;
         let (position, _) = partition.begin_following()?;
         if mutation != Mutation::AnswerBeforeFlush {
@@ -177,7 +185,7 @@ impl SimNode {
             return None;
         }
         let unflushed = self.pipeline.for_fetch(monotonic_clock())?.pop();
-        Some(Asked {
+        Some(SimFetchRequest {
             topic: partition.topic_id,
             position,
             durable: unflushed.map(|(_, offset)| Durable { fetch, offset }),
@@ -185,10 +193,10 @@ impl SimNode {
         })
     }
 
-    fn flush_report(&mut self, asked: Asked, mutation: Mutation) -> Option<Durable> {
-        let fetch = asked.durable?.fetch;
+    fn flush_report(&mut self, request: SimFetchRequest, mutation: Mutation) -> Option<Durable> {
+        let fetch = request.durable?.fetch;
         let offset = match mutation {
-            Mutation::ReportBeforeFlush => asked.position.offset,
+            Mutation::ReportBeforeFlush => request.position.offset,
             _ => self.refresh_pipeline().advanced.pop()?.1,
         };
         Some(Durable { fetch, offset })
@@ -199,12 +207,12 @@ impl SimNode {
         &self,
         from: NodeId,
         broker_epoch: i64,
-        asked: Asked,
+        request: SimFetchRequest,
         mutation: Mutation,
-    ) -> Option<Answer> {
-        let partition = self.partition_of(asked.topic).ok()?;
-        let position = asked.position;
-        let names_epochs = mutation != Mutation::FetchWithoutEpoch || !asked.is_compared;
+    ) -> Option<SimFetchResponse> {
+        let partition = self.partition_of(request.topic).ok()?;
+        let position = request.position;
+        let names_epochs = mutation != Mutation::FetchWithoutEpoch || !request.is_compared;
         let is_compared = names_epochs && mutation.compares_epochs();
         let unless = |named: bool, epoch| if named { epoch } else { LeaderEpoch::UNKNOWN };
         let read = partition.read(ReadRequest {
@@ -220,13 +228,16 @@ impl SimNode {
             Ok(read) => read,
             Err(ErrorCode::OffsetOutOfRange | ErrorCode::OffsetMovedToTieredStorage) => {
                 let start = partition.with_log(|log| log.log_start_offset());
-                return Some(Answer {
-                    topic: asked.topic,
+                return Some(SimFetchResponse {
+                    topic: request.topic,
                     leader_epoch: position.leader_epoch,
                     records: Vec::new(),
                     high_watermark: Offset::ZERO,
                     log_start: start,
-                    cut: Some(Cut::StartAgain(start, partition.export_producers(start))),
+                    cut: Some(Truncation::StartAgain(
+                        start,
+                        partition.export_producers(start),
+                    )),
                     is_confirmed: !self.is_old_release,
                 });
             }
@@ -240,8 +251,10 @@ impl SimNode {
             }
             partition.before_cut(from, theirs, cut).ok()?;
         }
-        let diverging = diverging.map(|(epoch, end)| Cut::Diverging(LeadersEpoch { epoch, end }));
-        let cut = diverging.or_else(|| mutation.cut_of_old(partition, position).map(Cut::To));
+        let diverging =
+            diverging.map(|(epoch, end)| Truncation::Diverging(LeadersEpoch { epoch, end }));
+        let cut =
+            diverging.or_else(|| mutation.cut_of_old(partition, position).map(Truncation::To));
         if cut.is_none() {
             let fetch = FollowerFetch {
                 node: from,
@@ -249,10 +262,10 @@ impl SimNode {
                 offset: position.offset,
                 log_start: position.log_start,
             };
-            partition.on_pipelined_fetch(fetch, asked.durable.filter(|_| !self.is_old_release));
+            partition.on_pipelined_fetch(fetch, request.durable.filter(|_| !self.is_old_release));
         }
-        Some(Answer {
-            topic: asked.topic,
+        Some(SimFetchResponse {
+            topic: request.topic,
             leader_epoch: position.leader_epoch,
             records: read.slice.as_ref().map(bytes_of).unwrap_or_default(),
             high_watermark: partition.offsets().high_watermark,
@@ -263,7 +276,7 @@ impl SimNode {
     }
 
     /// The follower's side of a response.
-    fn take(&mut self, answer: Answer, now: TimestampMs, mutation: Mutation) {
+    fn take(&mut self, answer: SimFetchResponse, now: TimestampMs, mutation: Mutation) {
         self.fetch = Fetch::Idle;
         self.pipeline
             .on_response(answer.is_confirmed && !self.is_old_release);
@@ -277,22 +290,22 @@ impl SimNode {
         };
         match answer.cut {
             // The follower's leader may have changed since the request.
-            Some(Cut::Diverging(leaders)) => {
+            Some(Truncation::Diverging(leaders)) => {
                 if !mutation.yields() {
                     partition.forget_eligibility();
                 }
                 let _ = partition.truncate_to_leader(answer.leader_epoch, leaders);
                 return settle_cut();
             }
-            Some(Cut::StartAgain(start, Some(producers))) => {
+            Some(Truncation::StartAgain(start, Some(producers))) => {
                 let _ = partition.start_with_producers(answer.leader_epoch, start, &producers);
                 return settle_cut();
             }
-            Some(Cut::StartAgain(start, None)) => {
+            Some(Truncation::StartAgain(start, None)) => {
                 let _ = partition.start_again_at(answer.leader_epoch, start);
                 return settle_cut();
             }
-            Some(Cut::To(end)) => {
+            Some(Truncation::To(end)) => {
                 partition.with_log(|log| log.truncate_to(end)).unwrap();
                 return;
             }

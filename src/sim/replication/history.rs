@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::node::{Found, SimNode, SimRecord};
+use super::node::{CrashRemains, SimNode, SimRecord};
 use super::producer::producer_of;
 use dohle_base::types::{LeaderEpoch, TopicId};
 
@@ -10,14 +10,14 @@ use dohle_base::types::{LeaderEpoch, TopicId};
 type Value = u64;
 
 /// A topic id and an offset. A recreated topic starts over with a new id.
-type Place = (TopicId, i64);
+type TopicOffset = (TopicId, i64);
 
 #[derive(Debug, Default)]
 pub(super) struct History {
     /// Records acknowledged to a producer with `acks=all`.
-    acknowledged: BTreeMap<Place, Value>,
+    acknowledged: BTreeMap<TopicOffset, Value>,
     /// Records below any node's high watermark, or read by a consumer.
-    shown: BTreeMap<Place, Value>,
+    shown: BTreeMap<TopicOffset, Value>,
     /// The offset below which each topic's records were deleted, and are no longer checked.
     deleted: BTreeMap<TopicId, i64>,
     /// The topics that have had an unclean election.
@@ -142,7 +142,7 @@ impl History {
     }
 
     /// Checks that a replica which was in sync when it crashed has all committed records on disk.
-    pub(super) fn judge_files(&self, node: i32, found: &Found) -> Result<(), String> {
+    pub(super) fn judge_files(&self, node: i32, found: &CrashRemains) -> Result<(), String> {
         let records = found.records.iter();
         let has: BTreeMap<i64, Value> = records.map(|one| (one.offset, one.value)).collect();
         let start = self.start(found.topic);
@@ -228,7 +228,7 @@ mod tests {
         };
         history.shown(TOPIC, record).unwrap();
         let judge = |history: &History, records| {
-            let found = Found {
+            let found = CrashRemains {
                 topic: TOPIC,
                 owed: 6,
                 records,

@@ -51,7 +51,7 @@ pub(super) struct SimRecord {
 
 /// The topic's records on a node's disk after a crash.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct CrashRemains {
     pub(super) topic: TopicId,
     /// Records below this offset must be present, because the node was in sync when it crashed.
     pub(super) owed: i64,
@@ -94,7 +94,7 @@ pub(crate) struct SimNode {
     pub(super) is_damaged: bool,
     /// The topic and offset up to which the node's disk must have all records.
     pub(super) owes: (TopicId, i64),
-    pub(super) found: Option<Found>,
+    pub(super) found: Option<CrashRemains>,
     /// The node is paused until this time.
     pub(super) paused_until: u64,
     /// The node does not restart before this time.
@@ -204,7 +204,7 @@ impl SimNode {
             (self.lag_ms, &self.lease),
             look,
         ));
-        self.found = Some(Found {
+        self.found = Some(CrashRemains {
             topic,
             owed,
             records,
@@ -246,19 +246,19 @@ impl SimNode {
         }
     }
 
-    /// Kills the process. `luck` determines whether the machine also loses power.
-    pub(super) fn crash(&mut self, luck: CrashOutcome, chance: &mut Chance) {
+    /// Kills the process. `outcome` determines whether the machine also loses power.
+    pub(super) fn crash(&mut self, outcome: CrashOutcome, chance: &mut Chance) {
         self.end();
-        self.disk = self.disk.after_crash(luck, chance);
+        self.disk = self.disk.after_crash(outcome, chance);
     }
 
-    /// Flushes everything and records a clean shutdown. `luck` determines whether the machine then loses power.
-    pub(super) fn stop(&mut self, epoch: Option<Zxid>, luck: CrashOutcome, chance: &mut Chance) {
+    /// Flushes everything and records a clean shutdown. `outcome` determines whether the machine then loses power.
+    pub(super) fn stop(&mut self, epoch: Option<Zxid>, outcome: CrashOutcome, chance: &mut Chance) {
         if let Some(broker) = &self.broker {
             broker.stop(epoch);
         }
         self.end();
-        self.disk = self.disk.after_crash(luck, chance);
+        self.disk = self.disk.after_crash(outcome, chance);
     }
 
     fn end(&mut self) {
@@ -413,14 +413,14 @@ impl SimNode {
     }
 
     /// Serves a consumer's fetch.
-    pub(super) fn read(&self, topic: TopicId, asked: ReadRequest) -> Result<Read, ErrorCode> {
-        let read = self.partition_of(topic)?.read(asked)?;
+    pub(super) fn read(&self, topic: TopicId, request: ReadRequest) -> Result<Read, ErrorCode> {
+        let read = self.partition_of(topic)?.read(request)?;
         let records = read
             .slice
             .as_ref()
             .map(|slice| records_in(&bytes_of(slice)));
         let mut records = records.unwrap_or_default();
-        records.retain(|record| record.offset >= asked.offset.0);
+        records.retain(|record| record.offset >= request.offset.0);
         Ok(Read {
             records,
             high_watermark: read.high_watermark.0,

@@ -30,7 +30,7 @@ impl World {
 }
 
 /// A leader writes records that no follower fetches, and truncates them when it follows the next leader.
-fn cut_records(world: &mut World, luck: CrashOutcome) -> Result<(), String> {
+fn cut_records(world: &mut World, outcome: CrashOutcome) -> Result<(), String> {
     world.writes(1);
     world.is_copied();
     world.hear()?;
@@ -45,7 +45,7 @@ fn cut_records(world: &mut World, luck: CrashOutcome) -> Result<(), String> {
     world.cluster.fence(0, false);
     world.everybody_learns();
     world.cluster.copies(1);
-    world.cluster.fails(1, luck);
+    world.cluster.fails(1, outcome);
     // Otherwise the node would be told to truncate them again.
     (0..4).for_each(|_| world.writes(2));
     world.cluster.copies(3);
@@ -54,7 +54,7 @@ fn cut_records(world: &mut World, luck: CrashOutcome) -> Result<(), String> {
 }
 
 /// The deleted topic's stored offsets are past the end of the recreated topic.
-fn topic_made_again(world: &mut World, luck: CrashOutcome) -> Result<(), String> {
+fn topic_made_again(world: &mut World, outcome: CrashOutcome) -> Result<(), String> {
     (0..5).for_each(|_| world.writes(1));
     world.is_copied();
     world.hear()?;
@@ -72,7 +72,7 @@ fn topic_made_again(world: &mut World, luck: CrashOutcome) -> Result<(), String>
     world.hear()?;
     assert_eq!(world.history.acknowledged(), 6);
     for at in 0..world.cluster.nodes.len() {
-        world.cluster.lose_power(at, luck);
+        world.cluster.lose_power(at, outcome);
     }
     for at in 0..world.cluster.nodes.len() {
         world.cluster.start(at);
@@ -87,8 +87,8 @@ struct Scenario {
 }
 
 /// A node restarts with unrelated files in its log directory.
-fn album_beside_the_logs(world: &mut World, luck: CrashOutcome) -> Result<(), String> {
-    world.cluster.fails(2, luck);
+fn album_beside_the_logs(world: &mut World, outcome: CrashOutcome) -> Result<(), String> {
+    world.cluster.fails(2, outcome);
     world.cluster.starts(2);
     Ok(())
 }
@@ -113,7 +113,7 @@ const SCENARIOS: [Scenario; 3] = [
 
 /// Runs a scenario with every crash outcome and a few seeds.
 fn play(scenario: &Scenario, mutation: Mutation) -> Result<(), String> {
-    for luck in [
+    for outcome in [
         CrashOutcome::Everything,
         CrashOutcome::Nothing,
         CrashOutcome::Some,
@@ -122,10 +122,10 @@ fn play(scenario: &Scenario, mutation: Mutation) -> Result<(), String> {
             let mut cluster = Cluster::new(Chance::new(seed), true, mutation);
             cluster.is_calm = true;
             let mut world = World::with(cluster);
-            let played = (scenario.play)(&mut world, luck).and_then(|()| world.come_to_rest());
+            let played = (scenario.play)(&mut world, outcome).and_then(|()| world.come_to_rest());
             played.map_err(|error| {
                 let events = world.cluster.events.join("\n");
-                format!("{error}; {luck:?}, seed {seed}\n{events}")
+                format!("{error}; {outcome:?}, seed {seed}\n{events}")
             })?;
         }
     }

@@ -39,8 +39,8 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn fails(&mut self, node: usize, luck: CrashOutcome) {
-        self.lose_power(node - 1, luck);
+    pub(crate) fn fails(&mut self, node: usize, outcome: CrashOutcome) {
+        self.lose_power(node - 1, outcome);
         self.is_gone(node);
     }
 

@@ -3,7 +3,7 @@
 use tokio::sync::oneshot::Receiver;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use super::broker_requests::Errands;
+use super::broker_requests::BrokerRequests;
 use super::clients::Client;
 use super::cluster::Cluster;
 use super::consumer::Consumer;
@@ -34,7 +34,7 @@ pub(super) struct World {
     next_value: u64,
     clients: Vec<Client>,
     pub(super) consumers: Vec<Consumer>,
-    pub(super) errands: Errands,
+    pub(super) errands: BrokerRequests,
 }
 
 impl World {
@@ -56,7 +56,7 @@ impl World {
 
     pub(super) fn with(cluster: Cluster) -> Self {
         Self {
-            errands: Errands::new(&cluster),
+            errands: BrokerRequests::new(&cluster),
             cluster,
             history: History::default(),
             sent: Vec::new(),

@@ -14,7 +14,7 @@ use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId};
 use dohle_controller::image::MetadataImage;
-use dohle_controller::request_target::Addressee;
+use dohle_controller::request_target::RequestTarget;
 use dohle_group::share::coordinator::{
     Asked, Command, Reply, Request, ShareCoordinator, ShareKey, ShareState,
 };
@@ -159,7 +159,7 @@ impl Coordinators {
         }
         let reply = match &mut exchange.stage {
             Stage::OnItsWay(until, _) if self.cluster.now < *until => return Some(exchange),
-            Stage::OnItsWay(_, asked) => match self.ask(to, asked.clone()) {
+            Stage::OnItsWay(_, operation) => match self.ask(to, operation.clone()) {
                 Ok(reply) => {
                     exchange.stage = Stage::Asked(reply);
                     return Some(exchange);
@@ -179,21 +179,24 @@ impl Coordinators {
         None
     }
 
-    fn ask(&mut self, at: usize, mut asked: Asked) -> Result<Receiver<Reply>, ErrorCode> {
+    fn ask(&mut self, at: usize, mut operation: Asked) -> Result<Receiver<Reply>, ErrorCode> {
         let reign = self.reigns[at].as_ref().ok_or(ErrorCode::NotCoordinator)?;
         let shard = reign.shard.as_ref();
         let shard = shard.ok_or(ErrorCode::CoordinatorLoadInProgress)?;
         let key = self.key.clone();
         self.has_changed = true;
         if self.mutation == Mutation::LetLateWritesGoBack {
-            go_back(shard, &key, &mut asked);
+            go_back(shard, &key, &mut operation);
         }
-        let reply = shard.ask(Request { key, asked });
+        let reply = shard.ask(Request {
+            key,
+            asked: operation,
+        });
         reply.ok_or(ErrorCode::NotCoordinator)
     }
 
     /// Returns `None` if the sender knows of no coordinator.
-    fn send(&mut self, knows: usize, asked: Asked, is_sure: bool) -> Option<Attempt> {
+    fn send(&mut self, knows: usize, operation: Asked, is_sure: bool) -> Option<Attempt> {
         let cluster = &mut self.cluster;
         let known = &cluster.versions[knows];
         let leader = Some(known.state.leader).filter(|leader| *leader != NodeId::NONE)?;
@@ -207,11 +210,11 @@ impl Coordinators {
         let (back, reply) = oneshot::channel();
         self.exchanges.extend(delay.map(|delay| Exchange {
             to: (to, cluster.nodes[to].deaths),
-            stage: Stage::OnItsWay(cluster.now + delay, asked),
+            stage: Stage::OnItsWay(cluster.now + delay, operation),
             back,
         }));
         Some(Attempt {
-            addressee: Addressee::of(&known.image, leader),
+            addressee: RequestTarget::of(&known.image, leader),
             until: cluster.now + REQUEST_MS,
             reply,
         })
@@ -219,24 +222,27 @@ impl Coordinators {
 }
 
 /// For a mutation: makes a write store its start offset even if a later one is already stored.
-fn go_back(shard: &Shard<ShareCoordinator>, key: &ShareKey, asked: &mut Asked) {
-    if let Asked::Write(write) = asked
+fn go_back(shard: &Shard<ShareCoordinator>, key: &ShareKey, operation: &mut Asked) {
+    if let Asked::Write(write) = operation
         && let Some(known) = shard.look(|hard, _| hard.get(key).cloned())
         && known.leader_epoch == write.leader_epoch
         && known.start_offset > write.start_offset
     {
-        let asked = Asked::Initialize {
+        let operation = Asked::Initialize {
             state_epoch: known.state_epoch,
             start_offset: write.start_offset,
         };
         let key = key.clone();
-        shard.ask(Request { key, asked });
+        shard.ask(Request {
+            key,
+            asked: operation,
+        });
         write.batches.extend(known.batches());
     }
 }
 
 struct Attempt {
-    addressee: Addressee,
+    addressee: RequestTarget,
     until: u64,
     reply: Receiver<Reply>,
 }
@@ -250,9 +256,9 @@ pub(super) struct Call {
 }
 
 impl Call {
-    pub(super) fn new(asked: Asked, now: u64) -> Self {
+    pub(super) fn new(operation: Asked, now: u64) -> Self {
         Self {
-            asked,
+            asked: operation,
             until: now + WRITE_MS,
             attempt: None,
             next_attempt: now,
@@ -277,7 +283,7 @@ impl Call {
         };
         let is_there = attempt
             .addressee
-            .is_there(&to.cluster.versions[*knows].image);
+            .is_live(&to.cluster.versions[*knows].image);
         match attempt.reply.try_recv() {
             Ok(reply) => self.ends_with(reply, now),
             Err(_) if is_there && now < attempt.until => None,

@@ -29,7 +29,7 @@ struct Lock {
 
 /// An acknowledgement that a worker sent while it held the record's lock.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Word {
+pub(super) struct WorkerAck {
     offset: i64,
     kind: AcknowledgeType,
     count: i16,
@@ -37,7 +37,7 @@ pub(super) struct Word {
 }
 
 #[derive(Debug, Default)]
-struct Fate {
+struct RecordHistory {
     /// The last lock that each leader granted.
     locks: BTreeMap<LeaderNumber, Lock>,
     deliveries: i16,
@@ -53,7 +53,7 @@ struct Fate {
     released_at: i16,
 }
 
-impl Fate {
+impl RecordHistory {
     fn may_be_given_up(&self, limits: &Limits) -> bool {
         self.is_rejected || self.deliveries >= limits.deliveries
     }
@@ -62,7 +62,7 @@ impl Fate {
 #[derive(Debug)]
 pub(super) struct History {
     limits: Limits,
-    fates: BTreeMap<i64, Fate>,
+    fates: BTreeMap<i64, RecordHistory>,
     pub(super) deliveries: u64,
     pub(super) confirmed: u64,
     pub(super) dead_letters: u64,
@@ -97,7 +97,7 @@ impl History {
             delivery: self.deliveries,
         };
         let before = fate.locks.insert(visit.leader, lock);
-        let given = |why: String| Err(format!("{now}: {worker} is given {offset}, {why}"));
+        let given = |reason: String| Err(format!("{now}: {worker} is given {offset}, {reason}"));
         if let Some(Lock { worker, until, .. }) = before.filter(|lock| lock.until > now) {
             return given(format!(
                 "and so was {worker}, whose lock holds until {until}"
@@ -128,7 +128,7 @@ impl History {
         visit: Visit<'_>,
         offset: i64,
         kind: AcknowledgeType,
-    ) -> Option<Word> {
+    ) -> Option<WorkerAck> {
         let fate = self.fates.get_mut(&offset)?;
         let lock = fate.locks.get_mut(&visit.leader);
         let lock = lock.filter(|lock| lock.worker == *visit.worker)?;
@@ -140,7 +140,7 @@ impl History {
             AcknowledgeType::Renew if holds => lock.until = visit.now + self.limits.lock_ms as u64,
             AcknowledgeType::Renew => {}
         }
-        holds.then_some(Word {
+        holds.then_some(WorkerAck {
             offset,
             kind,
             count: lock.count,
@@ -149,7 +149,7 @@ impl History {
     }
 
     /// Records a successful response to an acknowledgement.
-    pub(super) fn confirm(&mut self, word: Word) -> Result<(), String> {
+    pub(super) fn confirm(&mut self, word: WorkerAck) -> Result<(), String> {
         let fate = self.fates.entry(word.offset).or_default();
         match word.kind {
             AcknowledgeType::Renew => {}

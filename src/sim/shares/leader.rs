@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot::Sender;
 
 use super::coordinator::{Call, Coordinators};
-use super::history::{History, LeaderNumber, Visit, Word};
+use super::history::{History, LeaderNumber, Visit, WorkerAck};
 use super::mutation::Mutation;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
@@ -23,28 +23,28 @@ use dohle_runtime::replicas::partition::{Isolation, Partition, ReadRequest};
 const BURIAL_MS: u64 = 400;
 
 /// The records that a worker has acquired. Empty for an acknowledgement.
-pub(super) type Told = Result<Vec<AcquiredRecords>, ErrorCode>;
+pub(super) type WorkerResponse = Result<Vec<AcquiredRecords>, ErrorCode>;
 
 /// The environment that all leaders share.
-pub(super) struct Around {
+pub(super) struct LeaderContext {
     pub(super) coordinators: Coordinators,
     pub(super) history: History,
     pub(super) limits: Limits,
     pub(super) mutation: Mutation,
 }
 
-impl Around {
+impl LeaderContext {
     fn now(&self) -> u64 {
         self.coordinators.cluster.now
     }
 }
 
 /// A worker's acknowledgements, and the channel for the response.
-struct Said(Vec<Word>, Sender<Told>);
+struct PendingAcks(Vec<WorkerAck>, Sender<WorkerResponse>);
 
-impl Said {
+impl PendingAcks {
     fn answer(self, outcome: Result<(), ErrorCode>, history: &mut History) -> Result<(), String> {
-        let Said(words, back) = self;
+        let PendingAcks(words, back) = self;
         if outcome.is_ok() {
             words
                 .into_iter()
@@ -70,9 +70,9 @@ pub(super) struct Leader {
     /// The pending load or write.
     call: Option<Call>,
     /// The number of the write in flight, and the acknowledgements that wait for it.
-    writing: (u64, Vec<Said>),
+    writing: (u64, Vec<PendingAcks>),
     /// The acknowledgements that wait for the next write.
-    said: Vec<Said>,
+    pending_acks: Vec<PendingAcks>,
     /// The completion time and offset ranges of the pending dead-letter write.
     burial: Option<(u64, Vec<(i64, i64)>)>,
 }
@@ -81,7 +81,7 @@ impl Leader {
     pub(super) fn load(
         number: LeaderNumber,
         (partition, reign): (Arc<Partition>, LeaderEpoch),
-        around: &Around,
+        around: &LeaderContext,
     ) -> Self {
         let leader_epoch = match around.mutation {
             Mutation::LoadWithoutEpoch => -1,
@@ -97,7 +97,7 @@ impl Leader {
             knows: 0,
             call: Some(Call::new(Asked::Read { leader_epoch }, around.now())),
             writing: (0, Vec::new()),
-            said: Vec::new(),
+            pending_acks: Vec::new(),
             burial: None,
         }
     }
@@ -113,7 +113,7 @@ impl Leader {
     }
 
     /// Runs the leader's background work.
-    pub(super) fn step(&mut self, around: &mut Around) -> Result<(), String> {
+    pub(super) fn step(&mut self, around: &mut LeaderContext) -> Result<(), String> {
         let call = self.call.as_mut();
         let reply = call.and_then(|call| call.poll(&mut around.coordinators, &mut self.knows));
         if let Some(reply) = reply {
@@ -130,7 +130,7 @@ impl Leader {
         if self.call.is_none()
             && let Some(write) = machine.take_write()
         {
-            let asked = Asked::Write(Write {
+            let operation = Asked::Write(Write {
                 state_epoch: self.state_epoch,
                 leader_epoch: self.reign.0,
                 start_offset: match around.mutation {
@@ -140,13 +140,13 @@ impl Leader {
                 complete: write.complete,
                 batches: merged(&write.batches),
             });
-            self.call = Some(Call::new(asked, now));
-            self.writing = (write.number, std::mem::take(&mut self.said));
+            self.call = Some(Call::new(operation, now));
+            self.writing = (write.number, std::mem::take(&mut self.pending_acks));
         }
         self.bury(around)
     }
 
-    fn hear(&mut self, reply: Reply, around: &mut Around) -> Result<(), String> {
+    fn hear(&mut self, reply: Reply, around: &mut LeaderContext) -> Result<(), String> {
         let Some(machine) = &mut self.machine else {
             let Ok(Answer::State(state)) = reply else {
                 self.is_over = true;
@@ -168,7 +168,7 @@ impl Leader {
         said.try_for_each(|said| said.answer(outcome, &mut around.history))
     }
 
-    fn bury(&mut self, around: &mut Around) -> Result<(), String> {
+    fn bury(&mut self, around: &mut LeaderContext) -> Result<(), String> {
         let (now, Some(machine)) = (around.now(), &mut self.machine) else {
             return Ok(());
         };
@@ -195,10 +195,10 @@ impl Leader {
     /// `is_moved_away` is set if the leader has not learned that its replica was moved away.
     pub(super) fn fetch(
         &mut self,
-        wanted: &Wanted,
+        request: &Wanted,
         is_moved_away: bool,
-        around: &mut Around,
-    ) -> Result<Told, String> {
+        around: &mut LeaderContext,
+    ) -> Result<WorkerResponse, String> {
         if let Err(error) = self.partition.with_leader_log(LeaderEpoch::UNKNOWN, |_| ()) {
             return Ok(Err(error));
         }
@@ -208,8 +208,8 @@ impl Leader {
         };
         let (from, now) = (machine.next_fetch_offset(), around.now());
         let read = batches(&self.partition, from);
-        let given = machine.acquire(from, &read, wanted, &around.limits, Tick(now));
-        let visit = self.visit(&wanted.member, now);
+        let given = machine.acquire(from, &read, request, &around.limits, Tick(now));
+        let visit = self.visit(&request.member, now);
         for part in &given {
             for offset in part.first..=part.last {
                 let record = (offset, part.deliveries);
@@ -221,16 +221,16 @@ impl Leader {
 
     pub(super) fn acknowledge(
         &mut self,
-        (worker, back): (&Arc<str>, Sender<Told>),
-        said: &[Acknowledgement],
-        around: &mut Around,
+        (worker, back): (&Arc<str>, Sender<WorkerResponse>),
+        acks: &[Acknowledgement],
+        around: &mut LeaderContext,
     ) -> Result<(), String> {
         let visit = self.visit(worker, around.now());
         let Some(machine) = &mut self.machine else {
             let _ = back.send(Err(ErrorCode::NotLeaderOrFollower));
             return Ok(());
         };
-        let mut heard = said.to_vec();
+        let mut heard = acks.to_vec();
         if around.mutation == Mutation::ForgetRenewals {
             heard.retain(|one| one.types != [AcknowledgeType::Renew]);
         }
@@ -238,21 +238,21 @@ impl Leader {
             let _ = back.send(Err(refused.error));
             return Ok(());
         }
-        let each = said.iter().flat_map(|one| {
+        let each = acks.iter().flat_map(|one| {
             let kinds = one.types.iter().cycle();
             (one.first..=one.last).zip(kinds)
         });
         let words = each.filter_map(|(offset, kind)| around.history.say(visit, offset, *kind));
-        let said = Said(words.collect(), back);
+        let acks = PendingAcks(words.collect(), back);
         if !machine.has_news() || around.mutation == Mutation::ConfirmBeforeStoring {
-            return said.answer(Ok(()), &mut around.history);
+            return acks.answer(Ok(()), &mut around.history);
         }
-        self.said.push(said);
+        self.pending_acks.push(acks);
         Ok(())
     }
 
     /// Releases a worker's records after its connection has closed.
-    pub(super) fn release(&mut self, worker: &Arc<str>, around: &mut Around) {
+    pub(super) fn release(&mut self, worker: &Arc<str>, around: &mut LeaderContext) {
         if let Some(machine) = &mut self.machine {
             machine.release(worker, &around.limits);
             let visit = self.visit(worker, around.now());

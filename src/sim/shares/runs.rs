@@ -13,9 +13,9 @@ fn run(seed: u64, mutation: Mutation) -> (World, Result<(), String>) {
 }
 
 /// The counts of deliveries, confirmed records, dead letters, leader loads and coordinator loads.
-type Seen = [u64; 5];
+type RunCounts = [u64; 5];
 
-fn run_and_count(seed: u64, seen: &mut Seen) {
+fn run_and_count(seed: u64, seen: &mut RunCounts) {
     let (world, result) = run(seed, Mutation::None);
     assert_eq!(result, Ok(()), "seed {seed}");
     let history = &world.around.history;
@@ -31,7 +31,7 @@ fn run_and_count(seed: u64, seen: &mut Seen) {
     }
 }
 
-fn in_words([deliveries, confirmed, dead, leaders, coordinators]: Seen) -> String {
+fn in_words([deliveries, confirmed, dead, leaders, coordinators]: RunCounts) -> String {
     format!(
         "{deliveries} deliveries, {confirmed} confirmed, {dead} dead letters, by {leaders} leaders and {coordinators} coordinators"
     )
@@ -39,7 +39,7 @@ fn in_words([deliveries, confirmed, dead, leaders, coordinators]: Seen) -> Strin
 
 #[test]
 fn a_record_is_acknowledged_once_or_delivered_again() {
-    let mut seen = Seen::default();
+    let mut seen = RunCounts::default();
     (1..=12).for_each(|seed| run_and_count(seed, &mut seen));
     println!("{}", in_words(seen));
     let least = [2_000, 1_200, 60, 50, 30];
@@ -77,7 +77,7 @@ fn replay() {
 #[test]
 #[ignore = "runs for DOHLE_SIM_SECONDS"]
 fn soak() {
-    let threads = soak::soak(|seed, (seeds, seen): &mut (u64, Seen)| {
+    let threads = soak::soak(|seed, (seeds, seen): &mut (u64, RunCounts)| {
         run_and_count(seed, seen);
         *seeds += 1;
     });

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::leader::Told;
+use super::leader::WorkerResponse;
 use super::world::LOCK_MS;
 use crate::chance::Chance;
 use dohle_group::share::partition::{AcknowledgeType, Acknowledgement, Wanted};
 
 #[derive(Debug)]
-pub(super) enum Wish {
+pub(super) enum WorkerRequest {
     Fetch(Wanted),
     Acknowledge(Vec<Acknowledgement>),
 }
@@ -34,17 +34,17 @@ impl Worker {
         }
     }
 
-    pub(super) fn next(&mut self, now: u64, chance: &mut Chance) -> Wish {
+    pub(super) fn next(&mut self, now: u64, chance: &mut Chance) -> WorkerRequest {
         self.settling.clear();
         if self.held.is_empty() || chance.permille(150) {
-            return Wish::Fetch(Wanted {
+            return WorkerRequest::Fetch(Wanted {
                 member: Arc::clone(&self.id),
                 records: chance.between(1, 8) as i64,
                 is_exact: chance.permille(500),
                 part: chance.between(1, 8) as i64,
             });
         }
-        let mut said: Vec<Acknowledgement> = Vec::new();
+        let mut acks: Vec<Acknowledgement> = Vec::new();
         for (offset, since) in &self.held {
             if chance.permille(100) {
                 continue;
@@ -53,29 +53,29 @@ impl Worker {
             if kind != AcknowledgeType::Renew {
                 self.settling.push(*offset);
             }
-            match said.last_mut() {
+            match acks.last_mut() {
                 Some(before) if before.last + 1 == *offset => {
                     before.last = *offset;
                     before.types.push(kind);
                 }
-                _ => said.push(Acknowledgement {
+                _ => acks.push(Acknowledgement {
                     first: *offset,
                     last: *offset,
                     types: vec![kind],
                 }),
             }
         }
-        for one in &mut said {
+        for one in &mut acks {
             if one.types.iter().all(|kind| *kind == one.types[0]) {
                 one.types.truncate(1);
             }
         }
-        Wish::Acknowledge(said)
+        WorkerRequest::Acknowledge(acks)
     }
 
     /// Handles a response. After an error, the worker usually drops all its records, and sometimes repeats its acknowledgements.
-    pub(super) fn hear(&mut self, told: Told, now: u64, chance: &mut Chance) {
-        match told {
+    pub(super) fn hear(&mut self, response: WorkerResponse, now: u64, chance: &mut Chance) {
+        match response {
             Ok(given) => {
                 let settled = &self.settling;
                 self.held.retain(|offset, _| !settled.contains(offset));

@@ -5,9 +5,9 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use super::coordinator::{Call, Coordinators};
 use super::history::History;
-use super::leader::{Around, Leader, Told};
+use super::leader::{Leader, LeaderContext, WorkerResponse};
 use super::mutation::Mutation;
-use super::worker::{Wish, Worker};
+use super::worker::{Worker, WorkerRequest};
 use crate::chance::Chance;
 use crate::replication::cluster::Cluster;
 use crate::replication::mutation::Mutation as ClusterMutation;
@@ -25,8 +25,8 @@ const PATIENCE_MS: u64 = 1_000;
 
 enum Stage {
     /// The request is in flight until the given time.
-    OnItsWay(u64, Wish),
-    Asked(Receiver<Told>),
+    OnItsWay(u64, WorkerRequest),
+    Asked(Receiver<WorkerResponse>),
 }
 
 struct Request {
@@ -61,7 +61,7 @@ impl Client {
 pub(super) struct World {
     /// The cluster that hosts the consumed partition.
     pub(super) cluster: Cluster,
-    pub(super) around: Around,
+    pub(super) around: LeaderContext,
     /// Indexed by node.
     leaders: Vec<Option<Leader>>,
     clients: Vec<Client>,
@@ -99,7 +99,7 @@ impl World {
             cluster.leases = None;
         }
         Self {
-            around: Around {
+            around: LeaderContext {
                 coordinators: Coordinators::new(states, &cluster, mutation),
                 history: History::new(limits),
                 limits,
@@ -138,16 +138,16 @@ impl World {
 
     /// Initializes the share state, as the group coordinator does before it assigns the partition.
     fn initialize(&mut self) -> Result<(), String> {
-        let asked = Asked::Initialize {
+        let operation = Asked::Initialize {
             state_epoch: 1,
             start_offset: -1,
         };
-        let (mut call, mut knows) = (Call::new(asked.clone(), self.cluster.now), 0);
+        let (mut call, mut knows) = (Call::new(operation.clone(), self.cluster.now), 0);
         for _ in 0..100_000 {
             self.step_clusters()?;
             match call.poll(&mut self.around.coordinators, &mut knows) {
                 Some(Ok(_)) => return Ok(()),
-                Some(Err(_)) => call = Call::new(asked.clone(), self.cluster.now),
+                Some(Err(_)) => call = Call::new(operation.clone(), self.cluster.now),
                 None => {}
             }
         }
@@ -242,10 +242,13 @@ impl World {
             Stage::OnItsWay(until, wish) if now >= until && !self.cluster.is_paused(to) => {
                 Stage::Asked(self.serve(to, &client.worker, wish)?)
             }
-            Stage::Asked(mut told) => match told.try_recv() {
-                Err(TryRecvError::Empty) => Stage::Asked(told),
-                told => {
-                    self.tell(client, told.unwrap_or(Err(ErrorCode::NotLeaderOrFollower)));
+            Stage::Asked(mut response) => match response.try_recv() {
+                Err(TryRecvError::Empty) => Stage::Asked(response),
+                response => {
+                    self.tell(
+                        client,
+                        response.unwrap_or(Err(ErrorCode::NotLeaderOrFollower)),
+                    );
                     return Ok(());
                 }
             },
@@ -255,12 +258,12 @@ impl World {
         Ok(())
     }
 
-    fn tell(&mut self, client: &mut Client, told: Told) {
-        if told.is_err() {
+    fn tell(&mut self, client: &mut Client, response: WorkerResponse) {
+        if response.is_err() {
             client.knows = self.cluster.tell(client.knows);
         }
         let Cluster { now, chance, .. } = &mut self.cluster;
-        client.worker.hear(told, *now, chance);
+        client.worker.hear(response, *now, chance);
     }
 
     fn ask(&mut self, client: &mut Client) {
@@ -274,10 +277,10 @@ impl World {
         client.connection = Some((to, cluster.nodes[to].deaths));
         let is_slow = !cluster.is_calm && cluster.chance.permille(10);
         let takes = cluster.chance.below(if is_slow { PATIENCE_MS } else { 3 });
-        let wish = client.worker.next(cluster.now, &mut cluster.chance);
+        let request = client.worker.next(cluster.now, &mut cluster.chance);
         client.request = Some(Request {
             since: cluster.now,
-            stage: Stage::OnItsWay(cluster.now + takes, wish),
+            stage: Stage::OnItsWay(cluster.now + takes, request),
         });
     }
 
@@ -293,28 +296,33 @@ impl World {
     }
 
     /// Submits a request and returns the receiver for its response. The first request to a leader loads the share partition.
-    fn serve(&mut self, at: usize, worker: &Worker, wish: Wish) -> Result<Receiver<Told>, String> {
-        let (back, told) = oneshot::channel();
+    fn serve(
+        &mut self,
+        at: usize,
+        worker: &Worker,
+        request: WorkerRequest,
+    ) -> Result<Receiver<WorkerResponse>, String> {
+        let (back, response) = oneshot::channel();
         let node = &self.cluster.nodes[at];
         let partition = node.partition.clone();
         let Some(led) = partition.and_then(|one| one.reign().ok().map(|reign| (one, reign))) else {
-            return Ok(told);
+            return Ok(response);
         };
         let leader = self.leaders[at].get_or_insert_with(|| {
             self.loads += 1;
             Leader::load(self.loads, led, &self.around)
         });
-        match wish {
-            Wish::Fetch(wanted) => {
+        match request {
+            WorkerRequest::Fetch(wanted) => {
                 let mut unheard = self.cluster.versions[node.applied..].iter();
                 let me = NodeId(node.id);
                 let is_moved_away = unheard.any(|version| !version.state.replicas.contains(&me));
                 let _ = back.send(leader.fetch(&wanted, is_moved_away, &mut self.around)?);
             }
-            Wish::Acknowledge(said) => {
-                leader.acknowledge((&worker.id, back), &said, &mut self.around)?;
+            WorkerRequest::Acknowledge(acks) => {
+                leader.acknowledge((&worker.id, back), &acks, &mut self.around)?;
             }
         }
-        Ok(told)
+        Ok(response)
     }
 }

@@ -10,7 +10,7 @@ use dohle_base::types::{ProducerEpoch, ProducerId};
 
 /// The producer's pending request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Doing {
+pub(super) enum PendingCall {
     Init,
     /// Adding a partition before writing to it. Producers with `joins` skip this step.
     Add(usize),
@@ -23,7 +23,7 @@ pub(super) enum Doing {
 }
 
 /// A response, with the producer id and epoch if it has them.
-pub(super) type Said = Result<Option<(ProducerId, ProducerEpoch)>, ErrorCode>;
+pub(super) type CallResult = Result<Option<(ProducerId, ProducerEpoch)>, ErrorCode>;
 
 #[derive(Debug)]
 pub(super) struct Client {
@@ -31,7 +31,7 @@ pub(super) struct Client {
     /// Whether writes add partitions implicitly, and each transaction has its own epoch (KIP-890).
     pub(super) joins: bool,
     pub(super) producer: (ProducerId, ProducerEpoch),
-    pub(super) doing: Doing,
+    pub(super) doing: PendingCall,
     /// The number of the current request. Responses to other requests are ignored.
     pub(super) call: u64,
     pub(super) transaction: usize,
@@ -66,7 +66,7 @@ impl Client {
             id,
             joins,
             producer: (ProducerId::NONE, ProducerEpoch::NONE),
-            doing: Doing::Init,
+            doing: PendingCall::Init,
             call: 0,
             transaction: 0,
             records: 0,
@@ -86,24 +86,24 @@ impl Client {
     /// Handles a response, and sets `doing` to the next request, which is a retry if there was no response. With `is_late`, starts no new transaction.
     pub(super) fn hear(
         &mut self,
-        said: Said,
+        result: CallResult,
         history: &mut History,
         chance: &mut Chance,
         is_late: bool,
     ) {
-        match said {
+        match result {
             Ok(producer) => self.go_on(producer, history, chance, is_late),
             Err(error) if passes(error) => {}
-            Err(_) if self.is_elder => self.doing = Doing::Nothing,
+            Err(_) if self.is_elder => self.doing = PendingCall::Nothing,
             Err(ErrorCode::ProducerFenced | ErrorCode::InvalidProducerEpoch) => {
-                self.doing = Doing::Init;
+                self.doing = PendingCall::Init;
             }
             Err(_) => match self.doing {
-                Doing::Add(_) | Doing::Send(_) => {
+                PendingCall::Add(_) | PendingCall::Send(_) => {
                     self.is_confused = true;
-                    self.doing = Doing::End { committed: false };
+                    self.doing = PendingCall::End { committed: false };
                 }
-                _ => self.doing = Doing::Init,
+                _ => self.doing = PendingCall::Init,
             },
         }
     }
@@ -120,32 +120,32 @@ impl Client {
             self.sequences.clear();
         }
         match self.doing {
-            Doing::Add(partition) => {
+            PendingCall::Add(partition) => {
                 self.added.insert(partition);
-                self.doing = Doing::Send(partition);
+                self.doing = PendingCall::Send(partition);
                 return;
             }
-            Doing::Send(partition) => {
+            PendingCall::Send(partition) => {
                 history.acknowledged(self.transaction, partition);
                 *self.sequences.entry(partition).or_default() += 1;
                 self.records += 1;
                 self.left -= 1;
             }
-            Doing::End { committed } => {
+            PendingCall::End { committed } => {
                 if committed {
                     history.promised(self.transaction, Promise::Committed);
                 }
                 if self.is_confused && !self.joins {
-                    self.doing = Doing::Init;
+                    self.doing = PendingCall::Init;
                     return;
                 }
                 self.begin(history, chance);
             }
-            Doing::Init => self.begin(history, chance),
-            Doing::Nothing => return,
+            PendingCall::Init => self.begin(history, chance),
+            PendingCall::Nothing => return,
         }
         self.doing = match self.left {
-            _ if is_late && self.records == 0 => Doing::Nothing,
+            _ if is_late && self.records == 0 => PendingCall::Nothing,
             0 => self.end(history),
             _ => self.write(chance),
         };
@@ -160,20 +160,20 @@ impl Client {
         self.is_confused = false;
     }
 
-    fn end(&mut self, history: &mut History) -> Doing {
+    fn end(&mut self, history: &mut History) -> PendingCall {
         if !self.gives_up {
             history.promised(self.transaction, Promise::Perhaps);
         }
-        Doing::End {
+        PendingCall::End {
             committed: !self.gives_up,
         }
     }
 
-    fn write(&self, chance: &mut Chance) -> Doing {
+    fn write(&self, chance: &mut Chance) -> PendingCall {
         let partition = chance.below(super::world::PARTITIONS as u64) as usize;
         match self.joins || self.added.contains(&partition) {
-            true => Doing::Send(partition),
-            false => Doing::Add(partition),
+            true => PendingCall::Send(partition),
+            false => PendingCall::Add(partition),
         }
     }
 }

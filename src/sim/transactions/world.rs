@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::client::{Client, Doing, Said};
+use super::client::{CallResult, Client, PendingCall};
 use super::coordinator::{REFUSED, SimCoordinator};
 use super::history::{History, MOST_RECORDS};
 use super::mutation::Mutation;
@@ -53,7 +53,7 @@ enum Event {
     Produce(Produce),
     Ask(Caller, Request),
     Hear(Caller, Reply),
-    Said(usize, u64, Said),
+    Said(usize, u64, CallResult),
     Mark(Marker, TopicPartition),
     /// Starts a producer. The flag is whether its writes add partitions implicitly.
     Begin(Arc<str>, bool),
@@ -185,7 +185,7 @@ impl World {
         let (id, joins) = (self.clients[elder].id.clone(), self.clients[elder].joins);
         self.clients[elder].is_elder = true;
         if self.chance.permille(500) {
-            self.clients[elder].doing = Doing::Nothing;
+            self.clients[elder].doing = PendingCall::Nothing;
         }
         self.begin(id, joins);
     }
@@ -197,7 +197,7 @@ impl World {
             return;
         };
         dead.is_elder = true;
-        dead.doing = Doing::Nothing;
+        dead.doing = PendingCall::Nothing;
         let next = Event::Begin(dead.id.clone(), dead.joins);
         self.post_at(self.now + 2 * TIMEOUT_MS as u64, next);
     }
@@ -285,8 +285,8 @@ impl World {
         self.numbers += 1;
         let fresh_id = Some(ProducerId(self.numbers as i64));
         let request = match client.doing {
-            Doing::Nothing => return,
-            Doing::Send(partition) => {
+            PendingCall::Nothing => return,
+            PendingCall::Send(partition) => {
                 let produce = Produce {
                     client: index,
                     call: client.call,
@@ -301,13 +301,13 @@ impl World {
                 };
                 return self.request(Event::Produce(produce), joins);
             }
-            Doing::Init => Request::InitProducerId(InitProducerId {
+            PendingCall::Init => Request::InitProducerId(InitProducerId {
                 transactional_id,
                 timeout_ms: TIMEOUT_MS,
                 expected: None,
                 fresh_id,
             }),
-            Doing::Add(partition) => Request::AddPartitions(AddPartitions {
+            PendingCall::Add(partition) => Request::AddPartitions(AddPartitions {
                 transactional_id,
                 producer_id,
                 epoch,
@@ -315,7 +315,7 @@ impl World {
                 client_version,
                 verify_only: false,
             }),
-            Doing::End { committed } => Request::EndTxn(EndTxn {
+            PendingCall::End { committed } => Request::EndTxn(EndTxn {
                 transactional_id,
                 producer_id,
                 epoch,
@@ -325,7 +325,7 @@ impl World {
             }),
         };
         // A delayed InitProducerId would act as an additional producer.
-        let has_epochs = joins && client.doing != Doing::Init;
+        let has_epochs = joins && client.doing != PendingCall::Init;
         self.request(Event::Ask(caller, request), has_epochs);
     }
 
@@ -350,7 +350,7 @@ impl World {
             }
             Event::Hear(caller, reply) => self.hear(caller, reply),
             Event::Begin(id, joins) => self.begin(id, joins),
-            Event::Said(client, call, said) => self.say(client, call, said),
+            Event::Said(client, call, result) => self.say(client, call, result),
             Event::Mark(marker, partition) => {
                 let now = self.now().wall;
                 let at = partition.partition.0 as usize;
@@ -401,11 +401,11 @@ impl World {
     }
 
     fn produced(&mut self, produce: &Produce, error: ErrorCode) {
-        let said = match error {
+        let result = match error {
             ErrorCode::None => Ok(None),
             error => Err(error),
         };
-        self.post(Event::Said(produce.client, produce.call, said));
+        self.post(Event::Said(produce.client, produce.call, result));
     }
 
     fn append(&mut self, produce: &Produce) -> ErrorCode {
@@ -427,11 +427,11 @@ impl World {
         match caller {
             Caller::Markers => {}
             Caller::Client(client, call) => {
-                let said = reply.map(|answer| match answer {
+                let result = reply.map(|answer| match answer {
                     Answer::Producer(id, epoch) => Some((id, epoch)),
                     _ => None,
                 });
-                self.say(client, call, said);
+                self.say(client, call, result);
             }
             Caller::Partition(produce, guard, moves) => {
                 let partition = &mut self.partitions[produce.partition];
@@ -453,18 +453,18 @@ impl World {
         }
     }
 
-    fn say(&mut self, index: usize, call: u64, said: Said) {
+    fn say(&mut self, index: usize, call: u64, result: CallResult) {
         let is_lost = self.goes_wrong();
         let client = &mut self.clients[index];
-        if client.call != call || client.doing == Doing::Nothing {
+        if client.call != call || client.doing == PendingCall::Nothing {
             return;
         }
-        let said = if is_lost {
+        let result = if is_lost {
             Err(ErrorCode::NetworkException)
         } else {
-            said
+            result
         };
-        client.hear(said, &mut self.history, &mut self.chance, self.is_calm);
+        client.hear(result, &mut self.history, &mut self.chance, self.is_calm);
         self.ask_for(index);
     }
 }

@@ -75,7 +75,7 @@ pub(crate) fn routes(slot: &Slot) -> Routes {
     let change = move |Query(query): Query<TakeOver>| async move {
         let started = Started::of(&changes)?;
         let response = change_owner(&started, &preparation, query).await;
-        response.map_err(|why| (StatusCode::CONFLICT, format!("{why}\n")))
+        response.map_err(|reason| (StatusCode::CONFLICT, format!("{reason}\n")))
     };
     let router = Router::new().route("/bucket", get(show));
     Routes::new(router.route("/bucket/owner", put(change)))
@@ -92,8 +92,8 @@ impl Started {
             Some(Self(gate.node.upgrade()?, gate, store))
         });
         found.ok_or_else(|| {
-            let why = "this node is still starting, or has no object store; see remote.log.storage.system.enable\n";
-            (StatusCode::SERVICE_UNAVAILABLE, why.to_owned())
+            let reason = "this node is still starting, or has no object store; see remote.log.storage.system.enable\n";
+            (StatusCode::SERVICE_UNAVAILABLE, reason.to_owned())
         })
     }
 

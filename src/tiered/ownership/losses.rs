@@ -14,10 +14,10 @@ use dohle_controller::tiers::cluster_directory;
 use dohle_controller::topics::is_internal;
 use dohle_log::LogFolder;
 use dohle_protocol::record_batch::BatchHeader;
-use dohle_tiering::backup::catalog::{Catalog, Found};
+use dohle_tiering::backup::catalog::{Catalog, PartitionBackup};
 use dohle_tiering::backup::metadata::{self, SavedTopic};
 use dohle_tiering::backup::{BackupStore as _, saved};
-use dohle_tiering::succession::{self, Newer, StoppedLog as _};
+use dohle_tiering::succession::{self, ListRelation, StoppedLog as _};
 use dohle_tiering::{ErrorKind, TierError, TierHead, TierKey};
 
 const MAX_LINES: usize = 200;
@@ -152,7 +152,11 @@ impl Comparison<'_> {
     }
 
     /// Whether the backup has another batch at the offset of `local`. Compaction changes neither of the compared fields.
-    async fn has_other_batch(&self, found: &Found, local: BatchHeader) -> Result<bool, TierError> {
+    async fn has_other_batch(
+        &self,
+        found: &PartitionBackup,
+        local: BatchHeader,
+    ) -> Result<bool, TierError> {
         let offset = local.base_offset;
         let piece = found.manifest.as_ref().and_then(|manifest| {
             let mut pieces = manifest.pieces().copied();
@@ -183,12 +187,12 @@ impl Comparison<'_> {
             None => None,
         };
         let (tiered_end, unchanged) = match newer {
-            Some(Newer::Diverges(tiered)) => {
+            Some(ListRelation::Diverges(tiered)) => {
                 return Ok(Difference::Diverges(
                     tiered.start..tiered.end.max(saved.end),
                 ));
             }
-            Some(Newer::Continues(newer)) => (newer.end(), Difference::Adopted),
+            Some(ListRelation::Continues(newer)) => (newer.end(), Difference::Adopted),
             None => (head.map_or(saved.start, TierHead::end), Difference::None),
         };
         if saved.end <= tiered_end {

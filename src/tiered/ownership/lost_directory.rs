@@ -12,7 +12,7 @@ use dohle_controller::tiers::cluster_directory;
 use dohle_log::LogFolder;
 use dohle_runtime::wall_clock;
 use dohle_tiering::backup::BackupStore as _;
-use dohle_tiering::backup::catalog::Found;
+use dohle_tiering::backup::catalog::PartitionBackup;
 use dohle_tiering::backup::heartbeat::Heartbeat;
 use dohle_tiering::backup::metadata::{self, SavedTopic};
 use dohle_tiering::backup::recovery::{PartitionPlan, PlanOptions};
@@ -40,7 +40,8 @@ async fn hidden_records(
     for topic in topics {
         for (partition, index) in topic.partitions.iter().zip(0..) {
             let tier = partition.tier.clone();
-            let plan = PartitionPlan::load(store, Found::default(), tier, options).await?;
+            let plan =
+                PartitionPlan::load(store, PartitionBackup::default(), tier, options).await?;
             let log = logs.get(&(topic.id, PartitionId(index)));
             let local = log.and_then(|folder| local_start(folder));
             let hidden = plan.log_start..local.map_or(plan.end(), |start| start.min(plan.end()));

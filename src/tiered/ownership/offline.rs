@@ -26,7 +26,7 @@ use dohle_tiering::backup::BackupStore as _;
 use dohle_tiering::list::Segment;
 use dohle_tiering::ownership::claims::{ClaimBody, Owner, Successors, topics_of};
 use dohle_tiering::ownership::{Ownership, View};
-use dohle_tiering::succession::{self, Newer, StoppedLog};
+use dohle_tiering::succession::{self, ListRelation, StoppedLog};
 use dohle_tiering::{ErrorKind, TierError, TierHead, TierKey};
 
 /// `dohle standalone` skips at least 65,536 epochs, and resets the counter within the epoch.
@@ -204,7 +204,7 @@ async fn newer_lists(
     store: &Store,
     image: &MetadataImage,
     folders: &[LogFolder],
-) -> Result<Vec<(TierKey, Newer)>, TierError> {
+) -> Result<Vec<(TierKey, ListRelation)>, TierError> {
     let (logs, heads) = (logs_of(image, folders), tiers_of(store, image).await?);
     let mut loads = Vec::new();
     for (&key, head) in &heads {
@@ -303,8 +303,10 @@ impl Recovery {
             let lists = newer_lists(&store, image, folders).await;
             for (key, newer) in lists.map_err(|error| error.to_string())? {
                 match newer {
-                    Newer::Continues(head) => self.heads.push(continue_from(image, key, &head)),
-                    Newer::Diverges(_) => self.diverged_tiers += 1,
+                    ListRelation::Continues(head) => {
+                        self.heads.push(continue_from(image, key, &head))
+                    }
+                    ListRelation::Diverges(_) => self.diverged_tiers += 1,
                 }
             }
         }

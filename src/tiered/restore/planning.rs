@@ -14,7 +14,7 @@ use dohle_tiering::backup::saved;
 use dohle_tiering::{ErrorKind, TierError, TierKey, layout};
 
 /// The last look counts even if it differs from the one before.
-pub(super) const MAX_LOOKS: usize = 20;
+pub(super) const MAX_SCANS: usize = 20;
 
 /// The backup of one cluster.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl Planner {
         }
         let started = Instant::now();
         let mut catalog = Catalog::load(store, &self.cluster).await?;
-        for _ in 1..MAX_LOOKS {
+        for _ in 1..MAX_SCANS {
             if catalog.warnings.is_empty() {
                 break;
             }
@@ -77,7 +77,7 @@ impl Planner {
             Err(error) => Vec::from_iter(error.is_loss().then(|| error.to_string())),
         };
         let (mut plan, mut earlier) = (self.look(store, key, tier, since).await, Vec::new());
-        for _ in 1..MAX_LOOKS {
+        for _ in 1..MAX_SCANS {
             let found = damage(&plan);
             if found.is_empty() || found == earlier {
                 break;

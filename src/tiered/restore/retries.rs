@@ -12,9 +12,9 @@ use dohle_bucket::{BucketError, RetryPolicy};
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(10);
 /// A request fails after this time.
-const PATIENCE: Duration = Duration::from_secs(600);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 /// The same for a store that has never responded, because its address may be wrong.
-const FIRST_PATIENCE: Duration = Duration::from_secs(30);
+const FIRST_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct Retries {
@@ -35,9 +35,9 @@ impl RetryPolicy for Retries {
     fn delay(&self, error: &BucketError, retries: u32, elapsed: Duration) -> Option<Duration> {
         *self.last.lock() = Some((Instant::now(), error.to_string()));
         let patience = if self.has_responded.load(Relaxed) {
-            PATIENCE
+            RETRY_TIMEOUT
         } else {
-            FIRST_PATIENCE
+            FIRST_RETRY_TIMEOUT
         };
         let longest = FIRST_DELAY
             .saturating_mul(2u32.saturating_pow(retries))

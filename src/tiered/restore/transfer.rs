@@ -10,7 +10,7 @@ use std::time::Instant;
 use bytes::BytesMut;
 use futures_util::{StreamExt as _, stream};
 
-use super::planning::MAX_LOOKS;
+use super::planning::MAX_SCANS;
 use super::{Archive, RestorePlan};
 use crate::store::Operation;
 use dohle_base::types::{NodeId, Offset, PartitionId, TopicPartition};
@@ -94,7 +94,7 @@ impl Archive {
             };
             looks = if offset > start { 0 } else { looks + 1 };
             let next = self.plan_again(original, plan).await?;
-            if next == *current || looks >= MAX_LOOKS {
+            if next == *current || looks >= MAX_SCANS {
                 return Err(error);
             }
             if !plan.can_continue(&next, offset, delete_retention_ms) {
@@ -222,7 +222,7 @@ impl Archive {
                 .plan_again(original, plan)
                 .await?
                 .segments_until(lost.end);
-            let listed = listed.filter(|listed| listed.last() != Some(&lost) && looks < MAX_LOOKS);
+            let listed = listed.filter(|listed| listed.last() != Some(&lost) && looks < MAX_SCANS);
             remaining = listed.ok_or(error)?;
         }
         copied.reverse();

@@ -30,7 +30,7 @@ pub struct Catalog {
 
 /// The backup of one partition.
 #[derive(Debug, Default)]
-pub struct Found {
+pub struct PartitionBackup {
     /// The common start of the keys of the manifest's pieces.
     pub prefix: String,
     /// The newest complete generation.
@@ -106,10 +106,10 @@ impl Catalog {
     }
 
     /// The newest manifest of format 2, without the pieces of missing packs.
-    pub fn find_incomplete(&self, key: TierKey) -> Option<Found> {
+    pub fn find_incomplete(&self, key: TierKey) -> Option<PartitionBackup> {
         let (broker, mut manifest) = self.manifests.get(&key)?.first()?.clone();
         let prefix = index::prefix(&pack_directory(&self.cluster), broker);
-        Some(Found {
+        Some(PartitionBackup {
             warnings: manifest.skip_missing(&prefix, &self.packs),
             prefix,
             manifest: Some(manifest),
@@ -118,8 +118,12 @@ impl Catalog {
     }
 
     /// Sends requests only if the partition has objects of format 1.
-    pub async fn find(&self, store: &impl Objects, key: TierKey) -> Result<Found, TierError> {
-        let (mut found, mut incomplete) = (Found::default(), Vec::new());
+    pub async fn find(
+        &self,
+        store: &impl Objects,
+        key: TierKey,
+    ) -> Result<PartitionBackup, TierError> {
+        let (mut found, mut incomplete) = (PartitionBackup::default(), Vec::new());
         for (broker, manifest) in self.manifests.get(&key).into_iter().flatten() {
             let prefix = index::prefix(&pack_directory(&self.cluster), *broker);
             match manifest.check_complete(&prefix, &self.packs) {

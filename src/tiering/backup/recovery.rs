@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use minicbor::{Decode, Encode};
 
-use super::catalog::Found;
+use super::catalog::PartitionBackup;
 use super::manifest::Manifest;
 use super::{list_all, missing};
 use crate::list::{ListEdit, Root, Segment};
@@ -77,11 +77,11 @@ impl PartitionPlan {
     /// `tier` is the directory that the backup of the metadata names. Downloads no records.
     pub async fn load(
         store: &impl Objects,
-        found: Found,
+        found: PartitionBackup,
         tier: Option<String>,
         options: PlanOptions,
     ) -> Result<Self, TierError> {
-        let Found {
+        let PartitionBackup {
             prefix,
             manifest,
             skipped,

@@ -45,8 +45,8 @@ impl StoppedLog for Log {
 
 fn adopted(store: &TestStore, head: &TierHead, log: &Log) -> Option<TierHead> {
     match run(newer_head(store, head, log)).unwrap().unwrap() {
-        Newer::Continues(head) => Some(head),
-        Newer::Diverges(_) => None,
+        ListRelation::Continues(head) => Some(head),
+        ListRelation::Diverges(_) => None,
     }
 }
 
@@ -208,7 +208,10 @@ fn the_previous_owner_reads_its_own_records_and_can_take_them_back() {
         let root = run(load_root_or_newer(&store, &original, id)).unwrap();
         assert_eq!(root.tail, expected);
         let newer = run(newer_head(&store, &original, &UNCHANGED));
-        assert_eq!(newer, Ok(Some(Newer::Diverges(Offset(20)..Offset(end)))));
+        assert_eq!(
+            newer,
+            Ok(Some(ListRelation::Diverges(Offset(20)..Offset(end))))
+        );
 
         store.log_end.set(Offset(40));
         let back = run(succeed(&store, &original, 2, Offset(40))).unwrap();

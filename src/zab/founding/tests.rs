@@ -68,7 +68,12 @@ fn only_the_cluster_that_is_wanted_will_do() {
 }
 
 fn wait(missing: &[(i32, Missing)]) -> Decision {
-    Decision::Wait(missing.iter().map(|(n, why)| (NodeId(*n), *why)).collect())
+    Decision::Wait(
+        missing
+            .iter()
+            .map(|(n, reason)| (NodeId(*n), *reason))
+            .collect(),
+    )
 }
 
 #[test]
@@ -266,7 +271,7 @@ fn a_member_goes_on_and_one_that_was_alone_asks_first() {
 #[test]
 fn who_has_a_rival_waits_for_it_whoever_else_is_there() {
     let three = voters(&[1, 2, 3]);
-    for (answers, why) in [
+    for (answers, reason) in [
         (vec![], Missing::Unasked),
         (vec![(3, Answer::Away)], Missing::Away),
         (vec![(3, Answer::Said(of("c")))], Missing::Rival),
@@ -284,7 +289,7 @@ fn who_has_a_rival_waits_for_it_whoever_else_is_there() {
             rival: Some(NodeId(3)),
             answers: &answers.map(|(node, said)| (NodeId(node), said)).collect(),
         };
-        assert_eq!(situation.decide(), wait(&[(3, why)]));
+        assert_eq!(situation.decide(), wait(&[(3, reason)]));
     }
 }
 

@@ -184,7 +184,7 @@ impl<'a> Operator<'a> {
     }
 
     /// Ends all faults, and checks the cluster's safety, liveness and cost.
-    pub fn finish(&mut self, began: Instant) -> Result<()> {
+    pub fn finish(&mut self, started: Instant) -> Result<()> {
         self.wait(Duration::from_secs(2))?;
         self.recover()?;
         self.upgrade()?;
@@ -196,7 +196,7 @@ impl<'a> Operator<'a> {
         checks::safety(self.shared, &mut self.client)?;
         checks::liveness(self.shared, &mut self.client)?;
         checks::safety(self.shared, &mut self.client)?;
-        checks::cost(self.shared, began.elapsed())
+        checks::cost(self.shared, started.elapsed())
     }
 
     /// Lets the workloads run.

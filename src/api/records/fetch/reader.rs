@@ -29,8 +29,8 @@ pub(super) struct Reader<'a> {
 
 impl Reader<'_> {
     /// Reads these partitions, and waits if they have too little data.
-    pub(super) async fn read(&self, wanted: Vec<(FetchKey, FetchPartition)>) -> Read {
-        let (node, targets) = (&self.ctx.node, self.targets(wanted));
+    pub(super) async fn read(&self, requested: Vec<(FetchKey, FetchPartition)>) -> Read {
+        let (node, targets) = (&self.ctx.node, self.targets(requested));
         let results = tokio::select! {
             biased;
             results = fetch_pipelined(&node.cold_reads, &targets, self.params, self.unflushed) => results,
@@ -71,7 +71,7 @@ impl Reader<'_> {
         fetch_pipelined(&self.ctx.node.cold_reads, targets, params, self.unflushed).await
     }
 
-    fn targets(&self, wanted: Vec<(FetchKey, FetchPartition)>) -> Vec<FetchTarget> {
+    fn targets(&self, requested: Vec<(FetchKey, FetchPartition)>) -> Vec<FetchTarget> {
         let (ctx, rack, replica) = (self.ctx, rack_of(self.request), self.request.replica_id);
         let target = |(key, request): (FetchKey, FetchPartition)| {
             let partition = locate(ctx, &key, replica)
@@ -87,7 +87,7 @@ impl Reader<'_> {
                 request,
             }
         };
-        wanted.into_iter().map(target).collect()
+        requested.into_iter().map(target).collect()
     }
 }
 
@@ -168,14 +168,14 @@ fn follower_of(
     ctx: &RequestContext,
     partition: Arc<Partition>,
     replica: NodeId,
-    asked: &FetchPartition,
+    requested: &FetchPartition,
 ) -> Result<Arc<Partition>, ErrorCode> {
     if replica.0 < 0 {
         return Ok(partition);
     }
     let image = ctx.node.metadata();
     let state = image.partition(&partition.topic, partition.index);
-    let epoch = asked.current_leader_epoch;
+    let epoch = requested.current_leader_epoch;
     let may = state.is_some_and(|state| {
         let other_epoch = epoch != LeaderEpoch::UNKNOWN && epoch != state.leader_epoch;
         let broker = image.broker(replica);

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::{
-    CONSUMER, EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, Found, LATEST_TIERED,
-    MAX_TIMESTAMP, answer,
+    CONSUMER, EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST_TIERED, MAX_TIMESTAMP,
+    OffsetResult, answer,
 };
 use crate::RequestContext;
 use dohle_base::error::ErrorCode;
@@ -54,10 +54,10 @@ pub(super) async fn amend(
 }
 
 /// Finds the record with the largest timestamp by bisection. `search` returns the first record whose timestamp is at least its argument.
-async fn largest_within<F: Future<Output = Result<Option<Found>, ErrorCode>>>(
+async fn largest_within<F: Future<Output = Result<Option<OffsetResult>, ErrorCode>>>(
     mut timestamps: Range<i64>,
     search: impl Fn(TimestampMs) -> F,
-) -> Result<Option<Found>, ErrorCode> {
+) -> Result<Option<OffsetResult>, ErrorCode> {
     let mut largest = None;
     while !timestamps.is_empty() {
         let middle = timestamps.start + (timestamps.end - timestamps.start) / 2;
@@ -112,7 +112,7 @@ impl Lookup<'_> {
         }
     }
 
-    fn earliest(&self, local_start: Offset) -> Option<Found> {
+    fn earliest(&self, local_start: Offset) -> Option<OffsetResult> {
         let list = self
             .head
             .live_list()
@@ -120,13 +120,13 @@ impl Lookup<'_> {
         Some((TimestampMs::NONE, self.head.start, list.first_epoch))
     }
 
-    fn latest_tiered(&self) -> Option<Found> {
+    fn latest_tiered(&self) -> Option<OffsetResult> {
         let list = self.head.live_list()?;
         Some((TimestampMs::NONE, list.end.plus(-1), list.last_epoch))
     }
 
     /// A follower gets the offset even if no record has it yet.
-    fn earliest_pending(&self) -> Result<Option<Found>, ErrorCode> {
+    fn earliest_pending(&self) -> Result<Option<OffsetResult>, ErrorCode> {
         self.partition
             .with_leader_log(LeaderEpoch::UNKNOWN, |view| {
                 let offset = self.head.end().max(view.log.log_start_offset());
@@ -137,7 +137,7 @@ impl Lookup<'_> {
             })
     }
 
-    async fn largest(&self, local: TimestampMs) -> Result<Option<Found>, ErrorCode> {
+    async fn largest(&self, local: TimestampMs) -> Result<Option<OffsetResult>, ErrorCode> {
         let largest = self.head.live_list().map(|list| list.max_timestamp);
         let Some(largest) = largest.filter(|largest| largest.0 >= 0 && *largest >= local) else {
             return Ok(None);
@@ -150,7 +150,7 @@ impl Lookup<'_> {
         largest_within(timestamps, |timestamp| self.search(timestamp)).await
     }
 
-    async fn search(&self, timestamp: TimestampMs) -> Result<Option<Found>, ErrorCode> {
+    async fn search(&self, timestamp: TimestampMs) -> Result<Option<OffsetResult>, ErrorCode> {
         let timeout_ms = match self.request.timeout_ms {
             ..=0 => {
                 self.ctx

@@ -247,8 +247,8 @@ fn what_secures_controllers_secures_the_ensemble() {
             let value = if at == without { value } else { set };
             settings.set(name, value, Origin::File);
         }
-        let (option, why) = translate(&mut settings).unwrap_err();
+        let (option, reason) = translate(&mut settings).unwrap_err();
         assert_eq!(option, "controller.listener.names");
-        assert!(why.contains("C uses SASL_SSL"), "{why}");
+        assert!(reason.contains("C uses SASL_SSL"), "{reason}");
     }
 }

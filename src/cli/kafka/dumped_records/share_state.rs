@@ -4,11 +4,11 @@ use dohle_group::share::coordinator::{Change, Record as StateRecord};
 use dohle_group::share::partition::StateBatch;
 use dohle_protocol::record::Record;
 
-use super::{Shown, key, list, object, text, unknown, value};
+use super::{KeyAndValue, key, list, object, text, unknown, value};
 
 type Fields = Vec<(&'static str, String)>;
 
-pub(super) fn shown(record: &Record<'_>) -> Result<Shown, String> {
+pub(super) fn shown(record: &Record<'_>) -> Result<KeyAndValue, String> {
     let decoded = StateRecord::decode(record.key, record.value);
     let decoded = match decoded.map_err(|error| error.to_string())? {
         Ok(decoded) => decoded,

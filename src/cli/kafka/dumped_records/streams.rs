@@ -7,7 +7,7 @@ use dohle_group::streams::records::{CurrentAssignment, GroupValue, MemberMetadat
 use dohle_group::streams::task::{Duty, HeldDuties, Role, by_subtopology};
 use dohle_group::streams::topology::{InternalTopic, Subtopology};
 
-use super::{Record, Shown, key, list, object, perhaps, text, value};
+use super::{KeyAndValue, Record, key, list, object, perhaps, text, value};
 
 type Fields = Vec<(&'static str, String)>;
 
@@ -18,7 +18,7 @@ const REVOKED: [&str; 3] = [
     "warmupTasksPendingRevocation",
 ];
 
-pub(super) fn shown(record: &Record<'_>, group: &str, stored: &StreamsRecord) -> Shown {
+pub(super) fn shown(record: &Record<'_>, group: &str, stored: &StreamsRecord) -> KeyAndValue {
     let (kind, member_id) = stored.key();
     let mut names = vec![("groupId", text(group))];
     names.extend(member_id.map(|id| ("memberId", text(id))));

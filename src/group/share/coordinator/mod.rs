@@ -347,7 +347,7 @@ impl ShareCoordinatorShard {
             } => {
                 check_state_epoch(known, *state_epoch)?;
                 self.exists(key)?;
-                let snapshot = begun(known, *state_epoch, *start_offset, now);
+                let snapshot = initial_state(known, *state_epoch, *start_offset, now);
                 (record(Change::Snapshot(Some(snapshot))), Answer::Done)
             }
             Asked::Read { leader_epoch } => {
@@ -443,7 +443,12 @@ fn check_leader_epoch(state: &ShareState, epoch: i32) -> Result<(), Refused> {
     }
 }
 
-fn begun(known: Option<&ShareState>, state_epoch: i32, start_offset: i64, now: Now) -> Snapshot {
+fn initial_state(
+    known: Option<&ShareState>,
+    state_epoch: i32,
+    start_offset: i64,
+    now: Now,
+) -> Snapshot {
     Snapshot {
         snapshot_epoch: known.map_or(0, |state| state.snapshot_epoch + 1),
         state_epoch,

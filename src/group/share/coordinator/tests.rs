@@ -288,7 +288,7 @@ fn state_from_kafka_4_1_is_not_mistaken_for_an_unused_share_partition() {
     let mut imported = Shard::new();
     let snapshot = Snapshot {
         complete: COMPLETE_UNKNOWN,
-        ..begun(None, 3, 40, imported.now)
+        ..initial_state(None, 3, 40, imported.now)
     };
     let record = Record {
         key: imported.key.clone(),

@@ -57,14 +57,14 @@ impl SharePartition {
         &mut self,
         from: i64,
         batches: &[ReadBatch],
-        wanted: &Wanted,
+        request: &Wanted,
         limits: &Limits,
         now: Tick,
     ) -> Vec<AcquiredRecords> {
         let mut acquisition = Acquisition {
-            wanted,
+            wanted: request,
             lock: Lock {
-                member: Arc::clone(&wanted.member),
+                member: Arc::clone(&request.member),
                 until: now.plus_ms(limits.lock_ms),
             },
             parts: Vec::new(),

@@ -269,16 +269,16 @@ impl SharePartition {
     pub fn acknowledge(
         &mut self,
         member: &str,
-        said: &[Acknowledgement],
+        acks: &[Acknowledgement],
         limits: &Limits,
         now: Tick,
     ) -> Result<(), Refused> {
         let mut behind = i64::MIN;
-        for one in said.iter().filter(|one| one.last >= self.start) {
+        for one in acks.iter().filter(|one| one.last >= self.start) {
             self.check(member, one, behind, limits)?;
             behind = one.last;
         }
-        for one in said {
+        for one in acks {
             let mut first = one.first;
             for alike in one.types.chunk_by(|a, b| a == b) {
                 let last = match one.types.len() {

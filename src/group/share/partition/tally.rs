@@ -14,14 +14,14 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// `said` is `None` if the member sent no acknowledgement.
+    /// `ack_type` is `None` if the member sent no acknowledgement.
     pub(super) fn count(
         &mut self,
-        said: Option<AcknowledgeType>,
+        ack_type: Option<AcknowledgeType>,
         becomes: DeliveryState,
         records: i64,
     ) {
-        let count = match said {
+        let count = match ack_type {
             Some(AcknowledgeType::Gap | AcknowledgeType::Renew) => return,
             Some(AcknowledgeType::Accept) => &mut self.accepted,
             Some(AcknowledgeType::Reject) => &mut self.rejected,

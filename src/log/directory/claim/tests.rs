@@ -7,11 +7,11 @@ use dohle_base::disk::memory::MemStorage;
 const OURS: &str = "cluster.id=c\ndirectory.id=tYGMhc_aQXejKsXptq15Rw\nnode.id=1\n";
 
 /// Builds a directory for the table. `what` is `new`, or a comma-separated list of contents.
-fn seen(path: &str, what: &str) -> Seen {
+fn seen(path: &str, what: &str) -> InspectedDir {
     let has = |word: &str| what.split(',').any(|found| found == word);
     let id = Uuid::from_u128(path.len() as u128 + u128::from(path.as_bytes()[1]));
     let meta = format!("node.id=1\ndirectory.id={}\n", TopicId(id));
-    Seen {
+    InspectedDir {
         path: path.into(),
         meta: match (has("ours"), has("begun")) {
             (true, _) => Some(format!("cluster.id=c\n{meta}")),
@@ -78,7 +78,7 @@ fn all_directories_are_judged_together() {
         ),
     ] {
         let names = ["/a", "/b"];
-        let seen: Vec<Seen> = names
+        let seen: Vec<InspectedDir> = names
             .iter()
             .zip(dirs)
             .map(|(at, what)| seen(at, what))
@@ -88,7 +88,9 @@ fn all_directories_are_judged_together() {
             cluster: None,
             admitted,
         };
-        let told = judge(&seen, claimant).err().map(|error| error.to_string());
+        let told = validate(&seen, claimant)
+            .err()
+            .map(|error| error.to_string());
         match refused {
             None => assert_eq!(told, None, "{dirs:?}"),
             Some(words) => {

@@ -74,21 +74,21 @@ impl CheckpointCount {
         self.0.load(Ordering::SeqCst)
     }
 
-    pub(super) fn go_on_from(&self, number: u64) {
+    pub(super) fn resume_from(&self, number: u64) {
         self.0.fetch_max(number, Ordering::SeqCst);
     }
 }
 
 /// Identifies one incarnation of a log, by the checkpoint after which it was created or reset.
 #[derive(Debug, Default, Clone)]
-pub struct Life {
+pub struct LogIncarnation {
     /// Checkpoints up to this number do not apply to the log.
     pub(crate) after_checkpoint: u64,
     /// `None` for a log that no log directory manages.
     count: Option<Arc<CheckpointCount>>,
 }
 
-impl Life {
+impl LogIncarnation {
     pub(super) fn new(count: &Arc<CheckpointCount>) -> Self {
         Self::since(count.now(), count)
     }
@@ -113,7 +113,7 @@ impl Life {
 
 /// The checkpointed offsets of one log.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Remembered {
+pub(super) struct CheckpointedOffsets {
     pub(super) recovery_point: Offset,
     pub(super) high_watermark: Offset,
     pub(super) log_start: Offset,
@@ -122,23 +122,23 @@ pub(super) struct Remembered {
 
 /// The checkpoints that startup found in a directory.
 #[derive(Debug)]
-pub(super) struct Found(BTreeMap<CheckpointKind, Offsets>);
+pub(super) struct LoadedCheckpoints(BTreeMap<CheckpointKind, Offsets>);
 
-impl Found {
+impl LoadedCheckpoints {
     pub(super) fn last_number(&self) -> u64 {
         let numbers = self.0.values().filter_map(|offsets| offsets.number);
         numbers.max().unwrap_or(0)
     }
 
     /// The offsets of the log that has had this name since checkpoint `after_checkpoint`.
-    pub(super) fn of(&self, name: &TopicPartition, after_checkpoint: u64) -> Remembered {
+    pub(super) fn of(&self, name: &TopicPartition, after_checkpoint: u64) -> CheckpointedOffsets {
         let say = |kind| {
             let offsets = self.0.get(&kind)?;
             let is_of_it = offsets.number.is_none_or(|at| at > after_checkpoint);
             offsets.by_name.get(name).copied().filter(|_| is_of_it)
         };
         let cleaned = say(CheckpointKind::Cleaner);
-        Remembered {
+        CheckpointedOffsets {
             // Only flushed data is ever cleaned.
             recovery_point: say(CheckpointKind::RecoveryPoint)
                 .max(cleaned)
@@ -206,7 +206,7 @@ impl CheckpointDraft {
         };
         let name = log.topic_partition();
         let mut hasher = DefaultHasher::new();
-        let life = log.life.after_checkpoint;
+        let life = log.incarnation.after_checkpoint;
         (log.topic_id(), name.partition, life, offset).hash(&mut hasher);
         self.digest = self.digest.wrapping_add(hasher.finish());
         // A log that was created while the draft was being built ignores this checkpoint, and needs another one.
@@ -225,13 +225,13 @@ impl CheckpointDraft {
 pub(super) type Written = Mutex<HashMap<CheckpointKind, (u64, usize)>>;
 
 impl ReplicaStore {
-    pub(super) fn read_checkpoints(&self) -> io::Result<Found> {
+    pub(super) fn read_checkpoints(&self) -> io::Result<LoadedCheckpoints> {
         let read = |kind: CheckpointKind| {
             let path = self.path().join(kind.file_name());
             Ok((kind, checkpoint::read_offsets(&*self.storage, &path)?))
         };
         let found: io::Result<_> = CheckpointKind::ALL.into_iter().map(read).collect();
-        let mut found = Found(found?);
+        let mut found = LoadedCheckpoints(found?);
         let copy = checkpoint::read_offsets(
             &*self.storage,
             &self.path().join(checkpoint::LOG_START_OFFSETS_COPY),

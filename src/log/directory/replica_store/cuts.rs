@@ -43,12 +43,12 @@ pub struct CutLog {
 impl PartitionLog {
     /// Truncates the log to `end`. Returns `None` if no work remains, because nothing was removed or no log directory manages the log.
     pub fn cut_to(&mut self, end: Offset) -> io::Result<Option<CutLog>> {
-        if !self.life.is_kept() {
+        if !self.incarnation.is_kept() {
             self.truncate_to(end)?;
             return Ok(None);
         }
-        match self.cut_files(end)? {
-            true => self.after_cut(),
+        match self.truncate_files(end)? {
+            true => self.after_truncation(),
             false => Ok(None),
         }
     }
@@ -56,7 +56,7 @@ impl PartitionLog {
     /// Empties the log. The next batch starts at `offset`.
     pub fn begin_anew_at(&mut self, offset: Offset) -> io::Result<Option<CutLog>> {
         self.truncate_fully_and_start_at(offset)?;
-        self.after_cut()
+        self.after_truncation()
     }
 
     /// Like `begin_anew_at`, for a tiered log. `producers` is a snapshot of the producer state at `offset`.
@@ -67,11 +67,11 @@ impl PartitionLog {
         producers: &[u8],
     ) -> io::Result<Option<CutLog>> {
         self.reset_with_snapshot(offset, producers)?;
-        self.after_cut()
+        self.after_truncation()
     }
 
-    pub(super) fn after_cut(&self) -> io::Result<Option<CutLog>> {
-        if !self.life.is_kept() {
+    pub(super) fn after_truncation(&self) -> io::Result<Option<CutLog>> {
+        if !self.incarnation.is_kept() {
             return Ok(None);
         }
         Ok(Some(CutLog {

@@ -42,13 +42,13 @@ pub(super) enum Named {
 }
 
 pub(super) fn named(name: &str) -> Named {
-    if is_put_away(name, DELETE_SUFFIX) {
+    if is_retired(name, DELETE_SUFFIX) {
         return Named::Deleted;
     }
-    if is_put_away(name, STRAY_SUFFIX) {
+    if is_retired(name, STRAY_SUFFIX) {
         return Named::Stray;
     }
-    if is_put_away(name, FUTURE_SUFFIX)
+    if is_retired(name, FUTURE_SUFFIX)
         && let Some((log, _)) = name.rsplit_once('.')
         && let Some(log) = checkpoint::parse_directory_name(log)
     {
@@ -67,7 +67,7 @@ pub(crate) fn is_file_systems_own(name: &str) -> bool {
 }
 
 /// Matches `TOPIC-PARTITION.UUID-suffix`. The UUID has no dashes, and a long topic name may be truncated.
-fn is_put_away(name: &str, suffix: &str) -> bool {
+fn is_retired(name: &str, suffix: &str) -> bool {
     let log = name
         .strip_suffix(suffix)
         .and_then(|name| name.rsplit_once('.'));
@@ -100,7 +100,7 @@ fn is_a_logs(name: &str) -> bool {
 }
 
 /// Kafka's name for the directory of a log that is not in use. The topic is truncated if the name would be too long for the file system.
-pub(crate) fn put_away_name(log: &TopicPartition, suffix: &str) -> String {
+pub(crate) fn retired_name(log: &TopicPartition, suffix: &str) -> String {
     let suffix = format!("-{}.{}{suffix}", log.partition, Uuid::new_v4().simple());
     let room = LONGEST_NAME.saturating_sub(suffix.len());
     // Topic names are ASCII.
@@ -121,7 +121,7 @@ mod tests {
             (&*format!("run-1.{uuid}-future"), Named::Copy(log.clone())),
             (&format!("run-1.{uuid}-delete"), Named::Deleted),
             (&format!("run-1.{uuid}-stray"), Named::Stray),
-            (&put_away_name(&log, DELETE_SUFFIX), Named::Deleted),
+            (&retired_name(&log, DELETE_SUFFIX), Named::Deleted),
             (&format!("run.{uuid}-delete"), Named::Other),
             (&format!("run-1.{}-delete", &uuid[1..]), Named::Other),
             (&format!("run-1.g{}-delete", &uuid[1..]), Named::Other),

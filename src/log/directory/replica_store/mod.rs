@@ -27,10 +27,10 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
-pub(crate) use self::checkpoints::Life;
+pub(crate) use self::checkpoints::LogIncarnation;
 pub use self::checkpoints::{CheckpointDraft, CheckpointKind};
 pub use self::cuts::CutLog;
-use self::folders::{DELETE_SUFFIX, STRAY_SUFFIX, holds_only_a_log, put_away_name};
+use self::folders::{DELETE_SUFFIX, STRAY_SUFFIX, holds_only_a_log, retired_name};
 pub(crate) use self::folders::{FUTURE_SUFFIX, is_file_systems_own};
 pub use self::start::FoundLog;
 pub(crate) use self::start::Opening;
@@ -121,7 +121,7 @@ impl ReplicaStore {
         self.dir.log_added();
         let storage = Arc::clone(&self.storage);
         let mut log = recovery::unmade(storage, &path, name.clone(), topic_id, config);
-        log.life = Life::new(&self.count);
+        log.incarnation = LogIncarnation::new(&self.count);
         Ok(log)
     }
 
@@ -164,7 +164,7 @@ impl ReplicaStore {
         if !log.is_made() {
             return Ok(());
         }
-        let to = put_away_name(log.topic_partition(), DELETE_SUFFIX);
+        let to = retired_name(log.topic_partition(), DELETE_SUFFIX);
         let to = self.path().join(to);
         self.storage.rename(log.directory(), &to)?;
         let remove_at = now.0.saturating_add(log.config().file_delete_delay_ms);
@@ -178,22 +178,27 @@ impl ReplicaStore {
 
     /// Renames a log that belongs to no partition on this broker. No deletion was requested, so its records are kept until an operator deletes
     /// them. An empty log is deleted.
-    pub fn put_aside(&self, mut log: PartitionLog, why: &str, now: TimestampMs) -> io::Result<()> {
+    pub fn put_aside(
+        &self,
+        mut log: PartitionLog,
+        reason: &str,
+        now: TimestampMs,
+    ) -> io::Result<()> {
         if log.size_bytes() == 0 {
             return self.delete(&mut log, now);
         }
-        self.rename_aside(log.directory(), log.topic_partition(), why)?;
+        self.rename_aside(log.directory(), log.topic_partition(), reason)?;
         self.dir.log_removed();
         Ok(())
     }
 
-    fn rename_aside(&self, path: &Path, name: &TopicPartition, why: &str) -> io::Result<()> {
-        let stray = self.path().join(put_away_name(name, STRAY_SUFFIX));
+    fn rename_aside(&self, path: &Path, name: &TopicPartition, reason: &str) -> io::Result<()> {
+        let stray = self.path().join(retired_name(name, STRAY_SUFFIX));
         self.storage.rename(path, &stray)?;
         dohle_base::error!(
             log = %path.display(),
             to = %stray.display(),
-            "renamed a stray log and kept its records: {why}. To serve them again, see `dohle log adopt --help`"
+            "renamed a stray log and kept its records: {reason}. To serve them again, see `dohle log adopt --help`"
         );
         self.dir.strays_added(1);
         Ok(())

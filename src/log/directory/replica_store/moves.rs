@@ -12,8 +12,8 @@ use std::io;
 use std::sync::Arc;
 
 use super::ReplicaStore;
-use super::checkpoints::Life;
-use super::folders::{FUTURE_SUFFIX, put_away_name};
+use super::checkpoints::LogIncarnation;
+use super::folders::{FUTURE_SUFFIX, retired_name};
 use crate::partition::partition_log::PartitionLog;
 use crate::startup::recovery;
 use dohle_base::types::TimestampMs;
@@ -25,7 +25,7 @@ impl ReplicaStore {
         log.ensure_made()?;
         self.storage.sync_dir(log.directory())?;
         self.storage.sync_dir(log.parent_directory())?;
-        let name = put_away_name(log.topic_partition(), FUTURE_SUFFIX);
+        let name = retired_name(log.topic_partition(), FUTURE_SUFFIX);
         let mut future = recovery::unmade(
             Arc::clone(&self.storage),
             &self.path().join(name),
@@ -33,7 +33,7 @@ impl ReplicaStore {
             log.topic_id(),
             log.config().clone(),
         );
-        future.life = Life::new(&self.count);
+        future.incarnation = LogIncarnation::new(&self.count);
         future.ensure_made()?;
         let start = log.log_start_offset();
         match log.is_tiered {

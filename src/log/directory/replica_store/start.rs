@@ -10,7 +10,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::checkpoints::{CheckpointKind, Found, Life, Remembered, fingerprint};
+use super::checkpoints::{
+    CheckpointKind, CheckpointedOffsets, LoadedCheckpoints, LogIncarnation, fingerprint,
+};
 use super::folders::{self, Named, STRAY_SUFFIX, holds_only_a_log};
 use super::{CheckpointDraft, ReplicaStore};
 use crate::directory::checkpoint::{self, PartitionMetadata};
@@ -30,7 +32,7 @@ use dohle_base::parallel;
 use dohle_base::types::{Offset, TimestampMs, TopicId, TopicPartition};
 
 /// The maximum number of ignored entries that are logged by name.
-const TOLD_AT_MOST: usize = 10;
+const MAX_LOGGED_NAMES: usize = 10;
 /// The number of deleted logs that startup removes, to free space on a full disk. Thousands would take minutes, so the rest are removed while
 /// the node is serving.
 const REMOVED_AT_ONCE: usize = 32;
@@ -56,7 +58,7 @@ impl FoundLog {
 struct Waiting {
     path: PathBuf,
     open: OpenLog,
-    remembered: Remembered,
+    remembered: CheckpointedOffsets,
     after_checkpoint: u64,
 }
 
@@ -84,7 +86,7 @@ impl ReplicaStore {
         let mark = dir.join(checkpoint::CLEAN_SHUTDOWN);
         let clean = storage.exists(&mark);
         let found = self.read_checkpoints().map_err(at_dir())?;
-        self.count.go_on_from(found.last_number());
+        self.count.resume_from(found.last_number());
         let waiting = self.find_logs(&found, clean, opening)?;
         let journal = match clean {
             true => JournalContents::default(),
@@ -157,7 +159,7 @@ impl ReplicaStore {
 
     fn find_logs(
         &self,
-        found: &Found,
+        found: &LoadedCheckpoints,
         clean: bool,
         opening: &Opening<'_>,
     ) -> Result<Vec<Waiting>, OpenError> {
@@ -196,14 +198,14 @@ impl ReplicaStore {
                     continue;
                 }
             };
-            let Some(metadata) = self.whose(&path, &log).map_err(at_path())? else {
+            let Some(metadata) = self.folder_owner(&path, &log).map_err(at_path())? else {
                 // A new log that was never flushed can leave an empty directory.
                 if !storage.list(&path).is_ok_and(|files| files.is_empty()) {
                     others.push(name);
                 }
                 continue;
             };
-            self.count.go_on_from(metadata.after_checkpoint);
+            self.count.resume_from(metadata.after_checkpoint);
             let mut remembered = found.of(&log, metadata.after_checkpoint);
             if is_copy {
                 // A future replica is fully recovered: see `CheckpointDraft::add`.
@@ -224,12 +226,16 @@ impl ReplicaStore {
                 after_checkpoint: metadata.after_checkpoint,
             });
         }
-        self.tell(strays, &others);
+        self.log_ignored(strays, &others);
         Ok(waiting)
     }
 
     /// Determines the topic that a partition directory belongs to. Returns `None` if it does not, or no longer, belong to any.
-    fn whose(&self, path: &Path, name: &TopicPartition) -> io::Result<Option<PartitionMetadata>> {
+    fn folder_owner(
+        &self,
+        path: &Path,
+        name: &TopicPartition,
+    ) -> io::Result<Option<PartitionMetadata>> {
         let found = checkpoint::read_partition_metadata(&*self.storage, path);
         if let Some(owner) = self.restore_owner(path, &found)? {
             return Ok(Some(owner));
@@ -293,15 +299,15 @@ impl ReplicaStore {
         Ok(entries.any(|entry| entry.name.ends_with(".log") && entry.len > 0))
     }
 
-    fn tell(&self, strays: usize, others: &[String]) {
+    fn log_ignored(&self, strays: usize, others: &[String]) {
         let dir = self.path().display();
         if strays > 0 {
             self.dir.strays_added(strays);
             dohle_base::warn!(%dir, strays, "found stray logs (*{STRAY_SUFFIX}); they are not used and are never deleted automatically. To serve their records again, see `dohle log adopt --help`");
         }
         if !others.is_empty() {
-            let mut names = others.get(..TOLD_AT_MOST).unwrap_or(others).join(", ");
-            if others.len() > TOLD_AT_MOST {
+            let mut names = others.get(..MAX_LOGGED_NAMES).unwrap_or(others).join(", ");
+            if others.len() > MAX_LOGGED_NAMES {
                 names += ", …";
             }
             dohle_base::warn!(%dir, folders = others.len(), "ignoring directories that are not partition logs of this broker: {names}");
@@ -368,7 +374,7 @@ impl ReplicaStore {
             was_compacted,
             &bytes_read,
         )?;
-        log.life = Life::since(waiting.after_checkpoint, &self.count);
+        log.incarnation = LogIncarnation::since(waiting.after_checkpoint, &self.count);
         let is_future = log.is_future();
         // The journal has no entries for future replicas.
         if !is_future {

@@ -4,7 +4,7 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::PathBuf;
 
-use super::folders::{STRAY_SUFFIX, put_away_name};
+use super::folders::{STRAY_SUFFIX, retired_name};
 use crate::partition::partition_log::PartitionLog;
 use crate::segment::log_segment::file_name;
 use dohle_base::disk::storage::{OpenMode, read_exact_at};
@@ -20,7 +20,7 @@ impl PartitionLog {
     pub fn copy_to_stray(&self, offsets: Range<Offset>) -> io::Result<Option<PathBuf>> {
         let folder = self
             .parent_directory()
-            .join(put_away_name(&self.topic_partition, STRAY_SUFFIX));
+            .join(retired_name(&self.topic_partition, STRAY_SUFFIX));
         let copy = || {
             let mut next = offsets.start.max(self.log_start);
             while let Some(slice) = self

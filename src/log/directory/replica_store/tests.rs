@@ -289,7 +289,7 @@ fn what_was_cut_does_not_come_back_from_the_journal() {
         log.finish_journal(part.up_to);
         let (mut log, end) = cut(&logs, log);
         if log.is_made()
-            && let Some(cut) = log.after_cut().unwrap()
+            && let Some(cut) = log.after_truncation().unwrap()
         {
             let gather = |draft: &mut CheckpointDraft| draft.add(&log, log.log_end_offset());
             store.settle_cuts(&[&cut], &gather).unwrap();

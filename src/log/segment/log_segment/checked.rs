@@ -22,7 +22,7 @@ use dohle_base::types::Offset;
 
 /// One step of a walk through a segment.
 #[derive(Debug)]
-pub(crate) enum Walked {
+pub(crate) enum WalkStep {
     Batches(Vec<FoundBatch>),
     /// The start and the end of a damaged block.
     Damage(Point, Point),
@@ -158,7 +158,7 @@ impl LogSegment {
         storage: &dyn Storage,
         epochs: &LeaderEpochCache,
         offsets: &mut Range<Offset>,
-    ) -> io::Result<Option<Walked>> {
+    ) -> io::Result<Option<WalkStep>> {
         loop {
             let found = {
                 let state = self.state();
@@ -174,7 +174,7 @@ impl LogSegment {
             };
             if block.is_damaged() {
                 offsets.start = block.end.offset;
-                return Ok(Some(Walked::Damage(start, block.end)));
+                return Ok(Some(WalkStep::Damage(start, block.end)));
             }
             let file = self.file(storage)?;
             let files = SegmentFiles {
@@ -195,7 +195,7 @@ impl LogSegment {
                     .filter(|last| last.end.offset > offsets.start)
             {
                 offsets.start = last.end.offset;
-                return Ok(Some(Walked::Batches(scanned.batches)));
+                return Ok(Some(WalkStep::Batches(scanned.batches)));
             }
         }
     }
@@ -215,7 +215,7 @@ impl LogSegment {
         self.start_empty();
         let mut offsets = self.all_offsets();
         while let Some(step) = self.walk(storage, epochs, &mut offsets)? {
-            if let Walked::Batches(batches) = step {
+            if let WalkStep::Batches(batches) = step {
                 batches
                     .iter()
                     .for_each(|batch| self.index_batch(batch.position, &batch.header, interval));
@@ -249,7 +249,7 @@ impl LogSegment {
         let (mut largest, epochs) = (known, LeaderEpochCache::default());
         let mut offsets = known.offset..Offset(i64::MAX);
         while let Some(step) = self.walk(storage, &epochs, &mut offsets)? {
-            let Walked::Batches(batches) = step else {
+            let WalkStep::Batches(batches) = step else {
                 continue;
             };
             for FoundBatch { header, .. } in batches {
@@ -329,7 +329,7 @@ impl LogSegment {
         let start = blocks.start_of(index);
         blocks.truncate(index);
         let mut end = start.offset.min(offset);
-        if let Walked::Batches(batches) = step {
+        if let WalkStep::Batches(batches) = step {
             for FoundBatch { header, .. } in batches
                 .iter()
                 .filter(|batch| batch.position >= start.position)

@@ -12,7 +12,7 @@ use dohle_base::state_machine::Tick;
 const PAUSED_MS: i64 = 2_000;
 /// How long a confirmation by the in-sync replicas, or a failed one, stays valid.
 const ANSWER_COUNTS_MS: i64 = 1_000;
-const ASK_AGAIN_MS: i64 = 100;
+const PROBE_INTERVAL_MS: i64 = 100;
 
 #[derive(Debug, Default)]
 pub(super) struct Reachability {
@@ -69,7 +69,7 @@ impl Reachability {
             (Some(sole), _) => self.since = self.since.max(sole),
             (None, Some((true, at))) if at.plus_ms(ANSWER_COUNTS_MS) > now => {}
             (None, _) => {
-                self.rests_until = now.plus_ms(ASK_AGAIN_MS);
+                self.rests_until = now.plus_ms(PROBE_INTERVAL_MS);
                 return None;
             }
         }
@@ -153,7 +153,7 @@ mod tests {
                     Due(due, sole_since, expected) => {
                         let heard = hearing.on_due(Tick(*due), at, sole_since.map(Tick));
                         assert_eq!(heard, expected.map(Tick), "{case} at {now}");
-                        let rests = expected.is_none().then(|| at.plus_ms(ASK_AGAIN_MS));
+                        let rests = expected.is_none().then(|| at.plus_ms(PROBE_INTERVAL_MS));
                         let rests = rests.unwrap_or(Tick(0));
                         assert!(hearing.rests_until() == rests, "{case} at {now}");
                     }

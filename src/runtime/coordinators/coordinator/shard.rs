@@ -80,7 +80,7 @@ enum Commit {
 
 /// Replies and follow-up work that wait until the log is committed up to one append.
 #[derive(Debug)]
-struct Held<M: ShardMachine> {
+struct AwaitingCommit<M: ShardMachine> {
     commit: Commit,
     until: Tick,
     replies: Vec<(ReplyToken, M::Reply)>,
@@ -97,7 +97,7 @@ type DecisionOf<M> = Decision<
 struct State<M: ShardMachine> {
     hard: M::Hard,
     soft: M::Soft,
-    held: VecDeque<Held<M>>,
+    held: VecDeque<AwaitingCommit<M>>,
     waiting: HashMap<ReplyToken, oneshot::Sender<M::Reply>>,
     next_token: u64,
     hearing: Reachability,
@@ -283,7 +283,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         };
         let asked = self.append(state, &question, now);
         let commit = asked.inspect_err(|_| state.hearing.on_unconfirmed(now.tick))?;
-        state.held.push_back(Held {
+        state.held.push_back(AwaitingCommit {
             commit: commit.unwrap_or(Commit::Done),
             until: now.tick.plus_ms(CONFIRMED_WITHIN_MS),
             replies: Vec::new(),
@@ -410,7 +410,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
                 return;
             }
         }
-        state.held.push_back(Held {
+        state.held.push_back(AwaitingCommit {
             commit: commit.unwrap_or(Commit::Done),
             until: now.tick.plus_ms(self.options.commit_timeout_ms),
             replies,
@@ -584,7 +584,7 @@ impl<M: ShardMachine> State<M> {
     fn head_is_done(&self) -> bool {
         matches!(
             self.held.front(),
-            Some(Held {
+            Some(AwaitingCommit {
                 commit: Commit::Done,
                 ..
             })

@@ -203,7 +203,7 @@ impl<M: ShardMachine> LedShards<M> {
             }
             if leads {
                 let this = Arc::clone(self);
-                self.beside(&self.loads, move || this.load(index, reign));
+                self.run_blocking(&self.loads, move || this.load(index, reign));
                 begins = true;
             }
         }
@@ -211,7 +211,7 @@ impl<M: ShardMachine> LedShards<M> {
     }
 
     /// Runs `work` on a blocking thread, once it has a permit from `turns`.
-    fn beside(&self, turns: &Arc<Semaphore>, work: impl FnOnce() + Send + 'static) {
+    fn run_blocking(&self, turns: &Arc<Semaphore>, work: impl FnOnce() + Send + 'static) {
         let turns = Arc::clone(turns);
         self.runtime.spawn(async move {
             // The semaphore is never closed.
@@ -232,13 +232,13 @@ impl<M: ShardMachine> LedShards<M> {
         let had_damage = partition.damage_report().is_some();
         let state = match read_state::<M>(&partition) {
             Ok(state) => state,
-            Err(_) if had_damage || partition.look_for_damage() => {
+            Err(_) if had_damage || partition.collect_damage() => {
                 return self.load_after_repair(partition, reign);
             }
             Err(error) => return self.fail(index, reign, &error),
         };
         // This work grows with the state, so do not hold the `slots` lock, which every request needs.
-        let Some(mut told) = self.take_told(index, reign, None) else {
+        let Some(mut queued) = self.take_queued(index, reign, None) else {
             return;
         };
         let log = LedPartition::new(partition, reign);
@@ -246,8 +246,10 @@ impl<M: ShardMachine> LedShards<M> {
         let (options, soft) = (M::options(&config), M::begin(&config, reign));
         let shard = RunningShard::start(log, options, state, soft);
         loop {
-            told.into_iter().for_each(|command| shard.command(command));
-            told = match self.take_told(index, reign, Some(&shard)) {
+            queued
+                .into_iter()
+                .for_each(|command| shard.command(command));
+            queued = match self.take_queued(index, reign, Some(&shard)) {
                 Some(more) if more.is_empty() => return,
                 Some(more) => more,
                 None => return shard.unload(),
@@ -257,7 +259,7 @@ impl<M: ShardMachine> LedShards<M> {
 
     /// Clients get COORDINATOR_LOAD_IN_PROGRESS until the partition is repaired, or another broker leads it.
     fn load_after_repair(self: Arc<Self>, partition: Arc<Partition>, reign: LeaderEpoch) {
-        const LOOK_EVERY: Duration = Duration::from_millis(50);
+        const POLL_INTERVAL: Duration = Duration::from_millis(50);
         self.runtime.clone().spawn(async move {
             let index = partition.index;
             while self
@@ -268,15 +270,15 @@ impl<M: ShardMachine> LedShards<M> {
             {
                 if partition.damage_report().is_none() {
                     let this = Arc::clone(&self);
-                    return self.beside(&self.loads, move || this.load(index, reign));
+                    return self.run_blocking(&self.loads, move || this.load(index, reign));
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
     }
 
     /// Takes the commands queued for a loading shard, or returns `None` if its leadership term has ended. Activates `ready` once the queue is empty.
-    fn take_told(
+    fn take_queued(
         &self,
         index: PartitionId,
         reign: LeaderEpoch,
@@ -284,18 +286,18 @@ impl<M: ShardMachine> LedShards<M> {
     ) -> Option<Vec<M::Command>> {
         let mut slots = self.slots.write();
         let slot = slots.get_mut(&index).filter(|slot| slot.reign == reign)?;
-        let State::Loading(told) = &mut slot.state else {
+        let State::Loading(queued) = &mut slot.state else {
             return None;
         };
-        let told = std::mem::take(told);
-        if let Some(shard) = ready.filter(|_| told.is_empty()) {
+        let queued = std::mem::take(queued);
+        if let Some(shard) = ready.filter(|_| queued.is_empty()) {
             if let Some(begun) = &*self.begun.read() {
                 // The receiver is dropped on shutdown.
                 let _ = begun.send(Arc::clone(shard));
             }
             slot.state = State::Active(Arc::clone(shard));
         }
-        Some(told)
+        Some(queued)
     }
 
     fn fail(&self, index: PartitionId, reign: LeaderEpoch, error: &LoadError) {
@@ -313,18 +315,18 @@ impl<M: ShardMachine> LedShards<M> {
 
     /// Sends a command to every shard. Loading shards get it after the load.
     pub fn tell_all(&self, command: &M::Command) {
-        for shard in self.tell_loading(std::slice::from_ref(command)) {
+        for shard in self.queue_for_loading(std::slice::from_ref(command)) {
             shard.command(command.clone());
         }
     }
 
     /// Like `tell_all`, for slow work that is not urgent. A background thread sends the commands, and requests can run between them.
-    pub(crate) fn tell_all_in_steps(&self, steps: Vec<M::Command>) {
-        let shards = self.tell_loading(&steps);
+    pub(crate) fn broadcast_in_steps(&self, steps: Vec<M::Command>) {
+        let shards = self.queue_for_loading(&steps);
         if shards.is_empty() {
             return;
         }
-        self.beside(&self.steps, move || {
+        self.run_blocking(&self.steps, move || {
             for step in steps {
                 shards.iter().for_each(|shard| shard.command(step.clone()));
             }
@@ -332,11 +334,11 @@ impl<M: ShardMachine> LedShards<M> {
     }
 
     /// Queues the commands for loading shards. Returns the active shards, to which the caller must send them.
-    fn tell_loading(&self, commands: &[M::Command]) -> Vec<Arc<Shard<M>>> {
+    fn queue_for_loading(&self, commands: &[M::Command]) -> Vec<Arc<Shard<M>>> {
         let mut loaded = Vec::new();
         for slot in self.slots.write().values_mut() {
             match &mut slot.state {
-                State::Loading(told) => told.extend_from_slice(commands),
+                State::Loading(queued) => queued.extend_from_slice(commands),
                 State::Active(shard) => loaded.push(Arc::clone(shard)),
                 State::Failed => {}
             }

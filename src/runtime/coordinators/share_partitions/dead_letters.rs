@@ -44,7 +44,7 @@ enum DeadLetterError {
     #[error("topic {0} is not a dead letter queue: {IS_QUEUE} is not set")]
     NoQueue(String),
     #[error("cannot create dead letter queue {0}: {1}")]
-    NotMade(String, ApiError),
+    CreateFailed(String, ApiError),
     #[error("cannot connect to the other brokers: {0}")]
     NoWay(String),
     #[error(transparent)]
@@ -61,7 +61,7 @@ impl DeadLetterError {
         match self {
             Self::Internal(_) | Self::Prefix(..) | Self::Missing(_) | Self::NoQueue(_) => false,
             Self::NoWay(_) => false,
-            Self::NotMade(_, refusal) => refusal.error.is_retriable(),
+            Self::CreateFailed(_, refusal) => refusal.error.is_retriable(),
             // A broker that has just restarted has a new key.
             Self::Client(ClientError::Connection { .. } | ClientError::Login { .. }) => true,
             Self::Client(error) => error.is_retriable(),
@@ -92,7 +92,7 @@ impl DeadLetterOutcome {
 }
 
 /// The dead letter for one record.
-struct Letter {
+struct DeadLetter {
     offset: i64,
     context: [(&'static str, String); 6],
     copy: Option<Copy>,
@@ -110,7 +110,7 @@ struct Queue<'a> {
 
 impl Queue<'_> {
     /// Sends the letters as one batch.
-    async fn send(&mut self, letters: &[Letter], has_copies: bool) -> Result<(), ClientError> {
+    async fn send(&mut self, letters: &[DeadLetter], has_copies: bool) -> Result<(), ClientError> {
         for letter in letters {
             let copy = letter.copy.as_ref().filter(|_| has_copies);
             let own = copy.into_iter().flat_map(|copy| &copy.headers);
@@ -135,7 +135,10 @@ impl Queue<'_> {
     }
 
     /// Returns `None` if the letters must be split up, so that one rejected letter does not fail the others.
-    async fn take(&mut self, letters: &[Letter]) -> Result<Option<DeadLetterOutcome>, ClientError> {
+    async fn take(
+        &mut self,
+        letters: &[DeadLetter],
+    ) -> Result<Option<DeadLetterOutcome>, ClientError> {
         let copies = letters.iter().filter_map(|letter| letter.copy.as_ref());
         let bytes: usize = copies.map(Copy::bytes).sum();
         let are_several = letters.len() > 1;
@@ -165,7 +168,7 @@ impl Queue<'_> {
 
 impl LedShare {
     /// Writes dead letters for the records. Any that remain are retried on the next call.
-    pub(super) async fn bury(&self, node: &Arc<Node>, dead: Vec<Dead>) {
+    pub(super) async fn write_dead_letters(&self, node: &Arc<Node>, dead: Vec<Dead>) {
         let options = node.share_options(&self.key.group);
         // The group's dead letter queue was unset after the records were marked for it.
         if options.config.errors_deadletterqueue_topic_name.is_empty() {
@@ -186,7 +189,7 @@ impl LedShare {
                 node.shares.carrier.lock().take();
                 tokio::time::sleep(RETRY_AFTER).await;
                 // The group may have been deleted meanwhile.
-                self.end_if_outdated(node).await;
+                self.end_if_stale(node).await;
             }
             Err(error) => {
                 dohle_base::warn!(group, partition = %self.partition, %error, "archiving undeliverable records without writing them to the \
@@ -236,7 +239,7 @@ impl LedShare {
         let wants_copies = options.config.errors_deadletterqueue_copy_record_enable;
         let (mut letters, mut bytes) = (Vec::new(), 0);
         for (first, last, deliveries) in dead.iter().copied() {
-            let why = match self.with(|machine| machine.is_rejected(first, &options.limits)) {
+            let reason = match self.with(|machine| machine.is_rejected(first, &options.limits)) {
                 Ok(Some(true)) => "Offset rejected by client.",
                 Ok(Some(false)) => "Offset delivery count exceeded the threshold.",
                 // The share partition's new owner writes the dead letters.
@@ -258,9 +261,9 @@ impl LedShare {
                 };
                 bytes += records.copies.values().map(Copy::bytes).sum::<usize>();
                 let until = records.until.unwrap_or(last + 1);
-                letters.extend((next..until).map(|offset| Letter {
+                letters.extend((next..until).map(|offset| DeadLetter {
                     offset,
-                    context: self.context(offset, deliveries, why),
+                    context: self.context(offset, deliveries, reason),
                     lacks_copy: wants_copies && !records.copies.contains_key(&offset),
                     copy: records.copies.remove(&offset),
                 }));
@@ -279,7 +282,7 @@ impl LedShare {
         &self,
         node: &Node,
         queue: &mut Queue<'_>,
-        letters: &[Letter],
+        letters: &[DeadLetter],
     ) -> Result<(), ClientError> {
         let (mut parts, mut lost) = (Vec::new(), 0);
         parts.extend(Some(letters).filter(|letters| !letters.is_empty()));
@@ -312,14 +315,14 @@ impl LedShare {
         Ok(())
     }
 
-    fn context(&self, offset: i64, deliveries: i16, why: &str) -> [(&'static str, String); 6] {
+    fn context(&self, offset: i64, deliveries: i16, reason: &str) -> [(&'static str, String); 6] {
         [
             ("__dlq.errors.topic", self.partition.topic.to_string()),
             ("__dlq.errors.partition", self.key.partition.to_string()),
             ("__dlq.errors.offset", offset.to_string()),
             ("__dlq.errors.group", self.key.group.to_string()),
             ("__dlq.errors.delivery.count", deliveries.to_string()),
-            ("__dlq.errors.message", why.to_owned()),
+            ("__dlq.errors.message", reason.to_owned()),
         ]
     }
 }
@@ -362,7 +365,7 @@ async fn queue(node: &Node, name: &str) -> Result<String, DeadLetterError> {
         value: Some("true".into()),
     });
     let made = node.make_topic(topic).await;
-    made.map_err(|error| DeadLetterError::NotMade(name.clone(), error))?;
+    made.map_err(|error| DeadLetterError::CreateFailed(name.clone(), error))?;
     Ok(name)
 }
 
@@ -372,7 +375,8 @@ mod tests {
 
     #[test]
     fn a_queue_is_waited_for_unless_somebody_has_to_set_it_right() {
-        let not_made = |code| DeadLetterError::NotMade("dlq.t".into(), ApiError::new(code, ""));
+        let not_made =
+            |code| DeadLetterError::CreateFailed("dlq.t".into(), ApiError::new(code, ""));
         let restarted = ClientError::Connection {
             address: "broker-2:9092".into(),
             error: dohle_client::connection::ConnectionError::message("it is another server"),

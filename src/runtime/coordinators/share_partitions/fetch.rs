@@ -54,7 +54,7 @@ struct Target {
 }
 
 /// The result of trying to acquire records.
-enum Taken {
+enum AcquireOutcome {
     Records(Fetched),
     /// No records are available. Holds the result of the read, if there was one.
     Nothing(Option<ReadOutcome>),
@@ -122,7 +122,7 @@ struct Reader<'a> {
 impl Reader<'_> {
     async fn take_all(&self, targets: &[Target]) -> Vec<(Place, Result<Fetched, ErrorCode>)> {
         let mut answers = Vec::with_capacity(targets.len());
-        let mut wanted = self.fetch.wanted.clone();
+        let mut request = self.fetch.wanted.clone();
         let mut left = self.fetch.max_bytes;
         let shares = targets
             .iter()
@@ -139,12 +139,12 @@ impl Reader<'_> {
             });
             let taken = match share {
                 Err(code) => Err(code),
-                Ok(_) if wanted.records <= 0 || left == 0 => Ok(Fetched::default()),
-                Ok(share) => self.take(share, &wanted, left).await,
+                Ok(_) if request.records <= 0 || left == 0 => Ok(Fetched::default()),
+                Ok(share) => self.take(share, &request, left).await,
             };
             if let Ok(fetched) = &taken {
                 let count = fetched.acquired.iter().map(|one| one.last - one.first + 1);
-                wanted.records -= count.sum::<i64>();
+                request.records -= count.sum::<i64>();
                 left = left.saturating_sub(fetched.records.len());
             }
             answers.push((*place, taken));
@@ -155,20 +155,20 @@ impl Reader<'_> {
     async fn take(
         &self,
         share: &LedShare,
-        wanted: &Wanted,
+        request: &Wanted,
         left: usize,
     ) -> Result<Fetched, ErrorCode> {
         let mut record_bytes = share.turn.lock().await;
         for _ in 0..READS {
-            let taken = self.take_some(share, wanted, left, &mut record_bytes);
+            let taken = self.take_some(share, request, left, &mut record_bytes);
             let taken = taken.await?;
             // The task must schedule the expiry of the new locks, and store the offsets that were skipped.
-            if !matches!(taken, Some(Taken::Nothing(_))) {
+            if !matches!(taken, Some(AcquireOutcome::Nothing(_))) {
                 share.look_again();
             }
             match taken {
-                Some(Taken::Records(fetched)) => return Ok(fetched),
-                Some(Taken::Nothing(outcome)) => {
+                Some(AcquireOutcome::Records(fetched)) => return Ok(fetched),
+                Some(AcquireOutcome::Nothing(outcome)) => {
                     if let Some(outcome) = outcome {
                         share.partition.unwatch(self.waiter);
                         share.partition.watch(self.waiter, &outcome);
@@ -186,10 +186,10 @@ impl Reader<'_> {
     async fn take_some(
         &self,
         share: &LedShare,
-        wanted: &Wanted,
+        request: &Wanted,
         left: usize,
         record_bytes: &mut Option<usize>,
-    ) -> Result<Option<Taken>, ErrorCode> {
+    ) -> Result<Option<AcquireOutcome>, ErrorCode> {
         let limits = &self.limits;
         let span = share.with(|machine| {
             let (can, end) = (
@@ -199,10 +199,10 @@ impl Reader<'_> {
             can.then(|| (machine.next_fetch_offset(), end))
         });
         let Some((from, end)) = span?.flatten() else {
-            return Ok(Some(Taken::Nothing(None)));
+            return Ok(Some(AcquireOutcome::Nothing(None)));
         };
         // Records to redeliver are interleaved with records that other members hold.
-        let max_bytes = left.min(worth_reading(end - from + wanted.records, *record_bytes));
+        let max_bytes = left.min(worth_reading(end - from + request.records, *record_bytes));
         let outcome = match self.read(&share.partition, from, max_bytes).await {
             Ok(outcome) => outcome,
             Err(ErrorCode::OffsetOutOfRange) => return self.find_log(share, from).await,
@@ -210,10 +210,10 @@ impl Reader<'_> {
         };
         if outcome.held_back {
             share.partition.watch_download(self.waiter, Offset(from));
-            return Ok(Some(Taken::Nothing(None)));
+            return Ok(Some(AcquireOutcome::Nothing(None)));
         }
         let Some(slice) = &outcome.slice else {
-            return Ok(Some(Taken::Nothing(Some(outcome))));
+            return Ok(Some(AcquireOutcome::Nothing(Some(outcome))));
         };
         let bytes = bytes_of(slice).await?;
         let batches = batches_of(&bytes, outcome.aborted.as_deref().unwrap_or_default());
@@ -223,7 +223,7 @@ impl Reader<'_> {
         }
         let now = self.node.shares.now();
         let read: Vec<ReadBatch> = batches.iter().map(|(batch, _)| *batch).collect();
-        let acquired = share.with(|machine| machine.acquire(from, &read, wanted, limits, now));
+        let acquired = share.with(|machine| machine.acquire(from, &read, request, limits, now));
         let acquired = acquired?.unwrap_or_default();
         let (Some(first), Some(last)) = (acquired.first(), acquired.last()) else {
             return Ok(None);
@@ -233,14 +233,18 @@ impl Reader<'_> {
             .filter(|(batch, _)| batch.last >= first.first && batch.first <= last.last);
         let begin = sent.next().map_or(0..0, |(_, range)| range.clone());
         let end = sent.next_back().map_or(begin.end, |(_, range)| range.end);
-        Ok(Some(Taken::Records(Fetched {
+        Ok(Some(AcquireOutcome::Records(Fetched {
             records: bytes.slice(begin.start..end),
             acquired,
         })))
     }
 
     /// Handles a next fetch offset that is outside the log.
-    async fn find_log(&self, share: &LedShare, from: i64) -> Result<Option<Taken>, ErrorCode> {
+    async fn find_log(
+        &self,
+        share: &LedShare,
+        from: i64,
+    ) -> Result<Option<AcquireOutcome>, ErrorCode> {
         let log = share
             .partition
             .with_leader_log(LeaderEpoch::UNKNOWN, |view| view.log.log_end_offset());

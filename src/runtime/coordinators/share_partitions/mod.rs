@@ -130,7 +130,7 @@ impl SharePartitions {
     /// Called when a member opens a session. Discards state from an earlier group with the same id.
     pub async fn opened(&self, node: &Node, member: &SessionKey) {
         let shares = self.of_group(&member.group);
-        join_all(shares.iter().map(|share| share.end_if_outdated(node))).await;
+        join_all(shares.iter().map(|share| share.end_if_stale(node))).await;
     }
 
     pub fn close(&self, node: &Node, member: &SessionKey) {

@@ -45,7 +45,7 @@ struct State {
     /// The number of offsets that are stored as complete; -1 while nothing is stored.
     stored: i64,
     /// Acknowledgements that wait for the next write.
-    said: Vec<oneshot::Sender<Stored>>,
+    write_waiters: Vec<oneshot::Sender<Stored>>,
     /// Dead letters are being written.
     buries: bool,
     waiters: Vec<Arc<FetchWaiter>>,
@@ -73,7 +73,7 @@ impl LedShare {
                 phase: Phase::Loading,
                 state_epoch: 0,
                 stored: -1,
-                said: Vec::new(),
+                write_waiters: Vec::new(),
                 buries: false,
                 waiters: Vec::new(),
             }),
@@ -90,9 +90,9 @@ impl LedShare {
     pub(super) fn fence(&self, code: ErrorCode) {
         let mut state = self.state.lock();
         state.phase = Phase::Over(code);
-        for said in state.said.drain(..) {
+        for waiter in state.write_waiters.drain(..) {
             // The member may have disconnected.
-            let _ = said.send(Err(code));
+            let _ = waiter.send(Err(code));
         }
         state.wake();
         self.changed.notify_one();
@@ -100,7 +100,7 @@ impl LedShare {
 
     /// Fences the share partition if the group's offsets were reset, or the group was deleted, since the load. There is no notification of
     /// either, and a hung member keeps the share partition in memory.
-    pub(super) async fn end_if_outdated(&self, node: &Node) {
+    pub(super) async fn end_if_stale(&self, node: &Node) {
         let (state_epoch, stored) = {
             let state = self.state.lock();
             if !matches!(state.phase, Phase::Active(_)) {
@@ -165,7 +165,7 @@ impl LedShare {
     pub async fn acknowledge(
         &self,
         member: &str,
-        said: &[Acknowledgement],
+        acks: &[Acknowledgement],
         limits: &Limits,
         now: Tick,
     ) -> Result<(), Refused> {
@@ -177,7 +177,7 @@ impl LedShare {
                 Phase::Loading => return Err(ErrorCode::NotLeaderOrFollower.into()),
                 Phase::Over(code) => return Err((*code).into()),
             };
-            let taken = machine.acknowledge(member, said, limits, now);
+            let taken = machine.acknowledge(member, acks, limits, now);
             taken.map_err(|refused| Refused {
                 error: refused.error,
                 message: Some(refused.message),
@@ -186,7 +186,7 @@ impl LedShare {
                 return Ok(());
             }
             let (sender, stored) = oneshot::channel();
-            state.said.push(sender);
+            state.write_waiters.push(sender);
             stored
         };
         self.changed.notify_one();
@@ -227,16 +227,16 @@ impl LedShare {
                 Step::Store(write, said) => {
                     // The group may have no local members left, and a new group with the same id may have the same epoch.
                     if said.is_empty() && !shares.sessions.lock().has_group(&self.key.group) {
-                        self.end_if_outdated(&node).await;
+                        self.end_if_stale(&node).await;
                     }
                     if self.serves(self.reign) {
                         self.store((&shares, &node), write, said).await;
                     }
                 }
-                Step::Bury(dead) => {
+                Step::WriteDeadLetters(dead) => {
                     let (share, node) = (Arc::clone(&self), Arc::clone(&node));
                     tokio::spawn(async move {
-                        share.bury(&node, dead).await;
+                        share.write_dead_letters(&node, dead).await;
                         share.state.lock().buries = false;
                         share.look_again();
                     });
@@ -262,7 +262,7 @@ impl LedShare {
         let mut state = self.state.lock();
         let State {
             phase,
-            said,
+            write_waiters: said,
             buries,
             ..
         } = &mut *state;
@@ -275,7 +275,7 @@ impl LedShare {
             Some(write) => Step::Store(write, std::mem::take(said)),
             None if !*buries && machine.to_bury().next().is_some() => {
                 *buries = true;
-                Step::Bury(machine.to_bury().collect())
+                Step::WriteDeadLetters(machine.to_bury().collect())
             }
             None => {
                 // Any lock acquired in the meantime expires after this.
@@ -303,10 +303,10 @@ impl LedShare {
         &self,
         (shares, node): (&SharePartitions, &Node),
         write: Write,
-        said: Vec<oneshot::Sender<Stored>>,
+        waiters: Vec<oneshot::Sender<Stored>>,
     ) {
-        let asked = self.to_store(&write, self.state.lock().state_epoch);
-        let storing = node.share_state(&self.key, asked);
+        let operation = self.to_store(&write, self.state.lock().state_epoch);
+        let storing = node.share_state(&self.key, operation);
         tokio::pin!(storing);
         let stored = loop {
             let limits = node.share_options(&self.key.group).limits;
@@ -337,9 +337,9 @@ impl LedShare {
             }
             state.wake();
         }
-        let told = outcome.map_err(code_for_members);
-        for said in said {
-            let _ = said.send(told);
+        let result = outcome.map_err(code_for_members);
+        for waiters in waiters {
+            let _ = waiters.send(result);
         }
         match outcome {
             Ok(()) => {}
@@ -382,7 +382,7 @@ impl LedShare {
             .with_leader_log(LeaderEpoch::UNKNOWN, |view| view.log.log_end_offset())?;
         // Handle the truncation now. Once the log grows past these offsets again, the new records would look complete.
         if machine.start() + machine.in_flight() > end.0 {
-            self.store_anew(node, state_epoch, machine.start(), end)
+            self.reinitialize_state(node, state_epoch, machine.start(), end)
                 .await?;
             machine.log_ends(end.0);
         }
@@ -392,8 +392,8 @@ impl LedShare {
             if state.start_offset == -1 {
                 write.complete = -1;
             }
-            let asked = self.to_store(&write, state_epoch);
-            node.share_state(&self.key, asked).await?;
+            let operation = self.to_store(&write, state_epoch);
+            node.share_state(&self.key, operation).await?;
             let limits = node.share_options(&self.key.group).limits;
             machine.written(write.number, true, &limits, node.shares.now());
         }
@@ -428,24 +428,25 @@ impl LedShare {
     pub(super) async fn log_ends(&self, node: &Node, end: Offset) -> Result<(), ErrorCode> {
         let state_epoch = self.state.lock().state_epoch;
         let start = self.with(|machine| machine.start())?.unwrap_or(end.0);
-        self.store_anew(node, state_epoch, start, end).await?;
+        self.reinitialize_state(node, state_epoch, start, end)
+            .await?;
         self.state.lock().stored = start.min(end.0);
         self.with(|machine| machine.log_ends(end.0)).map(drop)
     }
 
     /// Reinitializes the stored state, which is the only way to make the share coordinator forget a record's delivery state.
-    async fn store_anew(
+    async fn reinitialize_state(
         &self,
         node: &Node,
         state_epoch: i32,
         start: i64,
         end: Offset,
     ) -> Result<(), ErrorCode> {
-        let asked = Asked::Initialize {
+        let operation = Asked::Initialize {
             state_epoch,
             start_offset: start.min(end.0),
         };
-        let begun = node.share_state(&self.key, asked).await;
+        let begun = node.share_state(&self.key, operation).await;
         begun.map_err(|refused| refused.error)?;
         let group = &*self.key.group;
         dohle_base::warn!(group, partition = %self.partition, offset = end.0, "the log ends before the share group's position; records \
@@ -481,7 +482,7 @@ fn first_since(
 }
 
 enum Step {
-    Bury(Vec<Dead>),
+    WriteDeadLetters(Vec<Dead>),
     Store(Write, Vec<oneshot::Sender<Stored>>),
     Wait(Tick),
 }

@@ -255,8 +255,8 @@ impl RecoveredNode {
                 draft.add([Record::RemoveTopic(RemoveTopicRecord { topic_id })]);
             }
             report.extend(match draft.obstacle(&topic) {
-                Some(why) => Some(format!(
-                    "topic {}: its directories become strays, because {why}",
+                Some(reason) => Some(format!(
+                    "topic {}: its directories become strays, because {reason}",
                     topic.name
                 )),
                 None => adopt(draft, self.node, &topic),
@@ -342,9 +342,9 @@ impl RecoveredNode {
                 || self.folders.iter().any(is_other_log)
         });
         let taken = taken.map(|folder| format!("partition {} exists", target(folder)));
-        if let Some(why) = draft.obstacle(&topic).or(taken) {
+        if let Some(reason) = draft.obstacle(&topic).or(taken) {
             adoption.report.push(format!(
-                "topic {old_name}: not adopted, because {why}. Choose another name with --topic {old_name} --topic-id {old_id} --as NAME"
+                "topic {old_name}: not adopted, because {reason}. Choose another name with --topic {old_name} --topic-id {old_id} --as NAME"
             ));
             adoption.rejected += 1;
             return Ok(());

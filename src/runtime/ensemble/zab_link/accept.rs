@@ -29,8 +29,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const PEEK_AGAIN_AFTER: Duration = Duration::from_millis(10);
 const BACKLOG: i32 = 128;
 /// How often a repeated rejection is logged. A rejected peer retries every second.
-const TELL_AGAIN_AFTER: Duration = Duration::from_secs(60);
-const MOST_TOLD: usize = 1000;
+const REPEAT_LOG_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_LOGGED_REJECTIONS: usize = 1000;
 
 /// Recently rejected peers, with the reason.
 #[derive(Default)]
@@ -39,11 +39,11 @@ struct LoggedRejections(BTreeMap<(IpAddr, String), Instant>);
 impl LoggedRejections {
     fn is_new(&mut self, from: IpAddr, reason: String, now: Instant) -> bool {
         self.0
-            .retain(|_, told| now.duration_since(*told) < TELL_AGAIN_AFTER);
-        let told = (from, reason);
-        let is_new = self.0.len() < MOST_TOLD && !self.0.contains_key(&told);
+            .retain(|_, logged_at| now.duration_since(*logged_at) < REPEAT_LOG_INTERVAL);
+        let logged_at = (from, reason);
+        let is_new = self.0.len() < MAX_LOGGED_REJECTIONS && !self.0.contains_key(&logged_at);
         if is_new {
-            self.0.insert(told, now);
+            self.0.insert(logged_at, now);
         }
         is_new
     }
@@ -77,7 +77,7 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
     let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
     let mut connections = JoinSet::new();
     let not_accepted = LogLimit::seldom();
-    let told = Arc::new(Mutex::new(LoggedRejections::default()));
+    let logged = Arc::new(Mutex::new(LoggedRejections::default()));
     // An unsecured listener that other machines can reach trusts every peer. A warning about this is logged at startup.
     let is_local = socket.local_addr().is_ok_and(|own| own.ip().is_loopback());
     let knows_accounts = is_local && !shared.options.is_secured();
@@ -87,7 +87,7 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
                 Ok((tcp, address)) => {
                     // Convert the IPv4-mapped addresses of a dual-stack socket to plain IPv4.
                     let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-                    let (shared, told) = (Arc::clone(&shared), Arc::clone(&told));
+                    let (shared, logged) = (Arc::clone(&shared), Arc::clone(&logged));
                     let Ok(place) = Arc::clone(&handshakes).try_acquire_owned() else {
                         let failure = Failure::TooMany(MAX_HANDSHAKES);
                         shared.refused(None, address.to_string(), &failure);
@@ -105,7 +105,7 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
                             }
                             Ok(None) => {}
                             Err((node, failure)) => {
-                                report(&shared, (node, address), &failure, &told);
+                                report(&shared, (node, address), &failure, &logged);
                             }
                         }
                     });
@@ -129,12 +129,12 @@ fn report<E: From<LinkEvent> + Send + 'static>(
     shared: &Shared<E>,
     (node, address): (Option<NodeId>, SocketAddr),
     failure: &Failure,
-    told: &Mutex<LoggedRejections>,
+    logged: &Mutex<LoggedRejections>,
 ) {
     let (from, reason) = (address.ip(), failure.to_string());
     if failure.is_passing() {
         dohle_base::debug!(%address, %reason, "incoming peer connection not established");
-    } else if told.lock().is_new(from, reason, Instant::now()) {
+    } else if logged.lock().is_new(from, reason, Instant::now()) {
         dohle_base::warn!(%address, reason = %failure, "rejected a peer connection");
     }
     shared.refused(node, address.to_string(), failure);
@@ -247,16 +247,19 @@ mod tests {
 
     #[test]
     fn a_reason_is_told_once_a_minute() {
-        let (mut told, began) = (LoggedRejections::default(), Instant::now());
+        let (mut told, started) = (LoggedRejections::default(), Instant::now());
         let mut is_new = |from: &str, reason: &str, after: u64| {
-            let now = began + Duration::from_secs(after);
+            let now = started + Duration::from_secs(after);
             told.is_new(from.parse().unwrap(), reason.to_owned(), now)
         };
         let (one, other) = ("10.0.0.1", "10.0.0.2");
         assert!(is_new(one, "a", 0) && is_new(one, "b", 1) && is_new(other, "a", 2));
         assert!(!is_new(one, "a", 59) && is_new(one, "a", 60) && !is_new(one, "b", 60));
         let told = (0..2000).filter(|at| is_new(one, &at.to_string(), 61));
-        assert!(told.count() < MOST_TOLD, "what is kept has an end");
+        assert!(
+            told.count() < MAX_LOGGED_REJECTIONS,
+            "what is kept has an end"
+        );
         assert!(is_new(one, "a", 200));
     }
 }

@@ -140,7 +140,7 @@ async fn dialer<E: From<LinkEvent> + Send + 'static>(
     mut targets: Targets,
 ) -> NodeId {
     let mut backoff = Backoff(FIRST_PAUSE);
-    let mut told = String::new();
+    let mut last_reported = String::new();
     loop {
         let since = Instant::now();
         let was_up = shared.links.is_up(node);
@@ -160,7 +160,7 @@ async fn dialer<E: From<LinkEvent> + Send + 'static>(
         };
         match attempt {
             Ok(Some((claim, theirs, stream))) => {
-                told.clear();
+                last_reported.clear();
                 let since = Instant::now();
                 shared.serve(claim, theirs.hello, stream).await;
                 if since.elapsed() >= GOOD_LINK {
@@ -168,9 +168,9 @@ async fn dialer<E: From<LinkEvent> + Send + 'static>(
                     continue;
                 }
             }
-            Ok(None) => told.clear(),
+            Ok(None) => last_reported.clear(),
             Err(Some((address, failure))) => {
-                report(&shared, (node, address), &failure, &mut told);
+                report(&shared, (node, address), &failure, &mut last_reported);
             }
             Err(None) => {}
         }
@@ -189,12 +189,12 @@ fn report<E: From<LinkEvent> + Send + 'static>(
     shared: &Shared<E>,
     (node, address): (NodeId, &Address),
     failure: &Failure,
-    told: &mut String,
+    last_reported: &mut String,
 ) {
     let reason = failure.to_string();
-    if !failure.is_duplicate() && *told != reason {
+    if !failure.is_duplicate() && *last_reported != reason {
         dohle_base::warn!(node = node.0, %address, reason, "cannot connect to peer");
-        told.clone_from(&reason);
+        last_reported.clone_from(&reason);
     }
     shared.refused(Some(node), address.to_string(), failure);
 }

@@ -39,12 +39,12 @@ pub struct Gate {
 pub(super) struct Rejections {
     pub(super) why: NoServer,
     /// The reason, for both sides.
-    pub(super) told: String,
+    pub(super) message: String,
 }
 
 /// The current metadata and voters.
 #[derive(Clone, Copy)]
-pub(super) struct Known<'a> {
+pub(super) struct ClusterView<'a> {
     pub(super) image: &'a MetadataImage,
     pub(super) voters: &'a Voters,
 }
@@ -62,7 +62,10 @@ impl Gate {
             node: NodeId(config.node_id),
             hosts: config.ensemble_tls_hosts.clone(),
             voters: zab_settings::voters(config),
-            users: users.map_err(|why| LinkError::Rules { option, why })?,
+            users: users.map_err(|reason| LinkError::Rules {
+                option,
+                why: reason,
+            })?,
             authorizer: match has_secret {
                 true => Authorizer::AllowAll,
                 false => authorizer(config),
@@ -75,11 +78,11 @@ impl Gate {
         &self,
         shown: &CertificateDer<'_>,
         (hello, from): (&Hello, IpAddr),
-        known: Known<'_>,
+        known: ClusterView<'_>,
     ) -> Result<(), Rejections> {
         let unreadable = || Rejections {
             why: NoServer::WithoutHost,
-            told: format!("the certificate of node {} cannot be read", hello.node),
+            message: format!("the certificate of node {} cannot be read", hello.node),
         };
         let certificate = certificate::parse(shown).ok_or_else(unreadable)?;
         let subject = subject::name(certificate.subject().as_raw()).ok_or_else(unreadable)?;
@@ -92,15 +95,18 @@ impl Gate {
         let right = self.right(user.as_deref(), from, known.image);
         let servers = self.servers(known);
         let checked = server_certificate::check(&shown, right, &self.hosts, &servers);
-        checked.map_err(|why| {
+        checked.map_err(|reason| {
             let refused = Refused {
                 shown,
                 user: user.as_deref(),
                 right,
-                why,
+                why: reason,
             };
-            let told = refused.to_string();
-            Rejections { why, told }
+            let message = refused.to_string();
+            Rejections {
+                why: reason,
+                message,
+            }
         })
     }
 
@@ -127,7 +133,7 @@ impl Gate {
             node: self.node,
         };
         let (image, voters) = (MetadataImage::default(), Voters::default());
-        let known = Known {
+        let known = ClusterView {
             image: &image,
             voters: &voters,
         };
@@ -136,10 +142,10 @@ impl Gate {
         let servers = self.servers(known);
         match server_certificate::check(&shown, right, &self.hosts, &servers) {
             Ok(()) | Err(NoServer::Unknown | NoServer::NotSeenThere) => None,
-            Err(why) if right == Right::Refused => Some(format!(
-                "the certificate {why}; other nodes accept it only if its principal has the ClusterAction permission"
+            Err(reason) if right == Right::Refused => Some(format!(
+                "the certificate {reason}; other nodes accept it only if its principal has the ClusterAction permission"
             )),
-            Err(why) => Some(format!("the certificate {why}")),
+            Err(reason) => Some(format!("the certificate {reason}")),
         }
     }
 
@@ -147,10 +153,10 @@ impl Gate {
         let asked = (ResourceType::Cluster, CLUSTER);
         let may = |authorizer: &Authorizer, principal: &Principal| {
             let host = from.to_canonical();
-            let asker = Requester { principal, host };
+            let requester = Requester { principal, host };
             authorizer.allows(
                 image.security().acls(),
-                asker,
+                requester,
                 Operation::ClusterAction,
                 asked,
             )
@@ -164,7 +170,7 @@ impl Gate {
         }
     }
 
-    fn servers(&self, known: Known<'_>) -> Vec<KnownServer> {
+    fn servers(&self, known: ClusterView<'_>) -> Vec<KnownServer> {
         let mut servers: BTreeMap<NodeId, KnownServer> = BTreeMap::new();
         for broker in known.image.brokers() {
             let hosts = broker
@@ -260,7 +266,7 @@ mod tests {
             incarnation: Uuid::nil(),
         };
         let voters = Voters::new([(NodeId(2), Voter::at("two.example", 1))]);
-        let known = Known {
+        let known = ClusterView {
             image,
             voters: &voters,
         };

@@ -43,10 +43,10 @@ const VOTERS: u8 = 6;
 const HAS_SECRET: u8 = 1;
 const IS_VOTER: u8 = 2;
 /// The next flag is meaningful. Earlier releases do not set it.
-const SAYS_IF_NEW: u8 = 4;
+const HAS_NEW_FLAG: u8 = 4;
 const IS_NEW: u8 = 8;
 /// The nonce starts with the cluster mark. It is placed there because earlier releases cannot parse a longer opening.
-const SAYS_FOUNDING: u8 = 16;
+const HAS_FOUNDING: u8 = 16;
 
 /// The secret that the nodes of an ensemble share.
 #[derive(Clone)]
@@ -327,7 +327,7 @@ fn flags(hello: &Hello, has_secret: bool) -> u8 {
     let flags = [
         (HAS_SECRET, has_secret),
         (IS_VOTER, hello.is_voter),
-        (SAYS_IF_NEW, hello.is_new.is_some()),
+        (HAS_NEW_FLAG, hello.is_new.is_some()),
         (IS_NEW, hello.is_new == Some(true)),
     ];
     let set = flags.iter().filter(|(_, is_set)| *is_set);
@@ -346,7 +346,7 @@ fn opening_frame(tag: u8, terms: &Terms) -> Vec<u8> {
     // The fields up to the node id are the same in all protocol versions.
     frame.put_u16(hello.version);
     frame.put_i32(hello.node.0);
-    let says_founding = hello.founding.map_or(0, |_| SAYS_FOUNDING);
+    let says_founding = hello.founding.map_or(0, |_| HAS_FOUNDING);
     frame.put_u8(flags(hello, terms.secret.is_some()) | says_founding);
     frame.put_i32(to.0);
     frame.put_slice(hello.directory.as_bytes());
@@ -395,8 +395,8 @@ fn read_opening<'a>(
         hello: Hello {
             version,
             cluster_id: (!cluster_id.is_empty()).then(|| cluster_id.to_owned()),
-            is_new: (flags & SAYS_IF_NEW != 0).then_some(flags & IS_NEW != 0),
-            founding: founding.filter(|_| flags & SAYS_FOUNDING != 0),
+            is_new: (flags & HAS_NEW_FLAG != 0).then_some(flags & IS_NEW != 0),
+            founding: founding.filter(|_| flags & HAS_FOUNDING != 0),
             node,
             directory,
             is_voter: flags & IS_VOTER != 0,

@@ -24,7 +24,7 @@ pub(super) struct Links {
 
 #[derive(Debug, Default)]
 struct Slot {
-    up: Option<Up>,
+    up: Option<ActiveConnection>,
     ended: LinkId,
     /// The incarnation whose connection the current one replaced. That process is gone, unless two processes use the same node id.
     replaced: Option<Uuid>,
@@ -33,7 +33,7 @@ struct Slot {
 }
 
 #[derive(Debug)]
-struct Up {
+struct ActiveConnection {
     standing: Standing,
     outbound: Outbound,
 }
@@ -157,7 +157,7 @@ impl Links {
         }
         let metrics = Arc::clone(&self.metrics);
         let outbound = Outbound::new(hello.node, link, self.limits, metrics);
-        slot.up = Some(Up {
+        slot.up = Some(ActiveConnection {
             standing: Standing {
                 link,
                 incarnation: hello.incarnation,

@@ -40,7 +40,7 @@ use tokio::task::JoinHandle;
 pub use connection::Room;
 use connection::{Connection, Stream};
 use dial::Failure;
-use gate::Known;
+use gate::ClusterView;
 pub use gate::{Gate, own_subject};
 pub use handshake::{LinkId, Refusal};
 use handshake::{Opening, Terms};
@@ -55,7 +55,7 @@ use dohle_security::server_certificate::NoServer;
 use dohle_zab::{Hello, Message, Voters};
 
 /// The part of the handshake timeout in which a voter must present its certificate at its own address.
-const LOOK_WITHIN: Duration = Duration::from_secs(2);
+const CERTIFICATE_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An event for the driver.
 #[derive(Debug)]
@@ -241,7 +241,7 @@ impl<E: From<LinkEvent> + Send + 'static> Shared<E> {
         from: IpAddr,
     ) -> Result<(), Refusal> {
         let (image, identity) = (self.image.load_full(), self.identity.load_full());
-        let known = Known {
+        let known = ClusterView {
             image: &image,
             voters: &identity.voters,
         };
@@ -250,14 +250,17 @@ impl<E: From<LinkEvent> + Send + 'static> Shared<E> {
         };
         if refused.why == NoServer::NotSeenThere {
             let addresses = self.options.gate.addresses(hello.node, &identity.voters);
-            let seen = tokio::time::timeout(LOOK_WITHIN, self.is_shown_at(&addresses, shown));
+            let seen = tokio::time::timeout(
+                CERTIFICATE_PROBE_TIMEOUT,
+                self.is_shown_at(&addresses, shown),
+            );
             if seen.await == Ok(true) {
                 return Ok(());
             }
         }
         Err(match refused.why {
             NoServer::Unknown if !identity.is_current => Refusal::TooSoon(hello.node),
-            _ => Refusal::Certificate(refused.told),
+            _ => Refusal::Certificate(refused.message),
         })
     }
 
@@ -270,7 +273,7 @@ impl<E: From<LinkEvent> + Send + 'static> Shared<E> {
         for address in addresses {
             looks.push(async move {
                 let tcp = dial::connect(address, self.options.silence).await.ok()?;
-                gate::names_of(&tls.look_at(&address.host, tcp).await.ok()?)
+                gate::names_of(&tls.probe_certificate(&address.host, tcp).await.ok()?)
             });
         }
         while let Some(there) = looks.next().await {
@@ -322,7 +325,7 @@ impl<E: From<LinkEvent> + Send + 'static> Shared<E> {
             hello,
             outbound: outbound.clone(),
         };
-        if self.tell(connected).await.is_err() {
+        if self.send_event(connected).await.is_err() {
             return;
         }
         dohle_base::info!(node = node.0, "peer connection established");
@@ -342,11 +345,13 @@ impl<E: From<LinkEvent> + Send + 'static> Shared<E> {
         dohle_base::info!(node = node.0, reason = %closed, "peer connection closed");
         // The driver may already be gone during shutdown.
         let by_other = closed.is_by_other();
-        let _ = self.tell(LinkEvent::Disconnected { node, by_other }).await;
+        let _ = self
+            .send_event(LinkEvent::Disconnected { node, by_other })
+            .await;
     }
 
     /// Waits for space in the driver's queue, unless the node is shutting down.
-    async fn tell(&self, event: LinkEvent) -> Result<(), ()> {
+    async fn send_event(&self, event: LinkEvent) -> Result<(), ()> {
         tokio::select! {
             biased;
             sent = self.events.send(event.into()) => sent.map_err(|_| ()),

@@ -165,9 +165,9 @@ fn secret(config: &BrokerConfig) -> Result<Option<Secret>, LinkError> {
 }
 
 fn read_secret(path: &Path) -> Result<Secret, LinkError> {
-    let failed = |why: String| LinkError::SecretFile {
+    let failed = |reason: String| LinkError::SecretFile {
         path: path.to_owned(),
-        why,
+        why: reason,
     };
     let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
     // Editors end a file with a line break.

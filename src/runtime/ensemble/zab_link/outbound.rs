@@ -147,8 +147,8 @@ impl Outbound {
     }
 
     /// Closes the connection. One of the two nodes then redials.
-    pub fn close(&self, why: &str) {
-        self.end(Closed::ByUs(why.to_owned()));
+    pub fn close(&self, reason: &str) {
+        self.end(Closed::ByUs(reason.to_owned()));
     }
 
     /// Bytes that are not yet written to the socket.
@@ -157,11 +157,11 @@ impl Outbound {
         queue.frames.len() + queue.writing
     }
 
-    pub(super) fn end(&self, why: Closed) {
+    pub(super) fn end(&self, reason: Closed) {
         let mut queue = self.0.queue.lock();
         if !queue.is_closed {
             queue.is_closed = true;
-            queue.closed = Some(why);
+            queue.closed = Some(reason);
             queue.frames = BytesMut::new();
             queue.writing = 0;
         }

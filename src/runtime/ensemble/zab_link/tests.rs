@@ -746,10 +746,10 @@ async fn a_user_with_a_certificate_of_the_authority_is_no_server_and_both_sides_
     };
     let mut alice = come(2, "alice").await;
     alice.dial(&[&one]);
-    let why =
+    let reason =
         "the certificate of node 2 (CN=alice; hosts: localhost) does not belong to any known node";
-    alice.refused_for(&format!("node 1: {why}")).await;
-    one.refused_for(why).await;
+    alice.refused_for(&format!("node 1: {reason}")).await;
+    one.refused_for(reason).await;
     // Without current metadata, the node cannot decide.
     one.link.set_identity(Identity {
         hello: hello(1, 1),
@@ -823,21 +823,21 @@ async fn who_belongs_here_is_told_who_votes_and_leaves_no_link() {
         (NodeId(2), Voter::at("two", 9093)),
     ]);
     let mut one = Server::knowing(hello(1, 1), options(), voters.clone()).await;
-    let asker = Hello {
+    let requester = Hello {
         cluster_id: None,
         is_voter: false,
         ..hello(3, 0)
     };
     let address = one.address();
-    let asked = voters::ask(&options(), asker.clone(), &address).await;
+    let asked = voters::ask(&options(), requester.clone(), &address).await;
     let reached = Voter::at(address.host.clone(), address.port);
     assert_eq!(asked, Ok(voters.with(NodeId(1), reached)));
     let stranger = LinkOptions {
         secret: Some(Secret::new(b"marlin")),
         ..options()
     };
-    let refused = voters::ask(&stranger, asker, &address).await;
-    assert!(refused.is_err_and(|why| why.contains("ensemble.secret")));
+    let refused = voters::ask(&stranger, requester, &address).await;
+    assert!(refused.is_err_and(|reason| reason.contains("ensemble.secret")));
     one.refused_for("secret").await;
     // The same node can open a peer connection at any time.
     let mut three = Server::start(3).await;
@@ -877,9 +877,9 @@ async fn a_voter_is_who_shows_the_same_subject_at_the_voters_address() {
     // A program on the same machine that claims the voter's node id and directory id.
     let mut beside = Server::with(hello(2, 7), strict("alice")).await;
     beside.dial(&[&one]);
-    let why = "(CN=alice; hosts: localhost) differs from the certificate presented at that voter's address";
-    beside.refused_for(why).await;
-    one.refused_for(why).await;
+    let reason = "(CN=alice; hosts: localhost) differs from the certificate presented at that voter's address";
+    beside.refused_for(reason).await;
+    one.refused_for(reason).await;
     beside.link.close().await;
     assert!(two.events.try_recv().is_err(), "a look is no failure there");
     // No node dials the voter, and its subject is not registered.

@@ -46,9 +46,9 @@ pub enum TlsError {
 
 /// The client and server TLS configuration. Changed files are reloaded, because a reconnect after the old certificate expires needs the new one.
 #[derive(Clone)]
-pub struct Tls(Arc<Made>);
+pub struct Tls(Arc<LoadedTls>);
 
-struct Made {
+struct LoadedTls {
     files: TlsFiles,
     now: Mutex<(Stamps, Sides)>,
 }
@@ -75,7 +75,7 @@ impl Tls {
     pub fn load(files: &TlsFiles) -> Result<Self, TlsError> {
         let now = Mutex::new((stamps(files), Sides::load(files)?));
         let files = files.clone();
-        Ok(Self(Arc::new(Made { files, now })))
+        Ok(Self(Arc::new(LoadedTls { files, now })))
     }
 
     /// Returns the errors in the individual files or, if there are none, in their combination.
@@ -127,7 +127,7 @@ impl Tls {
     }
 
     /// Returns the certificate that the peer presents, without sending it any data.
-    pub(super) async fn look_at(
+    pub(super) async fn probe_certificate(
         &self,
         host: &str,
         tcp: TcpStream,
@@ -147,7 +147,7 @@ impl Tls {
     }
 }
 
-impl Made {
+impl LoadedTls {
     /// If the files are unusable, keeps the current configuration until one of them changes again, because they are written one at a time.
     fn refresh(&self) -> Sides {
         let stamps = stamps(&self.files);
@@ -156,7 +156,7 @@ impl Made {
             now.0 = stamps;
             let next = Sides::load(&self.files).map_err(|error| error.to_string());
             let next = next.and_then(|next| match &next.doubt {
-                Some(why) if now.1.doubt.is_none() => Err(why.clone()),
+                Some(reason) if now.1.doubt.is_none() => Err(reason.clone()),
                 None if is_of_server(&now.1.own) && !is_of_server(&next.own) => {
                     Err("the certificate is not valid for server authentication, or contains no host name".to_owned())
                 }
@@ -240,9 +240,9 @@ fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     })
 }
 
-fn file_error(path: &Path, why: &dyn std::fmt::Display) -> TlsError {
+fn file_error(path: &Path, reason: &dyn std::fmt::Display) -> TlsError {
     TlsError::File {
         path: path.to_owned(),
-        why: why.to_string(),
+        why: reason.to_string(),
     }
 }

@@ -24,15 +24,15 @@ impl Trust {
     pub(super) fn doubt(&self, own: &[CertificateDer<'_>], host: Option<&str>) -> Option<String> {
         let (own, above) = own.split_first()?;
         let now = seconds(UnixTime::now());
-        if let Err(why) = self.0.check(own, above, now) {
-            return Some(words(why));
+        if let Err(reason) = self.0.check(own, above, now) {
+            return Some(words(reason));
         }
         let host = host?;
         match self.0.check_server(own, above, now) {
             Ok(()) => {
                 (!is_of(own, host)).then(|| format!("the certificate is not valid for {host}"))
             }
-            Err(why) => Some(words(why)),
+            Err(reason) => Some(words(reason)),
         }
     }
 }
@@ -46,20 +46,20 @@ fn is_of(shown: &CertificateDer<'_>, host: &str) -> bool {
 }
 
 /// Rewords the errors that would otherwise refer to listener options, which do not apply here.
-fn words(why: CertificateRejection) -> String {
-    match why {
+fn words(reason: CertificateRejection) -> String {
+    match reason {
         CertificateRejection::Unknown => "the certificate is not signed by a CA in ensemble.tls.ca.file".to_owned(),
         CertificateRejection::Weak => {
             "the certificate or one of its issuers has an RSA key shorter than 2048 bits or a SHA-1 signature".to_owned()
         }
-        why => why.to_string(),
+        reason => reason.to_string(),
     }
 }
 
-fn refusal(why: CertificateRejection) -> Error {
-    match why {
-        CertificateRejection::Weak => Error::General(words(why)),
-        why => why.into(),
+fn refusal(reason: CertificateRejection) -> Error {
+    match reason {
+        CertificateRejection::Weak => Error::General(words(reason)),
+        reason => reason.into(),
     }
 }
 
@@ -81,20 +81,20 @@ impl ClientCertVerifier for Trust {
 
     fn verify_tls12_signature(
         &self,
-        said: &[u8],
+        message: &[u8],
         shown: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        certificate::verify_tls12(said, shown, signature)
+        certificate::verify_tls12(message, shown, signature)
     }
 
     fn verify_tls13_signature(
         &self,
-        said: &[u8],
+        message: &[u8],
         shown: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        certificate::verify_tls13(said, shown, signature)
+        certificate::verify_tls13(message, shown, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -125,20 +125,20 @@ impl ServerCertVerifier for Trust {
 
     fn verify_tls12_signature(
         &self,
-        said: &[u8],
+        message: &[u8],
         shown: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        certificate::verify_tls12(said, shown, signature)
+        certificate::verify_tls12(message, shown, signature)
     }
 
     fn verify_tls13_signature(
         &self,
-        said: &[u8],
+        message: &[u8],
         shown: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        certificate::verify_tls13(said, shown, signature)
+        certificate::verify_tls13(message, shown, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -11,7 +11,9 @@ use uuid::Uuid;
 
 use super::ZabPeerError;
 use super::driver::Driver;
-use super::leader_requests::{AddVoter, Answered, Asked, Quorum, Relayed, RemoveVoter, Submitter};
+use super::leader_requests::{
+    AddVoter, LeaderRequest, LeaderResponse, Quorum, Relayed, RemoveVoter, Submitter,
+};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, TopicId, Zxid};
 use dohle_controller::command::{ApiError, Command, FormatCluster};
@@ -63,14 +65,14 @@ impl Driver {
 
     pub(super) fn on_request(&mut self, request: &Request) -> Result<(), ZabPeerError> {
         let (from, seq) = (request.from, request.seq);
-        let Some((incarnation, asked)) = decode_request(&request.payload) else {
+        let Some((incarnation, leader_request)) = decode_request(&request.payload) else {
             dohle_base::warn!(
                 "cannot decode a request from node {from}: that node runs a different release"
             );
             return Ok(());
         };
         if self.hellos.get(&from).map(|hello| hello.incarnation) == Some(incarnation) {
-            self.decide(from, incarnation, seq, &asked)?;
+            self.decide(from, incarnation, seq, &leader_request)?;
         }
         Ok(())
     }
@@ -81,10 +83,13 @@ impl Driver {
         from: NodeId,
         incarnation: Uuid,
         seq: u64,
-        asked: &Asked,
+        leader_request: &LeaderRequest,
     ) -> Result<(), ZabPeerError> {
         // A handover is never applied, so a later command of its node must not hide it.
-        let is_handover = matches!(asked, Asked::Handover { .. } | Asked::HandoverServed { .. });
+        let is_handover = matches!(
+            leader_request,
+            LeaderRequest::Handover { .. } | LeaderRequest::HandoverServed { .. }
+        );
         if !self.peer.is_leading()
             || !is_handover && self.speculative.is_applied(from, incarnation, seq)
         {
@@ -92,34 +97,36 @@ impl Driver {
             return Ok(());
         }
         let mut after = self.peer.last_zxid();
-        let answer = match asked {
-            Asked::Command(command, drained) => {
+        let answer = match leader_request {
+            LeaderRequest::Command(command, drained) => {
                 let by = (from, incarnation, seq);
                 match self.propose(command, drained.as_ref(), Some(by))? {
                     Some(answer) => answer,
                     None => return Ok(()),
                 }
             }
-            Asked::DescribeQuorum => {
+            LeaderRequest::DescribeQuorum => {
                 let (status, named) = (self.peer.status(), &self.options.voters);
-                Answered::Quorum(Quorum::of(&status, named, self.now()))
+                LeaderResponse::Quorum(Quorum::of(&status, named, self.now()))
             }
-            Asked::AddVoter(AddVoter {
+            LeaderRequest::AddVoter(AddVoter {
                 node,
                 directory,
                 host,
                 port,
             }) => {
                 let voter = Voter::at(host, *port).with_directory(*directory);
-                Answered::VotersChanged(self.change_voters(&mut after, Change::Add(*node, voter)))
+                LeaderResponse::VotersChanged(
+                    self.change_voters(&mut after, Change::Add(*node, voter)),
+                )
             }
-            Asked::RemoveVoter(RemoveVoter { node, directory }) => {
+            LeaderRequest::RemoveVoter(RemoveVoter { node, directory }) => {
                 let checked = check_removed(self.peer.voters(), *node, *directory);
-                Answered::VotersChanged(
+                LeaderResponse::VotersChanged(
                     checked.and_then(|()| self.change_voters(&mut after, Change::Remove(*node))),
                 )
             }
-            Asked::Handover(broker, request) => {
+            LeaderRequest::Handover(broker, request) => {
                 let submitter = Submitter {
                     node: from,
                     incarnation,
@@ -129,18 +136,24 @@ impl Driver {
                 if self.relay_handover(*broker, Relayed { submitter, request }) {
                     return Ok(());
                 }
-                Answered::HandoverServed
+                LeaderResponse::HandoverServed
             }
-            Asked::HandoverServed(submitter) => {
+            LeaderRequest::HandoverServed(submitter) => {
                 self.on_handover_served(*submitter);
-                Answered::HandoverServed
+                LeaderResponse::HandoverServed
             }
         };
         self.send_answer(from, seq, after, answer);
         Ok(())
     }
 
-    pub(super) fn send_answer(&mut self, to: NodeId, seq: u64, after: Zxid, answer: Answered) {
+    pub(super) fn send_answer(
+        &mut self,
+        to: NodeId,
+        seq: u64,
+        after: Zxid,
+        answer: LeaderResponse,
+    ) {
         if to == self.options.node {
             self.on_answer(seq, after, answer);
         } else {
@@ -149,9 +162,9 @@ impl Driver {
         }
     }
 
-    pub(super) fn on_answer(&mut self, seq: u64, after: Zxid, answer: Answered) {
+    pub(super) fn on_answer(&mut self, seq: u64, after: Zxid, answer: LeaderResponse) {
         match answer {
-            Answered::Handover(relayed) => drop(self.handovers.try_send(relayed)),
+            LeaderResponse::Handover(relayed) => drop(self.handovers.try_send(relayed)),
             answer => self.requests.on_answer(seq, after, answer),
         }
     }
@@ -180,7 +193,7 @@ impl Driver {
         command: &Command,
         drained: Option<&BTreeSet<LeadershipTerm>>,
         asked: Option<(NodeId, Uuid, u64)>,
-    ) -> Result<Option<Answered>, ZabPeerError> {
+    ) -> Result<Option<LeaderResponse>, ZabPeerError> {
         if self.must_skip_producer_ids && matches!(command, Command::AllocateProducerIds(_)) {
             self.must_skip_producer_ids = false;
             if let Some(skip) = producer_ids::skip_ahead(&self.speculative, rand::random()) {
@@ -199,13 +212,13 @@ impl Driver {
             },
         );
         if decision.records.is_empty() {
-            return Ok(Some(Answered::Reply(decision.reply)));
+            return Ok(Some(LeaderResponse::Reply(decision.reply)));
         }
         let mut records = decision.records;
         if let Some(drained) = drained
             && let Err(undrained) = check_drained(&self.speculative, command, &mut records, drained)
         {
-            return Ok(Some(Answered::Undrained(undrained)));
+            return Ok(Some(LeaderResponse::Undrained(undrained)));
         }
         if let Some((node, incarnation, seq)) = asked {
             records.push(Record::Request(RequestRecord {
@@ -274,11 +287,11 @@ fn check_removed(voters: &Voters, node: NodeId, directory: Uuid) -> Result<(), A
     match recorded {
         Some(recorded) if recorded.is_none_or(|known| known == directory) => Ok(()),
         _ => {
-            let why = format!(
+            let reason = format!(
                 "Cannot remove voter {node} with directory id {} because it is not in the set of voters.",
                 TopicId(directory)
             );
-            Err(ApiError::new(ErrorCode::VoterNotFound, why))
+            Err(ApiError::new(ErrorCode::VoterNotFound, reason))
         }
     }
 }
@@ -300,15 +313,19 @@ impl Scratch {
     }
 }
 
-pub(super) fn encode_request(incarnation: Uuid, asked: &Asked, scratch: &mut Scratch) -> Bytes {
+pub(super) fn encode_request(
+    incarnation: Uuid,
+    request: &LeaderRequest,
+    scratch: &mut Scratch,
+) -> Bytes {
     scratch.encoded(|bytes| {
         bytes.extend_from_slice(incarnation.as_bytes());
         // Writing to a `Vec` cannot fail.
-        let _ = minicbor::encode(asked, bytes);
+        let _ = minicbor::encode(request, bytes);
     })
 }
 
-fn decode_request(payload: &[u8]) -> Option<(Uuid, Asked)> {
+fn decode_request(payload: &[u8]) -> Option<(Uuid, LeaderRequest)> {
     let (incarnation, asked) = payload.split_at_checked(16)?;
     let incarnation = Uuid::from_slice(incarnation).ok()?;
     Some((incarnation, minicbor::decode(asked).ok()?))
@@ -336,12 +353,13 @@ mod tests {
             Command(#[n(0)] Command),
         }
         let command = || Command::RebalanceLeaders(1);
-        let planned = minicbor::to_vec(Asked::Command(command(), Some(BTreeSet::new()))).unwrap();
+        let planned =
+            minicbor::to_vec(LeaderRequest::Command(command(), Some(BTreeSet::new()))).unwrap();
         let read: Previous = minicbor::decode(&planned).unwrap();
         assert_eq!(read, Previous::Command(command()));
         let previous = minicbor::to_vec(read).unwrap();
-        let read: Asked = minicbor::decode(&previous).unwrap();
-        assert_eq!(read, Asked::Command(command(), None));
+        let read: LeaderRequest = minicbor::decode(&previous).unwrap();
+        assert_eq!(read, LeaderRequest::Command(command(), None));
     }
 
     #[test]

@@ -18,14 +18,14 @@ use uuid::Uuid;
 
 use super::decisions::{Scratch, encode_request};
 use super::disconnected::LostServers;
-use super::leader_requests::{Answered, Relayed};
+use super::leader_requests::{LeaderResponse, Relayed};
 use super::log_writer::{LogWriter, Written};
 use super::outage::Outage;
 use super::requests::Requests;
 use super::snapshots::Snapshots;
 use super::{
-    ANSWER_WITHIN_MS, Ask, Message, MetadataListener, Shown, SubmitError, Waiter, Waiting,
-    ZabPeerError, ZabPeerOptions,
+    DriverRequest, Message, MetadataListener, RESPONSE_TIMEOUT_MS, Shown, SubmitError, Waiter,
+    Waiting, ZabPeerError, ZabPeerOptions,
 };
 use crate::clock::clock_with_sleep;
 use crate::ensemble::wakeup_relay::WakeupRelay;
@@ -105,7 +105,7 @@ pub(super) struct Driver {
     pub(super) violations: LogLimit,
     pub(super) scratch: Scratch,
     /// Responses that have not been sent yet.
-    pub(super) told: Vec<Response>,
+    pub(super) unsent_responses: Vec<Response>,
     pub(super) relay: WakeupRelay<Response>,
     /// The deadline for closing, even if requests are still pending.
     pub(super) closing: Option<Tick>,
@@ -133,7 +133,7 @@ type SyncWaiter = oneshot::Sender<Result<(), SubmitError>>;
 
 /// The response to a request.
 pub(super) enum Response {
-    Answer(Waiter, Result<Answered, SubmitError>),
+    Answer(Waiter, Result<LeaderResponse, SubmitError>),
     Synced(SyncWaiter, Result<(), SubmitError>),
 }
 
@@ -159,7 +159,7 @@ impl Driver {
     pub(super) async fn run(
         &mut self,
         mut queue: mpsc::Receiver<Message>,
-        mut asks: mpsc::Receiver<Ask>,
+        mut asks: mpsc::Receiver<DriverRequest>,
     ) -> Result<(), ZabPeerError> {
         self.peer.step(Input::Start, self.now());
         self.dial();
@@ -182,7 +182,7 @@ impl Driver {
                     Some(message) => self.handle(message)?,
                     None => return Ok(()),
                 },
-                Some(ask) = asks.recv(), if self.has_room() => self.on_ask(ask),
+                Some(ask) = asks.recv(), if self.has_room() => self.on_driver_request(ask),
                 () = &mut alarm => {}
             }
             for _ in 0..ROUND_MESSAGES {
@@ -194,7 +194,7 @@ impl Driver {
             while self.has_room()
                 && let Ok(ask) = asks.try_recv()
             {
-                self.on_ask(ask);
+                self.on_driver_request(ask);
             }
             self.advance()?;
         }
@@ -204,21 +204,21 @@ impl Driver {
         self.requests.has_room() && self.syncs.waiting.len() < self.options.open.requests
     }
 
-    fn on_ask(&mut self, ask: Ask) {
-        let deadline = self.now().plus_ms(ANSWER_WITHIN_MS);
+    fn on_driver_request(&mut self, ask: DriverRequest) {
+        let deadline = self.now().plus_ms(RESPONSE_TIMEOUT_MS);
         match ask {
-            Ask::Leader(asked, waiter) => {
+            DriverRequest::Leader(asked, waiter) => {
                 let payload = encode_request(self.incarnation, &asked, &mut self.scratch);
                 if let Err(waiter) = self.requests.ask(*asked, payload, waiter, deadline) {
-                    self.told
+                    self.unsent_responses
                         .push(Response::Answer(waiter, Err(SubmitError::TooLarge)));
                 }
             }
-            Ask::Sync(waiter) => {
+            DriverRequest::Sync(waiter) => {
                 self.syncs.last += 1;
                 let seq = self.syncs.last;
                 self.syncs.waiting.insert(seq, (waiter, None, deadline));
-                self.ask_syncs(seq);
+                self.request_syncs(seq);
             }
         }
     }
@@ -249,7 +249,7 @@ impl Driver {
         Some(Tick(self.now().0.saturating_add(left)))
     }
 
-    fn ask_for_lease(&mut self) {
+    fn request_lease(&mut self) {
         let now = clock_with_sleep();
         if self.links.is_none() || self.lease.due() > now {
             return;
@@ -303,7 +303,7 @@ impl Driver {
     fn advance(&mut self) -> Result<(), ZabPeerError> {
         let now = self.now();
         self.peer.step(Input::Tick, now);
-        self.ask_for_lease();
+        self.request_lease();
         loop {
             let idle = self.take_ready()?;
             let asked = self.decide_own()?;
@@ -312,12 +312,12 @@ impl Driver {
             }
         }
         let expired = self.requests.expired(now).into_iter();
-        self.told
+        self.unsent_responses
             .extend(expired.map(|waiter| Response::Answer(waiter, Err(SubmitError::TimedOut))));
         let expired = self.syncs.take(|_, by| by <= now).into_iter();
-        self.told
+        self.unsent_responses
             .extend(expired.map(|waiter| Response::Synced(waiter, Err(SubmitError::TimedOut))));
-        self.relay.say(&mut self.told);
+        self.relay.send_all(&mut self.unsent_responses);
         if self.snapshots.is_due() && self.diverged_from.is_none() {
             let image = self.published.load_full();
             let voters = self.peer.voters_at(image.applied()).clone();
@@ -330,7 +330,7 @@ impl Driver {
 
     /// Processes the peer's output. Returns true if there was none.
     pub(super) fn take_ready(&mut self) -> Result<bool, ZabPeerError> {
-        self.judge_links_again();
+        self.recheck_connections();
         let ready = self.peer.ready();
         let idle = ready.is_empty();
         self.take(ready)?;
@@ -405,7 +405,7 @@ impl Driver {
                 let timeout = self.patience_ms();
                 self.sessions
                     .on_leading(self.options.node, now, timeout, missed);
-                self.ask_syncs(0);
+                self.request_syncs(0);
             }
             Event::Following { leader, epoch } => {
                 dohle_base::info!(
@@ -416,7 +416,7 @@ impl Driver {
                 self.leader = Some(leader);
                 self.on_elected();
                 self.sessions.on_following(leader);
-                self.ask_syncs(0);
+                self.request_syncs(0);
             }
             Event::LearnerConnected(node) => {
                 if let Some(hello) = self.hellos.get(&node) {
@@ -471,7 +471,7 @@ impl Driver {
     }
 
     /// Sends the sync requests from sequence number `from` onward.
-    fn ask_syncs(&mut self, from: u64) {
+    fn request_syncs(&mut self, from: u64) {
         for (seq, _) in self.syncs.waiting.range(from..) {
             // Without a leader, the requests are sent after the next election.
             let _ = self.peer.sync(*seq);
@@ -511,8 +511,9 @@ impl Driver {
         self.publish(&delta);
         self.learn_cluster();
         let answered = answered.into_iter();
-        self.told.extend(
-            answered.map(|(waiter, reply)| Response::Answer(waiter, Ok(Answered::Reply(reply)))),
+        self.unsent_responses.extend(
+            answered
+                .map(|(waiter, reply)| Response::Answer(waiter, Ok(LeaderResponse::Reply(reply)))),
         );
         Ok(())
     }
@@ -535,8 +536,8 @@ impl Driver {
     fn restore(&mut self, zxid: Zxid, body: &[u8]) -> Result<(), ZabPeerError> {
         if self.diverged_from.take().is_some() && self.has_ever_joined {
             // Partitions and coordinators have acted on the other history, and their epochs cannot go back.
-            let why = "this node's metadata history differed from the leader's and was replaced. Restart this node";
-            let (path, source) = (self.options.dir.clone(), std::io::Error::other(why));
+            let reason = "this node's metadata history differed from the leader's and was replaced. Restart this node";
+            let (path, source) = (self.options.dir.clone(), std::io::Error::other(reason));
             return Err(ZabLogError::Io { path, source }.into());
         }
         let image = MetadataImage::from_snapshot(body, zxid)
@@ -548,7 +549,7 @@ impl Driver {
         let mine = self.committed.last_request(self.options.node);
         if let Some(last) = mine.filter(|last| last.incarnation == self.incarnation) {
             let skipped = self.requests.on_skipped(last.seq).into_iter();
-            self.told
+            self.unsent_responses
                 .extend(skipped.map(|waiter| Response::Answer(waiter, Err(SubmitError::TimedOut))));
         }
         Ok(())
@@ -576,12 +577,12 @@ impl Driver {
             self.held.set(until);
         }
         let due = self.requests.on_applied(applied).into_iter();
-        self.told
+        self.unsent_responses
             .extend(due.map(|(waiter, reply)| Response::Answer(waiter, Ok(reply))));
         let due = self
             .syncs
             .take(|after, _| after.is_some_and(|z| z <= applied));
-        self.told.extend(
+        self.unsent_responses.extend(
             due.into_iter()
                 .map(|waiter| Response::Synced(waiter, Ok(()))),
         );

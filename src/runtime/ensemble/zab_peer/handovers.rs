@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::driver::Driver;
-use super::leader_requests::{Answered, Asked, Relayed, Submitter};
+use super::leader_requests::{LeaderRequest, LeaderResponse, Relayed, Submitter};
 use super::{MetadataHandle, SubmitError};
 use crate::replicas::handover::HandoverRequest;
 use dohle_base::types::NodeId;
@@ -27,10 +27,10 @@ impl MetadataHandle {
         if let Some(node) = self.image().too_old_for(&command) {
             return Err(SubmitError::TooOld(node));
         }
-        let asked = Asked::Command(command, Some(drained));
-        match self.ask_leader(asked).await? {
-            Answered::Reply(reply) => Ok(Ok(reply)),
-            Answered::Undrained(reigns) => Ok(Err(reigns)),
+        let request = LeaderRequest::Command(command, Some(drained));
+        match self.ask_leader(request).await? {
+            LeaderResponse::Reply(reply) => Ok(Ok(reply)),
+            LeaderResponse::Undrained(reigns) => Ok(Err(reigns)),
             _ => Err(SubmitError::Misunderstood),
         }
     }
@@ -41,7 +41,7 @@ impl MetadataHandle {
         broker: NodeId,
         request: HandoverRequest,
     ) -> Result<(), SubmitError> {
-        self.ask_leader(Asked::Handover(broker, request))
+        self.ask_leader(LeaderRequest::Handover(broker, request))
             .await
             .map(drop)
     }
@@ -54,7 +54,9 @@ impl MetadataHandle {
 
     pub(crate) async fn complete_handover(&self, submitter: Submitter) {
         // The submitter reports a timeout.
-        let _ = self.ask_leader(Asked::HandoverServed(submitter)).await;
+        let _ = self
+            .ask_leader(LeaderRequest::HandoverServed(submitter))
+            .await;
     }
 }
 
@@ -67,7 +69,7 @@ impl Driver {
                 broker,
                 0,
                 self.peer.last_zxid(),
-                Answered::Handover(relayed),
+                LeaderResponse::Handover(relayed),
             );
         }
         is_reachable
@@ -84,7 +86,12 @@ impl Driver {
             false => self.hellos.get(&node).map(|hello| hello.incarnation),
         };
         if current == Some(incarnation) {
-            self.send_answer(node, seq, self.peer.last_zxid(), Answered::HandoverServed);
+            self.send_answer(
+                node,
+                seq,
+                self.peer.last_zxid(),
+                LeaderResponse::HandoverServed,
+            );
         }
     }
 }

@@ -18,7 +18,7 @@ use dohle_zab::{Status, Voters};
     clippy::large_enum_variant,
     reason = "almost every request is a command"
 )]
-pub(super) enum Asked {
+pub(super) enum LeaderRequest {
     /// With the drained leadership terms, if the command may end no others (`controller::handover`). An earlier release ignores them.
     #[n(0)]
     Command(#[n(0)] Command, #[n(1)] Option<BTreeSet<LeadershipTerm>>),
@@ -28,7 +28,7 @@ pub(super) enum Asked {
     AddVoter(#[n(0)] AddVoter),
     #[n(3)]
     RemoveVoter(#[n(0)] RemoveVoter),
-    /// To be relayed to this broker. Sent only after `Answered::Undrained`.
+    /// To be relayed to this broker. Sent only after `LeaderResponse::Undrained`.
     #[n(4)]
     Handover(#[n(0)] NodeId, #[n(1)] HandoverRequest),
     /// The broker's response, to be relayed back.
@@ -37,7 +37,7 @@ pub(super) enum Asked {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(super) enum Answered {
+pub(super) enum LeaderResponse {
     #[n(0)]
     Reply(#[n(0)] Reply),
     #[n(1)]

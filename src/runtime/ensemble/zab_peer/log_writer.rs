@@ -49,11 +49,11 @@ impl LogWriter {
     pub(super) fn start(
         log: ZabLog,
         metrics: Arc<Metrics>,
-        told: impl Fn(Written) + Send + 'static,
+        on_written: impl Fn(Written) + Send + 'static,
     ) -> std::io::Result<Self> {
         let (work, queue) = channel();
         let thread = std::thread::Builder::new().name("zab-log".into());
-        let thread = thread.spawn(move || run(log, &queue, &metrics, told))?;
+        let thread = thread.spawn(move || run(log, &queue, &metrics, on_written))?;
         Ok(Self {
             work: Some(work),
             thread: Some(thread),
@@ -100,13 +100,13 @@ impl Drop for LogWriter {
     }
 }
 
-fn run(mut log: ZabLog, queue: &Receiver<Work>, metrics: &Metrics, told: impl Fn(Written)) {
+fn run(mut log: ZabLog, queue: &Receiver<Work>, metrics: &Metrics, on_written: impl Fn(Written)) {
     let (mut lagging_since, mut checked) = (Instant::now(), Instant::now());
     loop {
         let first = match next_work(&mut log, queue, &mut lagging_since, &mut checked) {
             Ok(Some(work)) => work,
             Ok(None) => return,
-            Err(error) => return told(Written::Failed(error)),
+            Err(error) => return on_written(Written::Failed(error)),
         };
         // Yield, so that writes that are about to be queued share this flush. This is free when a core is idle.
         std::thread::yield_now();
@@ -125,11 +125,11 @@ fn run(mut log: ZabLog, queue: &Receiver<Work>, metrics: &Metrics, told: impl Fn
                     }
                 }
                 other => {
-                    done = flush(&mut log, &mut writes, &mut receipt, metrics, &told);
+                    done = flush(&mut log, &mut writes, &mut receipt, metrics, &on_written);
                     done = done.and_then(|()| match other {
                         Work::AfterSnapshot(zxid) => {
                             log.after_snapshot(zxid)?;
-                            told(Written::Shortened(log.bytes_since_snapshot()));
+                            on_written(Written::Shortened(log.bytes_since_snapshot()));
                             Ok(())
                         }
                         Work::BeforeSnapshot(writer) => {
@@ -144,9 +144,10 @@ fn run(mut log: ZabLog, queue: &Receiver<Work>, metrics: &Metrics, told: impl Fn
                 }
             }
         }
-        let done = done.and_then(|()| flush(&mut log, &mut writes, &mut receipt, metrics, &told));
+        let done =
+            done.and_then(|()| flush(&mut log, &mut writes, &mut receipt, metrics, &on_written));
         if let Err(error) = done {
-            told(Written::Failed(error));
+            on_written(Written::Failed(error));
             return;
         }
     }
@@ -197,7 +198,7 @@ fn flush(
     writes: &mut Vec<Write>,
     receipt: &mut Option<Receipt>,
     metrics: &Metrics,
-    told: &impl Fn(Written),
+    on_written: &impl Fn(Written),
 ) -> Result<(), ZabLogError> {
     let Some(receipt) = receipt.take() else {
         return Ok(());
@@ -217,7 +218,7 @@ fn flush(
             _ => {}
         }
     }
-    told(Written::Durable(receipt, log.bytes_since_snapshot()));
+    on_written(Written::Durable(receipt, log.bytes_since_snapshot()));
     Ok(())
 }
 

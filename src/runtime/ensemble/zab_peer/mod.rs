@@ -39,7 +39,7 @@ use uuid::Uuid;
 use self::disconnected::LostServers;
 use self::driver::{Driver, Response};
 pub use self::leader_requests::{AddVoter, Quorum, QuorumMember, RemoveVoter};
-use self::leader_requests::{Answered, Asked, Relayed};
+use self::leader_requests::{LeaderRequest, LeaderResponse, Relayed};
 use self::log_writer::{LogWriter, Written};
 use self::outage::Outage;
 use self::requests::Requests;
@@ -68,10 +68,10 @@ use dohle_zab_log::{Opened, ZabLog, ZabLogError};
 /// The capacity of the thread's queue. Senders wait when it is full.
 const QUEUED_MESSAGES: usize = 4096;
 /// The number of commands that can queue while the limit on open requests is reached.
-const QUEUED_ASKS: usize = 64;
+const MAX_QUEUED_REQUESTS: usize = 64;
 const QUEUED_TOOLS: usize = 128;
 /// A command fails if no leader has replied within this time. Clients that specify a shorter timeout get their response sooner.
-const ANSWER_WITHIN_MS: i64 = 30_000;
+const RESPONSE_TIMEOUT_MS: i64 = 30_000;
 
 /// The configuration of the metadata thread.
 pub struct ZabPeerOptions {
@@ -195,7 +195,7 @@ pub struct Shown {
 pub struct MetadataHandle {
     image: Arc<ArcSwap<MetadataImage>>,
     queue: mpsc::Sender<Message>,
-    asks: mpsc::Sender<Ask>,
+    asks: mpsc::Sender<DriverRequest>,
     state: watch::Receiver<State>,
     shown: watch::Receiver<Shown>,
     status: Arc<published_state::Watched>,
@@ -215,11 +215,11 @@ enum State {
     Failed(Arc<str>),
 }
 
-type Waiter = oneshot::Sender<Result<Answered, SubmitError>>;
+type Waiter = oneshot::Sender<Result<LeaderResponse, SubmitError>>;
 
 /// A request that the thread accepts only while it is below its limit on open requests.
-enum Ask {
-    Leader(Box<Asked>, Waiter),
+enum DriverRequest {
+    Leader(Box<LeaderRequest>, Waiter),
     /// After the reply, reads reflect everything that was committed before this request.
     Sync(oneshot::Sender<Result<(), SubmitError>>),
 }
@@ -348,44 +348,49 @@ impl MetadataHandle {
         if let Some(node) = self.image().too_old_for(&command) {
             return Err(SubmitError::TooOld(node));
         }
-        match self.ask_leader(Asked::Command(command, None)).await? {
-            Answered::Reply(reply) => Ok(reply),
+        match self
+            .ask_leader(LeaderRequest::Command(command, None))
+            .await?
+        {
+            LeaderResponse::Reply(reply) => Ok(reply),
             _ => Err(SubmitError::Misunderstood),
         }
     }
 
     /// The ensemble, as its leader sees it.
     pub async fn describe_quorum(&self) -> Result<Quorum, SubmitError> {
-        match self.ask_leader(Asked::DescribeQuorum).await? {
-            Answered::Quorum(quorum) => Ok(quorum),
+        match self.ask_leader(LeaderRequest::DescribeQuorum).await? {
+            LeaderResponse::Quorum(quorum) => Ok(quorum),
             _ => Err(SubmitError::Misunderstood),
         }
     }
 
     /// Returns once the change is committed.
     pub async fn add_voter(&self, voter: AddVoter) -> Result<(), ApiError> {
-        self.change_voters(Asked::AddVoter(voter)).await
+        self.change_voters(LeaderRequest::AddVoter(voter)).await
     }
 
     pub async fn remove_voter(&self, voter: RemoveVoter) -> Result<(), ApiError> {
-        self.change_voters(Asked::RemoveVoter(voter)).await
+        self.change_voters(LeaderRequest::RemoveVoter(voter)).await
     }
 
-    async fn change_voters(&self, asked: Asked) -> Result<(), ApiError> {
-        match self.ask_leader(asked).await? {
-            Answered::VotersChanged(changed) => changed,
+    async fn change_voters(&self, request: LeaderRequest) -> Result<(), ApiError> {
+        match self.ask_leader(request).await? {
+            LeaderResponse::VotersChanged(changed) => changed,
             _ => Err(SubmitError::Misunderstood.into()),
         }
     }
 
-    async fn ask_leader(&self, asked: Asked) -> Result<Answered, SubmitError> {
-        self.ask(&self.asks, |answer| Ask::Leader(Box::new(asked), answer))
-            .await?
+    async fn ask_leader(&self, request: LeaderRequest) -> Result<LeaderResponse, SubmitError> {
+        self.ask(&self.asks, |answer| {
+            DriverRequest::Leader(Box::new(request), answer)
+        })
+        .await?
     }
 
     /// Returns once this node has applied everything that was committed anywhere before the call.
     pub async fn sync(&self) -> Result<(), SubmitError> {
-        self.ask(&self.asks, Ask::Sync).await?
+        self.ask(&self.asks, DriverRequest::Sync).await?
     }
 
     pub async fn status(&self) -> Result<Status, SubmitError> {
@@ -420,7 +425,7 @@ impl MetadataHandle {
         let mut state = self.state.clone();
         let state = state.wait_for(|state| *state != State::Running).await;
         match state.as_deref() {
-            Ok(State::Failed(why)) => Some(SubmitError::Failed(why.clone())),
+            Ok(State::Failed(reason)) => Some(SubmitError::Failed(reason.clone())),
             _ => None,
         }
     }
@@ -534,7 +539,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
     compare_voters(&peer, &options)?;
 
     let (queue, messages) = mpsc::channel(QUEUED_MESSAGES);
-    let (asks, asked) = mpsc::channel(QUEUED_ASKS);
+    let (asks, asked) = mpsc::channel(MAX_QUEUED_REQUESTS);
     let (state_sender, state) = watch::channel(State::Running);
     let (shown_sender, shown) = watch::channel(Shown::default());
     let lost = Arc::new(LostServers::default());
@@ -602,7 +607,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         diverged_from: None,
         has_ever_joined: false,
         scratch: Default::default(),
-        told: Vec::new(),
+        unsent_responses: Vec::new(),
         relay: WakeupRelay::start(Response::tell).map_err(ZabPeerError::Thread)?,
         closing: None,
         options,

@@ -11,7 +11,7 @@ use dohle_base::types::NodeId;
 pub(super) struct Outage {
     has_joined: bool,
     since: Option<Tick>,
-    is_told: bool,
+    is_logged: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,13 +27,13 @@ impl Outage {
             self.has_joined = true;
             let since = self.since.take().unwrap_or(now);
             let ms = now.0.saturating_sub(since.0);
-            return std::mem::take(&mut self.is_told).then_some(Change::EndsAfter { ms });
+            return std::mem::take(&mut self.is_logged).then_some(Change::EndsAfter { ms });
         }
         let since = *self.since.get_or_insert(now);
-        if !self.has_joined || self.is_told || now < since.plus_ms(patience_ms) {
+        if !self.has_joined || self.is_logged || now < since.plus_ms(patience_ms) {
             return None;
         }
-        self.is_told = true;
+        self.is_logged = true;
         Some(Change::Begins)
     }
 
@@ -50,14 +50,14 @@ impl Outage {
             waiting.is_cut_off = self.lasts();
         }
         if let Some(change) = change {
-            tell(change, waiting.as_ref(), leader);
+            log_change(change, waiting.as_ref(), leader);
         }
         waiting
     }
 
     /// Whether the outage has lasted so long that the cluster has either continued without this node or stalled.
     fn lasts(&self) -> bool {
-        self.is_told
+        self.is_logged
     }
 
     fn seconds(&self, now: Tick) -> u64 {
@@ -67,7 +67,7 @@ impl Outage {
 }
 
 /// Logs the change. `waiting` lists the missing voters.
-fn tell(change: Change, waiting: Option<&Waiting>, leader: Option<NodeId>) {
+fn log_change(change: Change, waiting: Option<&Waiting>, leader: Option<NodeId>) {
     match (change, waiting) {
         (Change::Begins, Some(waiting)) => dohle_base::warn!(
             seconds = waiting.seconds,

@@ -12,7 +12,7 @@ use crate::ensemble::zab_link::{Address, Identity, LinkError, LinkEvent, ZabLink
 use crate::monotonic_clock;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
-use dohle_zab::admission::{Belonging, why_link_ends};
+use dohle_zab::admission::{Belonging, disconnect_reason};
 use dohle_zab::founding::Decision;
 use dohle_zab::{Hello, Input, Voter};
 
@@ -40,8 +40,8 @@ impl Driver {
             LinkEvent::Connected { hello, outbound } => {
                 // Flush the output first, so that messages for the previous connection are dropped.
                 self.take_ready()?;
-                if let Some(why) = self.why_link_ends(&hello) {
-                    outbound.close(why);
+                if let Some(cause) = self.disconnect_reason(&hello) {
+                    outbound.close(cause);
                     return Ok(());
                 }
                 let node = hello.node;
@@ -146,7 +146,7 @@ impl Driver {
         links.dial(servers);
     }
 
-    fn why_link_ends(&self, theirs: &Hello) -> Option<&'static str> {
+    fn disconnect_reason(&self, theirs: &Hello) -> Option<&'static str> {
         let applied = Some(self.committed.cluster_id()).filter(|id| !id.is_empty());
         let own = Belonging {
             cluster_id: applied.or(self.options.cluster_id.as_deref()),
@@ -154,19 +154,19 @@ impl Driver {
             leads: self.peer.is_elected(),
             voters: self.peer.voters(),
         };
-        why_link_ends(theirs, own)
+        disconnect_reason(theirs, own)
     }
 
     /// Rechecks the connections before anything is sent: every time while this node does not know its cluster, and once more when it does.
-    pub(super) fn judge_links_again(&mut self) {
+    pub(super) fn recheck_connections(&mut self) {
         if std::mem::replace(&mut self.are_links_judged, self.cluster_known) {
             return;
         }
         let hellos = self.hellos.values();
-        let ended = hellos.filter_map(|hello| Some((hello.node, self.why_link_ends(hello)?)));
-        for (node, why) in ended.collect::<Vec<_>>() {
+        let ended = hellos.filter_map(|hello| Some((hello.node, self.disconnect_reason(hello)?)));
+        for (node, reason) in ended.collect::<Vec<_>>() {
             if let Some(outbound) = self.outbound.remove(&node) {
-                outbound.close(why);
+                outbound.close(reason);
             }
         }
     }

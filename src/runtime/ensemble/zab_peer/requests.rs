@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::OpenLimits;
-use super::leader_requests::{Answered, Asked};
+use super::leader_requests::{LeaderRequest, LeaderResponse};
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::Zxid;
@@ -21,13 +21,13 @@ const LONGEST_AT_ONCE: usize = 8;
 
 #[derive(Debug)]
 struct Waiting<T> {
-    command: Arc<Asked>,
+    command: Arc<LeaderRequest>,
     /// The encoded command, for a leader on another node.
     payload: Bytes,
     to: T,
     deadline: Tick,
     sent: bool,
-    answer: Option<Answered>,
+    answer: Option<LeaderResponse>,
     /// A leader has proposed this change of voters.
     was_granted: bool,
 }
@@ -66,7 +66,7 @@ impl<T> Requests<T> {
     /// Returns `to` if the command is too large.
     pub(super) fn ask(
         &mut self,
-        command: Asked,
+        command: LeaderRequest,
         payload: Bytes,
         to: T,
         deadline: Tick,
@@ -100,7 +100,7 @@ impl<T> Requests<T> {
     }
 
     /// Returns the unsent requests in order, and marks them as sent.
-    pub(super) fn take_unsent(&mut self) -> Vec<(u64, Arc<Asked>, Bytes)> {
+    pub(super) fn take_unsent(&mut self) -> Vec<(u64, Arc<LeaderRequest>, Bytes)> {
         let unsent = self.waiting.range_mut(self.unsent..);
         let taken = unsent
             .filter(|(_, waiting)| !waiting.sent)
@@ -124,12 +124,12 @@ impl<T> Requests<T> {
     }
 
     /// Handles the leader's reply to a command that changed nothing.
-    pub(super) fn on_answer(&mut self, seq: u64, after: Zxid, reply: Answered) {
+    pub(super) fn on_answer(&mut self, seq: u64, after: Zxid, reply: LeaderResponse) {
         if let Some(waiting) = self.waiting.get_mut(&seq).filter(|waiting| waiting.sent) {
-            let granted = Answered::VotersChanged(Ok(()));
+            let granted = LeaderResponse::VotersChanged(Ok(()));
             waiting.was_granted |= reply == granted;
             // A leader that removes itself steps down as soon as that commits. The next leader finds the change already made.
-            let is_done = matches!(&reply, Answered::VotersChanged(Err(refusal))
+            let is_done = matches!(&reply, LeaderResponse::VotersChanged(Err(refusal))
                 if [ErrorCode::VoterNotFound, ErrorCode::DuplicateVoter].contains(&refusal.error));
             waiting.answer = Some(if is_done && waiting.was_granted {
                 granted
@@ -146,7 +146,7 @@ impl<T> Requests<T> {
     }
 
     /// Called once everything up to `applied` is in the image.
-    pub(super) fn on_applied(&mut self, applied: Zxid) -> Vec<(T, Answered)> {
+    pub(super) fn on_applied(&mut self, applied: Zxid) -> Vec<(T, LeaderResponse)> {
         let mut due = Vec::new();
         while let Some((_, seq)) = self.answered.pop_front_if(|(after, _)| *after <= applied) {
             if let Some(waiting) = self.remove(seq)
@@ -199,7 +199,7 @@ mod tests {
 
     fn ask(requests: &mut Requests<&'static str>, name: &'static str, deadline: u64) {
         let payload = Bytes::from_static(b"payload");
-        let asked = requests.ask(Asked::DescribeQuorum, payload, name, Tick(deadline));
+        let asked = requests.ask(LeaderRequest::DescribeQuorum, payload, name, Tick(deadline));
         asked.unwrap();
     }
 
@@ -211,8 +211,8 @@ mod tests {
             .collect()
     }
 
-    fn reply() -> Answered {
-        Answered::VotersChanged(Ok(()))
+    fn reply() -> LeaderResponse {
+        LeaderResponse::VotersChanged(Ok(()))
     }
 
     #[test]
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn a_change_of_voters_that_outlived_its_leader_has_succeeded() {
-        let gone = || Answered::VotersChanged(Err(ErrorCode::VoterNotFound.into()));
+        let gone = || LeaderResponse::VotersChanged(Err(ErrorCode::VoterNotFound.into()));
         let mut requests = requests(&["granted", "never a voter"]);
         seqs(&mut requests);
         requests.on_answer(1, Zxid::new(1, 5), reply());
@@ -280,7 +280,7 @@ mod tests {
         let mut requests = Requests::new(limits);
         let ask = |requests: &mut Requests<_>, len: usize| {
             let payload = Bytes::from(vec![0; len]);
-            requests.ask(Asked::DescribeQuorum, payload, len, Tick(50))
+            requests.ask(LeaderRequest::DescribeQuorum, payload, len, Tick(50))
         };
         assert_eq!(ask(&mut requests, 11), Err(11));
         assert!(requests.is_empty());

@@ -47,7 +47,7 @@ impl Snapshots {
     ) -> bool {
         let to_itself = self.to_itself.clone();
         let work = move || {
-            give_way();
+            lower_priority();
             // A failed log sends no writer.
             let Ok(writer) = writer.recv() else {
                 return;
@@ -106,7 +106,7 @@ impl Snapshots {
 const NICE: i32 = 10;
 
 /// Lowers the priority of the calling thread only. On Linux, the nice value is per thread.
-fn give_way() {
+fn lower_priority() {
     if let Err(error) = rustix::process::setpriority_process(None, NICE) {
         dohle_base::debug!("cannot lower the priority of the metadata snapshot thread: {error}");
     }
@@ -158,7 +158,7 @@ mod tests {
     fn only_the_thread_that_asks_gives_way() {
         let before = getpriority_process(None).unwrap();
         let gave_way = std::thread::spawn(|| {
-            give_way();
+            lower_priority();
             getpriority_process(None).unwrap()
         });
         assert_eq!(gave_way.join().unwrap(), NICE);

@@ -47,7 +47,7 @@ impl Waiting {
             return None;
         }
         let cluster_id = peer.cluster_id().map(str::to_owned);
-        let why = match (peer.decision(), peer.is_new(), &cluster_id) {
+        let reason = match (peer.decision(), peer.is_new(), &cluster_id) {
             (Decision::Wait(_), true, _) => {
                 "this node has an empty disk and will not bootstrap a cluster until every voter in ensemble.voters reports an empty disk too"
             }
@@ -84,7 +84,7 @@ impl Waiting {
         });
         Some(Self {
             cluster_id,
-            why,
+            why: reason,
             missing: missing.collect(),
             seconds: 0,
             is_cut_off: false,
@@ -103,15 +103,25 @@ impl Waiting {
     /// Describes each unreachable voter, with its address and the reason.
     pub fn missing_in_words(&self) -> impl Iterator<Item = String> {
         let missing = self.missing.iter();
-        missing.map(|MissingVoter { node, address, why }| match address {
-            Some(address) => format!("node {node} ({address}): {why}"),
-            None => format!("node {node}: {why}"),
-        })
+        missing.map(
+            |MissingVoter {
+                 node,
+                 address,
+                 why: reason,
+             }| match address {
+                Some(address) => format!("node {node} ({address}): {reason}"),
+                None => format!("node {node}: {reason}"),
+            },
+        )
     }
 
     pub fn to_json(&self) -> Value {
         let missing = self.missing.iter().map(
-            |MissingVoter { node, address, why }| json!({ "id": node.0, "address": address, "why": why }),
+            |MissingVoter {
+                 node,
+                 address,
+                 why: reason,
+             }| json!({ "id": node.0, "address": address, "why": reason }),
         );
         json!({ "why": self.why, "seconds": self.seconds, "missing": missing.collect::<Vec<_>>() })
     }

@@ -27,7 +27,7 @@ use dohle_security::certificate;
 use dohle_security::peer_login::{self, End, KnownKeys, NONCE_BYTES, Nonce, ProcessKey};
 
 /// The initial and maximum backoff for retrying at a node that does not know this process yet.
-const ASK_AGAIN: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
 
 impl Asks for SaslHandshakeRequest {
     const VERSION: i16 = 1;
@@ -60,20 +60,20 @@ impl ServerCertVerifier for HoldsKey {
 
     fn verify_tls12_signature(
         &self,
-        said: &[u8],
+        message: &[u8],
         shown: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        certificate::verify_tls12(said, shown, signature)
+        certificate::verify_tls12(message, shown, signature)
     }
 
     fn verify_tls13_signature(
         &self,
-        said: &[u8],
+        message: &[u8],
         shown: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        certificate::verify_tls13(said, shown, signature)
+        certificate::verify_tls13(message, shown, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -114,7 +114,7 @@ pub struct OwnKeys {
     of_listener: Arc<KeyOf>,
     process: Option<Arc<ProcessKey>>,
     ensemble_subject: Option<Arc<str>>,
-    unheard: Arc<AtomicU64>,
+    unknown_key_count: Arc<AtomicU64>,
 }
 
 type KeyOf = dyn Fn(&str) -> Option<Arc<SingleCertAndKey>> + Send + Sync;
@@ -130,7 +130,7 @@ impl OwnKeys {
             of_listener: Arc::new(key_of),
             process: filled.and_then(|()| ProcessKey::new(&seed)).map(Arc::new),
             ensemble_subject: None,
-            unheard: Arc::default(),
+            unknown_key_count: Arc::default(),
         }
     }
 
@@ -162,12 +162,12 @@ impl OwnKeys {
 
     /// Records that another node does not know this process's key, so the key needs to be registered again.
     pub fn note_unheard(&self) {
-        self.unheard.fetch_add(1, Ordering::Relaxed);
+        self.unknown_key_count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// How many times `note_unheard` was called.
     pub fn times_unheard(&self) -> u64 {
-        self.unheard.load(Ordering::Relaxed)
+        self.unknown_key_count.load(Ordering::Relaxed)
     }
 }
 
@@ -238,13 +238,13 @@ impl Entry<'_> {
         let end = End { own, binding };
         self.choose(peer_login::KEY_MECHANISM).await?;
         let nonce = nonce()?;
-        let mut pause = ASK_AGAIN.0;
+        let mut pause = RETRY_BACKOFF.0;
         let answer = loop {
             let answer = self.token(end.hello(me, &nonce)).await?;
             if !answer.is_empty() {
                 break answer;
             }
-            if pause > ASK_AGAIN.1 {
+            if pause > RETRY_BACKOFF.1 {
                 return Ok(false);
             }
             tokio::time::sleep(pause).await;

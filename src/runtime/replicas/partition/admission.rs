@@ -110,7 +110,9 @@ impl Partition {
         let Some(leading) = &mut state.replicated else {
             return Some(None);
         };
-        let silent = leading.replicas.silent_heirs(monotonic_clock(), silent_ms);
+        let silent = leading
+            .replicas
+            .silent_successors(monotonic_clock(), silent_ms);
         let isolated = Isolated::decide(standing, &silent, down);
         let before = std::mem::replace(&mut leading.admission.isolated, isolated);
         // Coordinators keep waiting: they have their own rules for an expired lease.

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::{Partition, ReadOutcome, ReadRequest, State};
-use crate::storage::descriptor_budget::tell_of_limit;
+use crate::storage::descriptor_budget::warn_if_limit;
 use crate::storage::repairs::{Repairs, SUSPECTED_GAP};
 use crate::{monotonic_clock, wall_clock};
 use dohle_base::error::ErrorCode;
@@ -114,7 +114,7 @@ impl Partition {
     }
 
     /// Collects the findings of verifications. Returns whether the log needs repair.
-    pub fn look_for_damage(&self) -> bool {
+    pub fn collect_damage(&self) -> bool {
         let mut state = self.state.lock();
         self.note_damage(&mut state);
         state.health.damage.is_some()
@@ -201,7 +201,7 @@ impl Partition {
                 _ => ErrorCode::KafkaStorageError,
             };
         }
-        if !tell_of_limit(error) {
+        if !warn_if_limit(error) {
             dohle_base::error!(partition = %self, dir = %state.log.directory().display(), %error, "the log cannot be read");
         }
         match error.kind() {
@@ -286,7 +286,8 @@ impl Partition {
         if let Ok(Some(_)) = state.log.copy_to_stray(range.end..state.leading_from) {
             state.place.dir.strays_added(1);
         }
-        let truncated = self.cut_locked(&mut state, |state| Ok(state.log.cut_to(range.first)?));
+        let truncated =
+            self.truncate_locked(&mut state, |state| Ok(state.log.cut_to(range.first)?));
         let end = state.log.log_end_offset();
         state.log.assign_epoch_start(epoch, end);
         state.leading_from = end;

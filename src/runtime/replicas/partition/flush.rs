@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::{Partition, State};
-use crate::storage::descriptor_budget::tell_of_limit;
+use crate::storage::descriptor_budget::warn_if_limit;
 use crate::storage::flusher::Flusher;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::Offset;
@@ -96,7 +96,7 @@ impl Partition {
             Ok(gathered) => gathered,
             // No fsync has been attempted, so nothing is lost.
             Err(error) if is_disk_full(&error) || is_process_limit(&error) => {
-                if !tell_of_limit(&error) {
+                if !warn_if_limit(&error) {
                     state.place.flusher.monitor().on_no_space();
                     dohle_base::warn!(partition = %self, %error, "failed to start a flush; retrying");
                 }

@@ -10,19 +10,19 @@ use dohle_base::types::Offset;
 #[derive(Debug, Default)]
 pub(super) struct FlushedBytes {
     /// For each flush in progress: the log end offset and the total bytes appended when it began.
-    under_way: VecDeque<(Offset, u64)>,
+    in_flight: VecDeque<(Offset, u64)>,
     done: u64,
 }
 
 impl FlushedBytes {
     pub(super) fn begin(&mut self, end: Offset, appended_bytes: u64) {
         // The log was truncated, or has not grown.
-        self.under_way.retain(|(earlier, _)| *earlier < end);
-        self.under_way.push_back((end, appended_bytes));
+        self.in_flight.retain(|(earlier, _)| *earlier < end);
+        self.in_flight.push_back((end, appended_bytes));
     }
 
     pub(super) fn below(&mut self, durable: Offset) -> u64 {
-        while let Some((_, bytes)) = self.under_way.pop_front_if(|(end, _)| *end <= durable) {
+        while let Some((_, bytes)) = self.in_flight.pop_front_if(|(end, _)| *end <= durable) {
             self.done = bytes;
         }
         self.done
@@ -43,6 +43,6 @@ mod tests {
         // Truncated to 6, then appended to again.
         bytes.begin(Offset(7), 100);
         assert_eq!([5, 7, 9].map(|at| bytes.below(Offset(at))), [50, 100, 100]);
-        assert!(bytes.under_way.is_empty());
+        assert!(bytes.in_flight.is_empty());
     }
 }

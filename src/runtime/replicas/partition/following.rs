@@ -71,8 +71,10 @@ impl State {
     /// Appends are refused until a truncation is persisted. Otherwise the truncated records could reappear after the new ones.
     pub(super) fn check_settled(&self) -> Result<(), ErrorCode> {
         match self.cut {
-            Cut::Settled => Ok(()),
-            Cut::ToSettle(_) | Cut::Settling => Err(ErrorCode::NotLeaderOrFollower),
+            TruncationState::Settled => Ok(()),
+            TruncationState::ToSettle(_) | TruncationState::Settling => {
+                Err(ErrorCode::NotLeaderOrFollower)
+            }
         }
     }
 
@@ -111,7 +113,7 @@ impl State {
 
 /// The progress of persisting a truncation. See `ReplicaStore::settle_cuts`.
 #[derive(Debug, Default)]
-pub(super) enum Cut {
+pub(super) enum TruncationState {
     #[default]
     Settled,
     ToSettle(CutLog),
@@ -120,11 +122,11 @@ pub(super) enum Cut {
 
 impl Partition {
     /// Takes the truncation that needs to be persisted, with its log directory.
-    pub(crate) fn take_cut(&self) -> Option<(Arc<LogDir>, CutLog)> {
+    pub(crate) fn take_truncation(&self) -> Option<(Arc<LogDir>, CutLog)> {
         let mut state = self.state.lock();
         match std::mem::take(&mut state.cut) {
-            Cut::ToSettle(cut) => {
-                state.cut = Cut::Settling;
+            TruncationState::ToSettle(cut) => {
+                state.cut = TruncationState::Settling;
                 Some((Arc::clone(&state.place.dir), cut))
             }
             other => {
@@ -137,8 +139,8 @@ impl Partition {
     /// Marks the truncation as persisted, unless the log was truncated again meanwhile.
     pub(crate) fn cut_settled(&self) {
         let mut state = self.state.lock();
-        if matches!(state.cut, Cut::Settling) {
-            state.cut = Cut::Settled;
+        if matches!(state.cut, TruncationState::Settling) {
+            state.cut = TruncationState::Settled;
             state.log.cut_settled();
         }
     }
@@ -166,13 +168,13 @@ impl Partition {
         let mut state = self.state.lock();
         let follows = state.closed.is_none() && state.leading.is_none();
         follows.then(|| {
-            let on_disk = self.bring_to_disk(&mut state);
+            let on_disk = self.request_flush(&mut state);
             (state.position(), on_disk)
         })
     }
 
     /// Returns a receiver if the log must be flushed before its end offset may be reported to a leader.
-    fn bring_to_disk(self: &Arc<Self>, state: &mut State) -> Option<OnDisk> {
+    fn request_flush(self: &Arc<Self>, state: &mut State) -> Option<OnDisk> {
         let target = state.log.log_end_offset();
         let durable = state.config.durable_acks;
         self.queue_flush(state, durable);
@@ -262,7 +264,7 @@ impl Partition {
         state.health.on_log_matches_leader();
         let (end, has_got) = (state.log.log_end_offset(), !sent.records.is_empty());
         state.trust.on_followed(end, sent.high_watermark, has_got);
-        let on_disk = self.bring_to_disk(&mut state);
+        let on_disk = self.request_flush(&mut state);
         Ok((state.position(), on_disk))
     }
 
@@ -351,16 +353,16 @@ impl Partition {
     ) -> Result<Position, FollowError> {
         let mut state = self.state.lock();
         state.follows(leader_epoch)?;
-        self.cut_locked(&mut state, cut)
+        self.truncate_locked(&mut state, cut)
     }
 
-    pub(super) fn cut_locked(
+    pub(super) fn truncate_locked(
         self: &Arc<Self>,
         state: &mut State,
         cut: impl FnOnce(&mut State) -> Result<Option<CutLog>, FollowError>,
     ) -> Result<Position, FollowError> {
         match cut(state) {
-            Ok(Some(cut)) => state.cut = Cut::ToSettle(cut),
+            Ok(Some(cut)) => state.cut = TruncationState::ToSettle(cut),
             Ok(None) => {}
             Err(FollowError::Disk(error)) => {
                 state.on_failed_write(self, &error);

@@ -92,7 +92,7 @@ impl Partition {
             None => high_watermark::advance(state.high_watermark, [mine], durable),
         };
         if reached == state.high_watermark {
-            state.tell_last_stable();
+            state.notify_last_stable();
             return;
         }
         // Only bytes that this node appended as the leader were counted.
@@ -104,7 +104,7 @@ impl Partition {
         }
         let readable = match &mut state.replicated {
             Some(leading) => {
-                leading.tell_high_watermark();
+                leading.notify_high_watermark();
                 leading.bytes_below(reached)
             }
             None if reached == mine.log_end => state.appended_bytes,
@@ -119,7 +119,7 @@ impl Partition {
                 false => reader.bytes_readable(more),
             }
         }
-        state.tell_last_stable();
+        state.notify_last_stable();
         state.answer_commits(reached);
     }
 

@@ -26,7 +26,7 @@ use dohle_replication::replicas::{Durable, FollowerFetch, LeaderLog, Replicas};
 /// The most append boundaries that are remembered. Beyond this, several appends share an entry.
 const MARKS: usize = 1024;
 /// How often to recheck which replicas are alive.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A follower fetches several times in this period, even if there are no new records.
 const SILENT_MS: u64 = 3_000;
 
@@ -90,7 +90,8 @@ impl Leading {
             return current;
         }
         let is_away = |node| {
-            self.changes.is_away(node) || self.changes.is_sidelined(partition, node, min_insync)
+            self.changes.is_unavailable(node)
+                || self.changes.is_sidelined(partition, node, min_insync)
         };
         let others = self.replicas.in_sync(monotonic_clock(), is_away);
         high_watermark::advance(current, others.chain([mine]), durable)
@@ -123,7 +124,7 @@ impl Leading {
         self.changes.followers_serve() || self.replicas.is_observed()
     }
 
-    pub(super) fn tell_high_watermark(&mut self) {
+    pub(super) fn notify_high_watermark(&mut self) {
         if self.has_reading_followers() {
             self.wake_followers();
         }
@@ -409,7 +410,7 @@ impl Partition {
                 leading.low_watermark.subscribe()
             };
             // Use a timeout, because a replica that dies sends no notification and must not be waited for.
-            let _ = tokio::time::timeout(LOOK_AGAIN, news.changed()).await;
+            let _ = tokio::time::timeout(RECHECK_INTERVAL, news.changed()).await;
         }
     }
 

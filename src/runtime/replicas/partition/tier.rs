@@ -275,7 +275,7 @@ impl Partition {
             state.place.dir.strays_added(1);
             dohle_base::warn!(partition = %self, folder = %folder.display(), "saved a copy of the diverged records before discarding them");
         }
-        let restarted = self.cut_locked(&mut state, |state| {
+        let restarted = self.truncate_locked(&mut state, |state| {
             Ok(state.log.restart_with_producers(end, producers)?)
         });
         if let Err(error) = restarted {

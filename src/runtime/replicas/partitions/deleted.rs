@@ -41,7 +41,7 @@ impl Partitions {
     }
 
     /// Renames a deleted partition now, because a new topic needs its name.
-    pub(super) fn make_name_free(&self, name: &TopicPartition) {
+    pub(super) fn release_name(&self, name: &TopicPartition) {
         let mut deleted = self.deleted.lock();
         if let Some((partition, at)) = deleted.remove(name) {
             rename(&self.logs, &partition, at);

@@ -110,7 +110,11 @@ impl Partitions {
     }
 
     /// Called when an empty log was created for a partition that may have had records here.
-    pub(super) fn note_made(&self, (topic, index): (TopicId, PartitionId), state: &PartitionState) {
+    pub(super) fn note_created(
+        &self,
+        (topic, index): (TopicId, PartitionId),
+        state: &PartitionState,
+    ) {
         let before = state.directory(self.me);
         let is_gone = match before.is_reserved() {
             // Logs created after startup belong to new replicas.
@@ -126,7 +130,7 @@ impl Partitions {
         }
     }
 
-    pub(super) fn name_those_begun_anew(&self, topic: &TopicImage) {
+    pub(super) fn log_recreated(&self, topic: &TopicImage) {
         let partitions = self.begun_anew.take_led(topic, self.me);
         if !partitions.is_empty() {
             dohle_base::warn!(

@@ -224,7 +224,7 @@ impl Partitions {
 
     /// Creates an empty log in the directory that the metadata assigns, or else in any eligible one. Fails if a log with records may exist but
     /// be unreachable.
-    pub(super) fn make_log(
+    pub(super) fn create_log(
         &self,
         name: &TopicPartition,
         id: TopicId,
@@ -293,10 +293,11 @@ impl Partitions {
         partition: &Partition,
     ) {
         let id = partition.dir().id().map(|id| DirectoryId(id.0));
-        let told = state.directory(self.me);
-        let nothing_told = self.assigned_directory(state).is_none() && told != DirectoryId::LOST;
+        let assigned_dir = state.directory(self.me);
+        let nothing_told =
+            self.assigned_directory(state).is_none() && assigned_dir != DirectoryId::LOST;
         if let Some(id) = id
-            && told != id
+            && assigned_dir != id
             && (self.dirs.places().len() > 1 || !nothing_told)
         {
             self.assignments.add(topic, index, id);

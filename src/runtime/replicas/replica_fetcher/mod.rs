@@ -37,7 +37,7 @@ enum Change {
     /// Starts from the partition's current position and leader epoch.
     Follow(Arc<Partition>),
     /// The same leader continues in a new epoch. It ends waiting fetches itself, so none has to be canceled.
-    GoOn(Arc<Partition>),
+    NewEpoch(Arc<Partition>),
     /// Its damage cannot be repaired in place: it is truncated there and fetched again.
     Recopy(Arc<Partition>),
     /// The state that the replica reports to its leader has changed, although its log has not.
@@ -174,7 +174,7 @@ impl ReplicaFetchers {
                 state.leader,
                 self.first_task(&partition, state, each) + spread(key, each.max(1)),
             );
-            let told = AssignedState {
+            let assigned = AssignedState {
                 task,
                 reign: state.reign(),
                 epoch: state.leader_epoch,
@@ -185,7 +185,7 @@ impl ReplicaFetchers {
                 table.running.spawn_on(task.run(), &self.runtime);
                 sender
             });
-            table.assign(partition, told, &self.table);
+            table.assign(partition, assigned, &self.table);
         }
     }
 
@@ -204,17 +204,17 @@ impl ReplicaFetchers {
     }
 
     pub(crate) fn report_again(&self, partition: &Partition) {
-        self.tell(
+        self.send_change(
             partition,
             Change::ReportAgain((partition.topic_id, partition.index)),
         );
     }
 
     pub fn recopy(&self, partition: &Arc<Partition>) {
-        self.tell(partition, Change::Recopy(Arc::clone(partition)));
+        self.send_change(partition, Change::Recopy(Arc::clone(partition)));
     }
 
-    fn tell(&self, partition: &Partition, change: Change) {
+    fn send_change(&self, partition: &Partition, change: Change) {
         self.table
             .lock()
             .send((partition.topic_id, partition.index), change);
@@ -241,33 +241,38 @@ impl ReplicaFetchers {
 
 impl Table {
     /// `this` is the lock around the table, which the old task of a handover needs.
-    fn assign(&mut self, partition: Arc<Partition>, told: AssignedState, this: &Arc<Mutex<Self>>) {
+    fn assign(
+        &mut self,
+        partition: Arc<Partition>,
+        assigned: AssignedState,
+        this: &Arc<Mutex<Self>>,
+    ) {
         let key = (partition.topic_id, partition.index);
         let known = self.followed.get(&key).copied();
-        if known == Some(told) {
+        if known == Some(assigned) {
             return;
         }
-        let is_same_task = known.is_some_and(|known| known.task == told.task);
-        let change = if known.is_none_or(|known| known.reign != told.reign) {
+        let is_same_task = known.is_some_and(|known| known.task == assigned.task);
+        let change = if known.is_none_or(|known| known.reign != assigned.reign) {
             self.handovers.remove(&key);
             if !is_same_task {
                 self.unfollow(key);
             }
             Change::Follow(partition)
         } else if is_same_task {
-            Change::GoOn(partition)
+            Change::NewEpoch(partition)
         } else {
             let handover = Handover {
                 table: Arc::downgrade(this),
                 partition,
-                reign: told.reign,
+                reign: assigned.reign,
             };
             self.send(key, Change::Release(handover));
-            self.handovers.insert(key, told.reign);
-            self.followed.insert(key, told);
+            self.handovers.insert(key, assigned.reign);
+            self.followed.insert(key, assigned);
             return;
         };
-        self.followed.insert(key, told);
+        self.followed.insert(key, assigned);
         self.send(key, change);
     }
 

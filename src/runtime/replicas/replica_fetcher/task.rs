@@ -35,7 +35,7 @@ const RECONNECT_AFTER: Duration = Duration::from_millis(50);
 /// Partition changes arrive in bursts. This delay lets a waiting fetch be canceled only once per burst.
 const GATHER: Duration = Duration::from_millis(3);
 /// The fetch timeout. A leader responds slightly later than the fetch's maximum wait.
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often all positions are compared with their logs. A partition with a response is compared at once.
 const REALIGN_EVERY_MS: i64 = 2_000;
 const PIPELINE_TAG: i32 = durable_offsets::TAG.cast_signed();
@@ -141,7 +141,7 @@ impl Task {
 
     fn take(&mut self, change: Change) {
         match change {
-            Change::Follow(partition) | Change::GoOn(partition) => {
+            Change::Follow(partition) | Change::NewEpoch(partition) => {
                 let key = (partition.topic_id, partition.index);
                 match partition.begin_following() {
                     Some((position, _)) => {
@@ -241,7 +241,7 @@ impl Task {
 
     /// Returns false when the node stops.
     async fn wait_for_flush(&mut self) -> bool {
-        let wait = self.pipeline.fetch_due().map_or(ANSWER_WITHIN, until);
+        let wait = self.pipeline.fetch_due().map_or(RESPONSE_TIMEOUT, until);
         tokio::select! {
             _ = tokio::time::timeout(wait, self.flushed.notified()) => true,
             change = self.changes.recv() => change.map(|change| self.take(change)).is_some(),
@@ -320,7 +320,7 @@ impl Task {
         let (reports, queued) = mpsc::unbounded_channel();
         let answered = {
             let answer = connection.ask_with_notices(&request, queued);
-            let answer = tokio::time::timeout(ANSWER_WITHIN, answer);
+            let answer = tokio::time::timeout(RESPONSE_TIMEOUT, answer);
             tokio::pin!(answer);
             loop {
                 let change = tokio::select! {
@@ -336,7 +336,7 @@ impl Task {
                 };
                 let is_new = !matches!(
                     change,
-                    Change::Unfollow(_) | Change::Release(_) | Change::GoOn(_)
+                    Change::Unfollow(_) | Change::Release(_) | Change::NewEpoch(_)
                 );
                 self.take(change);
                 if is_new {
@@ -455,7 +455,7 @@ impl Task {
         data: PartitionData,
         work: &mut Work,
     ) {
-        let Some(asked) = self.fetcher.asked(key) else {
+        let Some(requested) = self.fetcher.asked(key) else {
             return;
         };
         if self.realign(key, &partition) {
@@ -479,15 +479,15 @@ impl Task {
                 end: Offset(data.diverging_epoch.end_offset),
             };
             work.diverging
-                .push((partition, asked.leader_epoch, leaders));
+                .push((partition, requested.leader_epoch, leaders));
             return;
         }
-        let sent = from_leader(&data, asked.leader_epoch);
+        let sent = from_leader(&data, requested.leader_epoch);
         if !sent.records.is_empty() {
             let (throttled, bytes) = (partition.throttled(), sent.records.len());
             self.parts.quotas.record(Side::Follower, throttled, bytes);
         }
-        match partition.append_fetched(sent, Some(asked.offset), wall_clock()) {
+        match partition.append_fetched(sent, Some(requested.offset), wall_clock()) {
             Ok((position, _)) => {
                 self.fetcher.heard(key, sent.high_watermark);
                 self.advance(key, position, sent.records.len());
@@ -495,7 +495,7 @@ impl Task {
             Err(FollowError::BeginsWithin(offset)) => work.begins_within.push(BeginsWithin {
                 partition,
                 offset,
-                leader_epoch: asked.leader_epoch,
+                leader_epoch: requested.leader_epoch,
                 data,
             }),
             // The partition's new state is on its way to this task.

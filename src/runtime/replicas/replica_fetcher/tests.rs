@@ -35,7 +35,7 @@ fn a_moved_partition_goes_to_its_new_task_only_after_the_old_task_has_released_i
             for (index, changes) in tasks.iter_mut().enumerate() {
                 while let Ok(change) = changes.try_recv() {
                     match change {
-                        Change::Follow(_) | Change::GoOn(_) => started.push(index),
+                        Change::Follow(_) | Change::NewEpoch(_) => started.push(index),
                         Change::Release(handover) => released.push(handover),
                         _ => {}
                     }

@@ -53,7 +53,7 @@ impl FlusherByHand {
 
 /// Pretends that a truncation was persisted.
 pub fn forget_cut(partition: &Partition) {
-    if partition.take_cut().is_some() {
+    if partition.take_truncation().is_some() {
         partition.cut_settled();
     }
 }

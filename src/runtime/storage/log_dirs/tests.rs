@@ -86,7 +86,7 @@ impl TestNode {
     fn tell(&mut self) {
         let assignments = self.partitions.assignments();
         let epoch = self.image.broker(ME).unwrap().epoch;
-        if let Some(news) = assignments.take_news(ME, epoch) {
+        if let Some(news) = assignments.take_dir_changes(ME, epoch) {
             let reply = run(&mut self.image, Command::ChangeBroker(news));
             assert_eq!(reply, Reply::ChangeBroker(Ok(())));
         }
@@ -333,11 +333,11 @@ async fn the_node_stops_with_the_metadatas_directory_and_not_before() {
         node.handle_failures();
         let told = node.partitions.log_dirs().failed();
         match (fatal, tokio::time::timeout(Duration::ZERO, told).await) {
-            (true, Ok(why)) => assert!(
-                why.starts_with(
+            (true, Ok(reason)) => assert!(
+                reason.starts_with(
                     "the log directory /a, which holds the cluster's metadata, has failed"
                 ),
-                "{why}"
+                "{reason}"
             ),
             (false, Err(_)) => {}
             (_, told) => panic!("{dir}: {told:?}"),
@@ -494,7 +494,7 @@ fn a_log_that_comes_back_counts_more_than_the_empty_one_in_its_place() {
     let whole = MetadataDelta::whole(&node.image);
     node.apply(&whole);
     assert_eq!(node.dir_of("t", 1), Path::new("/a"));
-    node.partition("t", 1).make_log();
+    node.partition("t", 1).create_log();
     let node = node.restart(&["/a", "/b"]);
     assert_eq!(node.dir_of("t", 1), Path::new("/b"));
     let end = node.partition("t", 1).with_log(|log| log.log_end_offset());
@@ -611,7 +611,7 @@ fn a_log_is_made_again_in_its_own_directory() {
     let mut node = start(&["/a", "/b"]);
     node.create("t", 2);
     let before: Vec<PathBuf> = (0..2).map(|n| node.dir_of("t", n)).collect();
-    (0..2).for_each(|n| node.partition("t", n).make_log());
+    (0..2).for_each(|n| node.partition("t", n).create_log());
     for dir in ["/a/t-0", "/b/t-1"] {
         node.disk.remove_dir_all(Path::new(dir)).unwrap();
     }

@@ -32,7 +32,7 @@ use crate::replicas::replica_fetcher::ReplicaFetchers;
 use dohle_base::types::Offset;
 use dohle_log::integrity::{Skip, Skipped};
 
-const LOOK_AT_ALL_EVERY: Duration = Duration::from_secs(5);
+const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const REVIEW_EVERY: Duration = Duration::from_millis(100);
 const CONCURRENT_REPAIRS: usize = 4;
 
@@ -130,12 +130,12 @@ pub fn run(node: &Node, fetchers: &ReplicaFetchers, runtime: &Handle) {
                     + if has_new_damage {
                         REVIEW_EVERY
                     } else {
-                        LOOK_AT_ALL_EVERY
+                        FULL_CHECK_INTERVAL
                     };
                 let known: HashSet<_> = damaged.iter().map(|(one, _)| Arc::as_ptr(one)).collect();
                 let all = node.partitions.all().into_iter();
                 damaged.extend(
-                    all.filter(|one| !known.contains(&Arc::as_ptr(one)) && one.look_for_damage())
+                    all.filter(|one| !known.contains(&Arc::as_ptr(one)) && one.collect_damage())
                         .map(|one| (one, None)),
                 );
             }
@@ -161,7 +161,7 @@ fn review<'scope>(
     let image = node.metadata();
     let topic = image.topic_by_id(partition.topic_id);
     let Some(committed) = topic.and_then(|topic| topic.partition(partition.index)) else {
-        return partition.look_for_damage();
+        return partition.collect_damage();
     };
     let actions = partition.review_damage(committed, running.len() < CONCURRENT_REPAIRS);
     let log_start = partition.position().map(|position| position.log_start);

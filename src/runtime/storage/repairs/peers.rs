@@ -26,7 +26,7 @@ pub const REPAIR_REPLICA_ID: NodeId = NodeId(-100);
 pub(crate) const SUSPECTED_GAP: LeaderEpoch = LeaderEpoch(-2);
 pub(super) const FETCH_BYTES: i32 = 4 << 20;
 const READ_COMMITTED: i8 = 1;
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Peers<'a> {
     pub(super) node: &'a Node,
@@ -57,7 +57,7 @@ impl Peers<'_> {
             .with_max_bytes(FETCH_BYTES)
             .with_topics(vec![topic]);
         let response = tokio::select! {
-            response = tokio::time::timeout(ANSWER_WITHIN, self.node.ask_broker(replica, &request)) => response.ok()?.ok()?,
+            response = tokio::time::timeout(RESPONSE_TIMEOUT, self.node.ask_broker(replica, &request)) => response.ok()?.ok()?,
             () = self.node.waits_given_up() => return None,
         };
         response

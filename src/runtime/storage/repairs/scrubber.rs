@@ -129,7 +129,7 @@ impl PartitionScrub<'_> {
             .flat_map(|segment| segment.ranges)
             .collect();
         if !damage.is_empty() {
-            self.partition.look_for_damage();
+            self.partition.collect_damage();
         }
         (self.on_step)(step, &damage)
     }

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use super::harm::{is_named, overwrite, remove};
-use super::{DamageWorld, Mistake};
+use super::{DamageWorld, InjectedBug};
 use crate::disk::{CrashOutcome, SimDisk};
 use crate::replication::node::bytes_of;
 use crate::soak;
@@ -83,8 +83,8 @@ fn base_offset(path: &Path) -> Offset {
 
 impl DamageWorld {
     /// A random run, after which three replicas receive several segments of records and `transactions` aborted transactions.
-    fn prepared(seed: u64, mistake: Mistake, transactions: i64) -> Result<Self, String> {
-        let mut world = Self::new(seed, mistake);
+    fn prepared(seed: u64, bug: InjectedBug, transactions: i64) -> Result<Self, String> {
+        let mut world = Self::new(seed, bug);
         (0..600).try_for_each(|_| world.step())?;
         world.come_to_rest()?;
         world.world.cluster.move_to(&[1, 2, 3]);
@@ -197,8 +197,8 @@ impl DamageWorld {
             files.find(|(path, _)| base_offset(path) < end)
         };
         let seems_expired = match self.mistake {
-            Mistake::LostSegmentExpires => first_file("log").is_none(),
-            Mistake::UncheckedTimeIndex => {
+            InjectedBug::LostSegmentExpires => first_file("log").is_none(),
+            InjectedBug::UncheckedTimeIndex => {
                 first_file("timeindex").is_some_and(|(_, entries)| entries.starts_with(&[0; 8]))
             }
             _ => false,
@@ -258,8 +258,8 @@ impl DamageWorld {
     }
 }
 
-fn lost_first_segment(seed: u64, mistake: Mistake) -> Result<(), String> {
-    DamageWorld::prepared(seed, mistake, 0)?.damage_and_heal(|folder, random| {
+fn lost_first_segment(seed: u64, bug: InjectedBug) -> Result<(), String> {
+    DamageWorld::prepared(seed, bug, 0)?.damage_and_heal(|folder, random| {
         let (segment, _) = &folder.files("log")[0];
         match random % 3 {
             0 => overwrite(&folder.disk, segment, &[]),
@@ -270,8 +270,8 @@ fn lost_first_segment(seed: u64, mistake: Mistake) -> Result<(), String> {
     })
 }
 
-fn zeroed_time_index(seed: u64, mistake: Mistake) -> Result<(), String> {
-    DamageWorld::prepared(seed, mistake, 0)?.damage_and_heal(|folder, random| {
+fn zeroed_time_index(seed: u64, bug: InjectedBug) -> Result<(), String> {
+    DamageWorld::prepared(seed, bug, 0)?.damage_and_heal(|folder, random| {
         let (path, mut entries) = folder.files("timeindex").remove(0);
         for entry in entries.chunks_exact_mut(TIME_ENTRY_BYTES) {
             entry[..8].fill(0);
@@ -283,17 +283,17 @@ fn zeroed_time_index(seed: u64, mistake: Mistake) -> Result<(), String> {
     })
 }
 
-fn lost_middle_segment(seed: u64, mistake: Mistake) -> Result<(), String> {
-    DamageWorld::prepared(seed, mistake, 0)?.damage_and_heal(|folder, random| {
+fn lost_middle_segment(seed: u64, bug: InjectedBug) -> Result<(), String> {
+    DamageWorld::prepared(seed, bug, 0)?.damage_and_heal(|folder, random| {
         folder.remove_segment(1 + random as usize % 2);
     })
 }
 
-fn lost_transaction_index(seed: u64, mistake: Mistake) -> Result<(), String> {
-    DamageWorld::prepared(seed, mistake, TRANSACTIONS)?.damage_and_heal(|folder, random| {
+fn lost_transaction_index(seed: u64, bug: InjectedBug) -> Result<(), String> {
+    DamageWorld::prepared(seed, bug, TRANSACTIONS)?.damage_and_heal(|folder, random| {
         let indexes = folder.files("txnindex");
         remove(&folder.disk, &indexes[random as usize % indexes.len()].0);
-        if mistake == Mistake::UncheckedTransactionIndex {
+        if bug == InjectedBug::UncheckedTransactionIndex {
             folder.remove_named("manifest");
         }
     })
@@ -301,8 +301,8 @@ fn lost_transaction_index(seed: u64, mistake: Mistake) -> Result<(), String> {
 
 /// One replica loses a segment, and one of its batches is damaged on both other replicas. Nodes restart at random, until an operator copies the
 /// segment back from a backup.
-fn no_good_copy(seed: u64, mistake: Mistake) -> Result<(), String> {
-    let mut world = DamageWorld::prepared(seed, mistake, 0)?;
+fn no_good_copy(seed: u64, bug: InjectedBug) -> Result<(), String> {
+    let mut world = DamageWorld::prepared(seed, bug, 0)?;
     let first = world.chance.below(REPLICAS as u64) as usize;
     let [lacking, damaged, backed_up] = [0, 1, 2].map(|rank| (first + rank) % REPLICAS);
     let base = world.stop_replica(lacking).remove_segment(1);
@@ -322,23 +322,23 @@ fn no_good_copy(seed: u64, mistake: Mistake) -> Result<(), String> {
     world.come_to_rest()
 }
 
-type Episode = fn(u64, Mistake) -> Result<(), String>;
+type Episode = fn(u64, InjectedBug) -> Result<(), String>;
 
 /// Each episode with the mistake that it finds, the seed that found it last, and words of the check that fails.
 #[rustfmt::skip]
-const EPISODES: [(Episode, Mistake, u64, &str); 5] = [
-    (lost_first_segment, Mistake::LostSegmentExpires, 3, "unexpired records"),
-    (zeroed_time_index, Mistake::UncheckedTimeIndex, 2, "unexpired records"),
-    (lost_middle_segment, Mistake::HolesAccepted, 1, "skips"),
-    (lost_transaction_index, Mistake::UncheckedTransactionIndex, 27, "aborted record"),
-    (no_good_copy, Mistake::DamageConfirmsGap, 1, "skips"),
+const EPISODES: [(Episode, InjectedBug, u64, &str); 5] = [
+    (lost_first_segment, InjectedBug::LostSegmentExpires, 3, "unexpired records"),
+    (zeroed_time_index, InjectedBug::UncheckedTimeIndex, 2, "unexpired records"),
+    (lost_middle_segment, InjectedBug::HolesAccepted, 1, "skips"),
+    (lost_transaction_index, InjectedBug::UncheckedTransactionIndex, 27, "aborted record"),
+    (no_good_copy, InjectedBug::DamageConfirmsGap, 1, "skips"),
 ];
 
 /// `soak::find` also runs each episode without its mistake.
 #[test]
 fn every_mistake_is_found() {
-    for (episode, mistake, seed, words) in EPISODES {
-        soak::find(mistake, seed, words, episode);
+    for (episode, bug, seed, words) in EPISODES {
+        soak::find(bug, seed, words, episode);
     }
 }
 
@@ -347,6 +347,6 @@ fn every_mistake_is_found() {
 fn soak() {
     soak::count(|seed| {
         let (episode, ..) = EPISODES[seed as usize % EPISODES.len()];
-        episode(seed, Mistake::None)
+        episode(seed, InjectedBug::None)
     });
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
-use super::{Mistake, Occasion};
+use super::{InjectedBug, NodeCondition};
 use crate::chance::Chance;
 use crate::disk::SimDisk;
 use dohle_base::disk::storage::{OpenMode, Storage};
@@ -68,13 +68,13 @@ impl Harm {
         disk: &SimDisk,
         folder: &Path,
         earlier: &Snapshot,
-        (mistake, occasion): (Mistake, Occasion),
+        (bug, occasion): (InjectedBug, NodeCondition),
         chance: &mut Chance,
     ) -> Self {
-        put_back(disk, folder, mistake);
+        put_back(disk, folder, bug);
         let mut files = Snapshot::of(disk, folder).0;
         // Only a start reads the journal.
-        files.retain(|path, _| occasion != Occasion::Running || !is_named(path, "journal"));
+        files.retain(|path, _| occasion != NodeCondition::Running || !is_named(path, "journal"));
         let is_segment =
             |path: &PathBuf| path.extension().is_some_and(|extension| extension == "log");
         let segments: Vec<PathBuf> = files
@@ -82,8 +82,8 @@ impl Harm {
             .filter(|path| is_segment(path))
             .cloned()
             .collect();
-        let candidates = match mistake {
-            Mistake::UncheckedLogStart => files
+        let candidates = match bug {
+            InjectedBug::UncheckedLogStart => files
                 .keys()
                 .filter(|path| is_named(path, "log-start"))
                 .cloned()
@@ -129,7 +129,7 @@ impl Harm {
             overwrite(disk, &file, &bytes);
         }
         // As after an upgrade, or a job that deletes `*.tmp`.
-        if is_closed && occasion != Occasion::Running && position.is_multiple_of(3) {
+        if is_closed && occasion != NodeCondition::Running && position.is_multiple_of(3) {
             let manifests = files.keys().filter(|path| is_named(path, "manifest"));
             manifests.for_each(|path| remove(disk, path));
         }
@@ -138,7 +138,7 @@ impl Harm {
             || is_named(&file, "journal")
             || is_of_identity;
         Self {
-            may_hide_loss: holds_tail && occasion != Occasion::Stopped,
+            may_hide_loss: holds_tail && occasion != NodeCondition::Stopped,
             is_of_identity,
             file,
             kind,
@@ -148,12 +148,14 @@ impl Harm {
 }
 
 /// Removes the protection that a mistake is about.
-fn put_back(disk: &SimDisk, folder: &Path, mistake: Mistake) {
+fn put_back(disk: &SimDisk, folder: &Path, bug: InjectedBug) {
     for (path, bytes) in Snapshot::of(disk, folder).0 {
-        match mistake {
-            Mistake::UncheckedLogStart if is_named(&path, "manifest") => remove(disk, &path),
-            Mistake::UncheckedLogStart if is_named(&path, "checkpoint.copy") => remove(disk, &path),
-            Mistake::UncheckedLogStart if is_named(&path, "log-start") => {
+        match bug {
+            InjectedBug::UncheckedLogStart if is_named(&path, "manifest") => remove(disk, &path),
+            InjectedBug::UncheckedLogStart if is_named(&path, "checkpoint.copy") => {
+                remove(disk, &path)
+            }
+            InjectedBug::UncheckedLogStart if is_named(&path, "log-start") => {
                 let text = String::from_utf8_lossy(&bytes);
                 let lines: Vec<&str> = text
                     .lines()

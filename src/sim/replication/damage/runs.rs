@@ -1,15 +1,15 @@
 //! A few seeds in every test run, each mistake that must be found, and damage on all replicas at once.
 
 use super::harm::overwrite;
-use super::{Counts, DamageWorld, Mistake};
+use super::{Counts, DamageWorld, InjectedBug};
 use crate::disk::CrashOutcome;
 use crate::soak::{self, from_environment};
 use dohle_protocol::record_batch::Batches;
 
 const STEPS: u64 = 6_000;
 
-fn run(seed: u64, mistake: Mistake) -> (DamageWorld, Result<(), String>) {
-    let mut world = DamageWorld::new(seed, mistake);
+fn run(seed: u64, bug: InjectedBug) -> (DamageWorld, Result<(), String>) {
+    let mut world = DamageWorld::new(seed, bug);
     let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.run(STEPS)));
     (world, ended.unwrap_or_else(|_| Err("a panic".to_owned())))
 }
@@ -18,7 +18,7 @@ fn run(seed: u64, mistake: Mistake) -> (DamageWorld, Result<(), String>) {
 fn one_damaged_node_costs_no_record_and_heals() {
     let mut all = Counts::default();
     for seed in 1..=30 {
-        let (world, result) = run(seed, Mistake::None);
+        let (world, result) = run(seed, InjectedBug::None);
         assert_eq!(result, Ok(()), "seed {seed}");
         all.harms += world.counts.harms;
         all.repairs += world.counts.repairs;
@@ -33,31 +33,31 @@ fn one_damaged_node_costs_no_record_and_heals() {
 #[test]
 fn a_lost_manifest_hides_no_damage() {
     for seed in [1885668660740108, 1885668660740113, 1885668660740213] {
-        assert_eq!(run(seed, Mistake::None).1, Ok(()), "seed {seed}");
+        assert_eq!(run(seed, InjectedBug::None).1, Ok(()), "seed {seed}");
     }
 }
 
 #[test]
 fn the_faults_of_earlier_releases_are_found() {
-    for (mistake, first_seed) in [
-        (Mistake::LogStartFollowsFiles, 6),
-        (Mistake::UncheckedLogStart, 2),
-        (Mistake::UnverifiedReads, 12),
-        (Mistake::FollowersObey, 9),
-        (Mistake::NoRepair, 1),
+    for (bug, first_seed) in [
+        (InjectedBug::LogStartFollowsFiles, 6),
+        (InjectedBug::UncheckedLogStart, 2),
+        (InjectedBug::UnverifiedReads, 12),
+        (InjectedBug::FollowersObey, 9),
+        (InjectedBug::NoRepair, 1),
     ] {
         let is_found =
-            |seed: &u64| run(*seed, mistake).1.is_err() && run(*seed, Mistake::None).1.is_ok();
+            |seed: &u64| run(*seed, bug).1.is_err() && run(*seed, InjectedBug::None).1.is_ok();
         let seed = (first_seed..first_seed + 200).find(is_found);
-        println!("{mistake:?} is found by seed {seed:?}");
-        assert!(seed.is_some(), "{mistake:?} is not found");
+        println!("{bug:?} is found by seed {seed:?}");
+        assert!(seed.is_some(), "{bug:?} is not found");
     }
 }
 
 #[test]
 fn replicas_that_are_all_damaged_in_different_places_lose_nothing() {
     for seed in 1..=12 {
-        let mut world = DamageWorld::new(seed, Mistake::None);
+        let mut world = DamageWorld::new(seed, InjectedBug::None);
         (0..1_500).for_each(|_| world.step().unwrap());
         world.come_to_rest().unwrap();
         let replicas: Vec<usize> = world
@@ -115,7 +115,7 @@ fn replicas_that_are_all_damaged_in_different_places_lose_nothing() {
 fn replay() {
     let (world, result) = run(
         from_environment("DOHLE_SIM_SEED").expect("DOHLE_SIM_SEED"),
-        Mistake::None,
+        InjectedBug::None,
     );
     println!("{}", world.world.cluster.events.join("\n"));
     assert_eq!(result, Ok(()));
@@ -127,7 +127,7 @@ fn replay() {
 fn soak() {
     let threads = soak::soak(
         |seed, (seeds, counts, failed): &mut (u64, Vec<Counts>, Vec<u64>)| {
-            let (world, result) = run(seed, Mistake::None);
+            let (world, result) = run(seed, InjectedBug::None);
             if let Err(error) = result {
                 println!("seed {seed}: {error:.300}");
                 failed.push(seed);

@@ -403,8 +403,8 @@ fn each_fault_is_found_when_it_is_put_back() {
 
 #[test]
 fn bad_disks_lose_no_record_together_with_other_faults() {
-    let reports =
-        (1..=8).map(|seed| random_run(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}")));
+    let reports = (1..=8)
+        .map(|seed| random_run(seed).unwrap_or_else(|reason| panic!("seed {seed}: {reason}")));
     let reports: usize = reports.sum();
     assert!(reports > 50, "only {reports} reports");
 }

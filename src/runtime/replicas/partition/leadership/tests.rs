@@ -137,10 +137,10 @@ async fn readers_are_woken_when_what_a_leader_inherited_is_committed() {
     tokio::pin!(reading);
     let soon = Duration::from_secs(1);
     assert!(tokio::time::timeout(soon, &mut reading).await.is_err());
-    let began = Instant::now();
+    let started = Instant::now();
     fetches(&partition, 2, 1);
     let found = reading.await;
-    assert_eq!(began.elapsed(), Duration::ZERO);
+    assert_eq!(started.elapsed(), Duration::ZERO);
     assert!(found[0].as_ref().unwrap().slice.is_some());
 }
 
@@ -227,9 +227,9 @@ async fn a_follower_that_serves_consumers_learns_the_high_watermark_that_its_own
             }),
             any_replica: false,
         };
-        let began = Instant::now();
+        let started = Instant::now();
         let results = fetch(&[target(&partition, 1)], params).await;
         assert_eq!(results[0].as_ref().unwrap().high_watermark, Offset(1));
-        assert_eq!(began.elapsed() < params.max_wait, followers_serve);
+        assert_eq!(started.elapsed() < params.max_wait, followers_serve);
     }
 }

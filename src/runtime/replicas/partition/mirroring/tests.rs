@@ -96,7 +96,7 @@ fn a_mirror_begins_where_its_source_does() {
         Err(MirrorError::BeginsWithin(Offset(100)))
     ));
     mirrored.start_again_at(epoch, Offset(100)).unwrap();
-    mirrored.take_cut();
+    mirrored.take_truncation();
     mirrored.cut_settled();
     let position = taken().unwrap();
     assert_eq!(

@@ -167,7 +167,7 @@ fn a_replica_that_skipped_the_tiered_records_recognizes_a_retry() {
             new.start_with_producers(LeaderEpoch(1), Offset(3), &producers)
                 .unwrap();
         }
-        new.take_cut();
+        new.take_truncation();
         new.cut_settled();
         new.become_led(ME, LeaderEpoch(2), ME);
         let retry = new

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{ANSWER_WITHIN, BeginsWithin, Task, from_leader};
+use super::{BeginsWithin, RESPONSE_TIMEOUT, Task, from_leader};
 use crate::peers::broker_connection::Asks;
 use crate::replicas::partition::Partition;
 use crate::replicas::partition::following::FollowError;
@@ -24,7 +24,7 @@ const EARLIEST_LOCAL: i64 = -4;
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 /// Where logs restart, and the leader's producer state for those with a remote tier.
-type Beginnings = (Vec<Beginning>, HashMap<FollowedPartition, Bytes>);
+type RestartPoints = (Vec<Beginning>, HashMap<FollowedPartition, Bytes>);
 
 impl Asks for ListOffsetsRequest {
     const VERSION: i16 = 11;
@@ -139,7 +139,7 @@ impl Task {
     }
 
     /// Requests the offsets at which the logs restart. Partitions with an error are omitted.
-    async fn find_beginnings(&mut self, logs: Vec<Arc<Partition>>) -> Option<Beginnings> {
+    async fn find_beginnings(&mut self, logs: Vec<Arc<Partition>>) -> Option<RestartPoints> {
         let mut connection = self.connection.take()?;
         let mut asked: HashMap<(Arc<str>, i32), (Arc<Partition>, LeaderEpoch)> = HashMap::new();
         let mut topics: HashMap<Arc<str>, Vec<ListOffsetsPartition>> = HashMap::new();
@@ -169,10 +169,10 @@ impl Task {
             topics: topics.collect(),
             ..Default::default()
         };
-        let answer = tokio::time::timeout(ANSWER_WITHIN, connection.ask(&request)).await;
+        let answer = tokio::time::timeout(RESPONSE_TIMEOUT, connection.ask(&request)).await;
         let answer = answer.ok()?.ok()?;
         self.connection = Some(connection);
-        let (mut beginnings, mut producers) = Beginnings::default();
+        let (mut beginnings, mut producers) = RestartPoints::default();
         for topic in answer.topics {
             let name: Arc<str> = topic.name.as_str().into();
             let found = topic.partitions.into_iter();
