@@ -29,8 +29,14 @@ if [[ $older != /* ]]; then
 fi
 [ -x "$older" ] || die "$older is not executable"
 
+skip=()
+if [[ $("$older" config) == *remote.log.storage.url* ]]; then
+    skip=(--skip rolling::tiered_storage_waits_for_the_last_node)
+    echo "skipped: ${skip[1]}, which needs a release without tiered storage"
+fi
+
 # Cargo also succeeds if a filter matches no test, or if the tests are ignored.
 for filter in rolling:: damage::rollback_and_second_upgrade; do
-    DOHLE_OLDER_BIN=$older DOHLE_COMPAT=extended cargo test --workspace --test compat -- "$filter" | tee "$work/test.log"
+    DOHLE_OLDER_BIN=$older DOHLE_COMPAT=extended cargo test --workspace --test compat -- "$filter" "${skip[@]}" | tee "$work/test.log"
     grep -Eq ' [1-9][0-9]* passed; 0 failed; 0 ignored' "$work/test.log" || die "the tests named $filter are missing or were ignored"
 done
