@@ -30,7 +30,7 @@ fi
 [ -x "$older" ] || die "$older is not executable"
 
 skip=()
-if [[ $("$older" config) == *'"remote.log.storage.url"'* ]]; then
+if [[ $("$older" config) == *remote.log.storage.url* ]]; then
     skip=(--skip rolling::tiered_storage_waits_for_the_last_node)
     echo "skipped: ${skip[1]}, which needs a release without tiered storage"
 fi
