@@ -91,7 +91,7 @@ impl Node {
     /// Omits the options that the node's release would reject.
     fn write_options(&self) -> Result<()> {
         let is_unknown = |name: &str| {
-            let line = format!("check --set {name}=1000");
+            let line = format!("check /dev/null --set {name}=1000");
             NEWER_OPTIONS.contains(&name)
                 && run(&self.binary, &self.dir, &line, wait::SOON)
                     .is_ok_and(|output| output.text.contains("unknown option"))

@@ -77,6 +77,8 @@ named! {
         FollowAdvice = "follow-advice",
         Snapshot = "snapshot",
         RestoreSnapshot = "restore-snapshot",
+        /// Restores a snapshot that takes over the bucket, and checks the backup that the takeover has saved.
+        RestoreSavedBackup = "restore-saved-backup",
         RestoreBucket = "restore-bucket",
         Rehearse = "rehearse",
         Clone = "clone",
@@ -127,9 +129,11 @@ impl Action {
         match self {
             Self::MoveLogDirs | Self::FailedDisk => &[Feature::TwoLogDirs],
             Self::Promote => &[Feature::Mirrored],
-            Self::RestoreBucket | Self::Rehearse | Self::Clone | Self::StoreOutage => {
-                &[Feature::Tiered]
-            }
+            Self::RestoreSavedBackup
+            | Self::RestoreBucket
+            | Self::Rehearse
+            | Self::Clone
+            | Self::StoreOutage => &[Feature::Tiered],
             _ => &[],
         }
     }
@@ -158,6 +162,7 @@ impl Action {
             Self::Grow
                 | Self::MoveLogDirs
                 | Self::RestoreSnapshot
+                | Self::RestoreSavedBackup
                 | Self::RestoreBucket
                 | Self::Rehearse
                 | Self::Clone

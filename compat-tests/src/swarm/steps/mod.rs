@@ -167,6 +167,7 @@ impl<'a> Operator<'a> {
             Action::Snapshot => self.take_snapshot(),
             Action::RestoreSnapshot => self.restore_snapshot(),
             Action::RestoreBucket => self.restore_bucket(),
+            Action::RestoreSavedBackup => self.restore_saved_backup(),
             Action::Rehearse => self.rehearse(),
             Action::Clone => self.start_clone(),
             Action::Kill => self.kill(),

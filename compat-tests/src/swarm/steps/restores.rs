@@ -1,5 +1,6 @@
 //! Backups, restores after the loss of all nodes, and copies of the cluster that run beside it and share its bucket.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -12,7 +13,8 @@ use super::{Applied, Operator};
 use crate::ensemble::Nodes as _;
 use crate::swarm::checks::{self, eventually};
 use crate::swarm::client::{Client, TIMEOUT};
-use crate::swarm::cluster::{CLONE, REHEARSAL};
+use crate::swarm::cluster::{CLONE, Cluster, REHEARSAL};
+use crate::swarm::model::Model;
 use crate::swarm::node::copy_dir;
 use crate::swarm::plan::Feature;
 use crate::swarm::topics::{COMPACTED, TIERED};
@@ -161,19 +163,19 @@ impl Operator<'_> {
             .collect())
     }
 
-    /// Runs `dohle restore` in a slot, and returns the name of the cluster that it has restored.
-    fn restore(&mut self, slot: u16, flags: &str) -> Result<String> {
-        let name = self
-            .running_clusters()?
-            .pop()
-            .context("the bucket has no backup")?;
+    fn running_cluster(&self) -> Result<String> {
+        let mut names = self.running_clusters()?;
+        names.pop().context("the bucket has no backup")
+    }
+
+    /// Runs `dohle restore` in a slot, and starts the restored node.
+    fn restore(&mut self, slot: u16, backup: &str, flags: &str) -> Result<()> {
         self.cluster.configure(slot, 1)?;
         self.cluster
-            .node_command(slot, &format!("restore --cluster={name} {flags}"))?
+            .node_command(slot, &format!("restore --cluster={backup} {flags}"))?
             .required()?;
         self.cluster.start(slot)?;
-        self.cluster.wait_until_ready(slot)?;
-        Ok(name)
+        self.cluster.wait_until_ready(slot)
     }
 
     pub(super) fn restore_bucket(&mut self) -> Result<Applied> {
@@ -187,7 +189,8 @@ impl Operator<'_> {
             .has_broker_retention
             .store(false, Ordering::Relaxed);
         let flags = self.pick(&["", "--take-over --force"])?;
-        let name = self.restore(1, flags)?;
+        let name = self.running_cluster()?;
+        self.restore(1, &name, flags)?;
         self.former_clusters.push(name);
         self.complete_restore()
     }
@@ -195,9 +198,42 @@ impl Operator<'_> {
     /// Restores the backup beside the running cluster, and checks the result.
     pub(super) fn rehearse(&mut self) -> Result<Applied> {
         let (shared, time) = (self.shared, self.wait_for_backup()?);
+        self.check_backup(&self.running_cluster()?, || shared.model().clone(), time)
+    }
+
+    pub(super) fn restore_saved_backup(&mut self) -> Result<Applied> {
+        self.snapshot = self.older_snapshot()?;
+        let time = self.wait_for_backup()?;
+        let (name, model) = (self.running_cluster()?, self.shared.model().clone());
+        let saved_backups = |cluster: &Cluster| -> Result<BTreeSet<String>> {
+            let entries = fs::read_dir(cluster.bucket().join(&name))?.flatten();
+            let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
+            Ok(names
+                .filter(|name| name.starts_with("before-takeover-"))
+                .collect())
+        };
+        let earlier = saved_backups(self.cluster)?;
+        if self.snapshot.is_none() || !self.restore_snapshot()? {
+            return Ok(false);
+        }
+        let all = saved_backups(self.cluster)?;
+        let Some(saved) = all.difference(&earlier).next() else {
+            return Ok(false);
+        };
+        self.check_backup(&format!("{name}/{saved}"), || model, time)
+    }
+
+    /// Restores a backup beside the cluster. It must have what `model` had acknowledged at `time`.
+    fn check_backup(
+        &mut self,
+        backup: &str,
+        model: impl FnOnce() -> Model,
+        time: Instant,
+    ) -> Result<Applied> {
+        let (shared, name) = (self.shared, self.running_cluster()?);
         self.cluster.add(REHEARSAL)?;
-        let name = self.restore(REHEARSAL, "")?;
-        let mut model = shared.model().clone();
+        self.restore(REHEARSAL, backup, "")?;
+        let mut model = model();
         model.roll_back(time, |topic| is_backed_up(shared, topic));
         let mut client = Client::new(vec![self.cluster.address(REHEARSAL)]);
         checks::compare(shared, &model, &mut client, REHEARSAL).context("in the rehearsal")?;
