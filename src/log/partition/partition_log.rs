@@ -148,6 +148,8 @@ pub struct PartitionLog {
     pub(crate) producers_unknown_from: Option<Offset>,
     /// See `set_tiered`.
     pub(crate) is_tiered: bool,
+    /// The log end offset at the previous call of `expire_producers`.
+    pub(crate) expiry_checked_to: Offset,
 }
 
 impl PartitionLog {
@@ -186,6 +188,7 @@ impl PartitionLog {
             manifest: ManifestFile::default(),
             producers_unknown_from: None,
             is_tiered: false,
+            expiry_checked_to: Offset::ZERO,
         }
     }
 
@@ -237,8 +240,11 @@ impl PartitionLog {
         &self.producers
     }
 
+    /// Removes idle producers. Timestamps come from clients and may be old, so a producer that has written since the previous call is kept.
+    /// Otherwise, its retry would be stored twice.
     pub fn expire_producers(&mut self, silent_since: TimestampMs) {
-        self.producers.expire(silent_since);
+        let checked_to = std::mem::replace(&mut self.expiry_checked_to, self.log_end);
+        self.producers.expire_below(checked_to, silent_since);
         self.verifications.expire(silent_since);
     }
 

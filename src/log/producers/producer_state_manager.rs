@@ -345,8 +345,16 @@ impl ProducerStateManager {
 
     /// Removes idle producers, unless they have an open transaction.
     pub fn expire(&mut self, silent_since: TimestampMs) {
+        self.expire_below(Offset(i64::MAX), silent_since);
+    }
+
+    /// Like `expire`, but keeps every producer that has a batch at or beyond `offset`.
+    pub(crate) fn expire_below(&mut self, offset: Offset, silent_since: TimestampMs) {
         self.producers.retain(|_, entry| {
-            entry.current_txn_first_offset.is_some() || entry.last_timestamp > silent_since
+            let last_batch = entry.batches.back();
+            entry.current_txn_first_offset.is_some()
+                || entry.last_timestamp > silent_since
+                || last_batch.is_some_and(|batch| batch.last_offset >= offset)
         });
     }
 }

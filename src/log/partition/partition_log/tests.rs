@@ -730,3 +730,21 @@ fn a_cut_that_does_not_get_to_its_end_leaves_no_hole() {
         .collect::<Vec<_>>();
     assert_eq!(logs, [0, 1, 2].map(|base| format!("{base:020}.log")));
 }
+
+#[test]
+fn an_active_producer_with_old_timestamps_does_not_expire() {
+    let mut log = log(&memory(), config());
+    let long_after = TimestampMs(i64::MAX);
+    for sequence in 0..2 {
+        let batch = from_producer(sequence, 1);
+        let stored = append(&mut log, &batch).first_offset;
+        log.expire_producers(long_after);
+        assert_eq!(append(&mut log, &batch).first_offset, stored);
+    }
+    log.truncate_to(Offset(1)).unwrap();
+    append(&mut log, &from_producer(1, 1));
+    log.expire_producers(long_after);
+    assert_eq!(log.producers().len(), 1);
+    log.expire_producers(long_after);
+    assert!(log.producers().is_empty());
+}
