@@ -201,9 +201,11 @@ fn checked_replicas(
 }
 
 /// The rows that `dohle explain --json` has printed.
+/// The findings of `dohle explain --json`, except that other programs have filled the machine's disk.
 pub fn findings(output: &str) -> Vec<Value> {
     output
         .lines()
+        .filter(|line| !line.contains("is used by files other than partition logs"))
         .filter_map(|line| serde_json::from_str(line).ok())
         .collect()
 }

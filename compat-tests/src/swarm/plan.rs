@@ -119,6 +119,8 @@ impl Feature {
         match self {
             Self::SingleNode => &[Self::FiveNodes, Self::ObserverBroker],
             Self::FiveNodes => &[Self::ObserverBroker],
+            // In the previous release, a follower without a fetch session falls out of the ISR.
+            Self::PreviousRelease => &[Self::SmallLimits],
             _ => &[],
         }
     }

@@ -184,7 +184,11 @@ impl Topic {
     pub fn write_at(&self, offsets: Range<i64>, timestamp: &Value) -> Result<()> {
         for offset in offsets {
             let record = json!({"value": self.value(offset), "timestamp": timestamp});
-            let result = self.produce(&json!({"records": [record]}))?;
+            // A leader pauses while it reconciles its log with the tier, and after its lease has expired. It then stores nothing.
+            let result = wait::until("the leader accepts the record", wait::SOON, || {
+                let result = self.produce(&json!({"records": [record]}))?;
+                Ok((result["error_code"] != "NOT_LEADER_OR_FOLLOWER").then_some(result))
+            })?;
             ensure!(is_stored_at(&result, offset), "offset {offset}: {result}");
         }
         Ok(())
