@@ -24,26 +24,26 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use criterion::{Criterion, Throughput};
 use dohle::Embedded;
-use dohle::api::{self, RequestContext};
-use dohle::broker::Broker;
-use dohle::protocol::compression::Compression;
-use dohle::protocol::header::RequestHeader;
-use dohle::protocol::messages::create_topics_request::CreatableTopic;
-use dohle::protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use dohle::protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use dohle::protocol::messages::metadata_request::MetadataRequestTopic;
-use dohle::protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use dohle::protocol::messages::{
+use dohle_api::{self, RequestContext};
+use dohle_base::types::{Offset, TimestampMs};
+use dohle_broker::Broker;
+use dohle_protocol::compression::Compression;
+use dohle_protocol::header::RequestHeader;
+use dohle_protocol::messages::create_topics_request::CreatableTopic;
+use dohle_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use dohle_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use dohle_protocol::messages::metadata_request::MetadataRequestTopic;
+use dohle_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use dohle_protocol::messages::{
     CreateTopicsRequest, FetchRequest, ListOffsetsRequest, MetadataRequest, ProduceRequest,
     StrBytes, TopicName,
 };
-use dohle::protocol::record_batch::BatchBuilder;
-use dohle::protocol::{guard, schema};
-use dohle::runtime::client_activity::Activity;
-use dohle::runtime::share_partitions::ShareConnection;
-use dohle::security::acl::{Acl, AclSet, Asked, PatternType, Permission, Verdict};
-use dohle::security::{Operation, Principal, ResourceType};
-use dohle::types::{Offset, TimestampMs};
+use dohle_protocol::record_batch::BatchBuilder;
+use dohle_protocol::{guard, schema};
+use dohle_runtime::clients::client_activity::Activity;
+use dohle_runtime::coordinators::share_partitions::ShareConnection;
+use dohle_security::acl::{Acl, AclSet, Asked, PatternType, Permission, Verdict};
+use dohle_security::{Operation, Principal, ResourceType};
 use kafka_protocol::protocol::Encodable;
 use tokio::runtime::Runtime;
 

@@ -14,11 +14,11 @@
 use std::hint::black_box;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use dohle::config::TopicConfig;
-use dohle::log::{AppendOrigin, LogConfig, validate};
-use dohle::protocol::compression::{CodecLevel, Compression, decompress};
-use dohle::protocol::record_batch::{BatchBuilder, HEADER_BYTES, ensure_crc};
-use dohle::types::{Offset, TimestampMs};
+use dohle_base::config::TopicConfig;
+use dohle_base::types::{Offset, TimestampMs};
+use dohle_log::{AppendOrigin, LogConfig, validate};
+use dohle_protocol::compression::{CodecLevel, Compression, decompress};
+use dohle_protocol::record_batch::{BatchBuilder, HEADER_BYTES, ensure_crc};
 
 const NOW: TimestampMs = TimestampMs(1_700_000_000_000);
 const BATCH_BYTES: usize = 1 << 20;

@@ -2,29 +2,27 @@
 //!
 //! `tests/fuzz` builds a separate fuzzer for each target; `src/sim/README.md` explains how to run them.
 
-use crate::{log, protocol, security, zab};
-
 /// A target's name and its body, which fails by panicking.
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every target.
 pub const TARGETS: &[Target] = &[
-    ("batches", protocol::fuzz::batches),
-    ("records", protocol::fuzz::records),
-    ("decompression", protocol::fuzz::decompression),
-    ("request", protocol::fuzz::request),
-    ("request_bodies", protocol::fuzz::request_bodies),
-    ("validation", log::fuzz::validation),
-    ("offset_index", log::fuzz::offset_index),
-    ("time_index", log::fuzz::time_index),
-    ("transaction_index", log::fuzz::transaction_index),
-    ("producer_snapshot", log::fuzz::producer_snapshot),
-    ("checkpoints", log::fuzz::checkpoints),
-    ("recovery", log::fuzz::recovery),
-    ("journal", log::fuzz::journal),
-    ("login", security::fuzz::login),
-    ("tokens", security::fuzz::tokens),
-    ("ensemble_messages", zab::fuzz::messages),
+    ("batches", dohle_protocol::fuzz::batches),
+    ("records", dohle_protocol::fuzz::records),
+    ("decompression", dohle_protocol::fuzz::decompression),
+    ("request", dohle_protocol::fuzz::request),
+    ("request_bodies", dohle_protocol::fuzz::request_bodies),
+    ("validation", dohle_log::fuzz::validation),
+    ("offset_index", dohle_log::fuzz::offset_index),
+    ("time_index", dohle_log::fuzz::time_index),
+    ("transaction_index", dohle_log::fuzz::transaction_index),
+    ("producer_snapshot", dohle_log::fuzz::producer_snapshot),
+    ("checkpoints", dohle_log::fuzz::checkpoints),
+    ("recovery", dohle_log::fuzz::recovery),
+    ("journal", dohle_log::fuzz::journal),
+    ("login", dohle_security::fuzz::login),
+    ("tokens", dohle_security::fuzz::tokens),
+    ("ensemble_messages", dohle_zab::fuzz::messages),
 ];
 
 /// Runs one of them.

@@ -26,8 +26,6 @@ mod released;
 #[cfg(test)]
 mod tidy;
 
-#[doc(hidden)]
-pub use dohle_base::KAFKA_VERSION;
 pub use embedded::{Embedded, EmbeddedBuilder, EmbeddedError};
 #[doc(hidden)]
 pub use released::*;

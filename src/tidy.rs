@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::config::{BROKER_OPTIONS, TOPIC_OPTIONS};
+use dohle_base::config::{BROKER_OPTIONS, TOPIC_OPTIONS};
 
 /// The maximum length of a file, not counting its inline test modules.
 const MAX_FILE_LINES: usize = 700;

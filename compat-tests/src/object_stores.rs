@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use dohle::config::{BrokerConfig, Origin};
+use dohle_base::config::{BrokerConfig, Origin};
 use ring::hmac;
 use tempfile::TempDir;
 

@@ -5,17 +5,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ::dohle::config::{BrokerConfig, ConfigOverrides, topic};
-use ::dohle::log::storage::RealStorage;
-use ::dohle::log::{AppendOrigin, LogConfig, OpenLog, PartitionLog, TimestampOffset, open};
-use ::dohle::protocol::batch_builder::BatchBuilder;
-use ::dohle::protocol::compression::Compression;
-use ::dohle::protocol::end_txn_marker::EndTxnMarker;
-use ::dohle::protocol::record_batch::{Batches, verify_crc};
-use ::dohle::types::{
+use anyhow::{Context as _, Result, ensure};
+use dohle_base::config::{BrokerConfig, ConfigOverrides, topic};
+use dohle_base::disk::storage::RealStorage;
+use dohle_base::types::{
     LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId, TopicPartition,
 };
-use anyhow::{Context as _, Result, ensure};
+use dohle_log::{AppendOrigin, LogConfig, OpenLog, PartitionLog, TimestampOffset, open};
+use dohle_protocol::batch_builder::BatchBuilder;
+use dohle_protocol::compression::Compression;
+use dohle_protocol::end_txn_marker::EndTxnMarker;
+use dohle_protocol::record_batch::{Batches, verify_crc};
 use flate2::Crc;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 

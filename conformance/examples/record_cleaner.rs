@@ -11,7 +11,7 @@ use conformance::cleaner::{
     self, CASES, DELETE_RETENTION_MS, INDEX_INTERVAL_BYTES, SEGMENT_BYTES, clean, digests, files,
     make, to_line,
 };
-use dohle::log::storage::{RealStorage, Storage};
+use dohle_base::disk::storage::{RealStorage, Storage};
 use flate2::{Compression, write::GzEncoder};
 
 fn main() -> io::Result<()> {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dohle::Embedded;
-use dohle::config::kafka_only::kafka_only;
-use dohle::runtime::partition::Partition;
+use dohle_base::config::kafka_only::kafka_only;
+use dohle_runtime::replicas::partition::Partition;
 
 /// After this timeout the script continues, and reports any missing records itself.
 const LONGEST_FLUSH: Duration = Duration::from_secs(10);

@@ -21,16 +21,16 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-use dohle::config::{CleanupPolicy, TopicConfig};
-use dohle::log::cleaner::{CleanError, CleanedSegment, Cleaner, CleaningHost};
-use dohle::log::storage::Storage;
-use dohle::log::{AppendOrigin, LogConfig, OpenLog, PartitionLog, open};
-use dohle::protocol::compression::Compression;
-use dohle::protocol::end_txn_marker::EndTxnMarker;
-use dohle::protocol::record_batch::{BatchBuilder, Header};
-use dohle::types::{
+use dohle_base::config::{CleanupPolicy, TopicConfig};
+use dohle_base::disk::storage::Storage;
+use dohle_base::types::{
     LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId, TopicPartition,
 };
+use dohle_log::cleaner::{CleanError, CleanedSegment, Cleaner, CleaningHost};
+use dohle_log::{AppendOrigin, LogConfig, OpenLog, PartitionLog, open};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::end_txn_marker::EndTxnMarker;
+use dohle_protocol::record_batch::{BatchBuilder, Header};
 
 static GOLDEN: &[u8] = include_bytes!("../golden/cleaner-4.4.0.tsv.gz");
 
@@ -321,9 +321,12 @@ pub fn files(storage: &dyn Storage, dir: &Path) -> io::Result<Files> {
         if !entry.name.ends_with(".log") && !entry.name.ends_with(".txnindex") {
             continue;
         }
-        let file = storage.open(&dir.join(&entry.name), dohle::log::storage::OpenMode::Read)?;
+        let file = storage.open(
+            &dir.join(&entry.name),
+            dohle_base::disk::storage::OpenMode::Read,
+        )?;
         let mut bytes = vec![0; usize::try_from(file.len()?).unwrap_or(0)];
-        dohle::log::storage::read_exact_at(&*file, &mut bytes, 0)?;
+        dohle_base::disk::storage::read_exact_at(&*file, &mut bytes, 0)?;
         // Kafka creates empty transaction index files in advance.
         if !entry.name.ends_with(".txnindex") || !bytes.is_empty() {
             found.insert(entry.name, bytes);

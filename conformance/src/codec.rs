@@ -1,8 +1,8 @@
 //! Maps each API key to its request and response types, so that tests can decode and re-encode any message.
 
 use bytes::{Bytes, BytesMut};
-use dohle::protocol::frame::encode_response;
-use dohle::protocol::messages::*;
+use dohle_protocol::frame::encode_response;
+use dohle_protocol::messages::*;
 use kafka_protocol::protocol::{Decodable, Encodable};
 
 /// The result of decoding a body and encoding it again.

@@ -3,10 +3,12 @@
 //! Unknown tagged fields are dropped, because the hand-written decoders skip them.
 
 use bytes::Bytes;
-use dohle::error::ErrorCode;
-use dohle::protocol::current_leader::{CurrentLeader, NodeEndpoint};
-use dohle::protocol::{fetch, produce};
-use dohle::types::{LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TimestampMs, TopicId};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{
+    LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TimestampMs, TopicId,
+};
+use dohle_protocol::current_leader::{CurrentLeader, NodeEndpoint};
+use dohle_protocol::{fetch, produce};
 use kafka_protocol::messages::{
     FetchRequest, FetchResponse, ProduceRequest, ProduceResponse, fetch_response, produce_response,
 };

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::path::Path;
 
-use dohle::api::APIS;
-use dohle::protocol::schema;
+use dohle_api::APIS;
+use dohle_protocol::schema;
 
 use crate::produce;
 use crate::script::{Action, Answer, Script, Step};

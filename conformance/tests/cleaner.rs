@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use conformance::cleaner::{CASES, Files, clean, digests, files, golden, make};
-use dohle::log::memory::MemStorage;
-use dohle::log::storage::Storage;
-use dohle::protocol::compression::Compression;
-use dohle::protocol::record_batch::{BatchHeader, Batches, Records, ensure_crc};
+use dohle_base::disk::memory::MemStorage;
+use dohle_base::disk::storage::Storage;
+use dohle_protocol::compression::Compression;
+use dohle_protocol::record_batch::{BatchHeader, Batches, Records, ensure_crc};
 
 /// Formats each batch as text. Compressed batches are decompressed.
 fn batches(log: &[u8]) -> Vec<String> {

@@ -5,7 +5,7 @@
 
 use std::io::Read as _;
 
-use dohle::config::{self, BrokerConfig, ConfigOverrides, OptionSpec, describe};
+use dohle_base::config::{self, BrokerConfig, ConfigOverrides, OptionSpec, describe};
 
 /// Sorts the words of a message, because Kafka prints these lists from an unordered set.
 fn sorted(message: &str) -> String {

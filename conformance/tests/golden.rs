@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use bytes::{Buf, Bytes, BytesMut};
 use conformance::codec::codecs;
 use conformance::{CORRELATION_ID, Golden, Message, hand_written};
-use dohle::protocol::compression::Compression;
-use dohle::protocol::header::RequestHeader;
-use dohle::protocol::record_batch::{
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::header::RequestHeader;
+use dohle_protocol::record_batch::{
     BatchBuilder, BatchHeader, Batches, Header, Records, TimestampType, verify_crc,
 };
-use dohle::protocol::{fetch, guard, produce, schema};
-use dohle::types::{LeaderEpoch, Offset, TimestampMs};
+use dohle_protocol::{fetch, guard, produce, schema};
 use kafka_protocol::protocol::{Decodable, Encodable};
 
 fn golden() -> Golden {

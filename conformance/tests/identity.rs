@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::num::NonZeroU32;
 
-use dohle::security::first_users;
-use dohle::security::jaas::LoginModule;
-use dohle::security::principal_mapping::PrincipalMapping;
-use dohle::security::scram::ScramCredential;
-use dohle::security::subject;
+use dohle_security::first_users;
+use dohle_security::jaas::LoginModule;
+use dohle_security::principal_mapping::PrincipalMapping;
+use dohle_security::scram::ScramCredential;
+use dohle_security::subject;
 use serde_json::{Value, json};
 
 /// Intentional differences from Kafka, with the reason. An entry matches recorded inputs that start with its text.

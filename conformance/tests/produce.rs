@@ -6,10 +6,10 @@
 use conformance::broker::Dohle;
 use conformance::produce::client::{Client, UNANSWERED};
 use conformance::produce::{Answer, Case, STRICTER, golden};
-use dohle::error::ErrorCode;
-use dohle::protocol::compression::Compression;
-use dohle::protocol::record_batch::{BatchHeader, Records, TimestampType, ensure_crc};
-use dohle::types::{LeaderEpoch, TimestampMs};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, TimestampMs};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::record_batch::{BatchHeader, Records, TimestampType, ensure_crc};
 
 fn is_stricter(case: &Case, kafka: &Answer) -> bool {
     // Excludes recompressed batches, which the broker renumbers, and uncompressed ones whose sizes Kafka also validates.

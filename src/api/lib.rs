@@ -30,7 +30,7 @@ use dohle_protocol::frame::encode_response;
 use dohle_protocol::guard::{self, GuardError};
 use dohle_protocol::schema;
 
-pub use cluster::broker_hosts::{BrokerHosts, ConnectionEndpoint, Meeting, told};
+pub use cluster::broker_hosts::{BrokerHosts, ConnectionEndpoint, told};
 pub use context::{RequestContext, Unsettled};
 #[doc(hidden)]
 pub use records::flush_report::apply_flush_report;

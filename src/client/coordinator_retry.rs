@@ -11,9 +11,6 @@ use dohle_base::error::ErrorCode;
 const COORDINATOR_WITHIN: Duration = Duration::from_secs(30);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-#[doc(hidden)]
-pub use self::RetryDeadline as Patience;
-
 /// The retry deadline of one request to a coordinator.
 #[derive(Debug)]
 pub struct RetryDeadline(Instant);

@@ -63,7 +63,7 @@ use tokio::time::Instant;
 
 #[cfg(any(test, feature = "test-hooks"))]
 pub use connection::is_refusal_of_ensemble;
-pub use coordinator_retry::{Patience, RetryDeadline};
+pub use coordinator_retry::RetryDeadline;
 pub use error::{ClientError, Refusal};
 pub use groups::{Committed, Group, GroupMember, ListedGroup};
 pub use login::{Enter, Entering, Login, LoginError};

@@ -13,13 +13,7 @@ use crate::image::MetadataImage;
 use crate::records::Record;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
 
-#[doc(hidden)]
-pub use self::TermsByLeader as ReignsByLeader;
-
 pub type TermsByLeader = BTreeMap<NodeId, BTreeSet<LeadershipTerm>>;
-
-#[doc(hidden)]
-pub use self::LeadershipTerm as Reign;
 
 /// One broker's uninterrupted leadership of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]

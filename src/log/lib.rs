@@ -39,7 +39,7 @@ pub use partition::partition_log::{FetchedSlice, PartitionLog, ReadError, Timest
 pub use partition::read::TimeSearch;
 #[doc(hidden)]
 pub use partition::read::search_batches;
-pub use partition::retention::{DoomedFiles, FilesToDelete};
+pub use partition::retention::FilesToDelete;
 pub use producers::producer_state_manager::{Checked, ProducerEntry, ProducerStateManager};
 pub use producers::verification::{NewTransaction, VerificationGuard};
 pub use segment::segment_reader::{NotCached, Reads};

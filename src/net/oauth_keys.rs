@@ -24,9 +24,6 @@ use dohle_security::oauth::Bearers;
 use dohle_security::oidc::{LoginError, Verifier, is_console_token};
 use dohle_security::user_groups::{GroupClaim, UserGroups};
 
-#[doc(hidden)]
-pub use crate::http_client::ClientTls as Roots;
-
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a key file is checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

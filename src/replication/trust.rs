@@ -13,9 +13,6 @@ const ALONE_FOR_MS: i64 = 5_000;
 /// The maximum number of attempts to resign on suspicion. A controller of an earlier release rejects all of them.
 const ATTEMPTS: u8 = 20;
 
-#[doc(hidden)]
-pub use self::LogConfidence as Doubt;
-
 /// Whether a replica's log is known to hold every committed record.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum LogConfidence {

@@ -121,9 +121,6 @@ pub enum Authorizer {
     },
 }
 
-#[doc(hidden)]
-pub use self::Requester as Asker;
-
 /// The client whose request is being authorized.
 #[derive(Debug, Clone, Copy)]
 pub struct Requester<'a> {

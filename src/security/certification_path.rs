@@ -20,9 +20,6 @@ use crate::certificate::{is_authority, is_for_servers, parse};
 use crate::names::{Folded, may_name};
 use crate::signature::Signed;
 
-#[doc(hidden)]
-pub use self::CertificateRejection as Unbelieved;
-
 /// Why a certificate is not trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateRejection {

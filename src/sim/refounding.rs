@@ -14,7 +14,7 @@ use crate::network::Notice;
 use crate::plan::InitialCluster;
 use crate::world::{Event, World};
 use dohle_base::types::NodeId;
-use dohle_zab::admission::{Belonging, disconnect_reason, is_of_same_founding};
+use dohle_zab::admission::{LocalMembership, disconnect_reason, is_of_same_founding};
 use dohle_zab::mutation::Mutation;
 use dohle_zab::{Hello, PROTOCOL_VERSION};
 
@@ -127,7 +127,7 @@ impl World {
         let Some(running) = self.running(node) else {
             return;
         };
-        let own = Belonging {
+        let own = LocalMembership {
             cluster_id: hello.cluster_id.as_deref(),
             founding: hello.founding,
             leads: running.peer.is_elected(),

@@ -121,9 +121,6 @@ pub fn is_of_same_founding(theirs: &Hello, own: &Hello) -> Result<(), Refusal> {
     }
 }
 
-#[doc(hidden)]
-pub use self::LocalMembership as Belonging;
-
 /// The cluster that a node's disk belongs to, and the node's current role.
 #[derive(Debug, Clone, Copy)]
 pub struct LocalMembership<'a> {

@@ -35,9 +35,6 @@ pub enum Cause {
     Damage,
 }
 
-#[doc(hidden)]
-pub use self::SuspectedLoss as Doubt;
-
 /// Evidence that this node may have lost proposals that it acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SuspectedLoss {

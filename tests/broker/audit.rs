@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dohle::Embedded;
-use dohle::broker::Broker;
-use dohle::client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions, To};
-use dohle::error::ErrorCode;
-use dohle::protocol::messages::{self as k, StrBytes, TopicName};
-use dohle::security::http_login::basic;
+use dohle_base::error::ErrorCode;
+use dohle_broker::Broker;
+use dohle_client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions, To};
+use dohle_protocol::messages::{self as k, StrBytes, TopicName};
+use dohle_security::http_login::basic;
 use rcgen::{CertificateParams, DnType, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 use serde_json::{Value, json};

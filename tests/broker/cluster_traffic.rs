@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use dohle::Embedded;
-use dohle::broker::Broker;
-use dohle::types::{PartitionId, TopicPartition};
+use dohle_base::types::{PartitionId, TopicPartition};
+use dohle_broker::Broker;
 use serde_json::{Value, json};
 
 use crate::TestNode;

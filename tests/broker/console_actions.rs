@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use dohle::Embedded;
-use dohle::broker::Broker;
-use dohle::controller::command::Command;
-use dohle::controller::security_changes::SecurityCommand;
-use dohle::security::acl::{Acl, AclFilter, PatternFilter, PatternType, Permission};
-use dohle::security::{Operation, ResourceType};
-use dohle::types::TopicPartition;
+use dohle_base::types::TopicPartition;
+use dohle_broker::Broker;
+use dohle_controller::command::Command;
+use dohle_controller::security_changes::SecurityCommand;
+use dohle_security::acl::{Acl, AclFilter, PatternFilter, PatternType, Permission};
+use dohle_security::{Operation, ResourceType};
 
 use crate::TestNode;
 use crate::http_names::create;

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use dohle::Embedded;
-use dohle::broker::Broker;
-use dohle::client::log_position::Moment;
-use dohle::client::{Client, NewRecord, Producer, ProducerOptions, Range};
-use dohle::controller::command::{
+use dohle_broker::Broker;
+use dohle_client::log_position::Moment;
+use dohle_client::{Client, NewRecord, Producer, ProducerOptions, Range};
+use dohle_controller::command::{
     Command, ConfigEntry, CreatableTopic, CreatePartitions, CreatePartitionsTopic, CreateTopics,
 };
 use serde_json::{Value, json};

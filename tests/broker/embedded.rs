@@ -7,7 +7,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use dohle::Embedded;
-use dohle::client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions};
+use dohle_client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions};
 
 const CLEAN_SHUTDOWN_MARKER: &str = ".kafka_cleanshutdown";
 const DEADLINE: Duration = Duration::from_secs(30);

@@ -1,6 +1,6 @@
 //! ACLs for `Group:NAME` apply on every path that accepts an OAuth token.
 
-use dohle::security::acl::Permission;
+use dohle_security::acl::Permission;
 use serde_json::json;
 
 use crate::http_rights::ask;

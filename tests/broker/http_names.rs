@@ -6,12 +6,12 @@ use std::process::Command as Process;
 use std::time::{Duration, Instant};
 
 use dohle::Embedded;
-use dohle::broker::Broker;
-use dohle::controller::command::{Command, CreatableTopic, CreateTopics, MarkBrokers};
-use dohle::controller::security_changes::SecurityCommand;
-use dohle::security::acl::{Acl, PatternType, Permission};
-use dohle::security::{Operation, ResourceType};
-use dohle::types::{NodeId, TopicPartition};
+use dohle_base::types::{NodeId, TopicPartition};
+use dohle_broker::Broker;
+use dohle_controller::command::{Command, CreatableTopic, CreateTopics, MarkBrokers};
+use dohle_controller::security_changes::SecurityCommand;
+use dohle_security::acl::{Acl, PatternType, Permission};
+use dohle_security::{Operation, ResourceType};
 
 use crate::TestNode;
 use crate::http_rights::{AUTHORIZER, LOGINS, ask, bob};

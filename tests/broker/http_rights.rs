@@ -3,14 +3,14 @@
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use dohle::broker::Broker;
-use dohle::controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
-use dohle::controller::command::{Command, CreatableTopic, CreateTopics};
-use dohle::controller::security_changes::SecurityCommand;
-use dohle::security::acl::{Acl, PatternType, Permission};
-use dohle::security::http_login::basic;
-use dohle::security::quota::Limit;
-use dohle::security::{Operation, ResourceType};
+use dohle_broker::Broker;
+use dohle_controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
+use dohle_controller::command::{Command, CreatableTopic, CreateTopics};
+use dohle_controller::security_changes::SecurityCommand;
+use dohle_security::acl::{Acl, PatternType, Permission};
+use dohle_security::http_login::basic;
+use dohle_security::quota::Limit;
+use dohle_security::{Operation, ResourceType};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 

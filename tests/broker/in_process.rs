@@ -3,8 +3,8 @@
 use std::io::ErrorKind;
 use std::net::TcpListener;
 
-use dohle::client::{NewRecord, Producer, ProducerOptions, To};
-use dohle::protocol::messages::{self as m, StrBytes, TopicName};
+use dohle_client::{NewRecord, Producer, ProducerOptions, To};
+use dohle_protocol::messages::{self as m, StrBytes, TopicName};
 
 use crate::TestNode;
 

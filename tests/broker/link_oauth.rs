@@ -7,10 +7,10 @@ use std::time::Duration;
 use axum::http::{HeaderMap, StatusCode, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use dohle::broker::Broker;
-use dohle::client::{NewRecord, Producer, ProducerOptions};
-use dohle::security::http_login::basic;
-use dohle::types::{LeaderEpoch, PartitionId};
+use dohle_base::types::{LeaderEpoch, PartitionId};
+use dohle_broker::Broker;
+use dohle_client::{NewRecord, Producer, ProducerOptions};
+use dohle_security::http_login::basic;
 
 use crate::TestNode;
 use crate::http_names::{await_text, create};

@@ -4,13 +4,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dohle::broker::Broker;
-use dohle::config::ConfigOverrides;
-use dohle::controller::command::{
+use dohle_base::config::ConfigOverrides;
+use dohle_broker::Broker;
+use dohle_controller::command::{
     AlterConfigOp, AlterResourceConfigs, Command, IncrementalAlterConfigs, OpType, Reply,
 };
-use dohle::controller::delta::ConfigResource;
-use dohle::controller::records::ConfigResourceType;
+use dohle_controller::delta::ConfigResource;
+use dohle_controller::records::ConfigResourceType;
 use rcgen::{CertificateParams, KeyPair};
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, ServerName};

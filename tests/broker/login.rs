@@ -4,18 +4,18 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use dohle::broker::Broker;
-use dohle::controller::command::{
+use dohle_base::types::NodeId;
+use dohle_broker::Broker;
+use dohle_controller::command::{
     AlterConfigOp, AlterResourceConfigs, Command, IncrementalAlterConfigs, OpType, RegisterBroker,
 };
-use dohle::controller::delta::ConfigResource;
-use dohle::controller::features;
-use dohle::controller::records::{
+use dohle_controller::delta::ConfigResource;
+use dohle_controller::features;
+use dohle_controller::records::{
     BrokerEndpoint, ConfigResourceType, DirectoryId, SecurityProtocol,
 };
-use dohle::protocol::messages::ListOffsetsRequest;
-use dohle::runtime::broker_connection::{BrokerConnection, Caller};
-use dohle::types::NodeId;
+use dohle_protocol::messages::ListOffsetsRequest;
+use dohle_runtime::peers::broker_connection::{BrokerConnection, Caller};
 use rcgen::{CertificateParams, KeyPair};
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};

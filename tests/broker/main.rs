@@ -33,7 +33,7 @@ mod topic_policy;
 mod wire;
 
 use dohle::Embedded;
-use dohle::broker::Broker;
+use dohle_broker::Broker;
 
 /// A single embedded broker, with access to its internals.
 struct TestNode(Embedded);

@@ -3,18 +3,18 @@
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use dohle::broker::Broker;
-use dohle::controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
-use dohle::controller::security_changes::{SecurityCommand, SecurityReply};
-use dohle::controller::{Command, Reply};
-use dohle::protocol::compression::Compression;
-use dohle::protocol::messages::{
+use dohle_base::types::{Offset, TimestampMs};
+use dohle_broker::Broker;
+use dohle_controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
+use dohle_controller::security_changes::{SecurityCommand, SecurityReply};
+use dohle_controller::{Command, Reply};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::messages::{
     FetchRequest, FetchResponse, MetadataRequest, MetadataResponse, ProduceRequest,
     ProduceResponse, StrBytes, TopicName, fetch_request, metadata_request, produce_request,
 };
-use dohle::protocol::record_batch::BatchBuilder;
-use dohle::security::quota::Limit;
-use dohle::types::{Offset, TimestampMs};
+use dohle_protocol::record_batch::BatchBuilder;
+use dohle_security::quota::Limit;
 use kafka_protocol::protocol::{Decodable, Encodable};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

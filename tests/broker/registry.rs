@@ -1,13 +1,13 @@
 //! The schema registry on real brokers.
 
 use dohle::Embedded;
-use dohle::broker::Broker;
-use dohle::client::{NewRecord, Producer, ProducerOptions};
-use dohle::controller::command::{Command, ConfigEntry, CreatableTopic, CreateTopics};
-use dohle::protocol::compression::Compression;
-use dohle::protocol::record::Header;
-use dohle::protocol::record_batch::BatchBuilder;
-use dohle::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_broker::Broker;
+use dohle_client::{NewRecord, Producer, ProducerOptions};
+use dohle_controller::command::{Command, ConfigEntry, CreatableTopic, CreateTopics};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::record::Header;
+use dohle_protocol::record_batch::BatchBuilder;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::TestNode;

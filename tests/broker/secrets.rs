@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use dohle::config::{BROKER_OPTIONS, ConfigType};
+use dohle_base::config::{BROKER_OPTIONS, ConfigType};
 
 const SECRET: &str = "xyzzy-plugh";
 
@@ -138,11 +138,11 @@ fn the_credentials_in_urls_are_hidden() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("server.properties");
     std::fs::write(&file, options.join("\n")).unwrap();
-    let config = dohle::config::load(None, &options).unwrap();
+    let config = dohle_base::config::load(None, &options).unwrap();
     for shown in [
         said(&["config", file.to_str().unwrap()]),
         said(&["check", file.to_str().unwrap()]),
-        format!("{:?}", dohle::config::describe::broker(&config)),
+        format!("{:?}", dohle_base::config::describe::broker(&config)),
     ] {
         assert!(
             shown.contains("http://[hidden]@127.0.0.1:1") && !shown.contains(SECRET),

@@ -4,15 +4,15 @@
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-use dohle::broker::Broker;
-use dohle::client::{
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, PartitionId, TopicPartition};
+use dohle_broker::Broker;
+use dohle_client::{
     Client, ClientOptions, Fetched, NewRecord, Producer, ProducerOptions, Reads, To, each_record,
 };
-use dohle::error::ErrorCode;
-use dohle::group::share::coordinator::{Answer, Asked, ShareKey, Write};
-use dohle::group::share::partition::{DeliveryState, StateBatch};
-use dohle::protocol::messages::{self as m, GroupId, StrBytes, TopicName};
-use dohle::types::{LeaderEpoch, PartitionId, TopicPartition};
+use dohle_group::share::coordinator::{Answer, Asked, ShareKey, Write};
+use dohle_group::share::partition::{DeliveryState, StateBatch};
+use dohle_protocol::messages::{self as m, GroupId, StrBytes, TopicName};
 use kafka_protocol::messages as k;
 
 use crate::TestNode;

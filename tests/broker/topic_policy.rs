@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use dohle::Embedded;
-use dohle::controller::command::CreatableTopic;
-use dohle::error::ErrorCode;
+use dohle_base::error::ErrorCode;
+use dohle_controller::command::CreatableTopic;
 
 use crate::TestNode;
 

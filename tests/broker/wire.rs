@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use dohle::protocol::compression::Compression;
-use dohle::protocol::messages::{
+use dohle_base::types::{Offset, TimestampMs};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::messages::{
     ApiVersionsRequest, ApiVersionsResponse, FetchRequest, FetchResponse, MetadataRequest,
     MetadataResponse, ProduceRequest, ProduceResponse, StrBytes, TopicName, fetch_request,
     metadata_request, produce_request,
 };
-use dohle::protocol::record_batch::BatchBuilder;
-use dohle::types::{Offset, TimestampMs};
+use dohle_protocol::record_batch::BatchBuilder;
 use kafka_protocol::messages::{
     DescribeConfigsRequest, DescribeConfigsResponse, FindCoordinatorRequest,
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, JoinGroupRequest,
@@ -408,7 +408,7 @@ async fn read_batches(node: &TestNode, count: i64) {
         reader.send(&frame(1, 11, 1, &request)).await;
         let (code, bytes) = fetched(reader.reply().await.1);
         assert_eq!(code, 0);
-        records += dohle::protocol::record_batch::Batches::new(&bytes).count() as i64;
+        records += dohle_protocol::record_batch::Batches::new(&bytes).count() as i64;
     }
     assert_eq!(records, count);
 }

@@ -1,7 +1,7 @@
 //! Checks that programs written for earlier releases still compile and work.
 //!
 //! `v0_1.rs` uses the whole public API of release 0.1 (commit `b9a2975`). If it stops compiling, restore the item, usually in
-//! `src/released.rs`. Do not regenerate the file from a later commit.
+//! `src/released/`. Do not regenerate the file from a later commit. `embedded.rs` does the same for `dohle::Embedded`.
 
 #![allow(deprecated, reason = "earlier releases did not deprecate these items")]
 #![allow(
@@ -10,6 +10,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod embedded;
 #[rustfmt::skip]
 #[allow(warnings, unused_qualifications, clippy::all, clippy::restriction, reason = "generated, and only type-checked")]
 mod v0_1;

@@ -78,7 +78,7 @@ fn options_on_a_page_are_taken_as_they_stand() {
             };
             let file = dir.path().join(format!("options.{format}"));
             fs::write(&file, text).unwrap();
-            let (_, faults) = dohle::config::examine(Some(&file), &[], &[]);
+            let (_, faults) = dohle_base::config::examine(Some(&file), &[], &[]);
             refused.extend(
                 faults
                     .iter()

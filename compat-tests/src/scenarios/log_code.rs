@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ::dohle::protocol::record_batch::Batches;
 use anyhow::{Context as _, Result, bail, ensure};
+use dohle_protocol::record_batch::Batches;
 use serde_json::Value;
 
 use super::{OnBroker, Test};

@@ -6,11 +6,11 @@ use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
-use dohle::controller::records::Record;
-use dohle::controller::snapshot::{decode_records, encode_records};
-use dohle::disk::storage::RealStorage;
-use dohle::zab::{ProposalKind, Write};
-use dohle::zab_log::ZabLog;
+use dohle_base::disk::storage::RealStorage;
+use dohle_controller::records::Record;
+use dohle_controller::snapshot::{decode_records, encode_records};
+use dohle_zab::{ProposalKind, Write};
+use dohle_zab_log::ZabLog;
 use rustix::process::Signal;
 
 use super::founding::spawn;

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
-use dohle::security::kerberos::ShortNameRules;
+use dohle_security::kerberos::ShortNameRules;
 
 use super::Test;
 use crate::broker::Broker;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
-use dohle::error::ErrorCode;
-use dohle::protocol::record_batch::{Batches, Records, verify_crc};
+use dohle_base::error::ErrorCode;
+use dohle_protocol::record_batch::{Batches, Records, verify_crc};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};

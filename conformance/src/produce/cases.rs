@@ -8,10 +8,10 @@
 )]
 
 use bytes::Bytes;
-use dohle::protocol::compression::{Compression, compress};
-use dohle::protocol::record_batch::{BatchHeader, HEADER_BYTES, LOG_OVERHEAD, compute_crc};
-use dohle::protocol::varint;
-use dohle::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_protocol::compression::{Compression, compress};
+use dohle_protocol::record_batch::{BatchHeader, HEADER_BYTES, LOG_OVERHEAD, compute_crc};
+use dohle_protocol::varint;
 
 use super::Case;
 

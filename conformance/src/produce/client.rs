@@ -5,15 +5,15 @@ use std::net::TcpStream;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
-use dohle::protocol::compression::Compression;
-use dohle::protocol::messages::produce_response::PartitionProduceResponse;
-use dohle::protocol::messages::{
+use dohle_base::types::{Offset, TimestampMs};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::messages::produce_response::PartitionProduceResponse;
+use dohle_protocol::messages::{
     CreateTopicsRequest, CreateTopicsResponse, FetchRequest, FetchResponse, MetadataRequest,
     MetadataResponse, ProduceRequest, ProduceResponse, StrBytes, TopicName, create_topics_request,
     fetch_request, metadata_request, produce_request,
 };
-use dohle::protocol::record_batch::BatchBuilder;
-use dohle::types::{Offset, TimestampMs};
+use dohle_protocol::record_batch::BatchBuilder;
 use kafka_protocol::protocol::{Decodable, Encodable};
 
 use super::{Answer, Case};

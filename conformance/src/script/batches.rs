@@ -1,8 +1,8 @@
 //! Record batches as JSON, with one object per batch: `{"records": ["value", …], …}`.
 
-use dohle::protocol::compression::Compression;
-use dohle::protocol::record_batch::{BatchBuilder, BatchHeader, Batches, Header, Record, Records};
-use dohle::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::record_batch::{BatchBuilder, BatchHeader, Batches, Header, Record, Records};
 use serde_json::{Map, Value, json};
 
 use super::ScriptError;

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use dohle::error::ErrorCode;
-use dohle::protocol::schema::{Field, Kind, Message, Struct};
-use dohle::protocol::varint;
+use dohle_base::error::ErrorCode;
+use dohle_protocol::schema::{Field, Kind, Message, Struct};
+use dohle_protocol::varint;
 use serde_json::{Map, Value, json};
 use uuid::Uuid;
 

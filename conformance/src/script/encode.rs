@@ -1,8 +1,8 @@
 //! Encodes a script's request using the schema table.
 
-use dohle::error::ErrorCode;
-use dohle::protocol::schema::{Field, Kind, Message, Struct};
-use dohle::protocol::varint;
+use dohle_base::error::ErrorCode;
+use dohle_protocol::schema::{Field, Kind, Message, Struct};
+use dohle_protocol::varint;
 use serde_json::{Map, Value};
 
 use super::ScriptError;
@@ -178,8 +178,8 @@ fn value(
 
 #[cfg(test)]
 mod tests {
-    use dohle::protocol::header::RequestHeader;
-    use dohle::protocol::schema;
+    use dohle_protocol::header::RequestHeader;
+    use dohle_protocol::schema;
     use serde_json::json;
 
     use super::super::decode;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use dohle::protocol::schema::{self, Api, Versions};
+use dohle_protocol::schema::{self, Api, Versions};
 use serde_json::Value;
 use similar::TextDiff;
 

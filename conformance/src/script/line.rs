@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dohle::protocol::schema::{self, Api};
+use dohle_protocol::schema::{self, Api};
 use serde_json::Value;
 
 use super::names::Names;

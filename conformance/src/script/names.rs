@@ -3,7 +3,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use dohle::types::TopicId;
+use dohle_base::types::TopicId;
 use uuid::Uuid;
 
 /// Timestamps this close to the current time are recorded as `now`.

@@ -5,8 +5,8 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use dohle::error::ErrorCode;
-use dohle::protocol::schema::{self, Api};
+use dohle_base::error::ErrorCode;
+use dohle_protocol::schema::{self, Api};
 use serde_json::{Value, json};
 
 use super::ScriptError;

@@ -12,9 +12,6 @@ use dohle_base::types::NodeId;
 use dohle_controller::records::BrokerEndpoint;
 use dohle_runtime::clients::networks::Networks;
 
-#[doc(hidden)]
-pub use self::ConnectionEndpoint as Meeting;
-
 /// The address at which a client has reached this broker.
 #[derive(Debug, Clone, Copy)]
 pub struct ConnectionEndpoint<'a> {

@@ -12,9 +12,6 @@ use dohle_base::types::{NodeId, PartitionId, TopicId};
 /// The number of partitions that an error lists.
 const MAX_LISTED: usize = 10;
 
-#[doc(hidden)]
-pub use self::DrainBlockers as Staying;
-
 /// Replicas of one broker that cannot move, in topic order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DrainBlockers {

@@ -12,9 +12,6 @@ use crate::segment::log_segment::{LogSegment, file_name};
 use dohle_base::disk::log_dir_storage::is_disk_full;
 use dohle_base::types::{Offset, TimestampMs};
 
-#[doc(hidden)]
-pub use self::FilesToDelete as DoomedFiles;
-
 /// Renamed files that may be deleted after the deletion delay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FilesToDelete {

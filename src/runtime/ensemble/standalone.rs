@@ -45,9 +45,6 @@ pub enum StandaloneError {
     Epochs,
 }
 
-#[doc(hidden)]
-pub use self::RecoveredNode as Survivor;
-
 /// The node's metadata directory, locked against other processes.
 #[derive(Debug)]
 pub struct RecoveredNode {

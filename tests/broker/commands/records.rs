@@ -8,7 +8,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use dohle::client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions, servers};
+use dohle_client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions, servers};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 

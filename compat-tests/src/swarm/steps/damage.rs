@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, Result, ensure};
-use dohle::protocol::record_batch::{Batches, Records};
+use dohle_protocol::record_batch::{Batches, Records};
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 use regex::Regex;

@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use dohle::error::ErrorCode;
-use dohle::protocol::compression::Compression;
-use dohle::protocol::record_batch::{BatchBuilder, Header};
-use dohle::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::record_batch::{BatchBuilder, Header};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{InitProducerIdRequest, ProduceRequest, TopicName, TransactionalId};
 use rand::seq::IndexedRandom as _;

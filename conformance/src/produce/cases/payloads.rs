@@ -1,8 +1,8 @@
 //! Cases for recompression and for malformed compressed payloads.
 
-use dohle::protocol::compression::Compression;
-use dohle::protocol::varint;
-use dohle::types::{ProducerEpoch, ProducerId, TimestampMs};
+use dohle_base::types::{ProducerEpoch, ProducerId, TimestampMs};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::varint;
 
 use super::{Cases, PAST, Parts, batch, batch_with, header, packed, parts, sealed, three};
 

@@ -1,7 +1,7 @@
 //! Cases for malformed records, and for records that are inconsistent with their batch header.
 
-use dohle::protocol::compression::Compression;
-use dohle::protocol::varint;
+use dohle_protocol::compression::Compression;
+use dohle_protocol::varint;
 
 use super::{Cases, Parts, batch, parts, sized};
 

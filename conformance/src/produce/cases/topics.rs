@@ -1,8 +1,8 @@
 //! Cases in which a topic's options make the broker reject or rewrite a batch: timestamps, keys and sizes.
 
-use dohle::protocol::compression::Compression;
-use dohle::protocol::varint;
-use dohle::types::TimestampMs;
+use dohle_base::types::TimestampMs;
+use dohle_protocol::compression::Compression;
+use dohle_protocol::varint;
 
 use super::{Cases, FUTURE, PAST, Parts, batch, batch_with, parts, sized, three};
 

@@ -18,9 +18,6 @@ pub struct Standing {
     pub incarnation: Uuid,
 }
 
-#[doc(hidden)]
-pub use self::ConnectingPeer as Newcomer;
-
 /// How a peer identifies itself when it connects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConnectingPeer {

@@ -12,7 +12,7 @@ use crate::ensemble::zab_link::{Address, Identity, LinkError, LinkEvent, ZabLink
 use crate::monotonic_clock;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
-use dohle_zab::admission::{Belonging, disconnect_reason};
+use dohle_zab::admission::{LocalMembership, disconnect_reason};
 use dohle_zab::founding::Decision;
 use dohle_zab::{Hello, Input, Voter};
 
@@ -148,7 +148,7 @@ impl Driver {
 
     fn disconnect_reason(&self, theirs: &Hello) -> Option<&'static str> {
         let applied = Some(self.committed.cluster_id()).filter(|id| !id.is_empty());
-        let own = Belonging {
+        let own = LocalMembership {
             cluster_id: applied.or(self.options.cluster_id.as_deref()),
             founding: self.committed.founding().or(self.founding),
             leads: self.peer.is_elected(),

@@ -1,0 +1,55 @@
+//! `dohle::replication` of release 0.1.
+
+pub mod cutover {
+    pub use dohle_replication::cutover::{Progress, QUIET_MS, Seen, SourceEnd, is_held_back, look};
+}
+
+pub mod diverging {
+    pub use dohle_replication::diverging::{LeadersEpoch, truncation};
+}
+
+pub mod fetch_session {
+    pub use dohle_replication::fetch_session::{
+        Begun, EVICTION_MS, FINAL_EPOCH, FetchKey, FetchPartition, FetchSession, FetchTopic,
+        FetchedState, INITIAL_EPOCH, SessionCache, SessionKind, SessionRequest,
+    };
+}
+
+pub mod fetcher {
+    pub use dohle_replication::fetcher::{Fetcher, FollowedPartition, NextFetch, Position};
+}
+
+pub mod high_watermark {
+    pub use dohle_replication::high_watermark::{ReplicaProgress, advance};
+}
+
+pub mod mirrored_offsets {
+    pub use dohle_replication::mirrored_offsets::{Offsets, Owner, has_arrived, take_over};
+}
+
+pub mod mirroring {
+    pub use dohle_replication::mirroring::{Allowance, Next, Offsets, Outside, next, outside};
+}
+
+pub mod pace {
+    pub use dohle_replication::pace::{Pace, Paced, Sent};
+}
+
+pub mod quota {
+    pub use dohle_base::rate_windows::Windows;
+    pub use dohle_replication::quota::{Exceeded, Limits, Quotas, Side, Throttled};
+}
+
+pub mod replicas {
+    pub use dohle_replication::replicas::{FollowerFetch, LeaderLog, Replicas};
+}
+
+pub mod returning {
+    pub use dohle_replication::reverse_link::{
+        Digest, Translation, Written, producer, recognize, sequence, translation,
+    };
+}
+
+pub mod trust {
+    pub use dohle_replication::trust::{Elected, LogConfidence as Doubt, Trust};
+}

@@ -1,0 +1,300 @@
+//! `dohle::runtime` of release 0.1.
+
+pub use dohle_runtime::{
+    CheckListeners, Node, NodeParts, authorizer, build, monotonic_clock, wall_clock,
+};
+
+pub mod balancer {
+    pub use dohle_runtime::ensemble::balancer::{look, run};
+}
+
+pub mod broker_connection {
+    pub use dohle_runtime::peers::broker_connection::{
+        Asks, BrokerConnection, Caller, ConnectionError, OwnKeys, client_of_cluster, client_tls,
+    };
+}
+
+pub mod checkpoints {
+    pub use dohle_runtime::storage::checkpoints::Beginning;
+}
+
+pub mod client_activity {
+    pub use dohle_runtime::clients::client_activity::{Activity, ClientActivities};
+}
+
+pub mod client_metrics {
+    pub use dohle_runtime::clients::client_metrics::{Client, ClientMetrics, Push, Values, Wanted};
+}
+
+pub mod client_quotas {
+    pub use dohle_runtime::clients::client_quotas::{ClientQuotas, Used};
+}
+
+pub mod cold_reads {
+    pub use dohle_runtime::storage::cold_reads::ColdReads;
+}
+
+pub mod collectors {
+    pub use dohle_runtime::monitoring::collectors::NodeCollector;
+}
+
+pub mod coordinator {
+    pub use dohle_runtime::coordinators::coordinator::{
+        Decoded, LedShards, RecordUnreadable, RunningShard, ShardMachine, ShardOptions,
+    };
+
+    pub mod loader {
+        pub use dohle_runtime::coordinators::coordinator::loader::{LoadError, Loader};
+    }
+
+    pub mod shard {
+        pub use dohle_runtime::coordinators::coordinator::shard::{
+            CoordinatorLog, LogAppend, RunningShard, ShardOptions,
+        };
+    }
+
+    pub mod shards {
+        pub use dohle_runtime::coordinators::coordinator::shards::{
+            LedPartition, LedShards, Shard,
+        };
+    }
+}
+
+pub mod directory_assignments {
+    pub use dohle_runtime::storage::directory_assignments::{
+        DirectoryAssignments, NotAssigned, assign, run,
+    };
+}
+
+pub mod fetch {
+    pub use dohle_runtime::replicas::fetch::{
+        FetchParams, FetchResult, FetchTarget, FetchingReplica, fetch,
+    };
+}
+
+pub mod file_shares {
+    pub use dohle_runtime::storage::descriptor_budget::FileShares;
+}
+
+pub mod flusher {
+    pub use dohle_runtime::storage::flusher::Flusher;
+}
+
+pub mod group_coordinator {
+    pub use dohle_runtime::coordinators::group_coordinator::{GroupCoordinators, offsets_topic};
+}
+
+pub mod group_lag {
+    pub use dohle_runtime::coordinators::group_lag::{GroupLag, run};
+}
+
+pub mod heirs {
+    pub use dohle_runtime::replicas::leadership_check::Certain;
+}
+
+pub mod internal_topics {
+    pub use dohle_runtime::coordinators::internal_topics::unavailable;
+}
+
+pub mod isr_changes {
+    pub use dohle_runtime::replicas::isr_changes::{IsrChanges, run};
+}
+
+pub mod lease {
+    pub use dohle_runtime::replicas::lease::HeldLease;
+}
+
+pub mod links {
+    pub use dohle_links::run;
+    pub use dohle_runtime::links::{Connect, Links};
+
+    pub mod access {
+        pub use dohle_links::access::{Access, of};
+    }
+
+    pub mod promotion {
+        pub use dohle_links::promotion::check;
+    }
+
+    pub mod status {
+        pub use dohle_links::status::{GroupStatus, LinkStatus, TopicStatus, of};
+    }
+}
+
+pub mod log_cleaner {
+    pub use dohle_runtime::storage::log_cleaner::LogCleaner;
+}
+
+pub mod log_dirs {
+    pub use dohle_runtime::storage::log_dirs::{LogDirs, Place, handle_failures};
+}
+
+pub mod log_maker {
+    pub use dohle_runtime::storage::log_creator::LogMaker;
+}
+
+pub mod maintenance {
+    pub use dohle_runtime::storage::maintenance::{MaintenanceStop, run};
+}
+
+pub mod networks {
+    pub use dohle_runtime::clients::networks::Networks;
+}
+
+pub mod partition {
+    pub use dohle_runtime::replicas::partition::{
+        Appended, CommitOutcome, Isolation, LogView, NotRead, Partition, PartitionOffsets,
+        ProduceError, ReadOutcome, ReadRequest, TopicCounters,
+    };
+
+    pub mod following {
+        pub use dohle_runtime::replicas::partition::following::{FollowError, FromLeader, OnDisk};
+    }
+
+    pub mod leading {
+        pub use dohle_runtime::replicas::partition::leading::WantedIsr;
+    }
+
+    pub mod mirroring {
+        pub use dohle_runtime::replicas::partition::mirroring::{FromSource, MirrorError};
+    }
+
+    pub mod moving {
+        pub use dohle_runtime::replicas::partition::moving::{FutureLog, MoveError, Swap};
+    }
+}
+
+pub mod partitions {
+    pub use dohle_runtime::replicas::partitions::{Partitions, TopicConfigs};
+}
+
+pub mod producer_id_manager {
+    pub use dohle_runtime::coordinators::producer_id_manager::ProducerIdManager;
+}
+
+pub mod rates {
+    pub use dohle_runtime::monitoring::rates::{Past, Rates, recent_produces, run};
+}
+
+pub mod readiness {
+    pub use dohle_runtime::monitoring::readiness::{Phase, Readiness};
+}
+
+pub mod replica_fetcher {
+    pub use dohle_runtime::replicas::replica_fetcher::{FetcherParts, ReplicaFetchers};
+}
+
+pub mod replica_mover {
+    pub use dohle_runtime::storage::replica_mover::{MoveContext, ReplicaMover};
+}
+
+pub mod replication_quotas {
+    pub use dohle_runtime::replicas::replication_quotas::ReplicationQuotas;
+}
+
+pub mod share_coordinator {
+    pub use dohle_runtime::coordinators::share_coordinator::ShareCoordinators;
+}
+
+pub mod share_groups {
+    pub use dohle_runtime::coordinators::share_groups::OfPlaces;
+}
+
+pub mod share_partitions {
+    pub use dohle_runtime::coordinators::share_partitions::{
+        Fetched, LedShare, ShareConnection, ShareFetch, ShareOptions, SharePartitions, share_fetch,
+    };
+}
+
+pub mod share_progress {
+    pub use dohle_runtime::coordinators::share_progress::Progress;
+}
+
+pub mod space_watch {
+    pub use dohle_runtime::storage::space_watch::{Looked, look, relieve, run};
+}
+
+pub mod standalone {
+    pub use dohle_runtime::ensemble::standalone::{RecoveredNode as Survivor, StandaloneError};
+}
+
+pub mod story {
+    pub use dohle_runtime::ensemble::cluster_events::run;
+}
+
+pub mod topic_lists {
+    pub use dohle_runtime::topic_lists::{ListKey, ListedTopic, TopicList, TopicLists};
+}
+
+pub mod txn_coordinator {
+    pub use dohle_runtime::coordinators::txn_coordinator::TxnCoordinators;
+}
+
+pub mod txn_markers {
+    pub use dohle_runtime::coordinators::txn_markers::{run, write};
+}
+
+pub mod txn_partitions {
+    pub use dohle_runtime::coordinators::txn_partitions::{
+        JOINING_VERSION, TransactionWriter, Unverified,
+    };
+}
+
+pub mod zab_link {
+    pub use dohle_runtime::ensemble::zab_link::{
+        Address, Closed, Gate, Identity, LinkError, LinkEvent, LinkId, LinkOptions, Outbound,
+        Refusal, Room, ZabLink, own_subject,
+    };
+
+    pub mod frame {
+        pub use dohle_runtime::ensemble::zab_link::frame::{
+            FrameError, HANDSHAKE_LIMIT, LENGTH_LEN, check_len, put_bytes, put_message,
+        };
+    }
+
+    pub mod handshake {
+        pub use dohle_runtime::ensemble::zab_link::handshake::{
+            Acceptor, Dialer, Introduced, LinkId, NONCE_LEN, Opening, Proven, Refusal, Secret,
+            Terms, read_voters, read_welcome, voters_frame, welcome_frame,
+        };
+    }
+
+    pub mod options {
+        pub use dohle_runtime::ensemble::zab_link::options::{LinkError, LinkOptions};
+    }
+
+    pub mod pairs {
+        pub use dohle_runtime::ensemble::zab_link::pairs::{
+            ConnectingPeer as Newcomer, Standing, decides, replaces,
+        };
+    }
+
+    pub mod tls {
+        pub use dohle_runtime::ensemble::zab_link::tls::{Tls, TlsError, TlsFiles};
+    }
+
+    pub mod voters {
+        pub use dohle_runtime::ensemble::zab_link::voters::ask;
+    }
+}
+
+pub mod zab_peer {
+    pub use dohle_runtime::ensemble::zab_peer::{
+        AddVoter, Contact, MetadataHandle, MetadataListener, OpenLimits, Quorum, QuorumMember,
+        RemoveVoter, Shown, SubmitError, Waiting, ZabPeerError, ZabPeerOptions, start,
+    };
+
+    pub mod spread {
+        pub use dohle_runtime::ensemble::zab_peer::balance_status::{
+            BrokerShare, Named, Spread, drain, of, pause,
+        };
+    }
+
+    pub mod view {
+        pub use dohle_runtime::ensemble::zab_peer::view::{cluster_id, of};
+    }
+}
+
+pub mod zab_settings {
+    pub use dohle_runtime::ensemble::zab_settings::{LiveOptions, open_limits, settings, voters};
+}
