@@ -32,7 +32,6 @@ use dohle_protocol::schema;
 
 pub use cluster::broker_hosts::{BrokerHosts, ConnectionEndpoint, told};
 pub use context::{RequestContext, Unsettled};
-#[doc(hidden)]
 pub use records::flush_report::apply_flush_report;
 pub use records::refused_batches::RefusedBatches;
 pub use response::{FileRange, Response, ResponsePart};

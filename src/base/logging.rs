@@ -22,7 +22,6 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
 
-#[doc(hidden)]
 pub use {self::names::LoggerName, tracing};
 
 use crate::config::LogFormat;

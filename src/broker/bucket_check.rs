@@ -25,7 +25,6 @@ fn stored_metadata(config: &BrokerConfig) -> Option<MetadataImage> {
 }
 
 /// Fails if the store lacks the objects that the node's metadata names. Writes nothing, and passes if the metadata cannot be read.
-#[doc(hidden)]
 pub async fn check_bucket_location(config: &BrokerConfig) -> Result<(), String> {
     match stored_metadata(config) {
         Some(image) => offline::check_location(config, &image).await,

@@ -15,7 +15,6 @@ mod kraft_image;
 mod kraft_log;
 mod log_adoption;
 mod metadata;
-#[doc(hidden)]
 pub mod restore;
 #[cfg(test)]
 mod tests;
@@ -140,7 +139,6 @@ impl Import {
     }
 
     /// Checks that Kafka's remote segments can be adopted. It only reads from the bucket.
-    #[doc(hidden)]
     pub async fn check_remote_tier(&self, config: &BrokerConfig) -> Result<()> {
         Adoption::read(&self.0.tiers, config).await.map(drop)
     }

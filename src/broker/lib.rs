@@ -42,15 +42,12 @@ mod startup;
 pub mod stop;
 mod storage;
 pub mod supervisor;
-#[doc(hidden)]
 pub mod temporary_dirs;
 mod voters;
 
 pub use access_warnings::doubts;
-#[doc(hidden)]
 pub use bucket_check::check_bucket_location;
 pub use check::{Findings, examine};
-#[doc(hidden)]
 pub use dohle_tiered::ownership as bucket_ownership;
 use listeners::ClientListeners;
 use security::SecurityError;
@@ -93,7 +90,6 @@ pub struct Broker {
     /// The HTTP address, if HTTP is enabled.
     pub http: Option<SocketAddr>,
     /// The bound address of `schema.registry.listen`.
-    #[doc(hidden)]
     pub schema_registry: Option<SocketAddr>,
     pub readiness: Arc<Readiness>,
     shutdown: watch::Sender<bool>,

@@ -229,7 +229,6 @@ impl Connection {
     }
 
     /// Like `ask`, but also sends the frames from `notices` while it waits. The broker must not respond to them.
-    #[doc(hidden)]
     pub async fn ask_with_notices<R: Request>(
         &mut self,
         request: &R,

@@ -100,7 +100,6 @@ impl Client {
     }
 
     /// The groups that one broker coordinates.
-    #[doc(hidden)]
     pub fn groups_of_broker(
         &self,
         broker: i32,

@@ -81,7 +81,6 @@ impl Search {
 
 impl Client {
     /// Like `positions`, but `Moment::Last(n)` counts the records that a reader with this isolation level receives, not offsets.
-    #[doc(hidden)]
     pub fn exact_positions<'a>(
         &'a self,
         topics: &'a [&'a str],

@@ -7,20 +7,16 @@
 //! The body of an `async fn` is compiled again in every crate that awaits it. Large entry points therefore return a `BoxFuture`, which is
 //! compiled once, here.
 
-#[doc(hidden)]
 pub mod config_units;
 pub mod configs;
 pub mod connection;
 mod coordinator_retry;
-#[doc(hidden)]
 pub mod delete_records;
 mod error;
 pub mod facts;
 mod groups;
-#[doc(hidden)]
 pub mod in_process;
 pub mod json_text;
-#[doc(hidden)]
 pub mod lag;
 mod last_records;
 mod log_dirs;
@@ -28,7 +24,6 @@ pub mod log_position;
 mod login;
 mod marking_reader;
 mod member;
-#[doc(hidden)]
 pub mod name_lookup;
 mod offsets;
 mod options;
@@ -37,14 +32,11 @@ mod partitioner;
 mod producer;
 mod range;
 mod reader;
-#[doc(hidden)]
 pub mod record_filter;
-#[doc(hidden)]
 pub mod record_format;
 pub mod record_json;
 mod records;
 mod share_groups;
-#[doc(hidden)]
 pub mod tls_io;
 mod topics;
 mod transactions;
@@ -67,7 +59,6 @@ pub use coordinator_retry::RetryDeadline;
 pub use error::{ClientError, Refusal};
 pub use groups::{Committed, Group, GroupMember, ListedGroup};
 pub use login::{Enter, Entering, Login, LoginError};
-#[doc(hidden)]
 pub use marking_reader::MarkingReader;
 pub use member::Member;
 pub use offsets::{FoundOffset, FoundOffsets, When};
@@ -77,7 +68,6 @@ pub use producer::{Acks, NewRecord, Placed, Producer, ProducerOptions};
 pub use range::Range;
 pub use reader::{Position, Read, Reader};
 pub use records::{Fetched, each_record};
-#[doc(hidden)]
 pub use records::{Outcome, each_marked_record};
 pub use share_groups::{Reads, SharePosition};
 pub use topics::DescribedTopic;
@@ -167,7 +157,6 @@ impl Client {
     }
 
     /// Sends all requests for `local` through memory instead of to its advertised address.
-    #[doc(hidden)]
     pub fn with_local_broker(self, local: LocalBroker) -> Self {
         let local = Some(local);
         Self { local, ..self }

@@ -106,7 +106,6 @@ impl Login {
     }
 
     /// Logs in with OAUTHBEARER (RFC 7628) and these SASL extensions.
-    #[doc(hidden)]
     pub async fn with_token(
         connection: &mut Connection,
         token: &str,

@@ -174,7 +174,6 @@ impl<'a> Producer<'a> {
     }
 
     /// The index of the rejected record among the unwritten records of `refused_partition`, or 0 if the broker named none.
-    #[doc(hidden)]
     pub fn refused_record(&self) -> usize {
         self.refused_record
     }
@@ -235,7 +234,6 @@ impl<'a> Producer<'a> {
     }
 
     /// The partition that `add` would choose for this record.
-    #[doc(hidden)]
     pub fn partition_of(&self, record: &NewRecord<'_>) -> Result<i32, ClientError> {
         let count = i32::try_from(self.leaders.len()).unwrap_or(i32::MAX);
         let partition = match (record.partition, record.key) {

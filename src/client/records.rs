@@ -30,7 +30,6 @@ pub struct Fetched {
 }
 
 /// The outcome of the transaction that wrote a record.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     /// Also the outcome of a record that is not transactional.
@@ -49,7 +48,6 @@ pub fn each_record(
 }
 
 /// Like `each_record`, but also visits aborted records. See `MarkingReader`.
-#[doc(hidden)]
 pub fn each_marked_record(
     fetched: &Fetched,
     mut see: impl FnMut(&Record<'_>, Outcome) -> ControlFlow<()>,

@@ -103,7 +103,6 @@ pub trait ConfigSchema {
     }
 
     /// The node's current options, which contain the topic policy. Without them, no policy applies.
-    #[doc(hidden)]
     fn broker_config(&self) -> Option<Arc<BrokerConfig>> {
         None
     }

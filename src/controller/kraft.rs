@@ -51,7 +51,6 @@ pub enum KraftRecord {
 }
 
 /// The records that [`KraftRecord`] reports as `Other`, but that affect an import.
-#[doc(hidden)]
 #[non_exhaustive]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KraftClusterRecord {

@@ -12,7 +12,6 @@ pub mod cluster_events;
 pub mod command;
 pub mod configs;
 mod decide;
-#[doc(hidden)]
 pub mod declared_topics;
 pub mod delegation_tokens;
 pub mod delta;
@@ -39,7 +38,6 @@ pub mod releases;
 mod replay;
 pub mod request_target;
 pub mod restore;
-#[doc(hidden)]
 pub mod salvage;
 pub mod schema;
 pub mod security_changes;
@@ -48,7 +46,6 @@ pub mod sessions;
 pub mod snapshot;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod testing;
-#[doc(hidden)]
 pub mod tiers;
 pub mod topic_image;
 mod topic_policy;

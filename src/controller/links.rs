@@ -298,7 +298,6 @@ fn make(
 
 impl MetadataImage {
     /// Whether a topic got this id from another cluster, and was then deleted.
-    #[doc(hidden)]
     pub fn is_imported_topic_deleted(&self, id: TopicId) -> bool {
         self.links().taken_ids.contains(&id) && self.topic_by_id(id).is_none()
     }

@@ -72,7 +72,6 @@ impl MetadataImage {
 }
 
 /// Retires the ids that have been issued, and skips ahead so that later ids supersede them.
-#[doc(hidden)]
 pub fn retire_issued(image: &MetadataImage) -> Vec<Record> {
     let floor = image.next_producer_id().0;
     let skip = skip_ahead(image, 0).filter(|_| floor > 0);
@@ -80,7 +79,6 @@ pub fn retire_issued(image: &MetadataImage) -> Vec<Record> {
 }
 
 /// Whether `id` must no longer be used, because it is retired or left to other clusters. If any id is obsolete, 0 is.
-#[doc(hidden)]
 pub fn is_obsolete(image: &MetadataImage, id: i64) -> bool {
     id < image.producer_id_floor || is_left_to_others(image, id)
 }

@@ -29,7 +29,6 @@ pub fn skip_leader_epochs(image: &MetadataImage, chance: u16) -> Vec<Record> {
 }
 
 /// Raises a partition's leader epoch above those of the bucket's former owner, if `head` has records with a higher epoch than the metadata.
-#[doc(hidden)]
 pub fn skip_tiered_epochs(image: &MetadataImage, key: TierKey, head: &TierHead) -> Option<Record> {
     let state = image.topic_by_id(key.0)?.partition(key.1)?;
     let last = Some(head.list?.last_epoch).filter(|last| *last > state.leader_epoch)?;
@@ -50,7 +49,6 @@ pub fn hold_retention() -> Record {
 }
 
 impl MetadataImage {
-    #[doc(hidden)]
     pub fn is_retention_held(&self) -> bool {
         retention_hold::is_set(self.configs(ConfigResourceType::Broker, ""))
     }

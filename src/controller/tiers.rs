@@ -119,7 +119,6 @@ impl TierHead {
 
     /// The log start offset with a former owner's list that starts at `start`. A head that has never had a list began at the *local* start, which
     /// does not prove that the earlier records were deleted.
-    #[doc(hidden)]
     pub fn start_with(&self, start: Offset) -> Offset {
         match self.revision {
             0 => start,

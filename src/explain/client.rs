@@ -9,7 +9,6 @@ pub fn well(client: &str) -> String {
 }
 
 /// Reports the brokers whose clients are missing from a list of clients.
-#[doc(hidden)]
 pub fn incomplete(silent_brokers: &[i32]) -> Option<Finding> {
     let first = silent_brokers.first()?;
     let names: Vec<String> = silent_brokers

@@ -24,7 +24,6 @@ pub fn explain(
 }
 
 /// Like `explain`, with the findings about disks already made.
-#[doc(hidden)]
 pub fn explain_with_disks(
     brokers: &[BrokerFacts],
     partitions: &[PartitionFacts],

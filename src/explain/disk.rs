@@ -83,7 +83,6 @@ pub fn explain(dirs: &[DirFacts], topics: &BTreeMap<String, TopicFacts>) -> Vec<
 }
 
 /// The `tiered` topics can free local space without deleting records.
-#[doc(hidden)]
 pub fn explain_tiered(
     dirs: &[DirFacts],
     topics: &BTreeMap<String, TopicFacts>,

@@ -6,26 +6,19 @@
 pub mod broker;
 pub mod client;
 pub mod cluster;
-#[doc(hidden)]
 pub mod damage;
-#[doc(hidden)]
 pub mod dead_letters;
 pub mod diagnostics;
 pub mod disk;
 pub mod group;
-#[doc(hidden)]
 pub mod internal_topics;
-#[doc(hidden)]
 pub mod lag;
 pub mod low_space;
 pub mod partition;
 pub mod retention;
-#[doc(hidden)]
 pub mod retention_hold;
 pub mod stalled_disk;
-#[doc(hidden)]
 pub mod tiers;
-#[doc(hidden)]
 pub mod traffic;
 
 use std::fmt;

@@ -206,7 +206,6 @@ impl GroupCoordinatorState {
     }
 
     /// Every committed offset, in group, topic and partition order.
-    #[doc(hidden)]
     pub fn committed_offsets(
         &self,
     ) -> impl Iterator<Item = (&Arc<str>, &Arc<str>, i32, OffsetAndMetadata)> {

@@ -21,12 +21,10 @@ pub use directory::claim::Admitted;
 pub use directory::journal::{Journal, JournalError};
 pub use directory::journal_preparation::Urgency;
 pub use directory::log_manager::{LogManager, OpenError, ZAB_DIR};
-#[doc(hidden)]
 pub use directory::replica_store::inventory::LogFolder;
 pub use directory::replica_store::{
     CheckpointDraft, CheckpointKind, CutLog, FoundLog, ReplicaStore,
 };
-#[doc(hidden)]
 pub use integrity::offline::verify_stopped;
 pub use partition::append::{AppendError, AppendInfo, RecordProblem};
 pub use partition::flush::{FlushPoint, FlushWork, JournalPart};
@@ -37,7 +35,6 @@ pub use partition::log_config::{CompactionConfig, LogConfig};
 pub use partition::log_validator::{Validated, validate};
 pub use partition::partition_log::{FetchedSlice, PartitionLog, ReadError, TimestampOffset};
 pub use partition::read::TimeSearch;
-#[doc(hidden)]
 pub use partition::read::search_batches;
 pub use partition::retention::FilesToDelete;
 pub use producers::producer_state_manager::{Checked, ProducerEntry, ProducerStateManager};

@@ -105,7 +105,6 @@ async fn index(parts: Parts) -> Response {
 }
 
 /// Whether a request names the media type of the schema registry's API.
-#[doc(hidden)]
 pub fn is_registry_client(headers: &axum::http::HeaderMap) -> bool {
     let values =
         [header::ACCEPT, header::CONTENT_TYPE].map(|name| headers.get(name)?.to_str().ok());
@@ -116,7 +115,6 @@ pub fn is_registry_client(headers: &axum::http::HeaderMap) -> bool {
 }
 
 /// Like `serve`, but without the built-in routes.
-#[doc(hidden)]
 pub async fn serve_routes(
     (socket, tls): (TcpListener, Option<Arc<ListenerSecurity>>),
     state: HttpState,

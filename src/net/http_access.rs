@@ -78,7 +78,6 @@ pub trait Users: Send + Sync {
         kind == ResourceType::Topic && self.allow_topic(requester, operation, name)
     }
     /// Like `allow_on`, but ignores `allow.everyone.if.no.acl.found`.
-    #[doc(hidden)]
     fn allow_explicitly(&self, _: Requester<'_>, _: Operation, _: (ResourceType, &str)) -> bool {
         false
     }
@@ -91,7 +90,6 @@ pub trait Users: Send + Sync {
         true
     }
     /// The listeners whose identity providers the HTTP port trusts.
-    #[doc(hidden)]
     fn listeners(&self) -> Option<Arc<Secured>> {
         None
     }
@@ -116,7 +114,6 @@ pub struct Access {
     /// Limits log messages about rejected requests.
     pub refusals: Repeated,
     /// The node's audit log. It starts here because HTTP is served before the `Node` exists.
-    #[doc(hidden)]
     pub audit: Audit,
     /// `http.metrics.login.required`
     pub(crate) metrics_require_login: bool,
@@ -382,7 +379,6 @@ impl Access {
     }
 
     /// Whether `authorize` accepts only a token, even from a user who may open the console.
-    #[doc(hidden)]
     pub fn settings_need_token(&self) -> bool {
         self.token.is_some() && !self.is_guarded
     }

@@ -291,7 +291,6 @@ impl ListenerSecurity {
     }
 
     /// Reloads the keytab and the Kerberos options if they have changed. After an error, the previous ones stay in use.
-    #[doc(hidden)]
     pub fn refresh_keytab(
         &self,
         config: &BrokerConfig,

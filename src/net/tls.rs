@@ -190,7 +190,6 @@ pub fn shown(options: &BrokerOptions) -> Option<(Vec<CertificateDer<'static>>, V
 }
 
 /// Like [`shown`], but the warnings do not name the key store's option, which may have a listener prefix.
-#[doc(hidden)]
 pub fn inspect_key_store(
     options: &BrokerOptions,
 ) -> Option<(Vec<CertificateDer<'static>>, Vec<String>)> {

@@ -80,7 +80,6 @@ impl FetchRequest {
     }
 
     /// Also returns the value of the tagged field `durable_offsets::TAG`.
-    #[doc(hidden)]
     pub fn parse_pipelined(
         body: Bytes,
         version: i16,

@@ -170,7 +170,6 @@ impl<T: HasLength> FetchResponse<T> {
     }
 
     /// With `is_pipelined`, the response confirms pipelined replication to a follower; see `durable_offsets`.
-    #[doc(hidden)]
     pub fn into_parts_with(
         self,
         correlation_id: i32,

@@ -9,7 +9,6 @@ pub mod compressor;
 pub mod consumer_protocol;
 pub mod current_leader;
 pub mod decompressor;
-#[doc(hidden)]
 pub mod durable_offsets;
 pub mod end_txn_marker;
 pub mod fetch;
@@ -26,7 +25,6 @@ pub mod rebuilt_batch;
 pub mod record;
 pub mod record_batch;
 pub mod record_bytes;
-#[doc(hidden)]
 pub mod record_summary;
 pub mod record_walk;
 pub mod schema;

@@ -28,7 +28,6 @@ use dohle_runtime::schema_hook::{Batch, Rejection, SchemaService};
 use dohle_service::{Context, Service, Stop};
 use dohle_subjects::SchemaCache;
 
-#[doc(hidden)]
 pub use dohle_base::internal_topics::SCHEMAS as TOPIC;
 pub use dohle_subjects::{Error, Reference};
 pub use http::dedicated_routes;

@@ -118,7 +118,6 @@ impl FetchSession {
     }
 
     /// The high watermark that the last response named for a partition.
-    #[doc(hidden)]
     pub fn sent_high_watermark(&self, key: &FetchKey) -> Option<Offset> {
         Some(self.partitions.get(key)?.high_watermark)
     }
@@ -127,7 +126,6 @@ impl FetchSession {
         self.partitions.contains_key(key)
     }
 
-    #[doc(hidden)]
     pub fn partition_count(&self) -> usize {
         self.partitions.len()
     }
@@ -265,7 +263,6 @@ impl SessionCache {
     }
 
     /// Like `begin`, but does not sort the session, for a fetch that reads only its `ActivePartitions`.
-    #[doc(hidden)]
     pub fn begin_unordered(&mut self, request: SessionRequest, now: TimestampMs) -> Begun {
         match request.epoch {
             FINAL_EPOCH => {

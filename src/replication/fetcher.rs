@@ -98,7 +98,6 @@ impl Fetcher {
 
     /// Continues from `log` if the partition's log does not end where this fetcher believes. Returns true in that case; the response
     /// to a fetch from the stale position must then be discarded.
-    #[doc(hidden)]
     pub fn realign(&mut self, partition: FollowedPartition, log: Position) -> bool {
         let followed = self.followed.get(&partition);
         let believed =

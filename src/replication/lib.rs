@@ -1,6 +1,5 @@
 //! Pure replication logic: the ISR, the high watermark, both sides of a fetch session, and the pacing of consumers.
 
-#[doc(hidden)]
 pub mod active_partitions;
 pub mod admission;
 pub mod copied_producers;
@@ -8,10 +7,8 @@ pub mod cutover;
 pub mod diverging;
 pub mod fetch_session;
 pub mod fetcher;
-#[doc(hidden)]
 pub mod flush_pipeline;
 pub mod high_watermark;
-#[doc(hidden)]
 pub mod link_lifecycle;
 pub mod mirrored_commits;
 pub mod mirrored_offsets;

@@ -26,7 +26,6 @@ pub struct FollowerFetch {
 }
 
 /// How much of its log a follower has flushed, according to one fetch or to a flush report for that fetch.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Durable {
     pub fetch: FetchId,
@@ -209,7 +208,6 @@ impl Replicas {
     }
 
     /// Like `on_fetch`, for a follower that may not have flushed everything below its fetch offset.
-    #[doc(hidden)]
     pub fn on_pipelined_fetch(
         &mut self,
         fetch: FollowerFetch,
@@ -224,7 +222,6 @@ impl Replicas {
         follower.fetched(fetch, durable, leader_end, now)
     }
 
-    #[doc(hidden)]
     pub fn on_flush_report(&mut self, node: NodeId, durable: Durable) {
         if let Some(follower) = self.followers.iter_mut().find(|f| f.node == node) {
             follower.flushed(durable);

@@ -13,7 +13,6 @@ mod node;
 pub mod peers;
 mod quorum_wait;
 pub mod replicas;
-#[doc(hidden)]
 pub mod schema_hook;
 pub mod storage;
 #[cfg(any(test, feature = "test-hooks"))]

@@ -50,7 +50,6 @@ impl Links {
     }
 
     /// Creates a client for the link's source that refuses to connect to this cluster.
-    #[doc(hidden)]
     pub fn new_client(&self, image: &MetadataImage, link: &Link) -> Result<Client, String> {
         let own = image.brokers().map(|broker| {
             let endpoints = broker.endpoints.iter();
@@ -60,7 +59,6 @@ impl Links {
     }
 
     /// The state of `dohle-links`, created on first use.
-    #[doc(hidden)]
     #[expect(clippy::expect_used, reason = "there is one caller, and so one type")]
     pub fn state<T: Any + Default + Send + Sync>(&self) -> &T {
         let state = self.state.get_or_init(|| Box::new(T::default()));

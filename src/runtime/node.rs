@@ -114,12 +114,9 @@ pub struct Node {
     pub links: Links,
     pub own_keys: OwnKeys,
     /// Disabled until the startup code assigns the handle that the HTTP server already uses.
-    #[doc(hidden)]
     pub audit: crate::clients::audit::Audit,
-    #[doc(hidden)]
     pub schemas: crate::schema_hook::SchemaHook,
     /// Empty until the tiered storage service has started.
-    #[doc(hidden)]
     pub tier_monitor: std::sync::OnceLock<Box<dyn crate::monitoring::tiers::TierMonitor>>,
     config: Arc<ArcSwap<BrokerConfig>>,
     pub metadata: MetadataHandle,

@@ -183,7 +183,6 @@ impl Authorizer {
 
     /// Authorizes a schema registry subject. The ACLs of the topic resource `subject:NAME` apply, and for `T-key` and `T-value` also those of the topic `T`.
     /// A denial on either resource wins.
-    #[doc(hidden)]
     pub fn allows_subject(
         &self,
         acls: &AclSet,

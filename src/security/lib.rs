@@ -1,7 +1,6 @@
 //! Authentication and authorization. This module only makes decisions; socket and file I/O are in `net`.
 
 pub mod acl;
-#[doc(hidden)]
 pub mod audit_topic;
 pub mod authorizer;
 pub mod certificate;
@@ -15,12 +14,10 @@ pub mod http_login;
 pub mod jaas;
 pub mod java_regex;
 pub mod jwt;
-#[doc(hidden)]
 pub mod kerberos;
 pub mod key_schedule;
 pub mod names;
 pub mod oauth;
-#[doc(hidden)]
 pub mod oidc;
 pub mod peer_login;
 mod principal;
@@ -33,7 +30,6 @@ pub mod server_certificate;
 pub mod signature;
 pub mod subject;
 pub mod token_bucket;
-#[doc(hidden)]
 pub mod user_groups;
 
 pub use authorizer::{Authorizer, Operation, ResourceType};

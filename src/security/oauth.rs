@@ -13,7 +13,6 @@ pub trait Bearers {
     }
 
     /// The groups in a token that `check` has accepted.
-    #[doc(hidden)]
     fn groups(&self, _token: &str) -> Result<UserGroups, Refused> {
         Ok(UserGroups::default())
     }

@@ -39,19 +39,16 @@ impl Principal {
         }
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn with_groups(self, groups: UserGroups) -> Self {
         Self { groups, ..self }
     }
 
-    #[doc(hidden)]
     pub fn groups(&self) -> &UserGroups {
         &self.groups
     }
 
     /// Compares the type and name, but not the groups.
-    #[doc(hidden)]
     pub fn is_same_user(&self, other: &Self) -> bool {
         self.kind == other.kind && self.name == other.name
     }

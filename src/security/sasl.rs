@@ -321,7 +321,6 @@ fn plain(token: &[u8], users: &PlainUsers, claimed: &mut Option<String>) -> Resu
 }
 
 /// Verifies an OAuth token, and returns its user with the user's groups.
-#[doc(hidden)]
 pub fn check_bearer(bearers: &dyn Bearers, token: &str) -> Result<Identity, Refused> {
     let bearer = bearers.check(token)?;
     let principal = Principal::user(&bearer.name).with_groups(bearers.groups(token)?);

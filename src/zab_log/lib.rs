@@ -18,10 +18,8 @@ mod presence;
 mod read_only;
 pub mod recovery;
 pub mod repair;
-#[doc(hidden)]
 pub mod rescue;
 mod rewrite;
-#[doc(hidden)]
 pub mod salvage;
 pub mod segment;
 pub mod snapshot;

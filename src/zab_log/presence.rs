@@ -17,7 +17,6 @@ fn displaced(path: &Path) -> ZabLogError {
 
 impl ZabLog {
     /// Fails if the file that is being written was deleted or replaced, alone or with its directory. Cheap enough for every write.
-    #[doc(hidden)]
     pub fn check_open_file(&self) -> Result<(), ZabLogError> {
         match self.open.as_ref().zip(self.segments.back()) {
             Some((open, info)) if is_displaced(open.writer.file(), &info.path) => {
@@ -31,7 +30,6 @@ impl ZabLog {
     }
 
     /// Also fails if another file that a restart needs is missing, or if the last write was overwritten in place.
-    #[doc(hidden)]
     pub fn check_files(&self) -> Result<(), ZabLogError> {
         self.check_open_file()?;
         let snapshot = self.snapshots.back().copied();

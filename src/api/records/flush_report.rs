@@ -9,7 +9,6 @@ use dohle_runtime::long_work;
 use dohle_security::Operation;
 
 /// Applies a report, given its frame without the length. An error closes the connection.
-#[doc(hidden)]
 pub fn apply_flush_report(ctx: &RequestContext, frame: &[u8]) -> Result<(), RequestError> {
     if ctx.authorize_cluster(Operation::ClusterAction).is_err() {
         return Err(RequestError::UnknownApi { key: REPORT_KEY });

@@ -185,7 +185,6 @@ impl BrokerConfig {
     }
 
     /// The service options, with the listener's own `sasl.kerberos.*` values applied.
-    #[doc(hidden)]
     pub fn services_for_listener(&self, listener: &str) -> ServiceOptions {
         let mut services = self.services.clone();
         for (name, value) in self.own_of(listener) {

@@ -5,7 +5,6 @@
 
 pub mod broker;
 mod broker_options;
-#[doc(hidden)]
 pub mod declared_topics;
 pub mod describe;
 mod ensemble;
@@ -27,9 +26,7 @@ mod providers;
 pub mod reference;
 mod remote_storage_plugin;
 mod requirements;
-#[doc(hidden)]
 pub mod retention_hold;
-#[doc(hidden)]
 pub mod schema_options;
 mod security;
 mod service_options;
@@ -41,7 +38,6 @@ pub mod tiered_topic;
 mod toml_file;
 pub mod topic;
 mod topic_options;
-#[doc(hidden)]
 pub mod topic_policy;
 mod value;
 mod value_warnings;
@@ -60,7 +56,6 @@ pub use security::{
 };
 pub use service_options::ServiceOptions;
 pub use topic_options::{TOPIC_OPTIONS, TopicConfig};
-#[doc(hidden)]
 pub use value::without_unit;
 pub use value::{
     CleanupPolicy, CompressionType, ConfigType, LogFormat, MigrationPolicy, ReplicaSelector,

@@ -88,7 +88,6 @@ impl Unit {
 
 /// Converts `7d` or `1GiB` to a plain number in the option's unit. Units are accepted only in files and on the command line. On the wire,
 /// numbers are plain, as in Kafka. Text without a known unit suffix is returned unchanged, for the type's parser to check.
-#[doc(hidden)]
 pub fn without_unit(text: &str, unit: Unit) -> Result<String, String> {
     let trimmed = text.trim();
     let split = trimmed.find(|c: char| !c.is_ascii_digit() && c != '-' && c != '.');

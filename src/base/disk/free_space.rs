@@ -29,7 +29,6 @@ pub struct MinFree {
 
 impl MinFree {
     /// The larger of the configured thresholds, in bytes. 0 disables the threshold.
-    #[doc(hidden)]
     pub fn floor(self, total: u64) -> u64 {
         let share = |percent: f64| (total as f64 * percent / 100.0) as u64;
         let bytes = u64::try_from(self.bytes).ok();

@@ -10,7 +10,6 @@ pub mod crash;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod fault;
 pub mod free_space;
-#[doc(hidden)]
 pub mod identity;
 pub mod log_dir;
 pub mod log_dir_storage;

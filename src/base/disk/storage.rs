@@ -218,7 +218,6 @@ pub struct RealStorage;
 struct RealFile(fs::File);
 
 /// Wraps a file that was opened elsewhere, such as one without a name.
-#[doc(hidden)]
 pub fn from_std(file: fs::File) -> Arc<dyn File> {
     Arc::new(RealFile(file))
 }

@@ -16,7 +16,6 @@ use dohle_protocol::messages::DescribeClusterRequest;
 /// Puts the directories that lack space before the other findings, which are often their effects. It asks `brokers`, and the brokers of `dirs`.
 ///
 /// A nearly full disk in `dirs` has a more detailed finding already, so its directory comes last.
-#[doc(hidden)]
 pub async fn with_low_space(
     client: &Client,
     brokers: &[BrokerFacts],

@@ -24,27 +24,18 @@ use futures_util::future::{BoxFuture, join_all};
 use serde::de::DeserializeOwned;
 
 pub use broker::{ask_brokers, broker, brokers};
-#[doc(hidden)]
 pub use damage::{damage_in_partitions, damage_on_brokers};
-#[doc(hidden)]
 pub use dead_letters::dead_letters;
-#[doc(hidden)]
 pub use disk::disk_summary;
 pub use disk::{disks, troubled_disks};
 pub use group::{LOOK_FOR, any_group, group};
-#[doc(hidden)]
 pub use internal_topics::missing_replicas;
-#[doc(hidden)]
 pub use low_space::with_low_space;
 pub use partition::{partitions, troubled};
 pub use retention::retention;
-#[doc(hidden)]
 pub use retention_hold::{expiries, is_retention_held, with_retention_hold};
-#[doc(hidden)]
 pub use snapshot::{GroupSnapshot, Snapshot, snapshot};
-#[doc(hidden)]
 pub use stalled_disk::with_stalled_disks;
-#[doc(hidden)]
 pub use tiers::{
     offloading_topics, tier_problems, tier_problems_in, tier_problems_on, tier_usages,
 };
@@ -94,7 +85,6 @@ pub fn clients(client: &Client) -> BoxFuture<'_, Result<Option<Vec<ClientActivit
     Box::pin(async move { Ok(client_reports(client).await?.clients) })
 }
 
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct ClientReports {
     /// `None` if no broker reports its clients.
@@ -103,7 +93,6 @@ pub struct ClientReports {
     pub silent_brokers: Vec<i32>,
 }
 
-#[doc(hidden)]
 pub fn client_reports(client: &Client) -> BoxFuture<'_, Result<ClientReports, ClientError>> {
     Box::pin(async move {
         let brokers = client.live_brokers().await?;

@@ -13,7 +13,6 @@ use dohle_explain::stalled_disk::{StalledDisk, TAG, explain};
 use dohle_protocol::messages::DescribeClusterRequest;
 
 /// Puts the stalled disks of these brokers before the other findings, which are often their effects.
-#[doc(hidden)]
 pub fn with_stalled_disks<'a>(
     client: &'a Client,
     brokers: &'a [BrokerFacts],

@@ -33,7 +33,6 @@ fn is_managed(image: &MetadataImage, name: &str) -> bool {
 }
 
 /// The next step toward the configured replication of the internal topics.
-#[doc(hidden)]
 pub fn grow(image: &MetadataImage, config: &BrokerConfig, at_once: usize) -> Option<Command> {
     let layouts = || managed(image).map(|topic| (topic.name, (topic.layout)(config)));
     let wanted = layouts().map(|(name, layout)| (name, layout.replication_factor));
@@ -44,7 +43,6 @@ pub fn grow(image: &MetadataImage, config: &BrokerConfig, at_once: usize) -> Opt
 
 /// The internal topics that have fewer replicas than configured although a broker could hold another, each with its lowest replica
 /// count and its configured replication factor.
-#[doc(hidden)]
 pub fn lacking_replicas(
     image: &MetadataImage,
     config: &BrokerConfig,

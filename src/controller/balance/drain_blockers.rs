@@ -39,7 +39,6 @@ pub fn staying(image: &MetadataImage, plan: &Plan, broker: NodeId) -> DrainBlock
 }
 
 /// Fails if a new drain of `broker` could not finish, so that no replica moves in vain.
-#[doc(hidden)]
 pub fn check_new_drain(image: &MetadataImage, broker: NodeId) -> Result<(), ApiError> {
     let command = MarkBrokers {
         ids: vec![broker],

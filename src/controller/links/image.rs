@@ -339,13 +339,11 @@ impl LinksImage {
     }
 
     /// Like `topic`, including the topics of deleted links.
-    #[doc(hidden)]
     pub fn copied_topic(&self, name: &str) -> Option<&Arc<LinkedTopic>> {
         self.topics.get(name)
     }
 
     /// All promoted topics, including those of deleted links.
-    #[doc(hidden)]
     pub fn promoted_topics(&self) -> impl Iterator<Item = &Arc<LinkedTopic>> {
         let topics = self.topics.values();
         topics.filter(|topic| topic.state == MirrorState::Own)

@@ -109,7 +109,6 @@ pub fn absent(image: &MetadataImage, link: &Link, source: &[SourceTopic]) -> Abs
 }
 
 /// Explains why a topic of `Absent::taken` is not mirrored.
-#[doc(hidden)]
 pub fn name_conflict(image: &MetadataImage, topic: &str) -> String {
     let linked = image.links().topic(topic);
     match linked.filter(|linked| linked.state != MirrorState::Own) {

@@ -111,7 +111,6 @@ impl MetadataDelta {
     }
 
     /// The partitions whose heads have changed. `MetadataDelta::whole` lists none.
-    #[doc(hidden)]
     pub fn tiers(&self) -> impl Iterator<Item = TierKey> {
         let resources = self.configs.iter().filter(|one| one.kind == KIND);
         resources.filter_map(|one| parse_key(&one.name))

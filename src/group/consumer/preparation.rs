@@ -35,7 +35,6 @@ impl Preparation {
 impl GroupCoordinatorShard {
     /// Returns `None` if the heartbeat is cheap. Otherwise the driver calls the returned function without holding the shard's lock,
     /// and runs both the function and the heartbeat off the network threads.
-    #[doc(hidden)]
     pub fn prepare_heartbeat(
         &self,
         hard: &GroupCoordinatorState,

@@ -30,7 +30,6 @@ impl PartitionLog {
     }
 
     /// Like `append_as_leader`, for a caller that may have decoded the records already.
-    #[doc(hidden)]
     pub fn append_summarized(
         &mut self,
         records: (&[u8], Option<&RecordSummary>),

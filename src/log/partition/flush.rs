@@ -205,7 +205,6 @@ impl PartitionLog {
     }
 
     /// How many bytes are durable only in the journal, and must still be written to the segment.
-    #[doc(hidden)]
     pub fn journaled_bytes(&self) -> u64 {
         self.flushes.journaled_bytes
     }

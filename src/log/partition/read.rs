@@ -482,7 +482,6 @@ impl TimeSearch {
 
 /// The first record in these batches that is at or after `from` and has a timestamp of at least `timestamp`. The topic's size limits do not apply, because
 /// the records are already stored, and the search holds none of them in memory.
-#[doc(hidden)]
 pub fn search_batches(
     batches: &[u8],
     timestamp: TimestampMs,

@@ -45,7 +45,6 @@ impl PartitionLog {
     }
 
     /// Like `delete_old_segments`. Without `applies_retention`, only segments below the log start offset are deleted.
-    #[doc(hidden)]
     pub fn delete_segments(
         &mut self,
         bound: Offset,
@@ -111,7 +110,6 @@ impl PartitionLog {
     }
 
     /// The offset below which `retention.ms` and `retention.bytes` would delete this log's segments, each on its own.
-    #[doc(hidden)]
     pub fn retention_offsets(
         &mut self,
         bound: Offset,
@@ -130,7 +128,6 @@ impl PartitionLog {
     }
 
     /// The largest timestamp of the segment at index `at`, or the time of its last write if that timestamp is missing or in the future.
-    #[doc(hidden)]
     pub fn segment_write_time(&mut self, at: usize, now: TimestampMs) -> io::Result<TimestampMs> {
         let storage = &*self.storage;
         let Some(segment) = self.segments.get_mut(at).filter(|one| one.size() > 0) else {

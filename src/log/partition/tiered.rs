@@ -19,26 +19,22 @@ use dohle_base::types::Offset;
 impl PartitionLog {
     /// Sets whether the partition has a remote tier. The log start offset that clients see is then in the metadata, so a crash may move the
     /// local one back.
-    #[doc(hidden)]
     pub fn set_tiered(&mut self, is_tiered: bool) {
         self.is_tiered = is_tiered;
     }
 
     /// A snapshot of the producers that a replica cannot learn from the batches from `offset` on.
-    #[doc(hidden)]
     pub fn export_producers(&self, offset: Offset) -> Vec<u8> {
         producer_snapshot::encode(&self.producers.before(offset))
     }
 
     /// The producer state with which a future log must restart, if this log is tiered and the copy does not reach its start.
-    #[doc(hidden)]
     pub fn producers_for_copy(&self, bounds: CopyBounds) -> Option<Vec<u8>> {
         (self.is_tiered && bounds.valid_end < bounds.log_start)
             .then(|| self.export_producers(bounds.log_start))
     }
 
     /// Like `keep_to`, with the result of `producers_for_copy`.
-    #[doc(hidden)]
     pub fn align_copy(&mut self, bounds: CopyBounds, producers: Option<&[u8]>) -> io::Result<()> {
         match producers {
             Some(snapshot) => self.reset_with_snapshot(bounds.log_start, snapshot),

@@ -152,7 +152,6 @@ impl ProducerStateManager {
         self.producers.is_empty()
     }
 
-    #[doc(hidden)]
     pub fn entry(&self, producer: ProducerId) -> Option<&ProducerEntry> {
         self.producers.get(&producer)
     }

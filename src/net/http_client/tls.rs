@@ -114,7 +114,6 @@ impl ClientTls {
     }
 
     /// Makes errors name `flag` instead of `ssl.truststore.location`.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_trust_flag(mut self, flag: &'static str) -> Self {
         self.trust_option = flag;

@@ -86,7 +86,6 @@ pub struct Activity {
     is_dismissed: AtomicBool,
     /// Between the fetches of a follower.
     follower_watch: Mutex<Option<Box<FollowerWatch>>>,
-    #[doc(hidden)]
     pub audited_topics: super::audit::SeenTopics,
 }
 
@@ -104,12 +103,10 @@ impl Activity {
     }
 
     /// A fetch that is abandoned does not put it back, so the next one starts with a new watch.
-    #[doc(hidden)]
     pub fn take_follower_watch(&self) -> Box<FollowerWatch> {
         self.follower_watch.lock().take().unwrap_or_default()
     }
 
-    #[doc(hidden)]
     pub fn put_follower_watch(&self, watch: Box<FollowerWatch>) {
         *self.follower_watch.lock() = Some(watch);
     }

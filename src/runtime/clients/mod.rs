@@ -1,6 +1,5 @@
 //! What a broker tracks about its clients: activity, quotas, telemetry and addresses.
 
-#[doc(hidden)]
 pub mod audit;
 pub mod client_activity;
 pub mod client_metrics;

@@ -42,7 +42,6 @@ pub(crate) fn creatable(
 }
 
 /// For `dohle explain`.
-#[doc(hidden)]
 pub fn missing_replicas(node: &Node) -> Vec<MissingReplicas> {
     let config = node.config();
     let lacking = lacking_replicas(&node.metadata(), &config).into_iter();
@@ -79,7 +78,6 @@ fn creation_error(reply: Reply) -> ApiError {
 
 impl Node {
     /// The settings for creating an internal topic on the brokers that are active now.
-    #[doc(hidden)]
     pub fn creatable_internal_topic(&self, topic: &InternalTopic) -> CreatableTopic {
         let live = self.metadata().brokers().filter(|b| b.is_active()).count();
         creatable(topic, &self.config(), live)

@@ -221,7 +221,6 @@ pub async fn write(
 }
 
 /// Like [`write`], for several transactions. The results are in the order of `ends`.
-#[doc(hidden)]
 pub async fn write_batch(
     node: &Node,
     ends: &[(TransactionEnd, &BTreeSet<TopicPartition>)],

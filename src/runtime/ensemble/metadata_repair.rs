@@ -73,7 +73,6 @@ pub fn run<E: From<OpenError> + From<ZabPeerError>>(
 }
 
 /// Saves the metadata in the first log directory that is still usable, for `dohle standalone`. Blocks on the disk.
-#[doc(hidden)]
 pub fn rescue(node: &Node) {
     let (image, logs) = (node.newest_metadata(), node.partitions.logs());
     let Some(dir) = logs.dirs().iter().find(|dir| dir.is_online()) else {
@@ -101,7 +100,6 @@ pub(crate) fn rescued(logs: &LogManager) -> Option<ReadableSnapshot> {
 }
 
 /// To be called once the metadata log is up to date again.
-#[doc(hidden)]
 pub fn discard_rescued(logs: &LogManager) {
     for dir in logs.dirs().iter().filter(|dir| dir.is_online()) {
         if let Err(error) = rescue::remove(&RealStorage, dir.path()) {

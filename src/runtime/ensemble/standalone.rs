@@ -12,7 +12,6 @@ mod report;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-#[doc(hidden)]
 pub use self::adoption::{AdoptError, Adoption, Selection};
 use self::history::{Condition, History, Sources};
 use super::metadata_repair;
@@ -116,7 +115,6 @@ impl RecoveredNode {
     }
 
     /// Whether the node continues a cluster instead of bootstrapping one. Retention is then put on hold.
-    #[doc(hidden)]
     pub fn has_cluster(&self) -> bool {
         !self.history.draft.image.cluster_id().is_empty()
     }
@@ -132,7 +130,6 @@ impl RecoveredNode {
     }
 
     /// Also appends `more` to the metadata, without validation.
-    #[doc(hidden)]
     pub fn stand_alone_with(self, mut more: Vec<Record>) -> Result<(), StandaloneError> {
         let mut draft = self.recovered();
         draft.add(restore::skip_leader_epochs(&draft.image, rand::random()));
@@ -142,12 +139,10 @@ impl RecoveredNode {
     }
 
     /// The metadata that `stand_alone` continues from.
-    #[doc(hidden)]
     pub fn image(&self) -> Result<MetadataImage, StandaloneError> {
         Ok(self.recovered().image)
     }
 
-    #[doc(hidden)]
     pub fn folders(&self) -> &[LogFolder] {
         &self.folders
     }

@@ -4,8 +4,6 @@ pub mod collectors;
 pub mod log_limit;
 pub mod rates;
 pub mod readiness;
-#[doc(hidden)]
 pub mod tiers;
 mod topic_rates;
-#[doc(hidden)]
 pub mod traffic;

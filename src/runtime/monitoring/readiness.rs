@@ -56,7 +56,6 @@ impl Readiness {
     }
 
     /// Sets whether the node is unready because a topic in `create.topics` is missing.
-    #[doc(hidden)]
     pub fn wait_for_topics(&self, is_waiting: bool) {
         self.lacks_topics.store(is_waiting, Ordering::Release);
     }

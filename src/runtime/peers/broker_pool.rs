@@ -52,7 +52,6 @@ impl Default for BrokerPool {
 
 impl BrokerPool {
     /// Returns the queue of in-process connections, once. Dropping the queue refuses further connections.
-    #[doc(hidden)]
     pub fn take_backlog(&self) -> Option<mpsc::Receiver<Incoming>> {
         self.backlog.lock().take()
     }

@@ -90,7 +90,6 @@ pub async fn fetch(
 }
 
 /// The same for a follower that lists the partitions that it has not flushed up to their fetch offsets.
-#[doc(hidden)]
 pub async fn fetch_pipelined(
     cold: &ColdReads,
     targets: &[FetchTarget],

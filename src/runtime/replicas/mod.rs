@@ -1,9 +1,7 @@
 //! The partitions of this node: appends, fetches, replication and leadership.
 
 pub mod fetch;
-#[doc(hidden)]
 pub mod fetch_waiter;
-#[doc(hidden)]
 pub mod follower_watch;
 pub mod handover;
 pub mod isolation;
@@ -13,7 +11,6 @@ pub mod lease;
 pub mod partition;
 pub(crate) mod partition_read;
 pub mod partitions;
-#[doc(hidden)]
 pub mod remote_log;
 pub mod replica_fetcher;
 pub mod replication_quotas;

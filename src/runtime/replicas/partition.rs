@@ -220,7 +220,6 @@ impl Partition {
     }
 
     /// Like `append`, for a caller that may have decoded the records already.
-    #[doc(hidden)]
     pub fn append_summarized(
         self: &Arc<Self>,
         records: (&[u8], Option<&RecordSummary>),
@@ -237,7 +236,6 @@ impl Partition {
     }
 
     /// Appends like a client with `acks=all`, but only if the leader epoch and the log end are still those that the caller saw.
-    #[doc(hidden)]
     pub fn append_at(
         self: &Arc<Self>,
         (epoch, end): (LeaderEpoch, Offset),

@@ -173,7 +173,6 @@ impl Partitions {
         &self.repairs
     }
 
-    #[doc(hidden)]
     pub fn remote_log(&self) -> &RemoteLogSlot {
         &self.remote_log
     }

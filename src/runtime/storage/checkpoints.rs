@@ -75,7 +75,6 @@ impl Partitions {
     }
 
     /// Like `start_again`. `producers` has the leaders' producer state for tiered partitions, whose earlier records still exist.
-    #[doc(hidden)]
     pub fn start_with_producers(
         &self,
         logs: Vec<Beginning>,

@@ -80,7 +80,6 @@ impl LogDirs {
     }
 
     /// Takes the directories offline that are no longer at their path. Writes to their open files would still succeed. Blocks on the disk.
-    #[doc(hidden)]
     pub fn fail_displaced(&self) {
         for (dir, file) in &self.identities {
             if dir.is_online() && is_displaced(&**file, &dir.path().join(META_PROPERTIES)) {

@@ -149,7 +149,6 @@ pub(crate) fn delete_old_segments(
 }
 
 /// Skips a log that is being cleaned.
-#[doc(hidden)]
 pub fn delete_old_segments_of(partitions: &Partitions, partition: &Partition, now: TimestampMs) {
     match partition.delete_old_segments(now) {
         Ok(Some(files)) => {

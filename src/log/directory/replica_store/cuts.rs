@@ -60,7 +60,6 @@ impl PartitionLog {
     }
 
     /// Like `begin_anew_at`, for a tiered log. `producers` is a snapshot of the producer state at `offset`.
-    #[doc(hidden)]
     pub fn restart_with_producers(
         &mut self,
         offset: Offset,

@@ -44,7 +44,6 @@ fn header_at(file: &dyn File, position: u64) -> Option<BatchHeader> {
 
 impl LogFolder {
     /// The last batch that starts before `end`. Reads the batch headers of one segment.
-    #[doc(hidden)]
     pub fn last_batch_before(
         &self,
         storage: &dyn Storage,
@@ -68,7 +67,6 @@ impl LogFolder {
 }
 
 impl ReplicaStore {
-    #[doc(hidden)]
     pub fn inventory(&self) -> io::Result<Vec<LogFolder>> {
         let storage = &*self.storage;
         let checkpoints = self.read_checkpoints()?;
@@ -134,7 +132,6 @@ impl ReplicaStore {
     }
 
     /// Whether compaction has removed records. Reads the batch headers up to the first gap.
-    #[doc(hidden)]
     pub fn has_offset_gaps(&self, folder: &LogFolder) -> io::Result<bool> {
         let mut next = None;
         for segment in &folder.segments {
@@ -157,7 +154,6 @@ impl ReplicaStore {
     }
 
     /// Calls `visit` with the keys of the log's first records. Skips damaged batches and transaction markers.
-    #[doc(hidden)]
     pub fn sample_keys(&self, folder: &LogFolder, mut visit: impl FnMut(&[u8])) -> io::Result<()> {
         let mut remaining = SAMPLE_BYTES;
         for segment in &folder.segments {
@@ -179,7 +175,6 @@ impl ReplicaStore {
     }
 
     /// Makes the directory the log of `name`, in the topic `topic_id`. The next start recovers it, as after a crash.
-    #[doc(hidden)]
     pub fn reinstate(
         &self,
         folder: &LogFolder,

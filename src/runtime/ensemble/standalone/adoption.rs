@@ -267,7 +267,6 @@ impl RecoveredNode {
     }
 
     /// Decides which strays become topics. Nothing is changed.
-    #[doc(hidden)]
     pub fn plan_adoption(&self, selection: &Selection) -> Result<Adoption, AdoptError> {
         match &self.history.voters {
             _ if self.history.condition != Condition::Intact => return Err(AdoptError::Damaged),
@@ -358,7 +357,6 @@ impl RecoveredNode {
     }
 
     /// Renames the directories before it changes the metadata. After a crash in between, they can be adopted again.
-    #[doc(hidden)]
     pub fn adopt(self, mut adoption: Adoption) -> Result<(), StandaloneError> {
         for (folder, name, id) in &adoption.renames {
             let store = self.logs.store_of(&folder.path);

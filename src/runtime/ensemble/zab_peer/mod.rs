@@ -443,7 +443,6 @@ impl MetadataHandle {
     }
 
     /// Starts to close the metadata service without waiting, for callers that cannot await.
-    #[doc(hidden)]
     pub fn begin_close(&self) {
         let _ = self.queue.try_send(Message::Close);
     }

@@ -4,7 +4,6 @@ use super::Partition;
 use dohle_base::types::TimestampMs;
 use dohle_tiering::backup::manifest::{BackupView, Bounds, SegmentShape};
 
-#[doc(hidden)]
 impl Partition {
     /// `None` unless this broker leads the partition, and its log is ready.
     pub fn backup_view(&self, now: TimestampMs) -> Option<BackupView> {

@@ -188,7 +188,6 @@ impl Partition {
 
     /// How much of the log may be acknowledged to the leader of `epoch`, or `None` if that leadership term has ended or the disk has
     /// failed. If records remain unflushed, `listener` is notified once when the result may have changed.
-    #[doc(hidden)]
     pub fn flush_progress(
         self: &Arc<Self>,
         epoch: LeaderEpoch,

@@ -261,7 +261,6 @@ impl Partition {
     }
 
     /// The same for a follower that may not have flushed everything below its fetch offset.
-    #[doc(hidden)]
     pub fn on_pipelined_fetch(
         self: &Arc<Self>,
         fetch: FollowerFetch,
@@ -305,7 +304,6 @@ impl Partition {
     }
 
     /// Applies one entry of a follower's flush report.
-    #[doc(hidden)]
     pub fn on_flush_report(self: &Arc<Self>, node: NodeId, durable: Durable) {
         let mut state = self.state.lock();
         if state.leading_epoch().is_ok()

@@ -80,7 +80,6 @@ fn summarize(entry: &ProducerEntry) -> StoredProducer {
 }
 
 impl Partition {
-    #[doc(hidden)]
     pub fn stored_producer(&self, producer: ProducerId) -> Option<StoredProducer> {
         let state = self.state.lock();
         state.log.producers().entry(producer).map(summarize)
@@ -107,7 +106,6 @@ impl Partition {
     }
 
     /// Whether a DeleteRecords request may move the log start offset.
-    #[doc(hidden)]
     pub fn may_delete_records(&self) -> bool {
         cleanup::may_delete_records(self.state.lock().mirrors)
     }
@@ -181,7 +179,6 @@ impl Partition {
 
     /// Aborts the transactions that the source left open in a promoted partition, and returns the offset at which this cluster's own
     /// records start. `last_epoch` and `recorded` come from the metadata. Returns `None` if the call must be repeated later.
-    #[doc(hidden)]
     pub fn seal_at(
         self: &Arc<Self>,
         last_epoch: LeaderEpoch,

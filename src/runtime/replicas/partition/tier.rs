@@ -143,7 +143,6 @@ impl State {
     }
 }
 
-#[doc(hidden)]
 impl Partition {
     /// Applies a committed head. For a new partition or a new leader, it must precede `on_metadata`.
     pub fn set_tier(&self, head: Option<&Arc<TierHead>>, remote: &RemoteLogSlot) {

@@ -230,7 +230,6 @@ impl ReplicaFetchers {
     }
 
     /// Like `stop`, but returns only when no task can append. An append after a log's last flush would make the shutdown unclean.
-    #[doc(hidden)]
     pub async fn shut_down(&self) {
         self.stop();
         let mut running = std::mem::take(&mut self.table.lock().running);
