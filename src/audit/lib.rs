@@ -37,12 +37,11 @@ impl AuditLog {
     /// Opens the file and starts to write it. This precedes `Service::start`, because a node serves HTTP while it waits for its cluster.
     pub fn open(config: &BrokerConfig, audit: &Audit) -> io::Result<Self> {
         audit.record(|| Event::lifecycle("started"));
-        let options = config.services();
-        let file_writer = match (&options.audit_log_file, &audit.file) {
+        let file_writer = match (&config.audit_log_file, &audit.file) {
             (Some(path), Some(queue)) => {
                 let limits = file::Limits {
-                    max_bytes: u64::try_from(options.audit_log_file_max_bytes).ok(),
-                    max_backups: options.audit_log_file_max_backups.unsigned_abs(),
+                    max_bytes: u64::try_from(config.audit_log_file_max_bytes).ok(),
+                    max_backups: config.audit_log_file_max_backups.unsigned_abs(),
                 };
                 Some(FileWriter::start(
                     path,

@@ -149,7 +149,7 @@ pub static AUDIT_TOPIC: InternalTopic = InternalTopic {
             ("retention.bytes", "-1".into()),
             (
                 "retention.ms",
-                config.services().audit_log_topic_retention_ms.to_string(),
+                config.audit_log_topic_retention_ms.to_string(),
             ),
             ("unclean.leader.election.enable", "false".into()),
         ],

@@ -211,7 +211,7 @@ fn open_pages(config: &BrokerConfig) -> Option<String> {
 
 /// Warns if `/metrics` requires a login, but the node accepts neither a password nor `http.token`.
 fn unreadable_metrics(config: &BrokerConfig) -> Option<String> {
-    if !config.services().http_metrics_login_required
+    if !config.http_metrics_login_required
         || config.http_listen.is_empty()
         || config.http_token.is_some()
     {
@@ -232,7 +232,7 @@ fn exposed_metrics(config: &BrokerConfig) -> Option<String> {
     if is_here(address.rsplit_once(':')?.0) {
         return None;
     }
-    if config.services().http_metrics_login_required {
+    if config.http_metrics_login_required {
         let warning = "http.tls: not enabled, but /metrics requires a login. Passwords from other machines are rejected without TLS, \
             and http.token is sent unencrypted: set http.tls=true";
         return (!config.http_tls).then(|| warning.to_owned());

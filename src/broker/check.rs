@@ -95,7 +95,7 @@ pub fn examine(config: &BrokerConfig) -> Findings {
 
 /// Does not create the file, because the check may run as another user than the node.
 fn audit_file_fault(config: &BrokerConfig) -> Option<String> {
-    let path = config.services().audit_log_file.clone()?;
+    let path = config.audit_log_file.clone()?;
     if dohle_audit::is_standard_stream(&path) {
         return None;
     }
@@ -120,7 +120,7 @@ fn audit_file_fault(config: &BrokerConfig) -> Option<String> {
 
 /// The audit file is created before the log directories are opened, and a new log directory must be empty.
 pub(crate) fn audit_file_in_new_log_dir(config: &BrokerConfig) -> Option<BrokerError> {
-    let path = config.services().audit_log_file.clone()?;
+    let path = config.audit_log_file.clone()?;
     if config.log_dirs_allow_other_files || dohle_audit::is_standard_stream(&path) {
         return None;
     }
@@ -168,7 +168,7 @@ fn addresses(config: &BrokerConfig, found: &mut Findings) {
     let mut all: Vec<(&str, String, u16)> = clients
         .map(|one| ("listeners", one.host.clone(), one.port))
         .collect();
-    let registry = &config.services().schema_registry_listen;
+    let registry = &config.schema_registry_listen;
     for (option, address) in [
         ("http.listen", &config.http_listen),
         ("schema.registry.listen", registry),

@@ -169,7 +169,7 @@ async fn open_and_start(
     let pages = security::pages(&config)?;
     let open = listeners::open_all(&config).await?;
     let http = bind_http("http.listen", &config.http_listen).await?;
-    let registry = &config.services().schema_registry_listen;
+    let registry = &config.schema_registry_listen;
     let registry = bind_http("schema.registry.listen", registry).await?;
     // Log this only now, so that a port conflict is reported in a single line.
     dohle_base::info!(
@@ -234,7 +234,7 @@ fn open_audit_log(config: &BrokerConfig, http: &HttpState) -> Result<AuditLog, B
         return Err(error);
     }
     AuditLog::open(config, &http.access.audit).map_err(|error| {
-        let path = config.services().audit_log_file.clone().unwrap_or_default();
+        let path = config.audit_log_file.clone().unwrap_or_default();
         BrokerError::Address {
             key: "audit.log.file",
             address: path.display().to_string(),

@@ -69,10 +69,7 @@ pub(crate) fn check_listeners(
 }
 
 fn serves_https(config: &BrokerConfig) -> bool {
-    let addresses = [
-        &config.http_listen,
-        &config.services().schema_registry_listen,
-    ];
+    let addresses = [&config.http_listen, &config.schema_registry_listen];
     config.http_tls && addresses.iter().any(|address| !address.is_empty())
 }
 

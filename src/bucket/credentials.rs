@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dohle_base::config::{BrokerConfig, Password, ServiceOptions};
+use dohle_base::config::{BrokerConfig, BrokerOptions, Password};
 use dohle_net::http_client::{ClientTls, TransferClient};
 use object_store::RetryConfig;
 use object_store::aws::{AmazonS3Builder, Checksum};
@@ -25,7 +25,7 @@ pub(crate) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 type Pairs = Vec<(&'static str, String)>;
 
 struct Inputs<'a> {
-    options: &'a ServiceOptions,
+    options: &'a BrokerOptions,
     environment: Environment<'a>,
     transport: Transport,
 }
@@ -36,11 +36,10 @@ pub(crate) fn connect(
     config: &BrokerConfig,
     environment: Environment<'_>,
 ) -> Result<Clients, BucketError> {
-    let options = config.services();
-    let tls = match &options.remote_log_storage_truststore_location {
+    let tls = match &config.remote_log_storage_truststore_location {
         Some(file) => ClientTls::trusting(
             file,
-            options.remote_log_storage_truststore_password.clone(),
+            config.remote_log_storage_truststore_password.clone(),
             config,
         )
         .map_err(|cause| {
@@ -49,13 +48,13 @@ pub(crate) fn connect(
         None => ClientTls::of_node(config),
     };
     let timeout =
-        Duration::from_millis(options.remote_log_storage_request_timeout_ms.unsigned_abs());
+        Duration::from_millis(config.remote_log_storage_request_timeout_ms.unsigned_abs());
     let transport = Transport {
         client: Arc::new(TransferClient::new(tls, timeout)),
-        secrets: secrets(options, environment),
+        secrets: secrets(config, environment),
     };
     let inputs = Inputs {
-        options,
+        options: config,
         environment,
         transport,
     };
@@ -97,7 +96,7 @@ fn secret(option: Option<&Password>) -> Option<String> {
 }
 
 /// The credentials that a store may know although no request carries them.
-fn secrets(options: &ServiceOptions, environment: Environment<'_>) -> Arc<[String]> {
+fn secrets(options: &BrokerOptions, environment: Environment<'_>) -> Arc<[String]> {
     let configured = [
         &options.remote_log_storage_secret_access_key,
         &options.remote_log_storage_azure_account_key,

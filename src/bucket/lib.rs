@@ -95,11 +95,10 @@ impl fmt::Display for Bucket {
 impl Bucket {
     /// Returns `None` unless tiered storage is enabled. Sends no request, and needs no runtime.
     pub fn open(config: &BrokerConfig) -> Result<Option<Bucket>, BucketError> {
-        let options = config.services();
-        if !options.remote_log_storage_system_enable {
+        if !config.remote_log_storage_system_enable {
             return Ok(None);
         }
-        let url = options.remote_log_storage_url.as_deref();
+        let url = config.remote_log_storage_url.as_deref();
         Self::open_url(url.unwrap_or_default(), config).map(Some)
     }
 

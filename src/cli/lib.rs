@@ -319,7 +319,7 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
     }
     if faults.is_empty() {
         println_line(&format!("{}: ok", file.display()));
-        if config.services().remote_log_storage_system_enable {
+        if config.remote_log_storage_system_enable {
             println_line("object store: a test object was written, read, listed and deleted");
         }
     }

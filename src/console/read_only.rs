@@ -16,7 +16,7 @@ const HARMLESS_PREFIXES: [&str; 1] = ["/console/schemas/"];
 /// Fails if the console is read-only.
 pub(crate) fn check(viewer: &Viewer) -> Result<(), PageError> {
     let config = viewer.state().node()?.config();
-    match config.services().console_read_only {
+    match config.console_read_only {
         true => Err(PageError::Disabled(
             "the console is read-only because console.read.only is set on this node".to_owned(),
         )),

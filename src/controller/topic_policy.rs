@@ -107,7 +107,7 @@ impl Policy {
             ConfigResourceType::Broker => {
                 let none = ConfigOverrides::new();
                 // The defaults for local retention have an effect only on tiered topics.
-                let topic = match config.services().remote_log_storage_system_enable {
+                let topic = match config.remote_log_storage_system_enable {
                     true => ConfigOverrides::from([("remote.storage.enable", "true")]),
                     false => ConfigOverrides::new(),
                 };

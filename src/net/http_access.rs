@@ -159,7 +159,7 @@ impl Access {
         Self {
             refusals: Repeated::default(),
             audit: Audit::new(config),
-            metrics_require_login: config.services().http_metrics_login_required,
+            metrics_require_login: config.http_metrics_login_required,
             identity: crate::node_identity::of(config),
             registration: Registration::new(config),
             token: config.http_token.clone(),

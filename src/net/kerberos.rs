@@ -164,7 +164,7 @@ fn fault(option: &str, reason: impl fmt::Display) -> ListenerSecurityError {
 impl Options {
     fn read(config: &BrokerConfig, listener: &str) -> Result<Self, ListenerSecurityError> {
         let full_name = |option| config.name_where_set(listener, None, option);
-        let services = config.services_for_listener(listener);
+        let options = config.for_listener(listener, None);
         let (jaas_option, module) = login_module(config, listener)?;
         let required = |name: &str, example: &str| {
             let value = module.options.get(name).filter(|value| !value.is_empty());
@@ -180,7 +180,7 @@ impl Options {
         let principal = required("principal", "kafka/HOST@REALM")?.clone();
         let service_name = match (
             module.options.get("serviceName"),
-            services.sasl_kerberos_service_name,
+            options.sasl_kerberos_service_name,
         ) {
             (Some(in_jaas), Some(name)) if *in_jaas != name => {
                 let reason = format!(
@@ -193,11 +193,11 @@ impl Options {
         let mut settings = ServiceSettings {
             principal,
             service_name,
-            default_realm: services.sasl_kerberos_default_realm,
+            default_realm: options.sasl_kerberos_default_realm,
             clock_skew_seconds: None,
         };
         let system_file = || Some(PathBuf::from(SYSTEM_KRB5_CONF)).filter(|path| path.exists());
-        if let Some(path) = services.sasl_kerberos_krb5_conf.or_else(system_file) {
+        if let Some(path) = options.sasl_kerberos_krb5_conf.or_else(system_file) {
             let mut remaining_files = MAX_KRB5_CONF_FILES;
             apply_krb5_conf(&path, &mut settings, &mut remaining_files)
                 .map_err(|reason| fault(&full_name(KRB5_CONF), reason))?;
@@ -205,7 +205,7 @@ impl Options {
         Ok(Self {
             keytab,
             settings,
-            rules: services.sasl_kerberos_principal_to_local_rules,
+            rules: options.sasl_kerberos_principal_to_local_rules,
             jaas_option,
             rules_option: full_name(RULES),
         })
@@ -345,7 +345,7 @@ fn login_module(
         (
             config.name_where_set(listener, None, SHARED_JAAS),
             config
-                .services_for_listener(listener)
+                .for_listener(listener, None)
                 .sasl_kerberos_jaas_config,
         ),
     ];

@@ -403,10 +403,10 @@ fn authority(of: ListenerScope<'_>) -> Result<Authority, ListenerSecurityError> 
                 false => of.tls_fault(error),
             })?;
     }
-    let services = of.config.services();
+    // The groups claim is the same for all listeners.
     let group_claim = GroupClaim::new(
-        services.sasl_oauthbearer_groups_claim_name.as_deref(),
-        &services.sasl_oauthbearer_groups_claim_delimiter,
+        of.config.sasl_oauthbearer_groups_claim_name.as_deref(),
+        &of.config.sasl_oauthbearer_groups_claim_delimiter,
     );
     Authority::new(&options, Some(tls))
         .map(|authority| authority.with_group_claim(group_claim))

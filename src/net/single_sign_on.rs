@@ -49,7 +49,7 @@ pub(crate) struct Registration {
 }
 
 fn external_url(config: &BrokerConfig) -> Option<String> {
-    let url = config.services().http_oidc_external_url.as_deref()?;
+    let url = config.http_oidc_external_url.as_deref()?;
     let url = url.trim_end_matches('/');
     Some(
         url.strip_suffix("/console")
@@ -60,11 +60,10 @@ fn external_url(config: &BrokerConfig) -> Option<String> {
 
 impl Registration {
     pub(crate) fn new(config: &BrokerConfig) -> Option<Arc<Self>> {
-        let options = config.services();
         Some(Arc::new(Self {
-            client_id: options.http_oidc_client_id.clone()?,
-            client_secret: options.http_oidc_client_secret.clone(),
-            scopes: options.http_oidc_scopes.clone(),
+            client_id: config.http_oidc_client_id.clone()?,
+            client_secret: config.http_oidc_client_secret.clone(),
+            scopes: config.http_oidc_scopes.clone(),
             external_url: external_url(config),
             is_tls: config.http_tls,
             discovered: Mutex::default(),
@@ -83,7 +82,7 @@ pub fn check_options(config: &BrokerConfig) -> Result<(), ListenerSecurityError>
             why: reason,
         })
     };
-    if config.services().http_oidc_client_id.is_none() || config.listeners.is_empty() {
+    if config.http_oidc_client_id.is_none() || config.listeners.is_empty() {
         return Ok(());
     }
     if external_url(config).is_some_and(|url| !is_safe_origin(&url)) {

@@ -233,7 +233,6 @@ fn environment(node: &Node, (topic_id, epoch): (TopicId, LeaderEpoch), end: Offs
             data_copy,
             random: rand::random(),
         },
-        max_bytes: usize::try_from(node.config().services().schema_registry_max_bytes)
-            .unwrap_or(usize::MAX),
+        max_bytes: usize::try_from(node.config().schema_registry_max_bytes).unwrap_or(usize::MAX),
     }
 }

@@ -99,8 +99,7 @@ impl Backup {
         store: &Arc<Store>,
         status: &Arc<BackupStatus>,
     ) -> Option<Self> {
-        let interval_ms =
-            u64::try_from(node.config().services().remote_log_backup_interval_ms).ok()?;
+        let interval_ms = u64::try_from(node.config().remote_log_backup_interval_ms).ok()?;
         let interval = Duration::from_millis(interval_ms.max(MIN_INTERVAL_MS));
         let tick = (interval / TICKS_PER_INTERVAL).min(MAX_TICK);
         Some(Self {
@@ -177,7 +176,7 @@ impl Backup {
     async fn save_heartbeat(&self, image: &MetadataImage) -> Result<(), TierError> {
         let heartbeat = Heartbeat {
             time: self.node.now(),
-            interval_ms: self.node.config().services().remote_log_backup_interval_ms,
+            interval_ms: self.node.config().remote_log_backup_interval_ms,
         };
         let cluster = cluster_directory(image);
         heartbeat.store(&*self.store, &cluster).await

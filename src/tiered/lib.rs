@@ -105,7 +105,7 @@ impl Service for TieredStorage {
 
     fn start(&self, context: &Context) -> io::Result<Stop> {
         let config = context.node.config();
-        if config.services().remote_log_storage_url.as_deref() == Some(IMPORT_URL) {
+        if config.remote_log_storage_url.as_deref() == Some(IMPORT_URL) {
             return Ok(Stop::default());
         }
         let bucket = Bucket::open(&context.node.config()).map_err(io::Error::other)?;
@@ -115,12 +115,7 @@ impl Service for TieredStorage {
             tokio::spawn(supervisor.run());
             return Ok(Stop::default());
         };
-        let cache_dir = context
-            .node
-            .config()
-            .services()
-            .remote_log_cache_dir
-            .clone();
+        let cache_dir = context.node.config().remote_log_cache_dir.clone();
         cache_dir
             .iter()
             .try_for_each(|dir| chunks::prepare_directory(dir))?;
@@ -167,7 +162,7 @@ impl Service for TieredStorage {
         };
         self.statuses.collect(samples);
         self.backup.collect(node.now(), samples);
-        let interval_ms = node.config().services().remote_log_backup_interval_ms;
+        let interval_ms = node.config().remote_log_backup_interval_ms;
         if interval_ms >= 0 {
             samples.push(
                 table::REMOTE_BACKUP_INTERVAL,

@@ -257,7 +257,7 @@ impl Environment for Claimant<'_> {
             image: &self.node.metadata(),
             node: self.node.id,
             disk: self.gate.disk,
-            interval_ms: config.services().remote_log_owner_heartbeat_interval_ms,
+            interval_ms: config.remote_log_owner_heartbeat_interval_ms,
         })
     }
 

@@ -197,7 +197,6 @@ impl Store {
         let limit = self
             .config
             .load()
-            .services()
             .remote_log_manager_copier_thread_pool_size;
         self.copies
             .acquire(1, u64::from(limit.unsigned_abs()))
@@ -208,7 +207,6 @@ impl Store {
         let quota = || {
             self.config
                 .load()
-                .services()
                 .remote_log_manager_copy_max_bytes_per_second
         };
         wait_for_quota(&self.copy_pace, bytes as u64, quota).await;
@@ -218,7 +216,6 @@ impl Store {
         let quota = || {
             self.config
                 .load()
-                .services()
                 .remote_log_manager_fetch_max_bytes_per_second
         };
         wait_for_quota(&self.fetch_pace, u64::from(bytes), quota).await;

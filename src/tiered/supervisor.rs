@@ -178,7 +178,6 @@ impl Supervisor {
     fn interval_ms(&self) -> i64 {
         self.node
             .config()
-            .services()
             .remote_log_manager_task_interval_ms
             .min(MAX_INTERVAL_MS)
     }

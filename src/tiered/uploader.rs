@@ -275,7 +275,7 @@ impl Environment for Uploader {
 
     fn list_grace_ms(&self) -> i64 {
         let config = self.node.config();
-        let interval_ms = config.services().remote_log_manager_task_interval_ms;
+        let interval_ms = config.remote_log_manager_task_interval_ms;
         interval_ms.saturating_mul(LIST_GRACE_INTERVALS)
     }
 
@@ -344,7 +344,7 @@ impl Environment for Uploader {
 
     fn replicas_skip_uploads(&self) -> bool {
         let config = self.node.config();
-        config.services().follower_fetch_last_tiered_offset_enable
+        config.follower_fetch_last_tiered_offset_enable
     }
 
     async fn commit(&self, change: TierChange) -> Result<Arc<TierHead>, TierError> {

@@ -10,7 +10,6 @@ use super::options::{InvalidConfig, OptionSpec, UpdateMode};
 use super::overrides::{ConfigOverrides, ConfigText};
 use super::retention_hold;
 use super::security;
-use super::service_options::ServiceOptions;
 use super::value::{ConfigType, without_unit};
 
 /// Where a static value comes from.
@@ -35,7 +34,6 @@ impl Origin {
 #[derive(Clone, PartialEq, Default)]
 pub struct BrokerConfig {
     options: BrokerOptions,
-    services: ServiceOptions,
     /// The static values, as plain text without units.
     statics: BTreeMap<&'static str, (Origin, String)>,
     /// The static per-listener values, by full option name.
@@ -53,7 +51,6 @@ impl std::fmt::Debug for BrokerConfig {
         let mut shown = f.debug_struct("BrokerConfig");
         shown
             .field("options", &self.options)
-            .field("services", &self.services)
             .finish_non_exhaustive()
     }
 }
@@ -71,19 +68,9 @@ pub fn spec(name: &str) -> Option<&'static OptionSpec> {
 }
 
 impl BrokerConfig {
-    pub fn services(&self) -> &ServiceOptions {
-        &self.services
-    }
-
     /// The value of any broker option as text; `None` if it has no value.
     pub fn get(&self, name: &str) -> Option<String> {
-        self.options.get(name).or_else(|| self.services.get(name))
-    }
-
-    /// `None` if the option does not exist.
-    fn set(&mut self, name: &str, text: &str) -> Option<Result<(), InvalidConfig>> {
-        let outcome = self.options.set(name, text);
-        outcome.or_else(|| self.services.set(name, text))
+        self.options.get(name)
     }
 
     /// Sets a static value, with or without a unit. A later origin overrides an earlier one. An empty value unsets an option that has no default.
@@ -110,13 +97,12 @@ impl BrokerConfig {
         }
         if value.trim().is_empty() && spec.default.is_empty() {
             self.statics.remove(spec.name);
-            let remaining = self.before_changes();
-            (self.options, self.services) = (remaining.options, remaining.services);
+            self.options = self.before_changes().options;
             return Ok(());
         }
         let plain = without_unit(value, spec.unit)
             .map_err(|reason| InvalidConfig::value(spec.name, value, reason))?;
-        self.set(spec.name, &plain).ok_or_else(unknown)??;
+        self.options.set(spec.name, &plain).ok_or_else(unknown)??;
         self.statics.insert(spec.name, (origin, plain));
         Ok(())
     }
@@ -184,18 +170,6 @@ impl BrokerConfig {
         security::for_listener(&self.options, own, listener, mechanism)
     }
 
-    /// The service options, with the listener's own `sasl.kerberos.*` values applied.
-    pub fn services_for_listener(&self, listener: &str) -> ServiceOptions {
-        let mut services = self.services.clone();
-        for (name, value) in self.own_of(listener) {
-            if name.starts_with("sasl.kerberos.") {
-                // The value was validated when it was set.
-                let _ = services.set(name, value);
-            }
-        }
-        services
-    }
-
     /// The per-listener options by full name. The values of secrets are omitted.
     pub fn of_listeners(&self) -> impl Iterator<Item = (&str, Origin, Option<&str>)> {
         self.of_listeners.iter().map(|(name, (origin, value))| {
@@ -233,7 +207,7 @@ impl BrokerConfig {
         };
         for (name, (_, value)) in &self.statics {
             // The value was validated when it was set.
-            let _ = config.set(name, value);
+            let _ = config.options.set(name, value);
         }
         config
     }
@@ -261,7 +235,7 @@ impl BrokerConfig {
     pub fn with_dynamic(&self, cluster: &ConfigOverrides, node: &ConfigOverrides) -> BrokerConfig {
         let mut config = self.before_changes();
         for (name, value) in cluster.iter().chain(node) {
-            if let Some(Err(error)) = config.set(name, value) {
+            if let Some(Err(error)) = config.options.set(name, value) {
                 crate::warn!(%error, "ignoring an invalid dynamic option");
             }
         }
@@ -280,7 +254,7 @@ pub fn validate_dynamic(name: &str, value: &str) -> Result<(), InvalidConfig> {
             "Configuration '{name}' values must not be duplicated."
         )));
     }
-    match BrokerConfig::default().set(name, value) {
+    match BrokerOptions::default().set(name, value) {
         Some(set) => set,
         // Kafka accepts unknown options, because a plugin may use them.
         None => security::check_own(name, value),
@@ -574,24 +548,24 @@ mod tests {
 
     #[test]
     fn every_default_is_one_its_row_takes() {
-        let mut options = BrokerConfig::default();
+        let mut options = BrokerOptions::default();
         for spec in BROKER_OPTIONS {
             if !spec.default.is_empty() {
                 options.set(spec.name, spec.default).unwrap().unwrap();
             }
         }
-        assert_eq!(options, BrokerConfig::default());
+        assert_eq!(options, BrokerOptions::default());
     }
 
     #[test]
-    fn a_service_option_behaves_like_any_other() {
+    fn a_static_value_survives_dynamic_changes() {
         const NAME: &str = "http.metrics.login.required";
         let mut config = BrokerConfig::default();
         assert_eq!(config.get(NAME).unwrap(), "false");
         assert!(config.set_static(NAME, "maybe", Origin::File).is_err());
         config.set_static(NAME, "true", Origin::File).unwrap();
         let changed = config.with_dynamic(&map(&[("message.max.bytes", "9")]), &map(&[]));
-        assert!(changed.services().http_metrics_login_required);
+        assert!(changed.http_metrics_login_required);
         assert_eq!(changed.get(NAME).unwrap(), "true");
         assert!(validate_overrides(&config, &map(&[(NAME, "false")]), true).is_err());
     }

@@ -34,7 +34,7 @@ pub struct DeclaredTopics {
 
 /// The topics in a node's `create.topics`.
 pub fn of(config: &BrokerConfig) -> &[DeclaredTopic] {
-    match &config.services().create_topics {
+    match &config.create_topics {
         Some(declared) => &declared.topics,
         None => &[],
     }

@@ -1,6 +1,6 @@
 //! Configuration: the option tables (broker, topic and group), and everything derived from them.
 //!
-//! To add an option, add one row to `service_options`, `topic_options` or `group_options`. Loading, validation, `dohle config`, the
+//! To add an option, add one row to `broker_options`, `topic_options` or `group_options`. Loading, validation, `dohle config`, the
 //! reference file and DescribeConfigs all use those tables.
 
 pub mod broker;
@@ -29,7 +29,6 @@ mod requirements;
 pub mod retention_hold;
 pub mod schema_options;
 mod security;
-mod service_options;
 mod settings;
 mod stray_secrets;
 mod stream_tokenizer;
@@ -54,7 +53,6 @@ pub use overrides::{ConfigOverrides, ConfigText};
 pub use security::{
     AuthorizerClass, ClientAuth, LISTENER_PREFIX, PAGES, TokenJudge, option_of_listener,
 };
-pub use service_options::ServiceOptions;
 pub use topic_options::{TOPIC_OPTIONS, TopicConfig};
 pub use value::without_unit;
 pub use value::{

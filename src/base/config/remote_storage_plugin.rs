@@ -265,10 +265,7 @@ mod tests {
     fn aivens_options_are_translated() {
         let config = load(&[]).unwrap();
         assert_eq!(config.get(URL).unwrap(), "s3://archive/kafka/");
-        let secret = config
-            .services()
-            .remote_log_storage_secret_access_key
-            .clone();
+        let secret = config.remote_log_storage_secret_access_key.clone();
         assert_eq!(secret.unwrap().text(), "hush-hush");
         assert!(!format!("{config:?}").contains("hush-hush"));
     }

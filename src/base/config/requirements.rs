@@ -55,9 +55,8 @@ pub(super) fn check(config: &BrokerConfig) -> Result<(), Violation> {
         "max.connections.per.ip",
         "can be set to zero only if max.connections.per.ip.overrides property is set.",
     )?;
-    let services = config.services();
     require(
-        !services.remote_log_storage_system_enable || services.remote_log_storage_url.is_some(),
+        !config.remote_log_storage_system_enable || config.remote_log_storage_url.is_some(),
         "remote.log.storage.url",
         "must be set when remote.log.storage.system.enable is true, for example to s3://bucket/prefix or file:///directory",
     )?;
@@ -86,13 +85,12 @@ pub(super) fn check(config: &BrokerConfig) -> Result<(), Violation> {
 }
 
 fn audit_log(config: &BrokerConfig) -> Result<(), Violation> {
-    let options = config.services();
     require(
-        !(0..1 << 20).contains(&options.audit_log_file_max_bytes),
+        !(0..1 << 20).contains(&config.audit_log_file_max_bytes),
         "audit.log.file.max.bytes",
         "must be -1 or at least 1048576",
     )?;
-    if !options.audit_log_topic_enable {
+    if !config.audit_log_topic_enable {
         return Ok(());
     }
     require(
@@ -101,7 +99,7 @@ fn audit_log(config: &BrokerConfig) -> Result<(), Violation> {
         "must be set when audit.log.topic.enable is true, because every client could otherwise read the audit log",
     )?;
     require(
-        config.process_roles != ["controller"] || options.audit_log_file.is_some(),
+        config.process_roles != ["controller"] || config.audit_log_file.is_some(),
         "audit.log.file",
         "must be set on a controller that is not a broker, because such a node cannot write to the audit topic",
     )

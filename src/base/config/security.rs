@@ -232,10 +232,7 @@ impl BrokerConfig {
 
 /// Validates the value of a per-listener option.
 pub(super) fn check_own(name: &str, value: &str) -> Result<(), InvalidConfig> {
-    let set = |own: OwnOption<'_>| {
-        let outcome = BrokerOptions::default().set(own.spec.name, value);
-        outcome.or_else(|| super::ServiceOptions::default().set(own.spec.name, value))
-    };
+    let set = |own: OwnOption<'_>| BrokerOptions::default().set(own.spec.name, value);
     match own_option(name).and_then(set) {
         Some(set) => set,
         None => Ok(()),

@@ -44,7 +44,7 @@ struct Limits {
 /// Checks the effective options of a topic that enables tiered storage.
 pub(super) fn validate(broker: &BrokerConfig, topic: &TopicConfig) -> Result<(), InvalidConfig> {
     let refuse = |message: &str| Err(InvalidConfig::Other(message.to_owned()));
-    if !broker.services().remote_log_storage_system_enable {
+    if !broker.remote_log_storage_system_enable {
         return refuse(
             "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote log storage.",
         );

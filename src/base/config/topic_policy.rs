@@ -218,17 +218,17 @@ pub struct TopicRules<'a>(pub &'a BrokerConfig);
 
 impl TopicRules<'_> {
     pub fn exempts(self, topic: &str) -> bool {
-        let pattern = self.0.services().topic_policy_exempt_pattern.as_ref();
+        let pattern = self.0.topic_policy_exempt_pattern.as_ref();
         internal_topics::find(topic).is_some()
             || pattern.is_some_and(|pattern| pattern.matches(topic))
     }
 
     pub fn limits_configs(self) -> bool {
-        self.0.services().topic_policy_configs.is_some()
+        self.0.topic_policy_configs.is_some()
     }
 
     pub fn check_name(self, topic: &str) -> Result<(), Violation> {
-        match &self.0.services().topic_policy_name_pattern {
+        match &self.0.topic_policy_name_pattern {
             Some(pattern) if !pattern.matches(topic) => Err(Violation {
                 setting: format!("the name {topic}"),
                 option: "topic.policy.name.pattern",
@@ -239,12 +239,12 @@ impl TopicRules<'_> {
     }
 
     pub fn check_partitions(self, count: usize) -> Result<(), Violation> {
-        let ranges = self.0.services().topic_policy_partitions.as_ref();
+        let ranges = self.0.topic_policy_partitions.as_ref();
         check_count(ranges, "topic.policy.partitions", "partition count", count)
     }
 
     pub fn check_replication_factor(self, factor: usize) -> Result<(), Violation> {
-        let ranges = self.0.services().topic_policy_replication_factor.as_ref();
+        let ranges = self.0.topic_policy_replication_factor.as_ref();
         let option = "topic.policy.replication.factor";
         check_count(ranges, option, "replication factor", factor)
     }
@@ -255,7 +255,7 @@ impl TopicRules<'_> {
         before: Option<&EffectiveConfigs>,
         after: &EffectiveConfigs,
     ) -> Result<(), Violation> {
-        let rules = self.0.services().topic_policy_configs.iter();
+        let rules = self.0.topic_policy_configs.iter();
         for rule in rules.flat_map(|rules| &rules.0) {
             let Some(value) = after.in_force(rule.name) else {
                 continue;

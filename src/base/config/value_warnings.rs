@@ -41,10 +41,7 @@ pub fn doubts(config: &BrokerConfig) -> Vec<String> {
         .chain(doubled_backslashes(config))
         .chain(super_users(
             &config.super_users,
-            config
-                .services()
-                .sasl_oauthbearer_groups_claim_name
-                .is_some(),
+            config.sasl_oauthbearer_groups_claim_name.is_some(),
         ))
         .chain(even_voters(config))
         .chain(super::topic_policy::default_violation(config))

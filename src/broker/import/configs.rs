@@ -51,7 +51,7 @@ pub(super) fn of_topic_on(
 ) -> ConfigOverrides {
     let mut options = of_topic(image, name);
     for (key, value) in stored(image, Topic, name) {
-        if broker.services().remote_log_storage_system_enable && needs_tiering(key, value) {
+        if broker.remote_log_storage_system_enable && needs_tiering(key, value) {
             options.insert(key, value.into());
         }
     }
@@ -63,7 +63,7 @@ pub(super) fn skipped_for_tiering(image: &KraftImage, broker: &BrokerConfig) -> 
     let mut skipped = Vec::new();
     for name in names(image, Topic) {
         for (key, value) in stored(image, Topic, name) {
-            if !broker.services().remote_log_storage_system_enable && needs_tiering(key, value) {
+            if !broker.remote_log_storage_system_enable && needs_tiering(key, value) {
                 skipped.push(format!(
                     "{key}={value} for topic {name}: remote.log.storage.system.enable is false"
                 ));

@@ -114,7 +114,7 @@ async fn command_digest(
     let mut topics = request.topics.to_vec();
     topics.sort();
     let users = config.scram_first_users.as_ref().map(|users| users.text());
-    let url = &config.services().remote_log_storage_url;
+    let url = &config.remote_log_storage_url;
     let node = (config.node_id, &config.cluster_id, &config.log_dirs, users);
     let mut command = format!("{:?}", (url, cluster, topics, heartbeat, node));
     command.extend(request.skips_missing.then_some("skip-missing"));

@@ -73,7 +73,7 @@ impl Adoption {
                 )),
             };
         };
-        let prefix = config.services().remote_log_storage_adopted_prefix.clone();
+        let prefix = config.remote_log_storage_adopted_prefix.clone();
         let mut adoption = Self {
             bucket,
             prefix: prefix.unwrap_or_default(),

@@ -27,8 +27,7 @@ pub struct Audit {
 
 impl Audit {
     pub fn new(config: &BrokerConfig) -> Self {
-        let options = config.services();
-        let window_ms = options.audit_log_summary_interval_ms.unsigned_abs();
+        let window_ms = config.audit_log_summary_interval_ms.unsigned_abs();
         let queue = || {
             let queue = Queue::new(config.node_id, window_ms, wall_clock());
             Arc::new(Mutex::new(queue))
@@ -36,9 +35,9 @@ impl Audit {
         // A controller that is not a broker protects the topic, but cannot produce to it.
         let is_broker = config.process_roles != ["controller"];
         Self {
-            file: options.audit_log_file.is_some().then(queue),
-            topic: (options.audit_log_topic_enable && is_broker).then(queue),
-            is_topic_enabled: options.audit_log_topic_enable,
+            file: config.audit_log_file.is_some().then(queue),
+            topic: (config.audit_log_topic_enable && is_broker).then(queue),
+            is_topic_enabled: config.audit_log_topic_enable,
         }
     }
 

@@ -29,7 +29,7 @@ impl Collect for NodeCollector {
         let image = node.metadata();
         samples.push(table::TOPICS, &[], image.topic_count() as f64);
         samples.push(table::PARTITIONS, &[], image.partition_count() as f64);
-        let is_held = u8::from(node.config().services().log_retention_hold_enable);
+        let is_held = u8::from(node.config().log_retention_hold_enable);
         samples.push(table::RETENTION_HOLD, &[], f64::from(is_held));
         spread(&node, &image, samples);
         samples.push(table::METADATA_ZXID, &[], image.applied().0 as f64);

@@ -108,7 +108,7 @@ pub(super) fn is_writing(image: &MetadataImage, broker: NodeId) -> bool {
 impl Backup {
     /// A round without any partition.
     pub(super) fn empty_round(&self, image: &MetadataImage) -> (Round, RoundSource) {
-        let interval_ms = self.node.config().services().remote_log_backup_interval_ms;
+        let interval_ms = self.node.config().remote_log_backup_interval_ms;
         let round = Round {
             applied: image.backup_term(),
             first_term: image.ownership().first_backup_term,

@@ -47,7 +47,7 @@ impl Disks {
             log_dir,
             failed_at: Mutex::default(),
         };
-        let disks = match &config.services().remote_log_cache_dir {
+        let disks = match &config.remote_log_cache_dir {
             Some(path) => vec![disk(PathBuf::from(path), None)],
             None => log_dirs
                 .into_iter()

@@ -248,7 +248,7 @@ impl Recovery {
         folders: &[LogFolder],
         take_over: bool,
     ) -> Result<Option<Self>, String> {
-        let uses_bucket = config.services().remote_log_storage_system_enable
+        let uses_bucket = config.remote_log_storage_system_enable
             || image.ownership().claim.is_some()
             || image.tiers().next().is_some();
         if !uses_bucket || image.cluster_id().is_empty() {
@@ -315,7 +315,7 @@ impl Recovery {
                 image,
                 node: NodeId(config.node_id),
                 disk: disk_identity(config.log_dirs.first().map(|dir| dir.as_path())),
-                interval_ms: config.services().remote_log_owner_heartbeat_interval_ms,
+                interval_ms: config.remote_log_owner_heartbeat_interval_ms,
             };
             let zxid = Zxid(image.applied().0.saturating_add(SKIPPED_ZXIDS));
             self.ownership = view.take_over(&owner, zxid, rand::random());

@@ -156,7 +156,6 @@ impl Lookup<'_> {
                 self.ctx
                     .node
                     .config()
-                    .services()
                     .remote_list_offsets_request_timeout_ms
             }
             requested => i64::from(requested),

@@ -32,7 +32,7 @@ impl<'a> Backup<'a> {
         runtime: &'a Handle,
         partition: &'a Partition,
     ) -> Option<Self> {
-        let is_enabled = node.config().services().remote_log_backup_interval_ms >= 0
+        let is_enabled = node.config().remote_log_backup_interval_ms >= 0
             && node.partitions.remote_log().get().is_some();
         let is_covered = dohle_tiering::backup::covers(&partition.topic, &partition.config());
         (is_enabled && is_covered).then(|| Self {

@@ -130,7 +130,6 @@ impl Task {
             .parts
             .config
             .load()
-            .services()
             .follower_fetch_last_tiered_offset_enable;
         match may_skip && partition.tier_head().is_some() && partition.offsets().size_bytes == 0 {
             true => EARLIEST_PENDING_UPLOAD,
