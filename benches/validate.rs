@@ -73,7 +73,14 @@ fn benches(criterion: &mut Criterion) {
             let plain = config(None);
             group.bench_function(format!("validate {name}"), |b| {
                 b.iter(|| {
-                    validate(black_box(&bytes), &"t-0", &plain, AppendOrigin::Client, NOW).unwrap()
+                    validate(
+                        black_box(&bytes),
+                        &"t-0",
+                        &plain,
+                        AppendOrigin::Client.into(),
+                        NOW,
+                    )
+                    .unwrap()
                 });
             });
             if codec == Compression::None {
@@ -89,7 +96,14 @@ fn benches(criterion: &mut Criterion) {
             let anew = config(Some((*codec).into()));
             group.bench_function(format!("none to {}", codec.name()), |b| {
                 b.iter(|| {
-                    validate(black_box(&bytes), &"t-0", &anew, AppendOrigin::Client, NOW).unwrap()
+                    validate(
+                        black_box(&bytes),
+                        &"t-0",
+                        &anew,
+                        AppendOrigin::Client.into(),
+                        NOW,
+                    )
+                    .unwrap()
                 });
             });
         }

@@ -2,6 +2,8 @@
 //!
 //! Every item is listed by name, and the list never grows. When an item moves or is renamed in its crate, update its `use` here.
 //! When a function gets another signature, define the released one here. No code in the workspace may use these paths.
+//!
+//! An inherent method cannot be defined here. A method that only release 0.1 needs goes in the `released.rs` of its own crate.
 
 pub mod broker;
 pub mod client;
@@ -9,6 +11,7 @@ pub mod config;
 pub mod controller;
 pub mod disk;
 pub mod explain;
+pub mod facts;
 pub mod group;
 pub mod log;
 pub mod metrics;
@@ -33,13 +36,6 @@ pub mod api {
 
 pub mod error {
     pub use dohle_base::error::ErrorCode;
-}
-
-pub mod facts {
-    pub use dohle_client::facts::{
-        LOOK_FOR, any_group, ask_brokers, broker, brokers, clients, disks, group, health,
-        partitions, retention, soon, troubled, troubled_disks,
-    };
 }
 
 pub mod logging {

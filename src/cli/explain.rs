@@ -158,7 +158,7 @@ fn disks(context: &ExplainContext<'_>) -> Result<(), String> {
     report(context, async |client| {
         let (dirs, topics) = facts::disks(client).await?;
         let tiered = facts::offloading_topics(client, &dirs).await;
-        let findings = disk::explain_tiered(&dirs, &topics, &tiered);
+        let findings = disk::explain(&dirs, &topics, &tiered);
         let findings = facts::with_low_space(client, &[], &dirs, findings).await;
         let findings = facts::with_retention_hold(client, findings).await;
         let findings = tiers::explain(facts::tier_problems(client, None).await, findings);
@@ -175,8 +175,8 @@ fn all(context: &ExplainContext<'_>) -> Result<(), String> {
         let partitions = facts::troubled(client, TOPICS).await?;
         let disks = facts::troubled_disks(client).await;
         let tiered = facts::offloading_topics(client, &disks.0).await;
-        let of_disks = disk::explain_tiered(&disks.0, &disks.1, &tiered);
-        let mut findings = cluster::explain_with_disks(&brokers, &partitions, of_disks);
+        let of_disks = disk::explain(&disks.0, &disks.1, &tiered);
+        let mut findings = cluster::explain(&brokers, &partitions, of_disks);
         findings.extend(facts::missing_replicas(client, None).await);
         let findings = damage::explain(facts::damage_on_brokers(client, &brokers).await, findings);
         let findings = facts::with_low_space(client, &brokers, &disks.0, findings).await;

@@ -124,7 +124,7 @@ pub(crate) async fn of_cluster(state: &ConsoleState, viewer: &Viewer) -> Markup 
     if let Some(own) = brokers.iter_mut().find(|facts| facts.id == node.id.0) {
         own.health = Some(node.health());
     }
-    let known = cluster::explain(&brokers, &partitions, &Default::default());
+    let known = cluster::explain(&brokers, &partitions, Vec::new());
     let query = Query {
         subject: Subject::Problems,
         topics: None,
@@ -173,8 +173,8 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
     let brokers = facts::ask_brokers(&client, brokers).await;
     let disks = hide_topics(facts::troubled_disks(&client).await, viewer);
     let tiered = facts::offloading_topics(&client, &disks.0).await;
-    let of_disks = disk::explain_tiered(&disks.0, &disks.1, &tiered);
-    let mut findings = cluster::explain_with_disks(&brokers, &partitions, of_disks);
+    let of_disks = disk::explain(&disks.0, &disks.1, &tiered);
+    let mut findings = cluster::explain(&brokers, &partitions, of_disks);
     findings.extend(facts::missing_replicas(&client, None).await);
     let damaged = facts::damage_on_brokers(&client, &brokers).await;
     let findings = with_damage(viewer, damaged, findings);
@@ -214,7 +214,7 @@ async fn explain(
             viewer.needs_cluster()?;
             let (dirs, topics) = hide_topics(facts::disks(&client).await?, viewer);
             let tiered = facts::offloading_topics(&client, &dirs).await;
-            let findings = disk::explain_tiered(&dirs, &topics, &tiered);
+            let findings = disk::explain(&dirs, &topics, &tiered);
             let findings = facts::with_low_space(&client, &[], &dirs, findings).await;
             let findings = with_tiers(viewer, facts::tier_problems(&client, None).await, findings);
             Ok(Answer::of(

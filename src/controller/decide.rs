@@ -204,8 +204,7 @@ pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_
         }
         Command::AlterReassignments(command) => {
             let policy = Policy::of(env.schema);
-            let (records, results) =
-                reassignment::alter_within(image, command, env.settings, &policy);
+            let (records, results) = reassignment::alter(image, command, env.settings, &policy);
             Decision {
                 records,
                 reply: Reply::AlterReassignments(results),

@@ -48,7 +48,7 @@ pub mod snapshot;
 pub mod testing;
 pub mod tiers;
 pub mod topic_image;
-mod topic_policy;
+pub mod topic_policy;
 pub mod topics;
 
 pub use command::{Command, Reply};

@@ -15,17 +15,8 @@ use crate::topic_policy::Policy;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 
-/// Results are in the order of the command.
+/// Results are in the order of the command. Replication factors that violate the topic policy are rejected.
 pub fn alter(
-    image: &MetadataImage,
-    command: &AlterReassignments,
-    settings: &Settings,
-) -> (Vec<Record>, Vec<Result<(), ApiError>>) {
-    alter_within(image, command, settings, &Policy::unrestricted())
-}
-
-/// Like `alter`, but rejects replication factors that violate the topic policy.
-pub(crate) fn alter_within(
     image: &MetadataImage,
     command: &AlterReassignments,
     settings: &Settings,

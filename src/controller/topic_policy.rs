@@ -15,14 +15,14 @@ use dohle_base::config::topic_policy::{EffectiveConfigs, TopicRules, Violation};
 use dohle_base::config::{BrokerConfig, ConfigOverrides};
 use dohle_base::error::ErrorCode;
 
-pub(crate) struct Policy(Option<Arc<BrokerConfig>>);
+pub struct Policy(Option<Arc<BrokerConfig>>);
 
 impl Policy {
     pub(crate) fn of(schema: &dyn ConfigSchema) -> Self {
         Self(schema.broker_config())
     }
 
-    pub(crate) fn unrestricted() -> Self {
+    pub fn unrestricted() -> Self {
         Self(None)
     }
 

@@ -1,8 +1,8 @@
 //! Collects the current findings for a whole cluster, most severe first.
 
+use super::Finding;
 use super::broker::{self};
 use super::partition::{self};
-use super::{Finding, disk};
 use crate::broker::BrokerFacts;
 use crate::partition::PartitionFacts;
 
@@ -12,19 +12,8 @@ pub const PARTITIONS: usize = 10;
 /// The message when there are no findings.
 pub const WELL: &str = "no problems found with brokers, disks or partitions";
 
+/// `disks` has the findings of `disk::explain`.
 pub fn explain(
-    brokers: &[BrokerFacts],
-    partitions: &[PartitionFacts],
-    disks: &(
-        Vec<disk::DirFacts>,
-        std::collections::BTreeMap<String, disk::TopicFacts>,
-    ),
-) -> Vec<Finding> {
-    explain_with_disks(brokers, partitions, disk::explain(&disks.0, &disks.1))
-}
-
-/// Like `explain`, with the findings about disks already made.
-pub fn explain_with_disks(
     brokers: &[BrokerFacts],
     partitions: &[PartitionFacts],
     disks: Vec<Finding>,
@@ -85,9 +74,9 @@ mod tests {
             lacking: 1,
             ..BrokerFacts::default()
         };
-        let both = explain(&[behind, gone.clone()], &[], &Default::default());
+        let both = explain(&[behind, gone.clone()], &[], Vec::new());
         assert!(both[0].cause.starts_with("broker 2 is down"), "{both:?}");
-        let findings = explain(&[gone], &partitions, &Default::default());
+        let findings = explain(&[gone], &partitions, Vec::new());
         let causes: Vec<&str> = findings
             .iter()
             .map(|finding| finding.cause.as_str())
@@ -100,9 +89,6 @@ mod tests {
             causes[2].contains("acks=all writes are rejected"),
             "{causes:?}"
         );
-        assert_eq!(
-            explain(&[BrokerFacts::default()], &[], &Default::default()),
-            []
-        );
+        assert_eq!(explain(&[BrokerFacts::default()], &[], Vec::new()), []);
     }
 }

@@ -78,12 +78,8 @@ pub fn well(dirs: &[DirFacts]) -> String {
     format!("no disk is nearly full{}", lines.collect::<String>())
 }
 
-pub fn explain(dirs: &[DirFacts], topics: &BTreeMap<String, TopicFacts>) -> Vec<Finding> {
-    explain_tiered(dirs, topics, &BTreeSet::new())
-}
-
 /// The `tiered` topics can free local space without deleting records.
-pub fn explain_tiered(
+pub fn explain(
     dirs: &[DirFacts],
     topics: &BTreeMap<String, TopicFacts>,
     tiered: &BTreeSet<String>,
@@ -230,7 +226,7 @@ mod tests {
     #[test]
     fn a_tiered_topic_is_advised_to_lower_only_its_local_retention() {
         let tiered = BTreeSet::from(["logs".to_owned()]);
-        let findings = explain_tiered(&[dir(5, &[("logs", 70)])], &BTreeMap::new(), &tiered);
+        let findings = explain(&[dir(5, &[("logs", 70)])], &BTreeMap::new(), &tiered);
         assert!(findings[0].next.contains("lower its local.retention.ms"));
     }
 
@@ -239,7 +235,11 @@ mod tests {
         let one = dir(5, &[("logs", 30)]);
         let mut other = one.clone();
         other.broker = 2;
-        let findings = explain(&[one.clone(), other.clone()], &BTreeMap::new());
+        let findings = explain(
+            &[one.clone(), other.clone()],
+            &BTreeMap::new(),
+            &BTreeSet::new(),
+        );
         assert_eq!(findings.len(), 1);
         assert!(
             findings[0]
@@ -249,7 +249,10 @@ mod tests {
         let also = "also on this disk: /d of broker 2".to_owned();
         assert!(findings[0].evidence.contains(&also));
         other.host = "b".to_owned();
-        assert_eq!(explain(&[one, other], &BTreeMap::new()).len(), 2);
+        assert_eq!(
+            explain(&[one, other], &BTreeMap::new(), &BTreeSet::new()).len(),
+            2
+        );
     }
 
     #[test]
@@ -279,7 +282,7 @@ mod tests {
             (gone, "broker 1 cannot use /d", "replace or mount"),
         ];
         for (dir, cause, next) in table {
-            let findings = explain(&[dir], &known);
+            let findings = explain(&[dir], &known, &BTreeSet::new());
             let found = findings.first();
             assert!(
                 found.map_or("", |found| &found.cause).starts_with(cause),

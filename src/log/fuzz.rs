@@ -137,7 +137,7 @@ pub fn validation(data: &[u8]) {
     } else {
         input.0.to_vec()
     };
-    let checked = match validate(&bytes, &"t-0", &config, origin, NOW) {
+    let checked = match validate(&bytes, &"t-0", &config, origin.into(), NOW) {
         Ok(checked) => checked,
         Err(error) => {
             assert!(error.code().is_error() && !error.is_disk_failure());
@@ -216,7 +216,7 @@ fn accepted_again(config: &LogConfig, stored: &[u8], compressed_here: bool) {
         config.max_decompressed_bytes = usize::MAX;
     }
     // Batches with the log append time still contain their original timestamps, which are validated now.
-    match validate(&stored, &"t-0", &config, AppendOrigin::Client, NOW) {
+    match validate(&stored, &"t-0", &config, AppendOrigin::Client.into(), NOW) {
         Ok(again) => {
             assert_eq!(again.header.records_count, header.records_count);
             if again.header.max_timestamp == header.max_timestamp {

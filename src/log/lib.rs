@@ -10,6 +10,7 @@ pub mod fuzz;
 pub mod integrity;
 mod partition;
 mod producers;
+mod released;
 mod segment;
 mod startup;
 #[cfg(any(test, feature = "test-hooks"))]
@@ -26,7 +27,7 @@ pub use directory::replica_store::{
     CheckpointDraft, CheckpointKind, CutLog, FoundLog, ReplicaStore,
 };
 pub use integrity::offline::verify_stopped;
-pub use partition::append::{AppendError, AppendInfo, RecordProblem};
+pub use partition::append::{AppendError, AppendInfo, AppendSource, RecordProblem};
 pub use partition::flush::{FlushPoint, FlushWork, JournalPart};
 pub use partition::flush::{MANY_LOGS, flushed_together};
 pub use partition::future_log::{CopyBounds, can_be_moved};

@@ -184,12 +184,7 @@ impl Tls {
 }
 
 /// Returns the certificates that these options present to clients, and the warnings about the key store, even if other options are invalid.
-pub fn shown(options: &BrokerOptions) -> Option<(Vec<CertificateDer<'static>>, Vec<String>)> {
-    let (certificates, notes) = inspect_key_store(options)?;
-    Some((certificates, about_key_store(&notes)))
-}
-
-/// Like [`shown`], but the warnings do not name the key store's option, which may have a listener prefix.
+/// The warnings do not name the key store's option, which may have a listener prefix.
 pub fn inspect_key_store(
     options: &BrokerOptions,
 ) -> Option<(Vec<CertificateDer<'static>>, Vec<String>)> {

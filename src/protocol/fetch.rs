@@ -74,12 +74,7 @@ pub struct ForgottenTopic {
 }
 
 impl FetchRequest {
-    /// Reads a body. Bytes after it are ignored, as Kafka ignores them.
-    pub fn parse(body: Bytes, version: i16) -> Result<FetchRequest, GuardError> {
-        Self::parse_pipelined(body, version).map(|(request, _)| request)
-    }
-
-    /// Also returns the value of the tagged field `durable_offsets::TAG`.
+    /// Reads a body. Bytes after it are ignored, as Kafka ignores them. Also returns the value of the tagged field `durable_offsets::TAG`.
     pub fn parse_pipelined(
         body: Bytes,
         version: i16,

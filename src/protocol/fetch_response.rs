@@ -165,10 +165,7 @@ impl<T: HasLength> FetchResponse<T> {
     }
 
     /// The whole frame: length, header and body, with the records in their places.
-    pub fn into_parts(self, correlation_id: i32, version: i16) -> Result<Vec<Part<T>>> {
-        self.into_parts_with(correlation_id, version, false)
-    }
-
+    ///
     /// With `is_pipelined`, the response confirms pipelined replication to a follower; see `durable_offsets`.
     pub fn into_parts_with(
         self,

@@ -127,7 +127,19 @@ pub mod producer_ids {
 }
 
 pub mod reassignment {
-    pub use dohle_controller::reassignment::alter;
+
+    use dohle_controller::topic_policy::Policy;
+
+    use super::command::{AlterReassignments, ApiError};
+    use super::{MetadataImage, Record, Settings};
+
+    pub fn alter(
+        image: &MetadataImage,
+        command: &AlterReassignments,
+        settings: &Settings,
+    ) -> (Vec<Record>, Vec<Result<(), ApiError>>) {
+        dohle_controller::reassignment::alter(image, command, settings, &Policy::unrestricted())
+    }
 }
 
 pub mod records {

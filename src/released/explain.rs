@@ -11,11 +11,35 @@ pub mod client {
 }
 
 pub mod cluster {
-    pub use dohle_explain::cluster::{PARTITIONS, WELL, explain};
+    pub use dohle_explain::cluster::{PARTITIONS, WELL};
+
+    use std::collections::BTreeMap;
+
+    use super::Finding;
+    use super::broker::BrokerFacts;
+    use super::disk::{self, DirFacts, TopicFacts};
+    use super::partition::PartitionFacts;
+
+    pub fn explain(
+        brokers: &[BrokerFacts],
+        partitions: &[PartitionFacts],
+        disks: &(Vec<DirFacts>, BTreeMap<String, TopicFacts>),
+    ) -> Vec<Finding> {
+        dohle_explain::cluster::explain(brokers, partitions, disk::explain(&disks.0, &disks.1))
+    }
 }
 
 pub mod disk {
-    pub use dohle_explain::disk::{DirFacts, NAMED, TopicFacts, explain, well};
+    pub use dohle_explain::disk::{DirFacts, NAMED, TopicFacts, well};
+
+    use std::collections::{BTreeMap, BTreeSet};
+
+    pub fn explain(
+        dirs: &[DirFacts],
+        topics: &BTreeMap<String, TopicFacts>,
+    ) -> Vec<super::Finding> {
+        dohle_explain::disk::explain(dirs, topics, &BTreeSet::new())
+    }
 }
 
 pub mod group {

@@ -12,8 +12,18 @@ pub use dohle_log::{
     LogManager, NewTransaction, NotCached, OpenError, OpenLog, PartitionLog, ProducerEntry,
     ProducerStateManager, ReadError, Reads, RecordProblem, RecoveryProgress, ReplicaStore,
     TimeSearch, TimestampOffset, Urgency, Validated, VerificationGuard, ZAB_DIR, can_be_moved,
-    open, validate,
+    open,
 };
+
+pub fn validate<'a>(
+    records: &'a [u8],
+    partition: &dyn std::fmt::Display,
+    config: &LogConfig,
+    origin: AppendOrigin,
+    now: super::types::TimestampMs,
+) -> Result<Validated<'a>, AppendError> {
+    dohle_log::validate(records, partition, config, origin.into(), now)
+}
 
 pub mod block_writer {
     pub use dohle_base::disk::block_writer::{BLOCK_BYTES, BlockWriter};

@@ -68,8 +68,18 @@ pub mod directory_assignments {
 
 pub mod fetch {
     pub use dohle_runtime::replicas::fetch::{
-        FetchParams, FetchResult, FetchTarget, FetchingReplica, fetch,
+        FetchParams, FetchResult, FetchTarget, FetchingReplica,
     };
+
+    use super::cold_reads::ColdReads;
+
+    pub async fn fetch(
+        cold: &ColdReads,
+        targets: &[FetchTarget],
+        params: FetchParams<'_>,
+    ) -> Vec<FetchResult> {
+        dohle_runtime::replicas::fetch::fetch(cold, targets, params, None).await
+    }
 }
 
 pub mod file_shares {
@@ -81,7 +91,20 @@ pub mod flusher {
 }
 
 pub mod group_coordinator {
-    pub use dohle_runtime::coordinators::group_coordinator::{GroupCoordinators, offsets_topic};
+    pub use dohle_runtime::coordinators::group_coordinator::GroupCoordinators;
+
+    use dohle_base::internal_topics::OFFSETS_TOPIC;
+
+    use crate::config::BrokerConfig;
+    use crate::controller::command::CreatableTopic;
+
+    pub fn offsets_topic(config: &BrokerConfig, live_brokers: usize) -> CreatableTopic {
+        dohle_runtime::coordinators::internal_topics::creatable(
+            &OFFSETS_TOPIC,
+            config,
+            live_brokers,
+        )
+    }
 }
 
 pub mod group_lag {
@@ -231,7 +254,23 @@ pub mod txn_coordinator {
 }
 
 pub mod txn_markers {
-    pub use dohle_runtime::coordinators::txn_markers::{run, write};
+    pub use dohle_runtime::coordinators::txn_markers::run;
+
+    use std::collections::BTreeSet;
+
+    use crate::error::ErrorCode;
+    use crate::state_machine::TransactionEnd;
+    use crate::types::TopicPartition;
+
+    pub async fn write(
+        node: &super::Node,
+        end: TransactionEnd,
+        partitions: &BTreeSet<TopicPartition>,
+    ) -> Vec<(TopicPartition, ErrorCode)> {
+        let ends = [(end, partitions)];
+        let mut results = dohle_runtime::coordinators::txn_markers::write(node, &ends).await;
+        results.pop().unwrap_or_default()
+    }
 }
 
 pub mod txn_partitions {

@@ -19,6 +19,40 @@ pub mod certificate {
     pub use dohle_security::certificate::{
         is_authority, is_for_servers, parse, schemes, verify_tls12, verify_tls13,
     };
+
+    use rustls::crypto::WebPkiSupportedAlgorithms;
+    use x509_parser::asn1_rs::Any;
+    use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
+
+    /// Whether `certificate` is an X.509 version 1 certificate that `authority` has signed with one of `algorithms`.
+    #[deprecated(
+        since = "0.2.0",
+        note = "use `certification_path`, which validates the whole chain"
+    )]
+    pub fn is_plain_and_signed_by(
+        certificate: &X509Certificate<'_>,
+        authority: &X509Certificate<'_>,
+        algorithms: &WebPkiSupportedAlgorithms,
+    ) -> bool {
+        let is_issuer = certificate.issuer().as_raw() == authority.subject().as_raw();
+        if certificate.version() != X509Version::V1 || !is_issuer || !is_authority(authority) {
+            return false;
+        }
+        let key = authority.public_key();
+        // A SubjectPublicKeyInfo starts with the identifier of the key's algorithm.
+        let key_algorithm = Any::from_der(key.raw).and_then(|(_, info)| Any::from_der(info.data));
+        let Ok((_, key_algorithm)) = key_algorithm else {
+            return false;
+        };
+        let message = certificate.tbs_certificate.as_ref();
+        let signature = &certificate.signature_value.data;
+        algorithms.all.iter().any(|algorithm| {
+            algorithm.public_key_alg_id().as_ref() == key_algorithm.data
+                && algorithm
+                    .verify_signature(&key.subject_public_key.data, message, signature)
+                    .is_ok()
+        })
+    }
 }
 
 pub mod certification_path {
@@ -59,7 +93,10 @@ pub mod names {
 }
 
 pub mod oauth {
-    pub use dohle_security::oauth::{Bearers, ClientResponse, GIVES_UP, INVALID_TOKEN};
+    pub use dohle_security::oauth::{Bearers, ClientResponse, INVALID_TOKEN};
+
+    /// The message with which a client ends a login after `INVALID_TOKEN`.
+    pub const GIVES_UP: &[u8] = b"\x01";
 }
 
 pub mod peer_login {
@@ -88,6 +125,17 @@ pub mod scram {
         AwaitedProof, ClientFirst, MAX_ITERATIONS, MIN_ITERATIONS, ProofError, Proven,
         ScramCredential, ScramMechanism, foreign_name,
     };
+
+    pub use dohle_security::first_users::FirstUser;
+
+    /// Parses the value of `scram.first.users`.
+    #[deprecated(since = "0.2.0", note = "use `first_users::parse`")]
+    pub fn first_users(
+        text: &str,
+        new_salt: impl FnMut() -> Vec<u8>,
+    ) -> Result<Vec<FirstUser>, String> {
+        dohle_security::first_users::parse(text, new_salt)
+    }
 }
 
 pub mod scram_client {

@@ -15,6 +15,7 @@ pub mod mirrored_offsets;
 pub mod mirroring;
 pub mod pace;
 pub mod quota;
+mod released;
 pub mod repair;
 pub mod replicas;
 pub mod reverse_batches;

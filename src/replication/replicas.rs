@@ -203,11 +203,8 @@ impl Replicas {
     }
 
     /// Handles a follower's fetch. `leader_end` is the leader's current log end. Returns true if the follower's log start has changed.
-    pub fn on_fetch(&mut self, fetch: FollowerFetch, leader_end: Offset, now: Tick) -> bool {
-        self.on_pipelined_fetch(fetch, None, leader_end, now)
-    }
-
-    /// Like `on_fetch`, for a follower that may not have flushed everything below its fetch offset.
+    ///
+    /// `durable` is present if the follower may not have flushed everything below its fetch offset.
     pub fn on_pipelined_fetch(
         &mut self,
         fetch: FollowerFetch,

@@ -338,10 +338,6 @@ impl AclSet {
     }
 
     /// A deny ACL overrides all allow ACLs.
-    pub fn verdict(&self, request: &Asked<'_>, resource: ResourceType, name: &str) -> Verdict {
-        self.verdict_with_groups(request, &UserGroups::default(), resource, name)
-    }
-
     pub(crate) fn verdict_with_groups(
         &self,
         request: &Asked<'_>,
@@ -389,10 +385,6 @@ impl AclSet {
     }
 
     /// Whether the operation is allowed on at least one resource of this type, whatever its name.
-    pub fn allows_any(&self, request: &Asked<'_>, resource: ResourceType) -> bool {
-        self.allows_any_with_groups(request, &UserGroups::default(), resource)
-    }
-
     pub(crate) fn allows_any_with_groups(
         &self,
         request: &Asked<'_>,

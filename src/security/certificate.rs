@@ -4,10 +4,8 @@
 //! and rustls cannot read them.
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
-use x509_parser::asn1_rs::Any;
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
 
 use super::signature::{self};
@@ -68,34 +66,4 @@ pub fn is_authority(certificate: &X509Certificate<'_>) -> bool {
     let usage = certificate.key_usage();
     let may_sign = usage.is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()));
     certificate.is_ca() && may_sign
-}
-
-/// Whether `certificate` is an X.509 version 1 certificate that `authority` has signed with one of `algorithms`.
-#[deprecated(
-    since = "0.2.0",
-    note = "use `certification_path`, which validates the whole chain"
-)]
-pub fn is_plain_and_signed_by(
-    certificate: &X509Certificate<'_>,
-    authority: &X509Certificate<'_>,
-    algorithms: &WebPkiSupportedAlgorithms,
-) -> bool {
-    let is_issuer = certificate.issuer().as_raw() == authority.subject().as_raw();
-    if certificate.version() != X509Version::V1 || !is_issuer || !is_authority(authority) {
-        return false;
-    }
-    let key = authority.public_key();
-    // A SubjectPublicKeyInfo starts with the identifier of the key's algorithm.
-    let key_algorithm = Any::from_der(key.raw).and_then(|(_, info)| Any::from_der(info.data));
-    let Ok((_, key_algorithm)) = key_algorithm else {
-        return false;
-    };
-    let message = certificate.tbs_certificate.as_ref();
-    let signature = &certificate.signature_value.data;
-    algorithms.all.iter().any(|algorithm| {
-        algorithm.public_key_alg_id().as_ref() == key_algorithm.data
-            && algorithm
-                .verify_signature(&key.subject_public_key.data, message, signature)
-                .is_ok()
-    })
 }

@@ -28,8 +28,6 @@ pub struct ClientResponse<'a> {
 
 /// Kafka's response to an invalid token. The client then ends the login with `␁`.
 pub const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
-/// That end.
-pub const GIVES_UP: &[u8] = b"\x01";
 
 impl<'a> ClientResponse<'a> {
     pub fn parse(message: &'a [u8]) -> Option<Self> {

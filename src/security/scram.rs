@@ -13,7 +13,6 @@ use ring::{digest, hmac, pbkdf2};
 
 use super::is_same;
 // The result type of `first_users`, under its original path.
-pub use crate::first_users::FirstUser;
 
 /// Kafka's bounds.
 pub const MIN_ITERATIONS: i32 = 4096;
@@ -292,15 +291,6 @@ impl AwaitedProof {
             doubled_nonce,
         })
     }
-}
-
-/// Parses the value of `scram.first.users`.
-#[deprecated(since = "0.2.0", note = "use `first_users::parse`")]
-pub fn first_users(
-    text: &str,
-    new_salt: impl FnMut() -> Vec<u8>,
-) -> Result<Vec<FirstUser>, String> {
-    crate::first_users::parse(text, new_salt)
 }
 
 #[cfg(test)]

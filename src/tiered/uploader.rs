@@ -182,7 +182,7 @@ impl Uploader {
             (
                 aborted,
                 log.epoch_of(local.end.plus(-1)),
-                (Arc::clone(&log.storage), path),
+                (Arc::clone(log.storage()), path),
             )
         });
         let deleted = || TierError::new(ErrorKind::NotCommitted, "the records were deleted");

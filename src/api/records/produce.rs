@@ -24,7 +24,7 @@ use crate::topics::partition_view::serving_leader;
 use crate::{RequestContext, RequestError, Response};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, TimestampMs};
-use dohle_log::AppendOrigin;
+use dohle_log::{AppendOrigin, AppendSource};
 use dohle_protocol::current_leader::{CurrentLeader, NodeEndpoint};
 use dohle_protocol::frame::encode_response;
 use dohle_protocol::messages::StrBytes;
@@ -440,12 +440,18 @@ fn append_verified(
 
 fn append_now(
     partition: &Arc<Partition>,
-    records: (&[u8], Option<&RecordSummary>),
+    (records, summary): (&[u8], Option<&RecordSummary>),
     acks: i16,
     now: TimestampMs,
 ) -> Result<AppendedPartition, ProducePartitionResponse> {
     let index = partition.index;
-    match partition.append_summarized(records, AppendOrigin::Client, acks == ACKS_ALL, now) {
+    let origin = AppendOrigin::Client;
+    match partition.append(
+        records,
+        AppendSource { origin, summary },
+        acks == ACKS_ALL,
+        now,
+    ) {
         Ok(appended) => Ok((
             ProducePartitionResponse {
                 base_offset: appended.info.first_offset,

@@ -80,11 +80,6 @@ pub fn health(client: &Client) -> BoxFuture<'_, Option<Health>> {
     })
 }
 
-/// The connected clients and their traffic; `None` if no broker reports them.
-pub fn clients(client: &Client) -> BoxFuture<'_, Result<Option<Vec<ClientActivity>>, ClientError>> {
-    Box::pin(async move { Ok(client_reports(client).await?.clients) })
-}
-
 #[derive(Debug)]
 pub struct ClientReports {
     /// `None` if no broker reports its clients.

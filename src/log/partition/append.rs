@@ -7,8 +7,24 @@ use std::io;
 use crate::producers::producer_state_manager::ProducerStateError;
 use dohle_base::disk::log_dir_storage::is_disk_full;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{Offset, TimestampMs};
+use dohle_base::types::{AppendOrigin, Offset, TimestampMs};
 use dohle_protocol::record_batch::BatchError;
+use dohle_protocol::record_summary::RecordSummary;
+
+/// The writer of a batch, and what the writer already knows about the records.
+#[derive(Debug, Clone, Copy)]
+pub struct AppendSource<'a> {
+    pub origin: AppendOrigin,
+    /// Present if the records have been decoded already. The log then need not decompress them again.
+    pub summary: Option<&'a RecordSummary>,
+}
+
+impl From<AppendOrigin> for AppendSource<'_> {
+    fn from(origin: AppendOrigin) -> Self {
+        let summary = None;
+        Self { origin, summary }
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppendInfo {

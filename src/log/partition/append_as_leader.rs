@@ -6,8 +6,8 @@
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
-use super::append::{AppendError, AppendInfo};
-use super::log_validator::{Validated, validate_summarized};
+use super::append::{AppendError, AppendInfo, AppendSource};
+use super::log_validator::{Validated, validate};
 use super::partition_log::{PartitionLog, RECENT_BATCHES, RecentBatch};
 use crate::producers::producer_state_manager::{Checked, ProducerBatch, ProducerStateError};
 use crate::producers::verification::{NewTransaction, VerificationGuard};
@@ -15,29 +15,19 @@ use dohle_base::types::AppendOrigin;
 use dohle_base::types::{LeaderEpoch, ProducerId, TimestampMs};
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{BatchError, BatchHeader, stored_prefix};
-use dohle_protocol::record_summary::RecordSummary;
 
 impl PartitionLog {
     /// Appends one batch as the partition's leader.
-    pub fn append_as_leader(
+    pub fn append_as_leader<'a>(
         &mut self,
         records: &[u8],
         epoch: LeaderEpoch,
-        origin: AppendOrigin,
+        source: impl Into<AppendSource<'a>>,
         now: TimestampMs,
     ) -> Result<AppendInfo, AppendError> {
-        self.append_summarized((records, None), epoch, origin, now)
-    }
-
-    /// Like `append_as_leader`, for a caller that may have decoded the records already.
-    pub fn append_summarized(
-        &mut self,
-        records: (&[u8], Option<&RecordSummary>),
-        epoch: LeaderEpoch,
-        origin: AppendOrigin,
-        now: TimestampMs,
-    ) -> Result<AppendInfo, AppendError> {
-        let batch = validate_summarized(records, &self.topic_partition, &self.config, origin, now)?;
+        let source = source.into();
+        let origin = source.origin;
+        let batch = validate(records, &self.topic_partition, &self.config, source, now)?;
         let marker = marker_of(&batch.header, &batch.bytes)?;
         if batch.header.has_producer_id()
             && let Checked::Duplicate(known) =

@@ -8,7 +8,7 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 
-use super::append::{AppendError, RecordProblem};
+use super::append::{AppendError, AppendSource, RecordProblem};
 use super::log_config::LogConfig;
 use dohle_base::types::AppendOrigin;
 use dohle_base::types::TimestampMs;
@@ -35,23 +35,13 @@ pub struct Validated<'a> {
     pub log_append_time: Option<TimestampMs>,
 }
 
-/// Validates the single batch in `records` for `partition`.
+/// Validates the single batch in `records` for `partition`. The records are read only if their summary is missing or shows a problem, or
+/// if they must be recompressed.
 pub fn validate<'a>(
     records: &'a [u8],
     partition: &dyn Display,
     config: &LogConfig,
-    origin: AppendOrigin,
-    now: TimestampMs,
-) -> Result<Validated<'a>, AppendError> {
-    validate_summarized((records, None), partition, config, origin, now)
-}
-
-/// Like `validate`, but reads the records only if their summary is missing or shows a problem, or if they must be recompressed.
-pub(super) fn validate_summarized<'a>(
-    (records, summary): (&'a [u8], Option<&RecordSummary>),
-    partition: &dyn Display,
-    config: &LogConfig,
-    origin: AppendOrigin,
+    AppendSource { origin, summary }: AppendSource<'_>,
     now: TimestampMs,
 ) -> Result<Validated<'a>, AppendError> {
     let (header, batch) = single_batch(records, ANY_PRODUCE_VERSION)?;

@@ -7,6 +7,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -101,22 +102,22 @@ pub struct LogParts {
 
 #[derive(Debug)]
 pub struct PartitionLog {
-    pub storage: Arc<dyn Storage>,
-    pub dir: Arc<Path>,
-    pub topic_partition: TopicPartition,
+    pub(crate) storage: Arc<dyn Storage>,
+    pub(crate) dir: Arc<Path>,
+    pub(crate) topic_partition: TopicPartition,
     topic_id: TopicId,
-    pub config: LogConfig,
+    pub(crate) config: LogConfig,
     /// Never empty.
-    pub segments: Vec<LogSegment>,
+    pub(crate) segments: Vec<LogSegment>,
     pub(crate) recent: VecDeque<RecentBatch>,
-    pub epochs: LeaderEpochCache,
-    pub producers: ProducerStateManager,
-    pub log_start: Offset,
-    pub log_end: Offset,
+    pub(crate) epochs: LeaderEpochCache,
+    pub(crate) producers: ProducerStateManager,
+    pub(crate) log_start: Offset,
+    pub(crate) log_end: Offset,
     /// The recovery point: all records below it are durable in the log's own files.
-    pub flushed: Offset,
+    pub(crate) flushed: Offset,
     /// All records below this offset are durable, in the log's files or in the journal.
-    pub durable: Offset,
+    pub(crate) durable: Offset,
     /// The file position of `durable`. `None` until a flush of the files, because until then even the log's directory may not be durable.
     pub(crate) durable_mark: Option<FlushPoint>,
     /// The directory has not been created yet: see `ensure_made`.
@@ -134,12 +135,12 @@ pub struct PartitionLog {
     pub(crate) retired_bytes: u64,
     pub(crate) snapshot_offset: Option<Offset>,
     /// Auxiliary files that have been written but not synced. The next flush syncs them.
-    pub unsynced: Vec<Arc<dyn File>>,
-    pub flushes: FlushesInFlight,
+    pub(crate) unsynced: Vec<Arc<dyn File>>,
+    pub(crate) flushes: FlushesInFlight,
     /// The journal may have entries for this log.
     pub(crate) is_journaled: bool,
     /// Determines which checkpoints apply to this log.
-    pub incarnation: LogIncarnation,
+    pub(crate) incarnation: LogIncarnation,
     pub(crate) cleaning: Cleaning,
     pub(crate) verifications: Verifications,
     pub(crate) manifest: ManifestFile,
@@ -197,6 +198,10 @@ impl PartitionLog {
         self.topic_id
     }
 
+    pub fn storage(&self) -> &Arc<dyn Storage> {
+        &self.storage
+    }
+
     /// The partition directory.
     pub fn directory(&self) -> &Path {
         &self.dir
@@ -227,6 +232,15 @@ impl PartitionLog {
 
     pub fn size_bytes(&self) -> u64 {
         self.retired_bytes + self.segments.last().map_or(0, |s| u64::from(s.size()))
+    }
+
+    /// The offsets and the size in bytes of the segment at this position.
+    pub fn segment_extent(&self, at: usize) -> Option<(Range<Offset>, u64)> {
+        let segment = self.segments.get(at)?;
+        Some((
+            segment.base_offset()..self.end_of(at),
+            u64::from(segment.size()),
+        ))
     }
 
     pub fn segment_count(&self) -> usize {

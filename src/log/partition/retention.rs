@@ -35,16 +35,7 @@ impl PartitionLog {
     }
 
     /// Renames for deletion the segments that `retention.ms`, `retention.bytes` or the log start have expired. Records at or above `bound`, the
-    /// high watermark, are kept.
-    pub fn delete_old_segments(
-        &mut self,
-        bound: Offset,
-        now: TimestampMs,
-    ) -> io::Result<Option<FilesToDelete>> {
-        self.delete_segments(bound, now, true)
-    }
-
-    /// Like `delete_old_segments`. Without `applies_retention`, only segments below the log start offset are deleted.
+    /// high watermark, are kept. Without `applies_retention`, only segments below the log start offset are deleted.
     pub fn delete_segments(
         &mut self,
         bound: Offset,

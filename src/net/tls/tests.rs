@@ -244,7 +244,7 @@ fn a_certificate_ends_with_the_authority_between_it_and_the_root() {
     );
     let refused = tls.refresh(options()).unwrap_err().to_string();
     assert!(refused.ends_with(ended), "{refused}");
-    let (_, notes) = shown(&options()).unwrap();
+    let (_, notes) = inspect_key_store(&options()).unwrap();
     assert!(notes.concat().contains(ended), "{notes:?}");
     let [key, own, above] = chain(2900);
     write(dir.path(), "server.pem", &[key, above, own].concat());

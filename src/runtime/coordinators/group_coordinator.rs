@@ -447,14 +447,5 @@ fn concerns_groups(delta: &MetadataDelta) -> bool {
         })
 }
 
-/// The definition of `__consumer_offsets`, which is created on the first coordinator lookup for a group.
-pub fn offsets_topic(config: &BrokerConfig, live_brokers: usize) -> CreatableTopic {
-    internal_topics::creatable(
-        &dohle_base::internal_topics::OFFSETS_TOPIC,
-        config,
-        live_brokers,
-    )
-}
-
 #[cfg(test)]
 mod tests;

@@ -13,7 +13,7 @@ use dohle_controller::command::{
 };
 use dohle_explain::internal_topics::MissingReplicas;
 
-pub(crate) fn creatable(
+pub fn creatable(
     topic: &InternalTopic,
     config: &BrokerConfig,
     live_brokers: usize,

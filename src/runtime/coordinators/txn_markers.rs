@@ -110,7 +110,7 @@ async fn send(node: &Node, leader: NodeId, markers: Vec<Marker>) -> Vec<WrittenM
         .iter()
         .map(|one| (end_of(one), &one.partitions))
         .collect();
-    let results = write_batch(node, &ends).await;
+    let results = write(node, &ends).await;
     let written = markers.into_iter().zip(results);
     let written = written.map(|(marker, partitions)| WrittenMarker {
         coordinator_epoch: marker.coordinator_epoch,
@@ -210,18 +210,8 @@ fn end_of(marker: &Marker) -> TransactionEnd {
     }
 }
 
-/// Ends a transaction in partitions that this broker leads. Returns when the markers are committed.
+/// Ends transactions in partitions that this broker leads, and returns when the markers are committed. The results are in the order of `ends`.
 pub async fn write(
-    node: &Node,
-    end: TransactionEnd,
-    partitions: &BTreeSet<TopicPartition>,
-) -> Vec<(TopicPartition, ErrorCode)> {
-    let mut results = write_batch(node, &[(end, partitions)]).await;
-    results.pop().unwrap_or_default()
-}
-
-/// Like [`write`], for several transactions. The results are in the order of `ends`.
-pub async fn write_batch(
     node: &Node,
     ends: &[(TransactionEnd, &BTreeSet<TopicPartition>)],
 ) -> Vec<Vec<(TopicPartition, ErrorCode)>> {
@@ -373,7 +363,7 @@ mod tests {
                 .iter()
                 .map(|set| set.iter().map(result).collect())
                 .collect();
-            assert_eq!(write_batch(&node, &ends).await, expected);
+            assert_eq!(write(&node, &ends).await, expected);
         });
         runtime.block_on(task).unwrap();
         drop(runtime);

@@ -81,16 +81,8 @@ type Unflushed = HashMap<FollowedPartition, Durable>;
 /// they are read.
 const MISSES: usize = 64;
 
+/// `unflushed` lists the partitions that a follower has not flushed up to their fetch offsets.
 pub async fn fetch(
-    cold: &ColdReads,
-    targets: &[FetchTarget],
-    params: FetchParams<'_>,
-) -> Vec<FetchResult> {
-    fetch_pipelined(cold, targets, params, None).await
-}
-
-/// The same for a follower that lists the partitions that it has not flushed up to their fetch offsets.
-pub async fn fetch_pipelined(
     cold: &ColdReads,
     targets: &[FetchTarget],
     params: FetchParams<'_>,

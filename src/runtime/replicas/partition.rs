@@ -47,10 +47,9 @@ use dohle_base::types::{
     LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TimestampMs, TopicId,
 };
 use dohle_log::{
-    AppendError, AppendInfo, AppendOrigin, LogConfig, LogDir, NewTransaction, PartitionLog,
-    ProducerEntry, VerificationGuard, is_disk_full,
+    AppendError, AppendInfo, AppendOrigin, AppendSource, LogConfig, LogDir, NewTransaction,
+    PartitionLog, ProducerEntry, VerificationGuard, is_disk_full,
 };
-use dohle_protocol::record_summary::RecordSummary;
 use dohle_replication::trust::Trust;
 
 pub use super::partition_read::{Isolation, NotRead, ReadOutcome, ReadRequest};
@@ -209,28 +208,17 @@ impl Partition {
     }
 
     /// Appends as the leader. With `wait`, the result has a receiver for the commit.
-    pub fn append(
+    pub fn append<'a>(
         self: &Arc<Self>,
         records: &[u8],
-        origin: AppendOrigin,
-        wait: bool,
-        now: TimestampMs,
-    ) -> Result<Appended, ProduceError> {
-        self.append_summarized((records, None), origin, wait, now)
-    }
-
-    /// Like `append`, for a caller that may have decoded the records already.
-    pub fn append_summarized(
-        self: &Arc<Self>,
-        records: (&[u8], Option<&RecordSummary>),
-        origin: AppendOrigin,
+        source: impl Into<AppendSource<'a>>,
         wait: bool,
         now: TimestampMs,
     ) -> Result<Appended, ProduceError> {
         self.append_locked(
             crate::long_work::lock(&self.state),
             records,
-            (origin, wait),
+            (source.into(), wait),
             now,
         )
     }
@@ -246,14 +234,14 @@ impl Partition {
         if state.leading != Some(epoch) || state.log.log_end_offset() != end {
             return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
         }
-        self.append_locked(state, (records, None), (AppendOrigin::Client, true), now)
+        self.append_locked(state, records, (AppendOrigin::Client.into(), true), now)
     }
 
     fn append_locked(
         self: &Arc<Self>,
         mut state: parking_lot::MutexGuard<'_, State>,
-        records: (&[u8], Option<&RecordSummary>),
-        (origin, wait): (AppendOrigin, bool),
+        records: &[u8],
+        (source, wait): (AppendSource<'_>, bool),
         now: TimestampMs,
     ) -> Result<Appended, ProduceError> {
         let epoch = state.leading_epoch().map_err(ProduceError::Unavailable)?;
@@ -264,19 +252,19 @@ impl Partition {
         if state.mirrors {
             return Err(ProduceError::Mirrored);
         }
-        let admitted = state.check_admission(origin, wait);
+        let admitted = state.check_admission(source.origin, wait);
         admitted.map_err(ProduceError::Unavailable)?;
         if wait && state.is_under_min_isr() {
             return Err(ProduceError::Unavailable(ErrorCode::NotEnoughReplicas));
         }
         let space = state.place.dir.space();
-        if !space.admits(origin) {
+        if !space.admits(source.origin) {
             return Err(ProduceError::DiskFull {
                 free: space.usable(),
                 floor: space.floor(),
             });
         }
-        let mut info = match state.log.append_summarized(records, epoch, origin, now) {
+        let mut info = match state.log.append_as_leader(records, epoch, source, now) {
             Ok(info) => info,
             Err(error) => {
                 if let AppendError::Disk(cause) = &error {

@@ -24,7 +24,7 @@ pub(crate) const ME: NodeId = NodeId(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
 pub async fn fetch(targets: &[FetchTarget], params: FetchParams<'_>) -> Vec<FetchResult> {
-    fetch::fetch(&ColdReads::for_tests(1), targets, params).await
+    fetch::fetch(&ColdReads::for_tests(1), targets, params, None).await
 }
 
 pub fn partition(options: &[(&str, &str)]) -> Arc<Partition> {

@@ -11,7 +11,7 @@ use dohle_controller::image::BrokerRegistration;
 use dohle_protocol::durable_offsets::DurableOffsets;
 use dohle_protocol::fetch::FetchRequest;
 use dohle_replication::fetch_session::{FetchKey, FetchPartition, FetchSession, FetchTopic};
-use dohle_runtime::replicas::fetch::{FetchParams, FetchResult, FetchTarget, fetch_pipelined};
+use dohle_runtime::replicas::fetch::{FetchParams, FetchResult, FetchTarget, fetch};
 use dohle_runtime::replicas::follower_watch::FollowerWatch;
 use dohle_runtime::replicas::partition::Partition;
 use dohle_security::authorizer::CLUSTER;
@@ -33,7 +33,7 @@ impl Reader<'_> {
         let (node, targets) = (&self.ctx.node, self.targets(requested));
         let results = tokio::select! {
             biased;
-            results = fetch_pipelined(&node.cold_reads, &targets, self.params, self.unflushed) => results,
+            results = fetch(&node.cold_reads, &targets, self.params, self.unflushed) => results,
             () = node.waits_given_up() => self.read_now(&targets).await,
         };
         (targets, results)
@@ -68,7 +68,7 @@ impl Reader<'_> {
             max_wait: Duration::ZERO,
             ..self.params
         };
-        fetch_pipelined(&self.ctx.node.cold_reads, targets, params, self.unflushed).await
+        fetch(&self.ctx.node.cold_reads, targets, params, self.unflushed).await
     }
 
     fn targets(&self, requested: Vec<(FetchKey, FetchPartition)>) -> Vec<FetchTarget> {

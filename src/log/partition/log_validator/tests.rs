@@ -20,7 +20,7 @@ fn plain() -> Vec<u8> {
 }
 
 fn check<'a>(bytes: &'a [u8], config: &LogConfig) -> Result<Validated<'a>, AppendError> {
-    validate(bytes, &"t-0", config, AppendOrigin::Client, NOW)
+    validate(bytes, &"t-0", config, AppendOrigin::Client.into(), NOW)
 }
 
 fn refusal(bytes: &[u8], config: &LogConfig) -> AppendError {
@@ -282,7 +282,16 @@ fn compacted_topics_need_keys() {
     assert_eq!(error.record_errors().len(), 1);
     assert_eq!(error.record_errors()[0].batch_index, 1);
     // Coordinators are exempt from this check.
-    assert!(validate(&bytes, &"t-0", &compacted, AppendOrigin::Coordinator, NOW).is_ok());
+    assert!(
+        validate(
+            &bytes,
+            &"t-0",
+            &compacted,
+            AppendOrigin::Coordinator.into(),
+            NOW
+        )
+        .is_ok()
+    );
 }
 
 #[test]

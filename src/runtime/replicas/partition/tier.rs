@@ -182,10 +182,11 @@ impl Partition {
         let mut segments = Vec::with_capacity(state.log.segment_count());
         for at in 0..state.log.segment_count() {
             let written = state.log.segment_write_time(at, now)?;
-            segments.extend(state.log.segments.get(at).map(|segment| LocalSegment {
-                start: segment.base_offset(),
-                end: state.log.end_of(at),
-                bytes: u64::from(segment.size()),
+            let extent = state.log.segment_extent(at);
+            segments.extend(extent.map(|(offsets, bytes)| LocalSegment {
+                start: offsets.start,
+                end: offsets.end,
+                bytes,
                 written,
             }));
         }

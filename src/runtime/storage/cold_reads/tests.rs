@@ -113,7 +113,7 @@ async fn a_fetch_of_old_records_waits_and_nobody_with_it() {
     disk.hold();
     let old = {
         let (cold, target) = (Arc::clone(&cold), target(&partition, 5));
-        tokio::spawn(async move { fetch(&cold, &[target], params()).await })
+        tokio::spawn(async move { fetch(&cold, &[target], params(), None).await })
     };
     tokio::task::yield_now().await;
     disk.wait_for_waiting(1);
@@ -127,7 +127,7 @@ async fn a_fetch_of_old_records_waits_and_nobody_with_it() {
         produce(&partition);
         let end = partition.offsets().high_watermark.0;
         assert_eq!(end, BATCHES + 1 + n);
-        let hot = fetch(&cold, &[target(&partition, end - 2)], params()).await;
+        let hot = fetch(&cold, &[target(&partition, end - 2)], params(), None).await;
         assert_eq!(first_offset(&hot[0]), end - 2);
         let slice = hot[0].as_ref().unwrap().slice.as_ref().unwrap();
         recent += usize::from(slice.is_recent);
@@ -155,12 +155,12 @@ async fn one_disk_that_hangs_does_not_hold_up_the_readers_of_another() {
     worlds[0].0.hold();
     let stuck = {
         let (cold, target) = (Arc::clone(&cold), target(&worlds[0].1, 5));
-        tokio::spawn(async move { fetch(&cold, &[target], params()).await })
+        tokio::spawn(async move { fetch(&cold, &[target], params(), None).await })
     };
     tokio::task::yield_now().await;
     worlds[0].0.wait_for_waiting(1);
     for offset in (0..BATCHES).step_by(50) {
-        let found = fetch(&cold, &[target(&worlds[1].1, offset)], params()).await;
+        let found = fetch(&cold, &[target(&worlds[1].1, offset)], params(), None).await;
         assert_eq!(first_offset(&found[0]), offset);
     }
     assert!(!stuck.is_finished());
@@ -174,7 +174,7 @@ async fn a_disk_that_fails_is_an_error_of_its_partition() {
     let (disk, partition) = partition(0);
     cool(&disk);
     disk.break_down();
-    let found = fetch(&cold, &[target(&partition, 5)], params()).await;
+    let found = fetch(&cold, &[target(&partition, 5)], params(), None).await;
     assert_eq!(
         found[0].as_ref().unwrap_err(),
         &ErrorCode::KafkaStorageError

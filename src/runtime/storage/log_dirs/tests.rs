@@ -259,7 +259,7 @@ async fn a_flush_that_fails_takes_its_directory_offline_and_everybody_there_is_t
             follower: None,
             any_replica: false,
         };
-        fetch(&ColdReads::for_tests(2), &[fetched], params)
+        fetch(&ColdReads::for_tests(2), &[fetched], params, None)
             .await
             .remove(0)
             .map(drop)

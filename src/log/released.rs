@@ -1,0 +1,41 @@
+//! Methods of release 0.1 that only tests still call.
+//!
+//! They belong in the facade of the `dohle` crate, but Rust allows inherent methods only in the crate of their type.
+
+use std::io;
+
+use dohle_base::types::{Offset, TimestampMs};
+
+use crate::{FilesToDelete, PartitionLog, TimestampOffset};
+
+impl PartitionLog {
+    pub fn delete_old_segments(
+        &mut self,
+        bound: Offset,
+        now: TimestampMs,
+    ) -> io::Result<Option<FilesToDelete>> {
+        self.delete_segments(bound, now, true)
+    }
+
+    /// The first record at or after the log start with a timestamp of at least `timestamp`. For callers with exclusive access to the log.
+    pub fn offset_for_timestamp(
+        &mut self,
+        timestamp: TimestampMs,
+    ) -> io::Result<Option<TimestampOffset>> {
+        let mut from = self.log_start;
+        while let Some(search) = self.search_by_time(timestamp, from)? {
+            let found = search.run()?;
+            if found.is_some() {
+                return Ok(found);
+            }
+            from = search.next;
+        }
+        Ok(None)
+    }
+
+    /// The first record with the largest timestamp. For callers with exclusive access to the log.
+    pub fn offset_of_max_timestamp(&mut self) -> io::Result<Option<TimestampOffset>> {
+        let search = self.search_latest()?;
+        search.map_or(Ok(None), |search| search.run())
+    }
+}

@@ -1,0 +1,14 @@
+//! Methods of release 0.1 that only tests still call.
+//!
+//! They belong in the facade of the `dohle` crate, but Rust allows inherent methods only in the crate of their type.
+
+use dohle_base::state_machine::Tick;
+use dohle_base::types::Offset;
+
+use crate::replicas::{FollowerFetch, Replicas};
+
+impl Replicas {
+    pub fn on_fetch(&mut self, fetch: FollowerFetch, leader_end: Offset, now: Tick) -> bool {
+        self.on_pipelined_fetch(fetch, None, leader_end, now)
+    }
+}
