@@ -9,14 +9,12 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 
 use super::coordinator::{Decoded, LedShards, RecordUnreadable, ShardMachine, ShardOptions};
-use super::internal_topics;
 use crate::long_work;
 use crate::replicas::partitions::Partitions;
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TimestampMs, TopicPartition};
-use dohle_controller::command::CreatableTopic;
 use dohle_controller::delta::{MetadataDelta, TopicDelta};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
