@@ -17,7 +17,7 @@ use dohle_protocol::schema;
 use dohle_security::{Operation, ResourceType};
 
 fn is_audited(ctx: &RequestContext) -> bool {
-    ctx.node.audit.is_on() && !ctx.principal.is_server()
+    ctx.node.hooks.wants_events() && !ctx.principal.is_server()
 }
 
 fn actor(ctx: &RequestContext) -> Actor {
@@ -27,14 +27,14 @@ fn actor(ctx: &RequestContext) -> Actor {
 pub(crate) fn denial(ctx: &RequestContext, operation: Operation, resource: (ResourceType, &str)) {
     let resource = (resource.0.name(), resource.1);
     let event = || Event::denial(actor(ctx), operation.name(), resource);
-    ctx.node.audit.record(event);
+    ctx.node.hooks.emit(event);
 }
 
 /// Records the connection's first authorized read or write of an existing topic.
 pub(crate) fn topic_access(ctx: &RequestContext, operation: Operation, topic: &Arc<str>) {
     if is_audited(ctx) && ctx.activity.audited_topics.insert(topic, operation) {
         let event = || Event::access(actor(ctx), operation, topic);
-        ctx.node.audit.record(event);
+        ctx.node.hooks.emit(event);
     }
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn topic_creation(ctx: &RequestContext, api: &str, topic: &str) {
     if is_audited(ctx) {
         let event = Event::new(Kind::Change, Outcome::Success, actor(ctx), api);
         let event = || event.with_resource("TOPIC", Some(topic));
-        ctx.node.audit.record(event);
+        ctx.node.hooks.emit(event);
     }
 }
 
@@ -124,9 +124,9 @@ impl Drop for PendingChange {
             request,
             response: response.and_then(|frame| frame.get(header..)),
         };
-        let audit = &self.ctx.node.audit;
+        let hooks = &self.ctx.node.hooks;
         change.record(messages, &actor(&self.ctx), &mut |event| {
-            audit.record(|| event);
+            hooks.emit(|| event);
         });
     }
 }

@@ -105,7 +105,7 @@ impl RequestContext {
         }
         let image = self.node.metadata();
         let acls = image.security().acls();
-        if self.node.audit.requires_acl(operation, (resource, name)) {
+        if self.node.hooks.requires_acl(operation, (resource, name)) {
             let strict = self.node.authorizer.strict();
             return strict.allows(acls, self.requester(), operation, (resource, name));
         }
@@ -114,7 +114,7 @@ impl RequestContext {
             .allows(acls, self.requester(), operation, (resource, name))
     }
 
-    /// Whether the protection of the audit topic forbids the operation. A handler that accepts a permission on the cluster instead of
+    /// Whether a service forbids the operation, as the audit log does on its topic. A handler that accepts a permission on the cluster instead of
     /// one on the topic must check this first.
     pub(crate) fn is_forbidden(
         &self,
@@ -122,10 +122,10 @@ impl RequestContext {
         resource: ResourceType,
         name: &str,
     ) -> bool {
-        self.node.audit.forbids(operation, (resource, name)) && !self.principal.is_server()
+        self.node.hooks.forbids(operation, (resource, name)) && !self.principal.is_server()
     }
 
-    /// Checks a write to `topic` that a permission on the cluster authorizes. Only the protection of the audit topic can deny it.
+    /// Checks a write to `topic` that a permission on the cluster authorizes. Only a service that protects the topic can deny it.
     pub(crate) fn authorize_marker(&self, topic: &str) -> bool {
         let is_forbidden = self.is_forbidden(Operation::Write, ResourceType::Topic, topic);
         if is_forbidden {

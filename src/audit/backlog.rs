@@ -4,8 +4,8 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::hooks::SharedQueue;
 use dohle_audit_events::Event;
-use dohle_runtime::clients::audit::SharedQueue;
 use dohle_runtime::wall_clock;
 
 /// How long an event waits for its writer. Polling spares requests the cost of waking the writer, and combines flushes.

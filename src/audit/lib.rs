@@ -1,9 +1,10 @@
 //! The audit log service: writes the queued events to a file, to a topic, or to both.
 //!
-//! Requests queue their events through `Node::audit`, and never wait for a writer. `dohle-audit-events` decides what is queued.
+//! Requests queue their events through `hooks`, and never wait for a writer. `dohle-audit-events` decides what is queued.
 
 mod backlog;
 mod file;
+mod hooks;
 mod stream;
 mod topic;
 
@@ -19,9 +20,10 @@ use dohle_audit_events::Event;
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::{Samples, table};
 use dohle_runtime::Node;
-use dohle_runtime::clients::audit::Audit;
+use dohle_runtime::hooks::{EventHook as _, Hooks};
 use dohle_service::{Context, Service, Stop};
 use file::FileWriter;
+use hooks::{Queues, TopicProtection};
 
 /// Whether this value of `audit.log.file` means standard output or standard error.
 pub fn is_standard_stream(path: &Path) -> bool {
@@ -29,16 +31,18 @@ pub fn is_standard_stream(path: &Path) -> bool {
 }
 
 pub struct AuditLog {
+    queues: Arc<Queues>,
     /// `Service::start` moves it into the service's `Stop`.
     file_writer: Mutex<Option<FileWriter>>,
 }
 
 impl AuditLog {
     /// Opens the file and starts to write it. This precedes `Service::start`, because a node serves HTTP while it waits for its cluster.
-    pub fn open(config: &BrokerConfig, audit: &Audit) -> io::Result<Self> {
-        audit.record(|| Event::lifecycle("started"));
+    pub fn open(config: &BrokerConfig) -> io::Result<Self> {
+        let queues = Arc::new(Queues::new(config));
+        queues.on_event(&Event::lifecycle("started"));
         let options = config.services();
-        let file_writer = match (&options.audit_log_file, &audit.file) {
+        let file_writer = match (&options.audit_log_file, &queues.file) {
             (Some(path), Some(queue)) => {
                 let limits = file::Limits {
                     max_bytes: u64::try_from(options.audit_log_file_max_bytes).ok(),
@@ -53,16 +57,26 @@ impl AuditLog {
             _ => None,
         };
         Ok(Self {
+            queues,
             file_writer: Mutex::new(file_writer),
         })
     }
 }
 
 impl Service for AuditLog {
+    fn hooks(&self, config: &BrokerConfig, hooks: &mut Hooks) {
+        if self.queues.has_destination() {
+            hooks.on_event(Arc::<Queues>::clone(&self.queues));
+        }
+        if config.services().audit_log_topic_enable {
+            hooks.on_access(Arc::new(TopicProtection));
+        }
+    }
+
     fn start(&self, context: &Context) -> io::Result<Stop> {
         let file_writer = self.file_writer.lock().take();
         let stop_file = Stop::threads(move || drop(file_writer));
-        let Some(queue) = &context.node.audit.topic else {
+        let Some(queue) = &self.queues.topic else {
             return Ok(stop_file);
         };
         // Not `Context::shutdown`: requests cause events until the listeners have stopped.
@@ -78,8 +92,8 @@ impl Service for AuditLog {
         Ok(stop_topic.then(stop_file))
     }
 
-    fn collect(&self, node: &Node, samples: &mut Samples) {
-        for (destination, queue) in [("file", &node.audit.file), ("topic", &node.audit.topic)] {
+    fn collect(&self, _: &Node, samples: &mut Samples) {
+        for (destination, queue) in [("file", &self.queues.file), ("topic", &self.queues.topic)] {
             let Some(queue) = queue else {
                 continue;
             };

@@ -19,6 +19,7 @@ use dohle_base::metrics::Metrics;
 use dohle_log::OpenError;
 use dohle_net::http::HttpState;
 use dohle_net::http_access::Access;
+use dohle_registry::SchemaRegistry;
 use dohle_runtime::Node;
 use dohle_runtime::clients::listen::{listen, resolve};
 use dohle_runtime::ensemble::zab_peer::ZabPeerError;
@@ -178,8 +179,13 @@ async fn open_and_start(
         "starting dohle"
     );
     let metrics = Metrics::new(APIS.iter().map(|api| (api.key, api.name)));
+    let listeners = ClientListeners::new(&config, open, pages.clone(), share_files(&config));
+    let (listeners, schemas) = (Arc::new(listeners), SchemaRegistry::default());
+    let services = services::list(Arc::clone(&listeners), open_audit_log(&config)?, &schemas);
+    let mut access = Access::new(&config);
+    access.hooks = Arc::new(services.hooks(&config));
     let shown = HttpState {
-        access: Arc::new(Access::new(&config)),
+        access: Arc::new(access),
         node: Arc::default(),
         metrics: Arc::new(metrics.map_err(|error| BrokerError::Metrics(error.to_string()))?),
         readiness: Arc::default(),
@@ -190,13 +196,10 @@ async fn open_and_start(
     let readiness = Arc::downgrade(&shown.readiness);
     shown.metrics.register_collector(Arc::new(readiness));
     let _guard = UnfinishedStart(&shown);
-    let listeners = ClientListeners::new(&config, open, pages.clone(), share_files(&config));
-    let listeners = Arc::new(listeners);
-    let services = services::list(Arc::clone(&listeners), open_audit_log(&config, &shown)?);
     let (shutdown, _) = watch::channel(false);
     let schema_registry = registry.and_then(|socket| {
         let (address, stop) = (socket.local_addr().ok(), shutdown.subscribe());
-        let (socket, routes) = ((socket, pages.clone()), dohle_registry::dedicated_routes());
+        let (socket, routes) = ((socket, pages.clone()), schemas.dedicated_routes());
         let served = dohle_net::http::serve_routes(socket, shown.clone(), routes, stop);
         tokio::spawn(served);
         address
@@ -229,11 +232,11 @@ async fn open_and_start(
     })
 }
 
-fn open_audit_log(config: &BrokerConfig, http: &HttpState) -> Result<AuditLog, BrokerError> {
+fn open_audit_log(config: &BrokerConfig) -> Result<AuditLog, BrokerError> {
     if let Some(error) = check::audit_file_in_new_log_dir(config) {
         return Err(error);
     }
-    AuditLog::open(config, &http.access.audit).map_err(|error| {
+    AuditLog::open(config).map_err(|error| {
         let path = config.services().audit_log_file.clone().unwrap_or_default();
         BrokerError::Address {
             key: "audit.log.file",

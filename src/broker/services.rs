@@ -19,7 +19,12 @@ use dohle_service::{Context, Service, Services, Stop, Task};
 use dohle_tiered::TieredStorage;
 
 /// Services start from top to bottom, and stop from bottom to top.
-pub(crate) fn list(listeners: Arc<ClientListeners>, audit_log: AuditLog) -> Services {
+pub(crate) fn list(
+    listeners: Arc<ClientListeners>,
+    audit_log: AuditLog,
+    registry: &SchemaRegistry,
+) -> Services {
+    let links = ClusterLinks::default();
     Services::new(vec![
         // First, so that every other service can write and flush until it has stopped.
         Arc::new(StorageThreads::default()),
@@ -36,10 +41,13 @@ pub(crate) fn list(listeners: Arc<ClientListeners>, audit_log: AuditLog) -> Serv
         Arc::new(Task(isolation::run)),
         Arc::new(Task(handover::run)),
         Arc::new(TieredStorage::default()),
-        Arc::new(ClusterLinks),
+        Arc::new(links.clone()),
         Arc::new(Task(txn_markers::run)),
-        Arc::new(SchemaRegistry::default()),
-        Arc::new(Console),
+        Arc::new(registry.clone()),
+        Arc::new(Console {
+            links,
+            registry: registry.clone(),
+        }),
         // Last, so that no Kafka request arrives before the other services have started or after their `Stop` has run.
         listeners,
     ])

@@ -195,7 +195,7 @@ fn new_node(
         }),
         links: Links::new(Arc::new(dohle_links::connect)),
     });
-    node.audit = http.access.audit.clone();
+    node.hooks = Arc::clone(&http.access.hooks);
     Arc::new(node)
 }
 

@@ -40,7 +40,7 @@ impl Registry {
             let client = Box::new(external(&node.config()));
             return Self::External(client, Arc::clone(&state.decoder));
         }
-        match dohle_registry::view(node, viewer.caller()).await {
+        match state.services.registry.view(node, viewer.caller()).await {
             Ok(view) => Self::BuiltIn(view),
             Err(error) => Self::Unavailable(error.message),
         }

@@ -130,8 +130,8 @@ pub(crate) async fn of_cluster(state: &ConsoleState, viewer: &Viewer) -> Markup 
         topics: None,
     };
     let own = node
-        .tier_monitor
-        .get()
+        .hooks
+        .tier_monitor()
         .map(|one| one.problems(node, &query));
     let known = with_tiers(viewer, own.unwrap_or_default(), known);
     part(&[], "Check the cluster for problems", &known)

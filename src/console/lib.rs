@@ -48,8 +48,6 @@ mod traffic;
 mod viewer;
 mod write_form;
 
-use std::sync::Arc;
-
 use axum::Router;
 use axum::extract::Request;
 use axum::http::{HeaderValue, header};
@@ -57,18 +55,23 @@ use axum::middleware::{self, Next};
 use axum::response::{Redirect, Response};
 use axum::routing::get;
 
+use dohle_links::ClusterLinks;
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::{Authorization, Routes};
+use dohle_registry::SchemaRegistry;
 use dohle_service::Service;
 pub(crate) use state::ConsoleState;
 
-/// The web console service.
-pub struct Console;
+/// The web console service, with the other services that its pages show.
+#[derive(Clone)]
+pub struct Console {
+    pub links: ClusterLinks,
+    pub registry: SchemaRegistry,
+}
 
 impl Service for Console {
     fn routes(&self, http: &HttpState) -> Routes {
-        let ensemble = (Arc::clone(&http.ensemble), http.spreads);
-        let state = ConsoleState::new(Arc::clone(&http.access), Arc::clone(&http.node), ensemble);
+        let state = ConsoleState::new(http, self.clone());
         // `viewer` authenticates every request. The handlers filter pages and authorize changes by the ACLs.
         Routes::filtered(router(state))
             .authorize("/console/", Authorization::Handler)

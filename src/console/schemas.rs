@@ -68,7 +68,7 @@ async fn respond(
         Ok(node) => node,
         Err(error) => return html_response(&viewer, Section::Schemas, Err(error)),
     };
-    let view = dohle_registry::view(node, viewer.caller()).await;
+    let view = state.services.registry.view(node, viewer.caller()).await;
     let view = view.map_err(|error| PageError::Cluster(ClientError::Other(error.message)));
     let permit = Arc::clone(&state.readers).acquire_owned().await;
     let own = viewer.clone();

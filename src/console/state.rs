@@ -6,10 +6,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use crate::Console;
 use crate::response::PageError;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_client::{Client, ClientError};
 use dohle_controller::image::MetadataImage;
+use dohle_net::http::HttpState;
 use dohle_net::http_access::Access;
 use dohle_registry_client::Decoder;
 use dohle_runtime::Node;
@@ -24,6 +26,7 @@ const CLIENT_LASTS: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub(crate) struct ConsoleState {
+    pub(crate) services: Console,
     pub(crate) access: Arc<Access>,
     /// Set once this node serves clients.
     pub(crate) node: Arc<OnceLock<Arc<Node>>>,
@@ -51,16 +54,13 @@ fn processes(image: &MetadataImage) -> Vec<(NodeId, Zxid)> {
 }
 
 impl ConsoleState {
-    pub(crate) fn new(
-        access: Arc<Access>,
-        node: Arc<OnceLock<Arc<Node>>>,
-        (ensemble, spreads): (Arc<OnceLock<MetadataHandle>>, bool),
-    ) -> Self {
+    pub(crate) fn new(http: &HttpState, services: Console) -> Self {
         Self {
-            access,
-            node,
-            ensemble,
-            spreads,
+            services,
+            access: Arc::clone(&http.access),
+            node: Arc::clone(&http.node),
+            ensemble: Arc::clone(&http.ensemble),
+            spreads: http.spreads,
             readers: Arc::new(Semaphore::new(READERS)),
             tails: Arc::new(Semaphore::new(MAX_TAILS)),
             decoder: Arc::default(),

@@ -3,13 +3,12 @@
 //! Copying stops when the first topic is promoted. Otherwise, locking clients out of the old cluster would also lock them out of this one.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::{LinkState, Part, offset_lookup, source_client, submit};
+use super::{ClusterLinks, LinkState, Part, offset_lookup, submit};
 use dohle_base::error::ErrorCode;
 use dohle_client::{Client, ClientError, Refusal, To};
 use dohle_controller::links::access::{self, Bring, Grant};
@@ -46,13 +45,18 @@ struct SourceAccess {
 }
 
 /// Runs until an error that retries cannot fix.
-pub(super) async fn run(node: &Node, client: &Client, link: &Link) -> ClientError {
+pub(super) async fn run(
+    state: &LinkState,
+    node: &Node,
+    client: &Client,
+    link: &Link,
+) -> ClientError {
     loop {
         let outcome = match is_coordinator(&node.metadata(), node.id) {
             true => follow(node, client, link).await,
             false => Ok(Vec::new()),
         };
-        if let Some(error) = LinkState::of(node).record_outcome(link, Part::Access, outcome) {
+        if let Some(error) = state.record_outcome(link, Part::Access, outcome) {
             return error;
         }
         sleep(POLL_INTERVAL).await;
@@ -99,12 +103,16 @@ pub(super) async fn follow(
     Ok(notes)
 }
 
-/// With `applies`, also creates the missing entries.
-pub async fn of(node: &Arc<Node>, name: &str, applies: bool) -> Result<Access, String> {
+pub(super) async fn of(
+    service: &ClusterLinks,
+    node: &Node,
+    name: &str,
+    applies: bool,
+) -> Result<Access, String> {
     let image = node.metadata();
     let link = image.links().link(name);
     let link = link.ok_or_else(|| format!("Cluster link {name} does not exist"))?;
-    let client = source_client(node, &image, link)?;
+    let client = service.source_client(&image, link)?;
     let found = read_source_access(node, &client, link).await;
     let found = found.map_err(|error| error.to_string())?;
     let here = access::here(&node.metadata());

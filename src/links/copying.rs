@@ -83,6 +83,7 @@ impl MirroredPartition {
 }
 
 pub(super) struct Copying {
+    state: Arc<LinkState>,
     node: Arc<Node>,
     client: Arc<Client>,
     link: Arc<Link>,
@@ -107,8 +108,14 @@ struct Work {
 }
 
 impl Copying {
-    pub(super) fn new(node: &Arc<Node>, client: &Arc<Client>, link: &Arc<Link>) -> Self {
+    pub(super) fn new(
+        state: &Arc<LinkState>,
+        node: &Arc<Node>,
+        client: &Arc<Client>,
+        link: &Arc<Link>,
+    ) -> Self {
         Self {
+            state: Arc::clone(state),
             node: Arc::clone(node),
             client: Arc::clone(client),
             link: Arc::clone(link),
@@ -153,7 +160,7 @@ impl Copying {
     }
 
     fn unreachable(&mut self, error: &ClientError) {
-        LinkState::of(&self.node).fail(&self.link, Part::Copying, error);
+        self.state.fail(&self.link, Part::Copying, error);
         self.refresh_soon();
     }
 
@@ -194,7 +201,7 @@ impl Copying {
                 self.link.name
             )));
         }
-        LinkState::of(&self.node).set_notes(&self.link, Part::Copying, notes);
+        self.state.set_notes(&self.link, Part::Copying, notes);
         self.find_lags().await;
         self.publish_lags();
         self.raise_epochs().await;
@@ -424,7 +431,7 @@ impl Copying {
             };
             (partition, followed.lag)
         });
-        let mut all = LinkState::of(&self.node).lags.lock();
+        let mut all = self.state.lags.lock();
         all.insert(self.link.name.clone(), lags.collect());
     }
 

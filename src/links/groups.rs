@@ -46,6 +46,7 @@ type KnownOffsets = HashMap<(Arc<str>, TopicPartition), i64>;
 type Common = BTreeMap<TopicPartition, i64>;
 
 pub(super) struct Groups {
+    state: Arc<LinkState>,
     node: Arc<Node>,
     client: Arc<Client>,
     link: Arc<Link>,
@@ -94,8 +95,14 @@ fn omitted_groups(names: &[String]) -> Option<Note> {
 }
 
 impl Groups {
-    pub(super) fn new(node: &Arc<Node>, client: &Arc<Client>, link: &Arc<Link>) -> Self {
+    pub(super) fn new(
+        state: &Arc<LinkState>,
+        node: &Arc<Node>,
+        client: &Arc<Client>,
+        link: &Arc<Link>,
+    ) -> Self {
         Self {
+            state: Arc::clone(state),
             node: Arc::clone(node),
             client: Arc::clone(client),
             link: Arc::clone(link),
@@ -116,9 +123,7 @@ impl Groups {
             self.notice_readers().await;
             self.renew_offsets().await;
             let outcome = self.look().await;
-            if let Some(error) =
-                LinkState::of(&self.node).record_outcome(&self.link, Part::Groups, outcome)
-            {
+            if let Some(error) = self.state.record_outcome(&self.link, Part::Groups, outcome) {
                 return error;
             }
             let pause = (started.elapsed() * LOOKING_SHARE).clamp(POLL_INTERVAL, LONGEST_PAUSE);

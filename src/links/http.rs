@@ -16,9 +16,9 @@ use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 
-use super::{access, promotion, status};
+use super::ClusterLinks;
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::image::MetadataImage;
@@ -36,22 +36,31 @@ const NEEDS_AUTHENTICATED_READS: &str = "cannot start the promotion: this node h
 
 type QueryParams = BTreeMap<String, String>;
 
-pub(crate) fn routes() -> Routes {
+pub(crate) fn routes(service: &ClusterLinks) -> Routes {
     let router = Router::new()
         .route("/links/{link}", put(create).delete(delete))
         .route("/links/{link}/promotion", put(promote))
         .route("/links/{link}/reverse", put(reverse))
         .route("/links/{link}/access", put(access));
-    Routes::new(router)
-        .merge(Routes::filtered(Router::new().route("/links", get(shown))))
+    let status = Router::new().route("/links", get(shown));
+    Routes::new(router.route_layer(Extension(service.clone())))
+        .merge(Routes::filtered(
+            status.route_layer(Extension(service.clone())),
+        ))
         .authorize("/links", Authorization::ClusterData)
 }
 
-async fn shown(State(state): State<HttpState>, caller: Caller) -> Response {
+async fn shown(
+    Extension(service): Extension<ClusterLinks>,
+    State(state): State<HttpState>,
+    caller: Caller,
+) -> Response {
     match state.node.get() {
-        Some(node) => {
-            Json(crate::visibility::filter(status::of(node).await, &caller)).into_response()
-        }
+        Some(node) => Json(crate::visibility::filter(
+            service.status(node).await,
+            &caller,
+        ))
+        .into_response(),
         None => StatusCode::SERVICE_UNAVAILABLE.into_response(),
     }
 }
@@ -70,6 +79,7 @@ async fn submit(state: &HttpState, command: LinkCommand) -> Response {
 }
 
 async fn create(
+    Extension(service): Extension<ClusterLinks>,
     State(state): State<HttpState>,
     Path(name): Path<String>,
     Query(mut words): Query<QueryParams>,
@@ -90,8 +100,7 @@ async fn create(
     }
     if let Some(node) = state.node.get() {
         let image = node.metadata();
-        let checked =
-            tokio::time::timeout(RESPONSE_TIMEOUT, node.links.check_source(&image, &link));
+        let checked = tokio::time::timeout(RESPONSE_TIMEOUT, service.check_source(&image, &link));
         if let Ok(Err(reason)) = checked.await {
             return (StatusCode::CONFLICT, format!("{reason}\n")).into_response();
         }
@@ -104,6 +113,7 @@ async fn delete(State(state): State<HttpState>, Path(name): Path<String>) -> Res
 }
 
 async fn promote(
+    Extension(service): Extension<ClusterLinks>,
     caller: Caller,
     headers: HeaderMap,
     State(state): State<HttpState>,
@@ -143,7 +153,7 @@ async fn promote(
             return Err((StatusCode::BAD_REQUEST, message));
         }
         let checked =
-            tokio::time::timeout(RESPONSE_TIMEOUT, promotion::check(node, &promote)).await;
+            tokio::time::timeout(RESPONSE_TIMEOUT, service.check_promotion(node, &promote)).await;
         let silent = "the source cluster is not responding. If it is permanently unavailable, use --as-it-is";
         let checked = checked.unwrap_or_else(|_| Err(silent.to_owned()));
         checked.map_err(|reason| (StatusCode::CONFLICT, format!("{reason}\n")))
@@ -209,6 +219,7 @@ async fn reverse(
 
 /// Requires permission even when it changes nothing, because its output is sensitive.
 async fn access(
+    Extension(service): Extension<ClusterLinks>,
     _: DescribesAll,
     State(state): State<HttpState>,
     Path(link): Path<String>,
@@ -218,7 +229,7 @@ async fn access(
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     };
     let applies = words.get("apply").is_some_and(|apply| apply == "true");
-    match access::of(node, &link, applies).await {
+    match service.access(node, &link, applies).await {
         Ok(shown) => Json(shown).into_response(),
         Err(reason) => (StatusCode::CONFLICT, format!("{reason}\n")).into_response(),
     }

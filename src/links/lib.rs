@@ -15,7 +15,7 @@ mod http;
 mod imported;
 mod lifecycle;
 mod offset_lookup;
-pub mod promotion;
+mod promotion;
 mod reverse_groups;
 mod reverse_link;
 mod reverse_placement;
@@ -31,6 +31,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
@@ -49,12 +50,13 @@ use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError};
 use dohle_controller::command::{Command, Reply};
 use dohle_controller::image::MetadataImage;
-use dohle_controller::links::{Link, LinkCommand, Note, Notes};
+use dohle_controller::links::{Link, LinkCommand, Note, Notes, Promote};
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
 use dohle_replication::link_lifecycle::is_same_link;
 use dohle_runtime::Node;
-use dohle_service::{Context, Service, Stop, Task};
+use dohle_runtime::links::Links;
+use dohle_service::{Context, Service, Stop};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause after an error that needs an operator, such as a failed login.
@@ -65,20 +67,82 @@ const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
 const MOST_NOTES: usize = 20;
 const MAX_COMMANDS_IN_FLIGHT: usize = 200;
 
-/// The cluster links service. Its state is in the node; `dohle_runtime::links` explains why.
-pub struct ClusterLinks;
+/// The cluster links service. Its clones share their state.
+#[derive(Clone)]
+pub struct ClusterLinks {
+    sources: Links,
+    state: Arc<LinkState>,
+}
+
+impl Default for ClusterLinks {
+    fn default() -> Self {
+        Self::new(Links::new(Arc::new(connect)))
+    }
+}
+
+impl ClusterLinks {
+    pub fn new(sources: Links) -> Self {
+        let state = Arc::default();
+        Self { sources, state }
+    }
+
+    /// The status of all links, sorted by name.
+    pub async fn status(&self, node: &Node) -> Vec<status::LinkStatus> {
+        status::of(self, node).await
+    }
+
+    /// Compares the ACLs and quotas of a link's source with this cluster's. With `applies`, also creates the missing entries.
+    pub async fn access(
+        &self,
+        node: &Node,
+        link: &str,
+        applies: bool,
+    ) -> Result<access::Access, String> {
+        access::of(self, node, link, applies).await
+    }
+
+    /// Fails if the link points to this cluster.
+    pub async fn check_source(&self, image: &MetadataImage, link: &Link) -> Result<(), String> {
+        self.sources.check_source(image, link).await
+    }
+
+    /// Fails if the promotion would leave records or offsets behind.
+    pub async fn check_promotion(&self, node: &Node, promote: &Promote) -> Result<(), String> {
+        promotion::check(self, node, promote).await
+    }
+
+    /// Starts and stops the tasks of each link as the metadata changes, until `shutdown`.
+    pub async fn run(self, node: Arc<Node>, shutdown: watch::Receiver<bool>) {
+        supervise(self, node, shutdown).await;
+    }
+
+    /// The client that all tasks of a link share.
+    fn source_client(&self, image: &MetadataImage, link: &Link) -> Result<Arc<Client>, String> {
+        let mut clients = self.state.clients.lock();
+        if let Some((of, client)) = clients.get(&link.name)
+            && of.has_source_of(link)
+        {
+            return Ok(Arc::clone(client));
+        }
+        let client = Arc::new(self.sources.new_client(image, link)?);
+        clients.insert(link.name.clone(), (link.clone(), Arc::clone(&client)));
+        Ok(client)
+    }
+}
 
 impl Service for ClusterLinks {
     fn routes(&self, _: &HttpState) -> Routes {
-        http::routes()
+        http::routes(self)
     }
 
     fn start(&self, context: &Context) -> io::Result<Stop> {
-        Task(run).start(context)
+        let (node, shutdown) = (Arc::clone(&context.node), context.shutdown.clone());
+        tokio::spawn(self.clone().run(node, shutdown));
+        Ok(Stop::default())
     }
 
     fn collect(&self, node: &Node, samples: &mut Samples) {
-        let (image, state) = (node.metadata(), LinkState::of(node));
+        let (image, state) = (node.metadata(), &self.state);
         for link in image.links().links() {
             let mut topics = image.links().topics_of(&link.name);
             let is_failing =
@@ -124,13 +188,11 @@ struct LinkState {
     /// The lag of each mirror partition that this node leads.
     lags: Mutex<BTreeMap<String, BTreeMap<TopicPartition, i64>>>,
     shown: status::StatusCache,
+    /// Whether the tasks report to this state. Otherwise only the metadata has this node's notes.
+    is_running: AtomicBool,
 }
 
 impl LinkState {
-    fn of(node: &Node) -> &Self {
-        node.links.state()
-    }
-
     /// The number of records left to copy, as of the source's last response.
     fn lags_of(&self, link: &str) -> Vec<(TopicPartition, i64)> {
         let lags = self.lags.lock();
@@ -204,19 +266,6 @@ impl LinkState {
     }
 }
 
-/// The client that all tasks of a link share.
-fn source_client(node: &Node, image: &MetadataImage, link: &Link) -> Result<Arc<Client>, String> {
-    let mut clients = LinkState::of(node).clients.lock();
-    if let Some((of, client)) = clients.get(&link.name)
-        && of.has_source_of(link)
-    {
-        return Ok(Arc::clone(client));
-    }
-    let client = Arc::new(node.links.new_client(image, link)?);
-    clients.insert(link.name.clone(), (link.clone(), Arc::clone(&client)));
-    Ok(client)
-}
-
 /// The tasks of one link. Dropping it cancels them.
 struct Running {
     link: Arc<Link>,
@@ -233,8 +282,9 @@ impl Running {
     }
 }
 
-/// Starts and stops the tasks of each link as the metadata changes, until `shutdown`.
-pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
+async fn supervise(service: ClusterLinks, node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
+    let state = &service.state;
+    state.is_running.store(true, Ordering::Relaxed);
     let mut running: BTreeMap<String, Running> = BTreeMap::new();
     let mut always = JoinSet::new();
     always.spawn(sealing::run(Arc::clone(&node)));
@@ -245,7 +295,7 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
         running.retain(|name, tasks| {
             let stays = links.link(name).is_some_and(|link| tasks.serves(link));
             if !stays {
-                LinkState::of(&node).forget(name);
+                state.forget(name);
             }
             stays
         });
@@ -254,12 +304,21 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
             if !running.contains_key(&link.name) {
                 let files = client::OptionFiles::of(link);
                 // A status request may have created the client from an earlier version of the files.
-                LinkState::of(&node).clients.lock().remove(&link.name);
+                state.clients.lock().remove(&link.name);
                 let mut tasks = JoinSet::new();
                 for part in Part::ALL {
-                    tasks.spawn(keep_going(Arc::clone(&node), Arc::clone(link), part));
+                    tasks.spawn(keep_going(
+                        service.clone(),
+                        Arc::clone(&node),
+                        Arc::clone(link),
+                        part,
+                    ));
                 }
-                tasks.spawn(publish_notes(Arc::clone(&node), link.name.clone()));
+                tasks.spawn(publish_notes(
+                    Arc::clone(state),
+                    Arc::clone(&node),
+                    link.name.clone(),
+                ));
                 let link = Arc::clone(link);
                 let name = link.name.clone();
                 running.insert(name, Running { link, files, tasks });
@@ -274,36 +333,43 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
 }
 
 /// Runs one task of a link. After a failure, records the error and restarts the task.
-async fn keep_going(node: Arc<Node>, link: Arc<Link>, part: Part) {
+async fn keep_going(service: ClusterLinks, node: Arc<Node>, link: Arc<Link>, part: Part) {
+    let state = &service.state;
     loop {
-        let error = match source_client(&node, &node.metadata(), &link) {
-            Ok(client) => work(&node, &client, &link, part).await.to_string(),
+        let error = match service.source_client(&node.metadata(), &link) {
+            Ok(client) => work(state, &node, &client, &link, part).await.to_string(),
             Err(reason) => reason,
         };
-        LinkState::of(&node).fail(&link, part, &error);
+        state.fail(&link, part, &error);
         // The file with the client options may have changed.
-        LinkState::of(&node).clients.lock().remove(&link.name);
+        state.clients.lock().remove(&link.name);
         sleep(CONNECT_AGAIN_AFTER).await;
     }
 }
 
 /// Returns the first error that is not retriable.
-async fn work(node: &Arc<Node>, client: &Arc<Client>, link: &Arc<Link>, part: Part) -> ClientError {
+async fn work(
+    state: &Arc<LinkState>,
+    node: &Arc<Node>,
+    client: &Arc<Client>,
+    link: &Arc<Link>,
+    part: Part,
+) -> ClientError {
     match part {
-        Part::Copying => Copying::new(node, client, link).run().await,
-        Part::Topics => topics::run(node, client, link).await,
-        Part::Groups => Groups::new(node, client, link).run().await,
-        Part::Access => access::run(node, client, link).await,
-        Part::LifeCycle => lifecycle::run(node, client, link).await,
-        Part::Returning => reverse_link::run(node, client, link).await,
+        Part::Copying => Copying::new(state, node, client, link).run().await,
+        Part::Topics => topics::run(state, node, client, link).await,
+        Part::Groups => Groups::new(state, node, client, link).run().await,
+        Part::Access => access::run(state, node, client, link).await,
+        Part::LifeCycle => lifecycle::run(state, node, client, link).await,
+        Part::Returning => reverse_link::run(state, node, client, link).await,
     }
 }
 
 /// Stores this node's notes in the metadata, so that every node can show them.
-async fn publish_notes(node: Arc<Node>, link: String) {
+async fn publish_notes(state: Arc<LinkState>, node: Arc<Node>, link: String) {
     loop {
         sleep(PUBLISH_INTERVAL).await;
-        let notes = LinkState::of(&node).notes_of(&link);
+        let notes = state.notes_of(&link);
         if node.metadata().links().notes(&link, node.id) != notes {
             let notes = Notes {
                 link: link.clone(),

@@ -33,7 +33,12 @@ struct Driver<'a> {
 }
 
 /// Runs until the task is dropped. The state machine handles all errors.
-pub(super) async fn run(node: &Node, source: &Client, link: &Link) -> ClientError {
+pub(super) async fn run(
+    state: &LinkState,
+    node: &Node,
+    source: &Client,
+    link: &Link,
+) -> ClientError {
     let mut machine = LifeCycle::new(&link.name, node.id);
     let mut driver = Driver {
         node,
@@ -45,7 +50,7 @@ pub(super) async fn run(node: &Node, source: &Client, link: &Link) -> ClientErro
     loop {
         let action = machine.next(&node.metadata(), response, monotonic_clock());
         let notes = machine.blockers().map(Blocker::note).collect();
-        LinkState::of(node).set_notes(link, Part::LifeCycle, notes);
+        state.set_notes(link, Part::LifeCycle, notes);
         response = match action {
             Action::Query(query) => {
                 let failed = |error: ClientError| Response::Failed {

@@ -3,15 +3,18 @@
 
 use std::collections::BTreeMap;
 
+use super::ClusterLinks;
 use super::source::Source;
-use super::source_client;
 use dohle_client::ClientError;
 use dohle_controller::links::{LinkedTopic, Promote};
 use dohle_replication::link_lifecycle::preconditions;
 use dohle_runtime::Node;
 
-/// Fails if the promotion would leave records or offsets behind.
-pub async fn check(node: &Node, promote: &Promote) -> Result<(), String> {
+pub(super) async fn check(
+    service: &ClusterLinks,
+    node: &Node,
+    promote: &Promote,
+) -> Result<(), String> {
     let image = node.metadata();
     let link = image.links().link(&promote.link);
     let Some(link) = link.filter(|_| preconditions::needs_source(promote)) else {
@@ -23,7 +26,7 @@ pub async fn check(node: &Node, promote: &Promote) -> Result<(), String> {
         }
         false => error.to_string(),
     };
-    let client = source_client(node, &image, link)?;
+    let client = service.source_client(&image, link)?;
     let source = Source::look(&client).await.map_err(explain)?;
     let mut consumed = BTreeMap::new();
     for name in &promote.groups {

@@ -114,7 +114,12 @@ struct History {
 }
 
 /// Runs until an error that is not retriable.
-pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError {
+pub(super) async fn run(
+    state: &LinkState,
+    node: &Node,
+    there: &Client,
+    link: &Link,
+) -> ClientError {
     // A produce quota must not delay the link's other requests.
     let there = &there.with_own_connections();
     let mut history = History::default();
@@ -128,7 +133,7 @@ pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError
             .errors
             .retain(|partition, _| own.contains_key(partition));
         if own.is_empty() {
-            LinkState::of(node).set_notes(link, Part::Returning, Vec::new());
+            state.set_notes(link, Part::Returning, Vec::new());
             sleep(POLL_INTERVAL).await;
             continue;
         }
@@ -139,6 +144,7 @@ pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError
             }
         };
         let mut writing = Writing {
+            state,
             node,
             there,
             link,
@@ -158,13 +164,14 @@ pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError
             if !error.is_retriable() {
                 return error;
             }
-            LinkState::of(node).fail(link, Part::Returning, &error);
+            state.fail(link, Part::Returning, &error);
             sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 struct Writing<'a> {
+    state: &'a LinkState,
     node: &'a Node,
     there: &'a Client,
     link: &'a Link,
@@ -248,7 +255,7 @@ impl<'a> Writing<'a> {
         });
         let notes = stopped.map(Note::Fails).chain(lost.map(Note::Lacks));
         let notes = notes.collect();
-        LinkState::of(self.node).set_notes(self.link, Part::Returning, notes);
+        self.state.set_notes(self.link, Part::Returning, notes);
     }
 
     /// Finds each partition's position, and commits it before any record is written.

@@ -1,16 +1,16 @@
 //! The data for `dohle link status` and `/links`, available on any node: each topic's progress and anything that blocks it.
 
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
+use super::ClusterLinks;
 use super::offset_lookup::{self, Ends};
 use super::promotion::is_at_source;
 use super::reverse_link::{self, WrittenPositions};
 use super::source::Source;
-use super::{LinkState, source_client};
 use dohle_base::types::{TopicPartition, Zxid};
 use dohle_client::ClientError;
 use dohle_controller::image::MetadataImage;
@@ -86,10 +86,9 @@ struct TopicEnds {
     noted: Option<WrittenPositions>,
 }
 
-/// The status of all links, sorted by name.
-pub async fn of(node: &Arc<Node>) -> Vec<LinkStatus> {
+pub(super) async fn of(service: &ClusterLinks, node: &Node) -> Vec<LinkStatus> {
     let (arrived, wanted) = (Instant::now(), node.metadata().applied());
-    let mut shown = LinkState::of(node).shown.0.lock().await;
+    let mut shown = service.state.shown.0.lock().await;
     if let Some((at, applied, known)) = &*shown
         && *applied >= wanted
         && arrived.saturating_duration_since(*at) < FRESH_FOR
@@ -99,15 +98,15 @@ pub async fn of(node: &Arc<Node>) -> Vec<LinkStatus> {
     let image = node.metadata();
     let mut asked = Vec::new();
     for link in image.links().links() {
-        asked.push(of_link(node, link));
+        asked.push(of_link(service, node, link));
     }
     let all = futures_util::future::join_all(asked).await;
     *shown = Some((Instant::now(), image.applied(), all.clone()));
     all
 }
 
-async fn of_link(node: &Node, link: &Link) -> LinkStatus {
-    let asked = tokio::time::timeout(RESPONSE_TIMEOUT, ask(node, link)).await;
+async fn of_link(service: &ClusterLinks, node: &Node, link: &Link) -> LinkStatus {
+    let asked = tokio::time::timeout(RESPONSE_TIMEOUT, ask(service, node, link)).await;
     let silent = || {
         Err(format!(
             "source cluster {} is not responding",
@@ -125,7 +124,8 @@ async fn of_link(node: &Node, link: &Link) -> LinkStatus {
         ..LinkStatus::default()
     };
     for broker in image.brokers().filter(|broker| broker.is_active()) {
-        let own = (broker.id == node.id).then(|| LinkState::of(node).notes_of(&link.name));
+        let is_own = broker.id == node.id && service.state.is_running.load(Ordering::Relaxed);
+        let own = is_own.then(|| service.state.notes_of(&link.name));
         let told = || image.links().notes(&link.name, broker.id).to_vec();
         for note in own.unwrap_or_else(told) {
             let (list, text) = match note {
@@ -170,8 +170,8 @@ async fn of_link(node: &Node, link: &Link) -> LinkStatus {
     shown
 }
 
-async fn ask(node: &Node, link: &Link) -> Result<TopicEnds, String> {
-    let client = source_client(node, &node.metadata(), link)?;
+async fn ask(service: &ClusterLinks, node: &Node, link: &Link) -> Result<TopicEnds, String> {
+    let client = service.source_client(&node.metadata(), link)?;
     let to_message = |error: ClientError| error.to_string();
     let source = Source::look(&client).await.map_err(to_message)?;
     let image = node.metadata();

@@ -104,7 +104,12 @@ impl Options {
 }
 
 /// Runs until an error that retries cannot fix.
-pub(super) async fn run(node: &Node, client: &Client, link: &Link) -> ClientError {
+pub(super) async fn run(
+    state: &LinkState,
+    node: &Node,
+    client: &Client,
+    link: &Link,
+) -> ClientError {
     let mut of_options = (Instant::now(), Vec::new());
     loop {
         let started = Instant::now();
@@ -112,7 +117,7 @@ pub(super) async fn run(node: &Node, client: &Client, link: &Link) -> ClientErro
             true => look(node, client, link, &mut of_options).await,
             false => Ok(Vec::new()),
         };
-        if let Some(error) = LinkState::of(node).record_outcome(link, Part::Topics, outcome) {
+        if let Some(error) = state.record_outcome(link, Part::Topics, outcome) {
             return error;
         }
         let pause = (started.elapsed() * LOOKING_SHARE).clamp(POLL_INTERVAL, OPTIONS_EVERY);

@@ -203,7 +203,8 @@ impl Connection {
             activity.set_socket(socket);
         }
         Self {
-            has_unaudited_certificate: node.audit.is_on() && principal != Principal::anonymous(),
+            has_unaudited_certificate: node.hooks.wants_events()
+                && principal != Principal::anonymous(),
             activity,
             node,
             outbox: Outbox::default(),
@@ -233,7 +234,7 @@ impl Connection {
         self.audit_certificate();
         // A client that resets its connection must not hide a failed login.
         let cause = self.refused.as_ref().unwrap_or(&closed);
-        login_audit::closed(&self.node.audit, || self.actor(), cause);
+        login_audit::closed(&self.node.hooks, || self.actor(), cause);
         if matches!(
             closed,
             Closed::Shutdown | Closed::KeySpent | Closed::Isolated
@@ -250,7 +251,7 @@ impl Connection {
 
     fn audit_login(&self, mechanism: &str) {
         login_audit::succeeded(
-            &self.node.audit,
+            &self.node.hooks,
             || self.actor(),
             &self.principal,
             mechanism,

@@ -124,12 +124,12 @@ pub async fn serve_routes(
     let (router, rules) = routes.into_parts(&state);
     let guard = middleware::from_fn_with_state((state.clone(), Arc::new(rules)), check_access);
     let sessions = middleware::from_fn_with_state(Arc::clone(&state.access), attach_session);
-    let audit = state.access.audit.clone();
+    let hooks = state.access.hooks.clone();
     let pages = router
         .layer(guard)
         .layer(sessions)
         .layer(middleware::from_fn_with_state(
-            audit.clone(),
+            hooks.clone(),
             http_audit::record,
         ))
         .with_state(state)
@@ -145,7 +145,7 @@ pub async fn serve_routes(
                 .await
         }
         Some(tls) => {
-            let socket = HttpsListener::new(socket, tls, audit)?;
+            let socket = HttpsListener::new(socket, tls, hooks)?;
             axum::serve(Limited::new(socket), pages)
                 .with_graceful_shutdown(stopping)
                 .await
@@ -464,7 +464,10 @@ mod tests {
 
     use super::*;
     use crate::http_access::Users;
+    use dohle_audit_events::{Event, Queue};
+    use dohle_runtime::hooks::{EventHook, Hooks};
     use dohle_runtime::monitoring::readiness::Phase;
+    use dohle_runtime::wall_clock;
     use dohle_security::Principal;
     use dohle_security::authorizer::Requester;
     use dohle_security::http_login::basic;
@@ -485,16 +488,22 @@ mod tests {
     }
 
     async fn start_with_routes(set: &[&str], routes: Routes) -> Served {
+        start_with_hooks(set, routes, Hooks::default()).await
+    }
+
+    async fn start_with_hooks(set: &[&str], routes: Routes, hooks: Hooks) -> Served {
         let set: Vec<String> = set.iter().map(|option| (*option).to_owned()).collect();
         let config = dohle_base::config::load(None, &set).unwrap();
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut access = Access::new(&config);
+        access.hooks = Arc::new(hooks);
         let state = HttpState {
             metrics: Arc::new(Metrics::new([(3, "Metadata")]).unwrap()),
             readiness: Arc::default(),
             log_levels: Arc::new(LogLevels::detached("info").unwrap()),
             ensemble: Arc::default(),
             spreads: true,
-            access: Arc::new(Access::new(&config)),
+            access: Arc::new(access),
             node: Arc::default(),
         };
         let (shutdown, stopping) = watch::channel(false);
@@ -646,17 +655,32 @@ mod tests {
         }
     }
 
+    struct EventLines(parking_lot::Mutex<Queue>);
+
+    impl Default for EventLines {
+        fn default() -> Self {
+            Self(Queue::new(1, 60_000, wall_clock()).into())
+        }
+    }
+
+    impl EventHook for EventLines {
+        fn on_event(&self, event: &Event) {
+            self.0.lock().record(event, wall_clock());
+        }
+    }
+
     #[tokio::test]
     async fn a_new_route_is_audited_unless_it_declares_that_it_changes_nothing() {
         let dry_run = || async { http_audit::declare_no_change() };
         let route = get(|| async {}).put(|| async {}).post(dry_run);
         let routes = Routes::new(Router::new().route("/new", route));
-        let served = start_with_routes(&["audit.log.file=unused"], routes).await;
+        let (events, mut hooks) = (Arc::new(EventLines::default()), Hooks::default());
+        hooks.on_event(events.clone());
+        let served = start_with_hooks(&[], routes, hooks).await;
         for method in ["PUT", "POST"] {
             assert_eq!(served.status(method, "/new").await, 200);
         }
-        let queue = served.state.access.audit.file.as_ref().unwrap();
-        let lines = queue.lock().peek(usize::MAX);
+        let lines = events.0.lock().peek(usize::MAX);
         let change = r#""action":"PUT","resource":{"type":"PATH","name":"/new"}"#;
         assert!(lines.len() == 1 && lines[0].contains(change), "{lines:?}");
     }

@@ -35,8 +35,8 @@ use dohle_base::disk::private;
 use dohle_controller::records;
 use dohle_log::ZAB_DIR;
 use dohle_runtime::authorizer;
-use dohle_runtime::clients::audit::Audit;
 use dohle_runtime::ensemble::zab_peer::MetadataHandle;
+use dohle_runtime::hooks::Hooks;
 use dohle_runtime::monitoring::log_limit::Repeated;
 use dohle_security::acl::{AclSet, PatternType};
 use dohle_security::authorizer::{CLUSTER, Requester};
@@ -113,8 +113,8 @@ struct KnownCredentials {
 pub struct Access {
     /// Limits log messages about rejected requests.
     pub refusals: Repeated,
-    /// The node's audit log. It starts here because HTTP is served before the `Node` exists.
-    pub audit: Audit,
+    /// The same as `Node::hooks`. HTTP needs them before the `Node` exists.
+    pub hooks: Arc<Hooks>,
     /// `http.metrics.login.required`
     pub(crate) metrics_require_login: bool,
     /// The options by which a command recognizes this node.
@@ -158,7 +158,7 @@ impl Access {
     pub fn new(config: &BrokerConfig) -> Self {
         Self {
             refusals: Repeated::default(),
-            audit: Audit::new(config),
+            hooks: Arc::default(),
             metrics_require_login: config.services().http_metrics_login_required,
             identity: crate::node_identity::of(config),
             registration: Registration::new(config),
@@ -280,7 +280,7 @@ impl Access {
         resource: (ResourceType, &str),
     ) -> bool {
         let known = self.known.get();
-        known.is_some_and(|known| match self.audit.requires_acl(operation, resource) {
+        known.is_some_and(|known| match self.hooks.requires_acl(operation, resource) {
             true => known.users.allow_explicitly(requester, operation, resource),
             false => known.users.allow_on(requester, operation, resource),
         })

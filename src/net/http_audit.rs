@@ -15,7 +15,7 @@ use crate::http::Peer;
 use crate::http_access::Visitor;
 use dohle_audit_events::http::{Description, Exchange};
 use dohle_audit_events::{Actor, Via};
-use dohle_runtime::clients::audit::Audit;
+use dohle_runtime::hooks::Hooks;
 use dohle_security::http_login::Shown;
 use dohle_security::{Operation, Principal};
 
@@ -28,31 +28,31 @@ tokio::task_local! {
 
 /// Records its events when it is dropped, so that a client cannot hide a failed login by disconnecting.
 struct PendingRequest {
-    audit: Audit,
+    hooks: Arc<Hooks>,
     exchange: Mutex<Exchange>,
 }
 
 impl Drop for PendingRequest {
     fn drop(&mut self) {
         for event in self.exchange.get_mut().events() {
-            self.audit.record(|| event);
+            self.hooks.emit(|| event);
         }
     }
 }
 
 pub(crate) async fn record(
-    State(audit): State<Audit>,
+    State(hooks): State<Arc<Hooks>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     request: Request,
     next: Next,
 ) -> Response {
-    if !audit.is_on() {
+    if !hooks.wants_events() {
         return next.run(request).await;
     }
     let exchange = exchange_of(&request, peer);
     let is_change = exchange.is_change;
     let exchange = Mutex::new(exchange);
-    let pending = Arc::new(PendingRequest { audit, exchange });
+    let pending = Arc::new(PendingRequest { hooks, exchange });
     let served = async move {
         let response = CURRENT.scope(Arc::clone(&pending), next.run(request)).await;
         pending.exchange.lock().status = Some(response.status().as_u16());

@@ -15,7 +15,7 @@ pub use crate::https_client::{Dialled, dial, dial_to_read, dial_without_key};
 use crate::listener_security::ListenerSecurity;
 use crate::login_audit;
 use dohle_audit_events::{Actor, Via};
-use dohle_runtime::clients::audit::Audit;
+use dohle_runtime::hooks::Hooks;
 
 /// The limit on concurrent handshakes. Further clients wait in the socket's backlog.
 const AT_ONCE: usize = 64;
@@ -32,11 +32,11 @@ impl HttpsListener {
     pub(crate) fn new(
         socket: TcpListener,
         security: Arc<ListenerSecurity>,
-        audit: Audit,
+        hooks: Arc<Hooks>,
     ) -> io::Result<Self> {
         let address = socket.local_addr()?;
         let (sender, shaken) = mpsc::channel(AT_ONCE);
-        tokio::spawn(shake_hands(socket, security, audit, sender));
+        tokio::spawn(shake_hands(socket, security, hooks, sender));
         Ok(Self { address, shaken })
     }
 }
@@ -45,7 +45,7 @@ impl HttpsListener {
 async fn shake_hands(
     socket: TcpListener,
     security: Arc<ListenerSecurity>,
-    audit: Audit,
+    hooks: Arc<Hooks>,
     shaken: mpsc::Sender<TlsConnection>,
 ) {
     let places = Arc::new(Semaphore::new(AT_ONCE));
@@ -58,7 +58,7 @@ async fn shake_hands(
             tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
-        let (security, shaken, audit) = (Arc::clone(&security), shaken.clone(), audit.clone());
+        let (security, shaken, hooks) = (Arc::clone(&security), shaken.clone(), hooks.clone());
         tokio::spawn(async move {
             match security.shake_hands(stream, false).await {
                 // If the receiver is gone, the HTTP server has stopped.
@@ -73,7 +73,7 @@ async fn shake_hands(
                     drop(shaken.send((stream, peer)).await);
                 }
                 Err(error) => {
-                    login_audit::handshake_failed(&audit, || Actor::new(Via::Http, from), &error);
+                    login_audit::handshake_failed(&hooks, || Actor::new(Via::Http, from), &error);
                     dohle_base::debug!(client = %from, %error, "HTTPS handshake failed");
                 }
             }

@@ -347,7 +347,7 @@ impl Listener {
                         .serve(shutdown)
                         .await
                 }
-                Err(closed) => login_audit::rejected(&node.audit, &listener, peer, closed),
+                Err(closed) => login_audit::rejected(&node.hooks, &listener, peer, closed),
             };
             report(
                 &node,

@@ -5,50 +5,50 @@ use std::net::SocketAddr;
 
 use crate::connection::Closed;
 use dohle_audit_events::{Actor, Event};
-use dohle_runtime::clients::audit::Audit;
+use dohle_runtime::hooks::Hooks;
 use dohle_security::Principal;
 
 pub(crate) const CERTIFICATE: &str = "mTLS";
 
 /// Leaves out the cluster's own nodes.
 pub(crate) fn succeeded(
-    audit: &Audit,
+    hooks: &Hooks,
     actor: impl FnOnce() -> Actor,
     principal: &Principal,
     mechanism: &str,
     kerberos_principal: Option<&str>,
 ) {
     if !principal.is_server() {
-        audit.record(|| {
+        hooks.emit(|| {
             Event::login(actor().with_principal(principal), mechanism).with_user(kerberos_principal)
         });
     }
 }
 
 /// Records a failed login if that is why the connection was closed.
-pub(crate) fn closed(audit: &Audit, actor: impl FnOnce() -> Actor, closed: &Closed) {
+pub(crate) fn closed(hooks: &Hooks, actor: impl FnOnce() -> Actor, closed: &Closed) {
     match closed {
-        Closed::Login(failure) => audit.record(|| {
+        Closed::Login(failure) => hooks.emit(|| {
             let certificate = failure.certificate.as_deref();
             let mechanism = failure.mechanism.as_deref();
             let mechanism = mechanism.or(certificate.map(|_| CERTIFICATE));
             let user = failure.user.as_deref().or(certificate);
             Event::failed_login(actor(), mechanism.unwrap_or("none"), user, failure.why)
         }),
-        Closed::Handshake(error) => handshake_failed(audit, actor, error),
+        Closed::Handshake(error) => handshake_failed(hooks, actor, error),
         _ => {}
     }
 }
 
 /// Like `closed`, for a client that was rejected before its first request. Returns `cause`.
-pub(crate) fn rejected(audit: &Audit, listener: &str, client: SocketAddr, cause: Closed) -> Closed {
-    closed(audit, || Actor::kafka(client, listener, None), &cause);
+pub(crate) fn rejected(hooks: &Hooks, listener: &str, client: SocketAddr, cause: Closed) -> Closed {
+    closed(hooks, || Actor::kafka(client, listener, None), &cause);
     cause
 }
 
 /// Ignores timeouts and disconnects, which every TCP health check causes. rustls reports its own errors as invalid data.
-pub(crate) fn handshake_failed(audit: &Audit, actor: impl FnOnce() -> Actor, error: &io::Error) {
+pub(crate) fn handshake_failed(hooks: &Hooks, actor: impl FnOnce() -> Actor, error: &io::Error) {
     if error.kind() == io::ErrorKind::InvalidData {
-        audit.record(|| Event::failed_login(actor(), "TLS", None, &error.to_string()));
+        hooks.emit(|| Event::failed_login(actor(), "TLS", None, &error.to_string()));
     }
 }

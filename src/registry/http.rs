@@ -53,19 +53,26 @@ impl Default for Limits {
 }
 
 /// The registry is the router's fallback, because `dohle_subjects::route` does its routing.
-pub(crate) fn shared_routes() -> Routes {
-    let routes = Routes::filtered(Router::new().fallback(handle_if_registry));
+pub(crate) fn shared_routes(registry: &Arc<Registry>) -> Routes {
+    let registry = Arc::clone(registry);
+    let handler = move |State(http), request| handle_if_registry(registry, http, request);
+    let routes = Routes::filtered(Router::new().fallback(handler));
     ROOTS.into_iter().fold(routes, |routes, root| {
         routes.authorize(root, Authorization::Handler)
     })
 }
 
-/// The routes of `schema.registry.listen`.
-pub fn dedicated_routes() -> Routes {
-    Routes::filtered(Router::new().fallback(handle)).authorize("/", Authorization::Handler)
+pub(crate) fn dedicated_routes(registry: &Arc<Registry>) -> Routes {
+    let registry = Arc::clone(registry);
+    let handler = move |State(http), request| handle(registry, http, request);
+    Routes::filtered(Router::new().fallback(handler)).authorize("/", Authorization::Handler)
 }
 
-async fn handle_if_registry(http: State<HttpState>, request: axum::extract::Request) -> Response {
+async fn handle_if_registry(
+    registry: Arc<Registry>,
+    http: HttpState,
+    request: axum::extract::Request,
+) -> Response {
     let is_below = |root: &&str| {
         request
             .uri()
@@ -75,16 +82,20 @@ async fn handle_if_registry(http: State<HttpState>, request: axum::extract::Requ
     };
     let is_for_registry = ROOTS.iter().any(is_below) || is_registry_client(request.headers());
     match is_for_registry {
-        true => handle(http, request).await,
+        true => handle(registry, http, request).await,
         false => StatusCode::NOT_FOUND.into_response(),
     }
 }
 
-async fn handle(State(http): State<HttpState>, request: axum::extract::Request) -> Response {
+async fn handle(
+    registry: Arc<Registry>,
+    http: HttpState,
+    request: axum::extract::Request,
+) -> Response {
     http_audit::note_via(Via::Registry);
     let (parts, body) = request.into_parts();
     let media_type = [(header::CONTENT_TYPE, media_type(&parts.headers))];
-    let error = match serve(&http, &parts, body).await {
+    let error = match serve(&registry, &http, &parts, body).await {
         Ok(body) if body.is_empty() => return StatusCode::NO_CONTENT.into_response(),
         Ok(body) => return (media_type, body).into_response(),
         Err(error) => error,
@@ -120,11 +131,15 @@ fn media_type(headers: &HeaderMap) -> &'static str {
     }
 }
 
-async fn serve(http: &HttpState, parts: &Parts, body: Body) -> Result<String, Error> {
+async fn serve(
+    registry: &Arc<Registry>,
+    http: &HttpState,
+    parts: &Parts,
+    body: Body,
+) -> Result<String, Error> {
     let node = http.node.get().ok_or_else(starting)?;
-    let registry = Registry::of(node)?;
     registry.requests.fetch_add(1, Ordering::Relaxed);
-    let outcome = dispatch(&registry, node, http, (parts, body)).await;
+    let outcome = dispatch(registry, node, http, (parts, body)).await;
     if outcome.as_ref().is_err_and(|error| error.status() >= 500) {
         registry.errors.fetch_add(1, Ordering::Relaxed);
     }

@@ -11,29 +11,23 @@ mod replica;
 mod validation;
 mod view;
 
-use std::any::Any;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
-use futures_util::future::BoxFuture;
-
+use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::{Samples, table};
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
-use dohle_protocol::record_summary::RecordSummary;
 use dohle_runtime::Node;
-use dohle_runtime::schema_hook::{Batch, Rejection, SchemaService};
-use dohle_service::{Context, Service, Stop};
+use dohle_runtime::hooks::Hooks;
+use dohle_service::Service;
 use dohle_subjects::SchemaCache;
 
 pub use dohle_base::internal_topics::SCHEMAS as TOPIC;
 pub use dohle_subjects::{Error, Reference};
-pub use http::dedicated_routes;
-pub use view::{SubjectSummary, VersionSummary, View, view};
+pub use view::{SubjectSummary, VersionSummary, View};
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct SchemaRegistry(Arc<Registry>);
 
 #[derive(Default)]
@@ -48,10 +42,10 @@ struct Registry {
     rejected_records: AtomicU64,
 }
 
-impl Registry {
-    fn of(node: &Node) -> Result<Arc<Self>, Error> {
-        let service: Arc<dyn Any + Send + Sync> = node.schemas.get().ok_or_else(starting)?;
-        service.downcast().map_err(|_| starting())
+impl SchemaRegistry {
+    /// The routes of `schema.registry.listen`.
+    pub fn dedicated_routes(&self) -> Routes {
+        http::dedicated_routes(&self.0)
     }
 }
 
@@ -75,16 +69,13 @@ async fn blocking<T: Send + 'static>(
 }
 
 impl Service for SchemaRegistry {
-    fn routes(&self, _: &HttpState) -> Routes {
-        http::shared_routes()
+    fn hooks(&self, _: &BrokerConfig, hooks: &mut Hooks) {
+        hooks.before_append(Arc::clone(&self.0));
+        hooks.on_peer_request(Arc::clone(&self.0));
     }
 
-    fn start(&self, context: &Context) -> io::Result<Stop> {
-        context
-            .node
-            .schemas
-            .register(Arc::<Registry>::clone(&self.0));
-        Ok(Stop::default())
+    fn routes(&self, _: &HttpState) -> Routes {
+        http::shared_routes(&self.0)
     }
 
     fn collect(&self, _: &Node, samples: &mut Samples) {
@@ -116,19 +107,5 @@ impl Service for SchemaRegistry {
         ] {
             samples.push(spec, &[], value);
         }
-    }
-}
-
-impl SchemaService for Registry {
-    fn serve_peer(self: Arc<Self>, node: Arc<Node>, request: Bytes) -> BoxFuture<'static, Bytes> {
-        Box::pin(async move { peer::serve(&self, &node, &request).await })
-    }
-
-    fn validate(
-        self: Arc<Self>,
-        node: Arc<Node>,
-        batch: Batch,
-    ) -> BoxFuture<'static, Result<RecordSummary, Rejection>> {
-        Box::pin(validation::validate(self, node, batch))
     }
 }

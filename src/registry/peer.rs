@@ -1,20 +1,17 @@
 //! Requests from any broker to the leader of `_schemas`.
-//!
-//! They travel in a tagged field of DescribeCluster over the brokers' authenticated connections. A response is one line of JSON, followed by
-//! record batches. An earlier release ignores the field, and the sender reports that.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Registry, TOPIC, leader, unavailable};
 use dohle_base::types::{NodeId, PartitionId};
-use dohle_protocol::messages::DescribeClusterRequest;
 use dohle_runtime::Node;
-use dohle_runtime::schema_hook::TAG;
+use dohle_runtime::peer_requests::{self, PeerError, PeerHandler, PeerRequest, PeerResponse};
 use dohle_subjects::{Change, Error};
 
 /// How long a request is retried. Longer than a failover takes.
@@ -23,13 +20,13 @@ pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(50);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Serialize, Deserialize)]
-enum Request {
+pub(crate) enum Request {
     Read { topic_id: String, offset: i64 },
     Write(Box<Change>),
 }
 
 #[derive(Serialize, Deserialize)]
-enum Response {
+pub(crate) enum Response {
     Read { high_watermark: i64 },
     Written(String),
 }
@@ -41,6 +38,12 @@ pub(crate) enum Failure {
     /// The change may have been appended.
     Uncertain(String),
     Final(Error),
+}
+
+impl PeerRequest for Request {
+    const NAME: &'static str = "schema.registry";
+    /// The payload of a successful `Read` consists of record batches.
+    type Response = Result<Response, Failure>;
 }
 
 impl Failure {
@@ -144,43 +147,69 @@ fn unreadable(broker: NodeId) -> Failure {
 }
 
 async fn send(node: &Node, to: NodeId, request: &Request) -> Result<(Response, Bytes), Failure> {
-    let field = Bytes::from(serde_json::to_vec(request).unwrap_or_default());
-    let request =
-        DescribeClusterRequest::default().with_unknown_tagged_fields([(TAG, field)].into());
-    let response = node.ask_broker(to, &request).await;
-    let mut response = response.map_err(|error| {
-        Failure::Uncertain(format!("the request to broker {to} failed ({error})"))
-    })?;
-    let field = response
-        .unknown_tagged_fields
-        .remove(&TAG)
-        .unwrap_or_default();
-    let end = field
-        .iter()
-        .position(|byte| *byte == b'\n')
-        .ok_or_else(|| unreadable(to))?;
-    let head: Result<Response, Failure> =
-        serde_json::from_slice(&field.slice(..end)).map_err(|_| unreadable(to))?;
-    Ok((head?, field.slice(end + 1..)))
+    match peer_requests::send(node, to, request).await {
+        Ok(response) => Ok((response.value?, response.payload)),
+        Err(PeerError::Unsupported) => Err(unreadable(to)),
+        Err(PeerError::Connection(error)) => Err(Failure::Uncertain(format!(
+            "the request to broker {to} failed ({error})"
+        ))),
+    }
 }
 
-pub(crate) async fn serve(registry: &Arc<Registry>, node: &Arc<Node>, request: &[u8]) -> Bytes {
-    let mut batches = Bytes::new();
-    let head =
-        match serde_json::from_slice(request) {
-            Ok(Request::Read { topic_id, offset }) => leader::read(node, &topic_id, offset)
-                .await
-                .map(|(high_watermark, read)| {
-                    batches = read;
-                    Response::Read { high_watermark }
-                }),
-            Ok(Request::Write(change)) => leader::write(registry, node, *change)
-                .await
-                .map(Response::Written),
-            Err(_) => Err(unreadable(node.id)),
-        };
-    let mut response = serde_json::to_vec(&head).unwrap_or_default();
-    response.push(b'\n');
-    response.extend_from_slice(&batches);
-    response.into()
+impl PeerHandler for Registry {
+    type Request = Request;
+
+    fn handle(
+        self: Arc<Self>,
+        node: Arc<Node>,
+        request: Request,
+    ) -> BoxFuture<'static, PeerResponse<Result<Response, Failure>>> {
+        Box::pin(async move {
+            match request {
+                Request::Read { topic_id, offset } => {
+                    match leader::read(&node, &topic_id, offset).await {
+                        Ok((high_watermark, payload)) => PeerResponse {
+                            value: Ok(Response::Read { high_watermark }),
+                            payload,
+                        },
+                        Err(failure) => Err(failure).into(),
+                    }
+                }
+                Request::Write(change) => {
+                    let written = leader::write(&self, &node, *change).await;
+                    written.map(Response::Written).into()
+                }
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+
+    use super::*;
+
+    fn assert_unchanged<T: Serialize + DeserializeOwned>(json: &str) {
+        let value: T = serde_json::from_str(json).unwrap();
+        assert_eq!(serde_json::to_string(&value).unwrap(), json);
+    }
+
+    #[test]
+    fn the_bytes_of_requests_and_responses_do_not_change() {
+        assert_eq!(Request::NAME, "schema.registry");
+        assert_unchanged::<Request>(r#"{"Read":{"topic_id":"id","offset":3}}"#);
+        assert_unchanged::<Request>(
+            r#"{"Write":{"DeleteSubject":{"subject":"s","permanent":true}}}"#,
+        );
+        for response in [
+            r#"{"Ok":{"Read":{"high_watermark":4}}}"#,
+            r#"{"Ok":{"Written":"[1]"}}"#,
+            r#"{"Err":{"Retriable":"cause"}}"#,
+            r#"{"Err":{"Uncertain":"cause"}}"#,
+            r#"{"Err":{"Final":{"error_code":40401,"message":"cause"}}}"#,
+        ] {
+            assert_unchanged::<<Request as PeerRequest>::Response>(response);
+        }
+    }
 }

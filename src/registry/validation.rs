@@ -6,16 +6,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use crate::Registry;
 use crate::replica::{MAX_DECOMPRESSED_BYTES, Snapshot};
-use dohle_base::config::schema_options::SubjectStrategy;
+use dohle_base::config::ConfigOverrides;
+use dohle_base::config::schema_options::{SchemaOptions, SubjectStrategy};
 use dohle_base::error::ErrorCode;
 use dohle_protocol::record::{Record, Records};
 use dohle_protocol::record_batch::{BatchError, ensure_crc};
 use dohle_protocol::record_summary::RecordSummary;
-use dohle_runtime::schema_hook::{Batch, Rejection};
+use dohle_runtime::hooks::{self, AppendHook, Rejection, Verdict};
 use dohle_runtime::{Node, long_work};
 use dohle_schema::Schema;
 use dohle_schema::wire::{self, KEY_HEADER, SchemaId, VALUE_HEADER};
@@ -30,6 +32,8 @@ const MAX_WAIT: Duration = Duration::from_secs(3);
 /// The time that one batch may take. The limits of `dohle_schema` apply to one value, but a batch can have thousands of costly values.
 const MAX_BATCH_TIME: Duration = Duration::from_secs(5);
 
+type Batch = hooks::Batch<SchemaOptions>;
+
 struct Findings {
     records: Vec<(i32, String)>,
     /// Newer state could change the result.
@@ -39,7 +43,19 @@ struct Findings {
     summary: RecordSummary,
 }
 
-pub(crate) async fn validate(
+impl AppendHook for Registry {
+    type Options = SchemaOptions;
+
+    fn options(&self, topic_configs: &ConfigOverrides) -> Option<SchemaOptions> {
+        SchemaOptions::if_validating(topic_configs)
+    }
+
+    fn check(self: Arc<Self>, node: Arc<Node>, batch: Batch) -> BoxFuture<'static, Verdict> {
+        Box::pin(async move { validate(self, node, batch).await.map(Some) })
+    }
+}
+
+async fn validate(
     registry: Arc<Registry>,
     node: Arc<Node>,
     batch: Batch,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::access::Rights;
 use crate::replica::Snapshot;
-use crate::{Registry, owner};
+use crate::{Registry, SchemaRegistry, owner};
 use dohle_net::http_caller::Caller;
 use dohle_runtime::Node;
 use dohle_schema::wire::SchemaId;
@@ -42,23 +42,25 @@ pub struct VersionSummary {
     pub deleted: bool,
 }
 
-/// The current state, or the last known one if `_schemas` has no leader.
-pub async fn view(node: &Arc<Node>, caller: &Caller) -> Result<View, Error> {
-    let registry = Registry::of(node)?;
-    let snapshot = match registry.current(node, Duration::from_secs(2)).await {
-        Ok(snapshot) => snapshot,
-        Err(error) => Some(registry.replica.snapshot())
-            .filter(|known| known.synced_at.is_some())
-            .ok_or(error)?,
-    };
-    let is_writable =
-        snapshot.topic_id.is_none() || owner::require_writable(&node.metadata()).is_ok();
-    Ok(View {
-        registry,
-        snapshot,
-        rights: Rights::new(node, caller.clone()),
-        is_writable,
-    })
+impl SchemaRegistry {
+    /// The current state, or the last known one if `_schemas` has no leader.
+    pub async fn view(&self, node: &Arc<Node>, caller: &Caller) -> Result<View, Error> {
+        let registry = Arc::clone(&self.0);
+        let snapshot = match registry.current(node, Duration::from_secs(2)).await {
+            Ok(snapshot) => snapshot,
+            Err(error) => Some(registry.replica.snapshot())
+                .filter(|known| known.synced_at.is_some())
+                .ok_or(error)?,
+        };
+        let is_writable =
+            snapshot.topic_id.is_none() || owner::require_writable(&node.metadata()).is_ok();
+        Ok(View {
+            registry,
+            snapshot,
+            rights: Rights::new(node, caller.clone()),
+            is_writable,
+        })
+    }
 }
 
 impl View {

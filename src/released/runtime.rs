@@ -104,20 +104,49 @@ pub mod lease {
     pub use dohle_runtime::replicas::lease::HeldLease;
 }
 
+/// These functions receive only the node, so each call has a service of its own, with new connections to the source clusters.
 pub mod links {
-    pub use dohle_links::run;
+    use std::sync::Arc;
+
+    use tokio::sync::watch;
+
+    use dohle_links::ClusterLinks;
+    use dohle_runtime::Node;
     pub use dohle_runtime::links::{Connect, Links};
 
+    fn service(node: &Node) -> ClusterLinks {
+        ClusterLinks::new(node.links.clone())
+    }
+
+    pub async fn run(node: Arc<Node>, shutdown: watch::Receiver<bool>) {
+        service(&node).run(node, shutdown).await;
+    }
+
     pub mod access {
-        pub use dohle_links::access::{Access, of};
+        use super::{Arc, Node, service};
+        pub use dohle_links::access::Access;
+
+        pub async fn of(node: &Arc<Node>, name: &str, applies: bool) -> Result<Access, String> {
+            service(node).access(node, name, applies).await
+        }
     }
 
     pub mod promotion {
-        pub use dohle_links::promotion::check;
+        use super::{Node, service};
+        use dohle_controller::links::Promote;
+
+        pub async fn check(node: &Node, promote: &Promote) -> Result<(), String> {
+            service(node).check_promotion(node, promote).await
+        }
     }
 
     pub mod status {
-        pub use dohle_links::status::{GroupStatus, LinkStatus, TopicStatus, of};
+        use super::{Arc, Node, service};
+        pub use dohle_links::status::{GroupStatus, LinkStatus, TopicStatus};
+
+        pub async fn of(node: &Arc<Node>) -> Vec<LinkStatus> {
+            service(node).status(node).await
+        }
     }
 }
 

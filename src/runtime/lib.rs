@@ -6,14 +6,15 @@ pub mod clients;
 pub mod clock;
 pub mod coordinators;
 pub mod ensemble;
+pub mod hooks;
 pub mod links;
 pub mod long_work;
 pub mod monitoring;
 mod node;
+pub mod peer_requests;
 pub mod peers;
 mod quorum_wait;
 pub mod replicas;
-pub mod schema_hook;
 pub mod storage;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod testing;

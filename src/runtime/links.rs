@@ -1,12 +1,9 @@
-//! The part of cluster links that `Node` must hold. The implementation is the crate `dohle-links`.
+//! Creates the clients for the source clusters of links. The service that uses them is the crate `dohle-links`.
 //!
-//! Release 0.1 published the field `Node::links`, and functions such as `links::status::of` that receive only the node. The state of the
-//! cluster links must therefore be reachable from this type, although this crate cannot name that state. Other services own their state
-//! and need no counterpart here.
+//! `Links` is in this crate because release 0.1 published the field `Node::links`. Only the functions of that release read the field.
 
-use std::any::Any;
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use dohle_client::{Client, ClientError};
 use dohle_controller::image::MetadataImage;
@@ -16,9 +13,9 @@ use dohle_controller::links::Link;
 pub type Connect = Arc<dyn Fn(&Link) -> Result<Client, String> + Send + Sync>;
 
 /// A node's access to the source clusters of its links.
+#[derive(Clone)]
 pub struct Links {
     connect: Connect,
-    state: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
 impl fmt::Debug for Links {
@@ -29,10 +26,7 @@ impl fmt::Debug for Links {
 
 impl Links {
     pub fn new(connect: Connect) -> Self {
-        Self {
-            connect,
-            state: OnceLock::new(),
-        }
+        Self { connect }
     }
 
     /// Validates the client options of a link, without connecting.
@@ -56,12 +50,5 @@ impl Links {
             endpoints.map(|at| (at.host.clone(), at.port)).collect()
         });
         Ok((self.connect)(link)?.apart_from(image.cluster_id(), own.collect()))
-    }
-
-    /// The state of `dohle-links`, created on first use.
-    #[expect(clippy::expect_used, reason = "there is one caller, and so one type")]
-    pub fn state<T: Any + Default + Send + Sync>(&self) -> &T {
-        let state = self.state.get_or_init(|| Box::new(T::default()));
-        state.downcast_ref().expect("the state has a single type")
     }
 }

@@ -113,11 +113,8 @@ pub struct Node {
     pub(crate) share_questions: crate::coordinators::share_state::StateRequests,
     pub links: Links,
     pub own_keys: OwnKeys,
-    /// Disabled until the startup code assigns the handle that the HTTP server already uses.
-    pub audit: crate::clients::audit::Audit,
-    pub schemas: crate::schema_hook::SchemaHook,
-    /// Empty until the tiered storage service has started.
-    pub tier_monitor: std::sync::OnceLock<Box<dyn crate::monitoring::tiers::TierMonitor>>,
+    /// Empty until the startup code assigns the hooks that the HTTP server already uses.
+    pub hooks: Arc<crate::hooks::Hooks>,
     config: Arc<ArcSwap<BrokerConfig>>,
     pub metadata: MetadataHandle,
     producer_ids: ProducerIdManager,
@@ -166,9 +163,7 @@ impl Node {
             brokers: BrokerPool::default(),
             isolated: IsolatedPartitions::default(),
             share_questions: Default::default(),
-            audit: Default::default(),
-            schemas: Default::default(),
-            tier_monitor: Default::default(),
+            hooks: Arc::default(),
             links,
             own_keys,
             metrics,

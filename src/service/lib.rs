@@ -16,10 +16,16 @@ use dohle_controller::{MetadataDelta, MetadataImage};
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
 use dohle_runtime::Node;
+use dohle_runtime::hooks::Hooks;
+use dohle_runtime::replicas::remote_log::RemoteLog;
 use dohle_runtime::replicas::replica_fetcher::ReplicaFetchers;
 
-/// A part of a node that owns its state, HTTP routes, tasks and metrics. The methods are in the order of their first call.
+/// A part of a node that owns its state, hooks, HTTP routes, tasks and metrics. The methods are in the order of their first call.
 pub trait Service: Send + Sync {
+    /// Registers the service's hooks and peer request handlers. Called once, with the options of the configuration file. Events can arrive
+    /// from then on, because HTTP is served while the node joins its cluster.
+    fn hooks(&self, _config: &BrokerConfig, _hooks: &mut Hooks) {}
+
     /// Called once, before the node joins its cluster. Handlers must therefore expect `HttpState::node` to be empty.
     ///
     /// Start from `Routes::new`, which hides topics and groups from callers who may not describe them.
@@ -52,6 +58,15 @@ pub struct Context {
     pub config_changed: watch::Receiver<()>,
     /// Becomes true for all services at once, after the leadership handover and before the first `Stop` runs.
     pub shutdown: watch::Receiver<bool>,
+}
+
+impl Context {
+    /// Sends the reads below a partition's local log start to `log`. Only one service can do so. Unlike the other hooks, this one is
+    /// registered in `Service::start`, because it needs the log directories.
+    pub fn serve_remote_reads(&self, log: Arc<dyn RemoteLog>) {
+        let is_first = self.node.partitions.remote_log().set(log).is_ok();
+        assert!(is_first, "two services serve remote reads");
+    }
 }
 
 /// The steps that stop a service. The logs stay open until they have run. The default does nothing.
@@ -119,6 +134,14 @@ pub struct Services(Arc<[Arc<dyn Service>]>);
 impl Services {
     pub fn new(list: Vec<Arc<dyn Service>>) -> Self {
         Self(list.into())
+    }
+
+    pub fn hooks(&self, config: &BrokerConfig) -> Hooks {
+        let mut hooks = Hooks::default();
+        for service in self.0.iter() {
+            service.hooks(config, &mut hooks);
+        }
+        hooks
     }
 
     pub fn routes(&self, http: &HttpState) -> Routes {

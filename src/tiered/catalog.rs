@@ -1,6 +1,5 @@
 //! A memory cache of segment lists and segment tables. They are immutable. Only a root that stands in for a deleted one can be stale.
 
-use std::any::Any;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
@@ -22,7 +21,14 @@ const MIN_ENTRY_BYTES: usize = 2 << 10;
 /// An entry is not evicted for this long after its use, so a fetch finds what was downloaded for it.
 const PROTECTED_MS: i64 = 1_000;
 
-type Cell = Arc<OnceCell<Arc<dyn Any + Send + Sync>>>;
+#[derive(Debug, Clone)]
+enum Object {
+    Root(Arc<Root>),
+    Page(Arc<Vec<Segment>>),
+    Table(Arc<SegmentTable>),
+}
+
+type Cell = Arc<OnceCell<Object>>;
 
 #[derive(Debug)]
 struct Entry {
@@ -113,7 +119,7 @@ impl Catalog {
         }
         let bytes = size_of_val(root.pages.as_slice()) + size_of_val(root.tail.as_slice());
         // The cell may be filled already, with the same content.
-        let _ = self.cell(id, bytes).set(root.clone());
+        let _ = self.cell(id, bytes).set(Object::Root(Arc::clone(root)));
     }
 }
 
@@ -128,6 +134,10 @@ fn maybe_replaced(error: TierError) -> TierError {
     }
 }
 
+fn not_cached() -> TierError {
+    TierError::new(ErrorKind::Local, "the object is not cached")
+}
+
 /// Access to one partition's lists and tables.
 #[derive(Clone, Copy)]
 pub(crate) struct Lookup<'a> {
@@ -139,23 +149,19 @@ pub(crate) struct Lookup<'a> {
 }
 
 impl Lookup<'_> {
-    async fn get<T: Any + Send + Sync>(
+    async fn get<T>(
         &self,
         (id, bytes): (ObjectId, usize),
         download: impl Future<Output = Result<T, TierError>>,
-    ) -> Result<Arc<T>, TierError> {
+        variant: fn(Arc<T>) -> Object,
+    ) -> Result<Object, TierError> {
         let cell = self.catalog.cell(id, bytes);
-        let download = || async {
-            download
-                .await
-                .map(|value| Arc::new(value) as Arc<dyn Any + Send + Sync>)
-        };
+        let download = || async { download.await.map(|value| variant(Arc::new(value))) };
         let found = match self.may_download {
             true => Some(cell.get_or_try_init(download).await?),
             false => cell.get(),
         };
-        let found = found.and_then(|value| Arc::clone(value).downcast().ok());
-        found.ok_or_else(|| TierError::new(ErrorKind::Local, "the object is not cached"))
+        found.cloned().ok_or_else(not_cached)
     }
 
     pub(crate) async fn root(&self) -> Result<Arc<Root>, TierError> {
@@ -164,11 +170,12 @@ impl Lookup<'_> {
         };
         let (segments, page) = (list.segments as usize, list::PAGE_SEGMENTS);
         let bytes = (segments.min(page) + 2 * segments / page) * size_of::<Segment>();
-        self.get(
-            (list.id, bytes),
-            succession::load_root_or_newer(self.store, self.head, list.id).map_err(maybe_replaced),
-        )
-        .await
+        let download = succession::load_root_or_newer(self.store, self.head, list.id);
+        let download = download.map_err(maybe_replaced);
+        match self.get((list.id, bytes), download, Object::Root).await? {
+            Object::Root(root) => Ok(root),
+            _ => Err(not_cached()),
+        }
     }
 
     /// The first `limit` segments that end after `offset`, or fewer if their page ends.
@@ -191,13 +198,19 @@ impl Lookup<'_> {
         let bytes = page.segments as usize * size_of::<Segment>();
         let download =
             list::load_page(self.store, &self.head.directory, page.id).map_err(maybe_replaced);
-        Ok(first(&self.get((page.id, bytes), download).await?))
+        match self.get((page.id, bytes), download, Object::Page).await? {
+            Object::Page(segments) => Ok(first(&segments)),
+            _ => Err(not_cached()),
+        }
     }
 
     pub(crate) async fn table(&self, segment: &Segment) -> Result<Arc<SegmentTable>, TierError> {
         let download = self.store.get_table(&self.head.directory, segment);
-        self.get((segment.id, 2 * segment.table_bytes as usize), download)
-            .await
+        let entry = (segment.id, 2 * segment.table_bytes as usize);
+        match self.get(entry, download, Object::Table).await? {
+            Object::Table(table) => Ok(table),
+            _ => Err(not_cached()),
+        }
     }
 }
 

@@ -31,12 +31,14 @@ use self::reader::Reader;
 use self::status::Statuses;
 use self::store::Store;
 use self::supervisor::{Supervisor, Wakeup};
+use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::{Samples, table};
 use dohle_bucket::Bucket;
 use dohle_controller::{MetadataDelta, MetadataImage};
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
 use dohle_runtime::Node;
+use dohle_runtime::hooks::Hooks;
 use dohle_service::{Context, Service, Stop};
 
 /// The URL of an import's temporary node. That node has empty logs and lacks the real options, so the service does not start on it.
@@ -52,7 +54,8 @@ pub struct TieredStorage {
     wakeup: Arc<Wakeup>,
     statuses: Arc<Statuses>,
     backup: Arc<BackupStatus>,
-    reader: OnceLock<Arc<Reader>>,
+    /// Empty until the service has started, and on a broker without an object store.
+    reader: Arc<OnceLock<Arc<Reader>>>,
     http: ownership::http::Slot,
 }
 
@@ -83,18 +86,22 @@ impl TieredStorage {
         ));
         store
     }
+}
 
-    fn install_monitor(&self, node: &Node) {
-        let monitor = Monitor {
-            statuses: Arc::clone(&self.statuses),
-            reader: self.reader.get().cloned(),
-        };
-        // A service starts only once.
-        let _ = node.tier_monitor.set(Box::new(monitor));
-    }
+fn is_import(config: &BrokerConfig) -> bool {
+    config.services().remote_log_storage_url.as_deref() == Some(IMPORT_URL)
 }
 
 impl Service for TieredStorage {
+    fn hooks(&self, config: &BrokerConfig, hooks: &mut Hooks) {
+        if !is_import(config) {
+            hooks.on_tier_query(Box::new(Monitor {
+                statuses: Arc::clone(&self.statuses),
+                reader: Arc::clone(&self.reader),
+            }));
+        }
+    }
+
     fn routes(&self, _: &HttpState) -> Routes {
         ownership::http::routes(&self.http)
     }
@@ -104,14 +111,12 @@ impl Service for TieredStorage {
     }
 
     fn start(&self, context: &Context) -> io::Result<Stop> {
-        let config = context.node.config();
-        if config.services().remote_log_storage_url.as_deref() == Some(IMPORT_URL) {
+        if is_import(&context.node.config()) {
             return Ok(Stop::default());
         }
         let bucket = Bucket::open(&context.node.config()).map_err(io::Error::other)?;
         let mut supervisor = Supervisor::new(context, &self.wakeup, &self.statuses);
         let Some(bucket) = bucket else {
-            self.install_monitor(&context.node);
             tokio::spawn(supervisor.run());
             return Ok(Stop::default());
         };
@@ -140,13 +145,8 @@ impl Service for TieredStorage {
         let reader = self
             .reader
             .get_or_init(|| Reader::new(store, log_dirs, runtime.handle().clone()));
-        context
-            .node
-            .partitions
-            .remote_log()
-            .get_or_init(|| reader.clone());
+        context.serve_remote_reads(Arc::<Reader>::clone(reader));
         supervisor.reader = Some(Arc::clone(reader));
-        self.install_monitor(&context.node);
         runtime.spawn(supervisor.run());
         if let Some(backup) = Backup::new(&context.node, &reader.store, &self.backup) {
             runtime.spawn(backup.run());

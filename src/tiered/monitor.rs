@@ -1,7 +1,7 @@
 //! Collects the sizes and problems of this broker's tiered partitions for `dohle explain`, `dohle topics` and the console.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -68,7 +68,7 @@ impl ReadErrors {
 pub(crate) struct Monitor {
     pub(crate) statuses: Arc<Statuses>,
     /// `None` on a broker without an object store.
-    pub(crate) reader: Option<Arc<Reader>>,
+    pub(crate) reader: Arc<OnceLock<Arc<Reader>>>,
 }
 
 fn kind_of(error: &TierError) -> Option<ProblemKind> {
@@ -181,7 +181,7 @@ impl TierMonitor for Monitor {
     }
 
     fn problems(&self, node: &Node, query: &Query) -> Vec<Problem> {
-        let Some(reader) = &self.reader else {
+        let Some(reader) = self.reader.get() else {
             return replicas_without_store(node, query);
         };
         let mut problems = BTreeMap::new();

@@ -2,8 +2,8 @@
 //!
 //! v1 can ask for either brokers or controllers (KIP-919). Unlike in Kafka, every broker accepts controller requests, so tools can use
 //! a broker as `--bootstrap-controller`. The ensemble port lists the voters. v2 can include fenced brokers (KIP-1073). A tagged
-//! field that is specific to dohle requests diagnostics (`diagnostics`), and another carries schema registry requests between
-//! brokers. Otherwise matches Apache Kafka 4.4.0.
+//! field that is specific to dohle requests diagnostics (`diagnostics`), and others carry the requests of services between
+//! brokers (`peer_requests`). Otherwise matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::{BrokerId, DescribeClusterRequest, DescribeClusterResponse};
@@ -16,7 +16,7 @@ use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::image::MetadataImage;
-use dohle_runtime::schema_hook;
+use dohle_runtime::peer_requests;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 use dohle_zab::{Voter, Voters};
@@ -57,15 +57,9 @@ pub(crate) async fn handle(
         .with_controller_id(controller)
         .with_brokers(brokers)
         .with_unknown_tagged_fields(diagnostics::answer(&ctx, &request.unknown_tagged_fields));
-    if let Some(forwarded) = request.unknown_tagged_fields.get(&schema_hook::TAG)
-        && ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER)
-        && let Some(service) = ctx.node.schemas.get()
-    {
-        let served = service.serve_peer(std::sync::Arc::clone(&ctx.node), forwarded.clone());
-        response
-            .unknown_tagged_fields
-            .insert(schema_hook::TAG, served.await);
-    }
+    let is_peer = || ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER);
+    let served = peer_requests::serve(&ctx.node, &request.unknown_tagged_fields, is_peer).await;
+    response.unknown_tagged_fields.extend(served);
     if request.include_cluster_authorized_operations {
         response.cluster_authorized_operations =
             if ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER) {

@@ -76,9 +76,9 @@ fn tiered(ctx: &RequestContext, query: &[u8]) -> Option<Vec<u8>> {
     let may = |resource, name: &str| ctx.authorize(Operation::Describe, resource, name);
     let mut usages = match query.subject {
         Subject::Metadata => remote_usages(&ctx.node.metadata(), &query),
-        Subject::Leader => ctx.node.tier_monitor.get()?.usages(&query),
+        Subject::Leader => ctx.node.hooks.tier_monitor()?.usages(&query),
         Subject::Problems => {
-            let mut problems = ctx.node.tier_monitor.get()?.problems(&ctx.node, &query);
+            let mut problems = ctx.node.hooks.tier_monitor()?.problems(&ctx.node, &query);
             if problems.is_empty() || !may(ResourceType::Cluster, CLUSTER) {
                 return None;
             }
@@ -89,7 +89,7 @@ fn tiered(ctx: &RequestContext, query: &[u8]) -> Option<Vec<u8>> {
         }
     };
     // Without a response, the client would not ask for problems, although the backup has one.
-    let monitor = ctx.node.tier_monitor.get();
+    let monitor = ctx.node.hooks.tier_monitor();
     let has_problem = || monitor.is_some_and(|one| !one.problems(&ctx.node, &query).is_empty());
     if usages.is_empty() && !has_problem() || !may(ResourceType::Cluster, CLUSTER) {
         return None;

@@ -1,5 +1,6 @@
 //! Produce, fetch, and look up offsets.
 
+mod append_hooks;
 mod copied_producers;
 pub(crate) mod delete_records;
 pub(crate) mod describe_producers;
@@ -9,5 +10,4 @@ pub(crate) mod list_offsets;
 pub(crate) mod offset_for_leader_epoch;
 pub(crate) mod produce;
 pub(crate) mod refused_batches;
-mod schema_validation;
 pub(crate) mod transactional_produce;

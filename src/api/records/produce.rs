@@ -16,9 +16,9 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::append_hooks::{self, Verdicts};
 use super::copied_producers;
 use super::refused_batches::{Sequenced, Target};
-use super::schema_validation::{self, Verdicts};
 use super::transactional_produce::{self, DeferredBatch, is_of_several, new_transaction};
 use crate::topics::partition_view::serving_leader;
 use crate::{RequestContext, RequestError, Response};
@@ -100,9 +100,9 @@ pub(crate) async fn handle(
     let deadline = Instant::now() + timeout;
     let transactional_id = request.transactional_id.clone();
     let mut pending = Pending::default();
-    let validated = schema_validation::select(&ctx, &request);
-    if !validated.is_empty() {
-        pending.verdicts = Box::pin(schema_validation::check(&ctx, validated)).await;
+    let checked = append_hooks::select(&ctx, &request);
+    if !checked.is_empty() {
+        pending.verdicts = Box::pin(append_hooks::check(&ctx, checked)).await;
     }
     // Each partition may have to create or open its files.
     let partitions = request

@@ -16,8 +16,8 @@ use crate::response::{PageError, html_response};
 use crate::viewer::Viewer;
 use dohle_controller::command::Command;
 use dohle_controller::links::{Link, LinkCommand, MirrorState, Promote};
-use dohle_links::status::{self, LinkStatus, TopicStatus};
-use dohle_links::{authorize_promotion, filter_status, promotion};
+use dohle_links::status::{LinkStatus, TopicStatus};
+use dohle_links::{authorize_promotion, filter_status};
 
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_ROWS: usize = 200;
@@ -27,7 +27,8 @@ const PROMOTED: &str = "own";
 
 async fn statuses(viewer: &Viewer) -> Result<Vec<LinkStatus>, PageError> {
     let node = viewer.state().node()?;
-    Ok(filter_status(status::of(node).await, viewer.caller()))
+    let links = &viewer.state().services.links;
+    Ok(filter_status(links.status(node).await, viewer.caller()))
 }
 
 pub(super) async fn list(Extension(viewer): Extension<Viewer>) -> Response {
@@ -145,10 +146,10 @@ pub(super) async fn prepare_create(form: Form<'_>) -> Result<Change, PageError> 
             "invalid source brokers: {reason}"
         )));
     }
-    let (node, image) = (form.viewer.state().node()?, form.image()?);
+    form.viewer.state().node()?;
+    let (links, image) = (&form.viewer.state().services.links, form.image()?);
     // A source that does not respond is accepted, because it may start later.
-    let checked =
-        tokio::time::timeout(SOURCE_TIMEOUT, node.links.check_source(&image, &link)).await;
+    let checked = tokio::time::timeout(SOURCE_TIMEOUT, links.check_source(&image, &link)).await;
     if let Ok(Err(reason)) = checked {
         return Err(conceal(form.viewer, reason));
     }
@@ -249,7 +250,8 @@ pub(super) async fn prepare_promotion(form: Form<'_>) -> Result<Change, PageErro
         form.fields.require_typed_name()?;
     }
     let node = form.viewer.state().node()?;
-    let checked = tokio::time::timeout(SOURCE_TIMEOUT, promotion::check(node, &promote)).await;
+    let links = &form.viewer.state().services.links;
+    let checked = tokio::time::timeout(SOURCE_TIMEOUT, links.check_promotion(node, &promote)).await;
     // The link may have created more mirror topics during the check.
     form.fields
         .require_version(&authorized_version(form, &promote)?)?;

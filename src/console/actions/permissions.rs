@@ -35,7 +35,7 @@ pub(super) fn authorize(viewer: &Viewer, action: Action, name: &str) -> Result<(
     let node = viewer.state().node()?;
     // A permission on the cluster must not override the protection of the audit topic.
     let forbids = |operation| {
-        node.audit
+        node.hooks
             .forbids(operation, (ResourceType::Topic, name.trim()))
     };
     let is_protected = match action {

@@ -1,72 +1,13 @@
-//! The handle through which requests reach the audit log. It only queues events; the service in `audit/` writes them.
+//! Remembers the topics that a connection has used, so that only its first access to each causes an audit event.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::Mutex;
-
-use crate::clock::wall_clock;
-use dohle_audit_events::{Event, Queue};
-use dohle_base::config::BrokerConfig;
-use dohle_security::{Operation, ResourceType, audit_topic};
+use dohle_security::Operation;
 
 /// Beyond this many topics, a connection reports every access, and the queue summarizes them.
 const MAX_SEEN_TOPICS: usize = 20_000;
-
-/// The lock is never held during I/O.
-pub type SharedQueue = Arc<Mutex<Queue>>;
-
-/// Each destination has its own queue, so that a stalled one does not delay the other. The default is a disabled log.
-#[derive(Debug, Clone, Default)]
-pub struct Audit {
-    pub file: Option<SharedQueue>,
-    pub topic: Option<SharedQueue>,
-    is_topic_enabled: bool,
-}
-
-impl Audit {
-    pub fn new(config: &BrokerConfig) -> Self {
-        let options = config.services();
-        let window_ms = options.audit_log_summary_interval_ms.unsigned_abs();
-        let queue = || {
-            let queue = Queue::new(config.node_id, window_ms, wall_clock());
-            Arc::new(Mutex::new(queue))
-        };
-        // A controller that is not a broker protects the topic, but cannot produce to it.
-        let is_broker = config.process_roles != ["controller"];
-        Self {
-            file: options.audit_log_file.is_some().then(queue),
-            topic: (options.audit_log_topic_enable && is_broker).then(queue),
-            is_topic_enabled: options.audit_log_topic_enable,
-        }
-    }
-
-    pub fn is_on(&self) -> bool {
-        self.file.is_some() || self.topic.is_some()
-    }
-
-    /// Calls `event` only if the log is enabled.
-    pub fn record(&self, event: impl FnOnce() -> Event) {
-        if !self.is_on() {
-            return;
-        }
-        let (event, now) = (event(), wall_clock());
-        for queue in self.file.iter().chain(&self.topic) {
-            queue.lock().record(&event, now);
-        }
-    }
-
-    /// Whether the protection of the audit topic forbids this operation to all clients.
-    pub fn forbids(&self, operation: Operation, resource: (ResourceType, &str)) -> bool {
-        self.is_topic_enabled && audit_topic::is_forbidden(operation, resource)
-    }
-
-    /// Whether the protection of the audit topic overrides `allow.everyone.if.no.acl.found` for this operation.
-    pub fn requires_acl(&self, operation: Operation, resource: (ResourceType, &str)) -> bool {
-        self.is_topic_enabled && audit_topic::requires_acl(operation, resource)
-    }
-}
 
 /// The topics that one connection has read or written. Looking up a known topic needs neither a lock nor an allocation.
 ///

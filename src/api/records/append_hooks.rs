@@ -1,20 +1,30 @@
-//! Passes the batches of topics with schema validation to the schema registry, before a produce request appends anything.
+//! Passes batches to the services' append hooks, such as schema validation, before a produce request appends anything.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::RequestContext;
-use dohle_base::config::schema_options::SchemaOptions;
 use dohle_base::types::PartitionId;
 use dohle_controller::records::ConfigResourceType;
 use dohle_protocol::messages::StrBytes;
 use dohle_protocol::produce::{ProducePartitionResponse, ProduceRequest, RecordError};
 use dohle_protocol::record_summary::RecordSummary;
-use dohle_runtime::schema_hook::Batch;
+use dohle_runtime::hooks::AppendChecks;
 use dohle_security::{Operation, ResourceType};
 
 /// The positions of a topic and a partition in the request.
 type RequestIndex = (usize, usize);
+
+/// A batch to which at least one hook applies.
+pub(super) struct Batch {
+    place: RequestIndex,
+    topic: Arc<str>,
+    index: PartitionId,
+    records: Bytes,
+    checks: AppendChecks,
+}
 
 #[derive(Default)]
 pub(super) struct Verdicts {
@@ -23,10 +33,7 @@ pub(super) struct Verdicts {
     pub(super) summaries: BTreeMap<RequestIndex, RecordSummary>,
 }
 
-pub(super) fn select(
-    ctx: &RequestContext,
-    request: &ProduceRequest,
-) -> Vec<(RequestIndex, PartitionId, Batch)> {
+pub(super) fn select(ctx: &RequestContext, request: &ProduceRequest) -> Vec<Batch> {
     let (image, mut selected) = (ctx.node.metadata(), Vec::new());
     for (topic_at, topic) in request.topics.iter().enumerate() {
         let name = match ctx.version {
@@ -35,34 +42,30 @@ pub(super) fn select(
                 .map_or("", |found| &*found.name),
             _ => topic.name.as_str(),
         };
-        let options = SchemaOptions::if_validating(image.configs(ConfigResourceType::Topic, name));
-        let Some(options) =
-            options.filter(|_| ctx.may(Operation::Write, ResourceType::Topic, name))
+        let configs = image.configs(ConfigResourceType::Topic, name);
+        let checks = ctx.node.hooks.append_checks(configs);
+        let Some(checks) = checks.filter(|_| ctx.may(Operation::Write, ResourceType::Topic, name))
         else {
             continue;
         };
         for (partition_at, partition) in topic.partitions.iter().enumerate() {
-            let batch = Batch {
+            selected.push(Batch {
+                place: (topic_at, partition_at),
                 topic: name.into(),
-                options: options.clone(),
+                index: partition.index,
+                checks: checks.clone(),
                 records: partition.records.clone().unwrap_or_default(),
-            };
-            selected.push(((topic_at, partition_at), partition.index, batch));
+            });
         }
     }
     selected
 }
 
 /// No later request of the connection starts meanwhile. The caller must append before it waits again.
-pub(super) async fn check(
-    ctx: &RequestContext,
-    batches: Vec<(RequestIndex, PartitionId, Batch)>,
-) -> Verdicts {
+pub(super) async fn check(ctx: &RequestContext, batches: Vec<Batch>) -> Verdicts {
     let (_unsettled, mut verdicts) = (ctx.unsettled.hold(), Verdicts::default());
-    let Some(service) = ctx.node.schemas.get() else {
-        return verdicts;
-    };
-    for (place, index, batch) in batches {
+    for batch in batches {
+        let (place, index) = (batch.place, batch.index);
         // Rejected here, because this broker could become the leader before the append.
         let partition = ctx.node.partition_by_name(&batch.topic, index);
         let partition =
@@ -75,10 +78,10 @@ pub(super) async fn check(
                     continue;
                 }
             };
-        let verdict = Arc::clone(&service).validate(Arc::clone(&ctx.node), batch);
+        let verdict = batch.checks.run(&ctx.node, &batch.topic, &batch.records);
         let rejection = match verdict.await {
             Ok(summary) => {
-                verdicts.summaries.insert(place, summary);
+                verdicts.summaries.extend(summary.map(|one| (place, one)));
                 continue;
             }
             Err(rejection) => rejection,

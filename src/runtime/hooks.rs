@@ -1,0 +1,176 @@
+//! The points at which the core calls its services. Services register here before the node serves anything (`Service::hooks`).
+//!
+//! The hooks do not change afterward, so calling one takes no lock. The node owns them, so a hook must not own the node.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+use crate::Node;
+use crate::monitoring::tiers::TierMonitor;
+use crate::peer_requests::{PeerHandler, PeerHandlers};
+use dohle_audit_events::Event;
+use dohle_base::config::ConfigOverrides;
+use dohle_base::error::ErrorCode;
+use dohle_protocol::record_summary::RecordSummary;
+use dohle_security::{Operation, ResourceType};
+
+/// A produced batch, with the options that an `AppendHook` has read from its topic.
+#[derive(Debug)]
+pub struct Batch<Options> {
+    pub topic: Arc<str>,
+    pub options: Options,
+    pub records: Bytes,
+}
+
+#[derive(Debug)]
+pub struct Rejection {
+    pub code: ErrorCode,
+    pub message: String,
+    /// The index in the batch and the cause, for each reported record.
+    pub records: Vec<(i32, String)>,
+}
+
+/// A hook that has read every record of an accepted batch returns their summary, so that the log does not read them again.
+pub type Verdict = Result<Option<RecordSummary>, Rejection>;
+
+/// Accepts or rejects the batches of a produce request on their leader, before the request appends anything.
+pub trait AppendHook: Send + Sync + 'static {
+    type Options: Clone + Send + Sync + 'static;
+
+    /// `None` if the hook does not apply to a topic with these configs. Every produce request calls this method, so that case must be cheap.
+    fn options(&self, topic_configs: &ConfigOverrides) -> Option<Self::Options>;
+
+    /// The producer's connection starts no other request until the check has ended.
+    fn check(
+        self: Arc<Self>,
+        node: Arc<Node>,
+        batch: Batch<Self::Options>,
+    ) -> BoxFuture<'static, Verdict>;
+}
+
+/// Receives logins, denials, changes and first accesses to topics, from the Kafka listeners and from HTTP.
+pub trait EventHook: Send + Sync {
+    /// Runs within the request that caused the event, so it must not block.
+    fn on_event(&self, event: &Event);
+}
+
+/// Protects the resources that a service owns, in addition to the ACLs.
+pub trait AccessHook: Send + Sync {
+    /// Whether the operation is forbidden to all clients, including super users.
+    fn forbids(&self, operation: Operation, resource: (ResourceType, &str)) -> bool;
+
+    /// Whether the operation needs an ACL in spite of `allow.everyone.if.no.acl.found`.
+    fn requires_acl(&self, operation: Operation, resource: (ResourceType, &str)) -> bool;
+}
+
+/// An `AppendHook` together with its options for one topic.
+type Check = Arc<dyn Fn(Arc<Node>, Arc<str>, Bytes) -> BoxFuture<'static, Verdict> + Send + Sync>;
+type SelectCheck = Box<dyn Fn(&ConfigOverrides) -> Option<Check> + Send + Sync>;
+
+/// The append hooks that apply to one topic, in the order of their registration.
+#[derive(Clone)]
+pub struct AppendChecks(Vec<Check>);
+
+impl AppendChecks {
+    /// Stops at the first rejection.
+    pub async fn run(&self, node: &Arc<Node>, topic: &Arc<str>, records: &Bytes) -> Verdict {
+        let mut summary = None;
+        for check in &self.0 {
+            let verdict = check(Arc::clone(node), Arc::clone(topic), records.clone());
+            summary = verdict.await?.or(summary);
+        }
+        Ok(summary)
+    }
+}
+
+#[derive(Default)]
+pub struct Hooks {
+    appends: Vec<SelectCheck>,
+    events: Vec<Arc<dyn EventHook>>,
+    access: Vec<Arc<dyn AccessHook>>,
+    pub(crate) peers: PeerHandlers,
+    tier_monitor: Option<Box<dyn TierMonitor>>,
+}
+
+/// Registration by the services.
+impl Hooks {
+    pub fn before_append<H: AppendHook>(&mut self, hook: Arc<H>) {
+        self.appends.push(Box::new(move |topic_configs| {
+            let (options, hook) = (hook.options(topic_configs)?, Arc::clone(&hook));
+            let check: Check = Arc::new(move |node, topic, records| {
+                let batch = Batch {
+                    topic,
+                    options: options.clone(),
+                    records,
+                };
+                Arc::clone(&hook).check(node, batch)
+            });
+            Some(check)
+        }));
+    }
+
+    pub fn on_event(&mut self, hook: Arc<dyn EventHook>) {
+        self.events.push(hook);
+    }
+
+    pub fn on_access(&mut self, hook: Arc<dyn AccessHook>) {
+        self.access.push(hook);
+    }
+
+    /// Each type of request has one handler.
+    pub fn on_peer_request<H: PeerHandler>(&mut self, handler: Arc<H>) {
+        self.peers.insert(handler);
+    }
+
+    /// For the one service that stores records below the local log start (`RemoteLog`).
+    pub fn on_tier_query(&mut self, monitor: Box<dyn TierMonitor>) {
+        self.tier_monitor = Some(monitor);
+    }
+}
+
+/// Calls by the core.
+impl Hooks {
+    /// `None` if no hook applies to a topic with these configs. That case allocates nothing.
+    pub fn append_checks(&self, topic_configs: &ConfigOverrides) -> Option<AppendChecks> {
+        let hooks = self.appends.iter();
+        let checks: Vec<Check> = hooks.filter_map(|select| select(topic_configs)).collect();
+        (!checks.is_empty()).then_some(AppendChecks(checks))
+    }
+
+    pub fn wants_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
+    /// Calls `event` only if a service wants events.
+    pub fn emit(&self, event: impl FnOnce() -> Event) {
+        if self.wants_events() {
+            let event = event();
+            self.events.iter().for_each(|hook| hook.on_event(&event));
+        }
+    }
+
+    /// Whether any `AccessHook` forbids the operation.
+    pub fn forbids(&self, operation: Operation, resource: (ResourceType, &str)) -> bool {
+        let mut hooks = self.access.iter();
+        hooks.any(|hook| hook.forbids(operation, resource))
+    }
+
+    /// Whether any `AccessHook` requires an ACL for the operation.
+    pub fn requires_acl(&self, operation: Operation, resource: (ResourceType, &str)) -> bool {
+        let mut hooks = self.access.iter();
+        hooks.any(|hook| hook.requires_acl(operation, resource))
+    }
+
+    pub fn tier_monitor(&self) -> Option<&dyn TierMonitor> {
+        self.tier_monitor.as_deref()
+    }
+}
+
+impl fmt::Debug for Hooks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Hooks")
+    }
+}
