@@ -7,9 +7,8 @@ use uuid::Uuid;
 use crate::command::{ApiError, Command, PaidReply, Reply};
 use crate::delta::ConfigResource;
 use crate::image::MetadataImage;
+use crate::records::services::ServiceCommand;
 use crate::records::{ConfigResourceType, Record};
-use crate::tiers::ownership::OwnershipCommand;
-use crate::tiers::{self, TierCommand};
 use crate::topic_policy::Policy;
 use crate::{
     alter_partition, brokers, configs, directories, elect_leaders, elections, features, links,
@@ -116,11 +115,8 @@ pub struct Decision {
 }
 
 pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_>) -> Decision {
-    if let Some(command) = OwnershipCommand::from_command(command) {
+    if let Some(command) = ServiceCommand::of(command) {
         return one(command.decide(image), Reply::Done);
-    }
-    if let Some(command) = TierCommand::from_command(command) {
-        return one(tiers::decide(image, &command), Reply::Done);
     }
     match command {
         Command::FormatCluster(command) => {

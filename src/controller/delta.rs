@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use crate::image::MetadataImage;
 use crate::records::ConfigResourceType;
+use crate::records::services::OpaqueRecords;
+use crate::tiers::TierHead;
 use crate::topic_image::TopicImage;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 
@@ -54,12 +56,15 @@ pub enum TopicDelta {
 impl MetadataDelta {
     /// The delta from an empty image to this one, which a node applies at startup.
     pub fn whole(image: &MetadataImage) -> Self {
+        let records = image
+            .opaque_records
+            .changes_since(&OpaqueRecords::default());
         Self {
             topics: image
                 .topics()
                 .map(|topic| (topic.id, TopicDelta::Created))
                 .collect(),
-            configs: image.configured_resources().collect(),
+            configs: image.configured_resources().chain(records).collect(),
             brokers: image.brokers().map(|broker| broker.id).collect(),
             features: image.features().next().is_some(),
             unclean: BTreeSet::new(),
@@ -97,9 +102,12 @@ impl MetadataDelta {
             before.configs(*kind, name) != after.configs(*kind, name)
         };
         delta.configs = resources.filter(overrides_differ).collect();
+        delta
+            .configs
+            .extend(after.opaque_records.changes_since(&before.opaque_records));
         for (key, _) in before.tiers().chain(after.tiers()) {
             if before.tier(key) != after.tier(key) {
-                delta.on_tier(key);
+                delta.on_service_record::<TierHead>(&key);
             }
         }
         let brokers = before.brokers().chain(after.brokers());

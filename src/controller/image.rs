@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use crate::delta::ConfigResource;
 use crate::links::LinksImage;
+use crate::records::services::OpaqueRecords;
 use crate::records::{BrokerEndpoint, ConfigResourceType, DirectoryId, SupportedFeature};
 use crate::security_image::SecurityImage;
 use crate::tiers::Tiers;
@@ -45,6 +46,7 @@ pub struct MetadataImage {
     pub links: LinksImage,
     pub(crate) tiers: Tiers,
     pub(crate) ownership: Arc<Ownership>,
+    pub(crate) opaque_records: OpaqueRecords,
 }
 
 /// A registered broker, which may or may not be running.

@@ -4,6 +4,8 @@
 //! next number: it decodes as `None` from an old log, and an old node skips it. An unknown record kind stops an old node, so `releases`
 //! withholds new kinds until every node can read them. A test pins the bytes of every kind.
 
+pub mod services;
+
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use uuid::Uuid;
@@ -334,7 +336,7 @@ pub enum ConfigResourceType {
     Topic,
     #[n(4)]
     Broker,
-    /// Log levels are never stored. In commands and records, this type carries the heads of remote tiers. Its CBOR number is unknown to earlier
+    /// Log levels are never stored. In commands and records, this type carries the records of `services`. Its CBOR number is unknown to earlier
     /// releases, so they report that a newer version wrote the record.
     #[n(64)]
     BrokerLogger,

@@ -6,7 +6,7 @@
 use crate::command::{Command, OpType};
 use crate::image::MetadataImage;
 use crate::links::{LinkCommand, Trouble};
-use crate::tiers::TierCommand;
+use crate::records::services::ServiceCommand;
 use dohle_base::config::schema_options::is_schema_option;
 use dohle_base::types::NodeId;
 
@@ -31,7 +31,7 @@ pub const NEWEST: u32 = TIERED_STORAGE;
 impl Command {
     /// The format that a node must support to read this command and act on its records.
     fn kind(&self) -> u32 {
-        if TierCommand::from_command(self).is_some() {
+        if matches!(ServiceCommand::of(self), Some(ServiceCommand::Tier(_))) {
             return TIERED_STORAGE;
         }
         match self {

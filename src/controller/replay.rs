@@ -328,15 +328,10 @@ impl MetadataImage {
         delta: &mut MetadataDelta,
     ) -> Result<(), ReplayError> {
         let kind = record.resource_type;
-        if self.replay_ownership(record).is_some()
+        if self.replay_service_record(record, delta)?
             || self.replay_producer_id_floor(record).is_some()
         {
             return Ok(());
-        }
-        if kind == ConfigResourceType::BrokerLogger {
-            return self
-                .replay_tier(record, delta)
-                .ok_or(ReplayError::NotAResource);
         }
         let name = record.resource_name.as_str();
         let resources = self.configs.entry(kind).or_default();

@@ -3,7 +3,6 @@
 //! Only the partition's current leader can change a head. Replacing the list is a compare-and-swap on the head's revision, so the bucket needs no
 //! conditional writes. A head outlives its topic until the topic's objects have been deleted.
 
-mod encoding;
 pub mod ownership;
 
 use std::fmt;
@@ -13,9 +12,10 @@ use imbl::OrdMap;
 use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
-pub use self::encoding::record;
+use crate::MetadataDelta;
 use crate::command::ApiError;
 use crate::image::MetadataImage;
+use crate::records::services::ServiceRecord;
 use crate::records::{ConfigResourceType, Record};
 use dohle_base::config::tiered_topic;
 use dohle_base::error::ErrorCode;
@@ -99,6 +99,16 @@ pub struct TierHead {
     /// Tiered storage was disabled for the topic. The head remains for the cleanup, and so that no revision is used twice.
     #[n(4)]
     pub is_retired: bool,
+}
+
+impl ServiceRecord for TierHead {
+    const NAME: &'static str = "remote.tier";
+    type Key = TierKey;
+}
+
+/// The record that sets or removes a head.
+pub fn record(key: TierKey, head: Option<&TierHead>) -> Record {
+    TierHead::to_record(&key, head)
 }
 
 impl TierHead {
@@ -188,6 +198,13 @@ impl MetadataImage {
     /// All heads, including retired ones and those of deleted topics.
     pub fn tiers(&self) -> impl Iterator<Item = (TierKey, &Arc<TierHead>)> {
         self.tiers.iter().map(|(key, head)| (*key, head))
+    }
+}
+
+impl MetadataDelta {
+    /// The partitions whose heads have changed. `MetadataDelta::whole` lists none.
+    pub fn tiers(&self) -> impl Iterator<Item = TierKey> {
+        self.service_records::<TierHead>()
     }
 }
 

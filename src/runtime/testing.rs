@@ -14,6 +14,7 @@ use crate::coordinators::share_partitions::SharePartitions;
 use crate::coordinators::txn_coordinator::TxnCoordinators;
 use crate::coordinators::txn_markers;
 use crate::ensemble::zab_peer::{self, OpenLimits, ZabPeerOptions};
+use crate::hooks::Hooks;
 use crate::links::Links;
 use crate::peers::broker_connection::OwnKeys;
 use crate::replicas::partitions::Partitions;
@@ -41,6 +42,14 @@ pub async fn node(config: BrokerConfig) -> Arc<Node> {
 
 /// A registered node 1, whose partitions follow its metadata.
 pub async fn node_with(config: BrokerConfig, metrics: Metrics) -> Arc<Node> {
+    start(config, metrics, Hooks::default()).await
+}
+
+pub async fn node_with_hooks(config: BrokerConfig, hooks: Hooks) -> Arc<Node> {
+    start(config, Metrics::new([]).unwrap(), hooks).await
+}
+
+async fn start(config: BrokerConfig, metrics: Metrics, hooks: Hooks) -> Arc<Node> {
     let me = NodeId(1);
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
     let dir = PathBuf::from("/data");
@@ -77,7 +86,7 @@ pub async fn node_with(config: BrokerConfig, metrics: Metrics) -> Arc<Node> {
     let reply = metadata.submit(Command::RegisterBroker(broker)).await;
     assert_eq!(reply, Ok(Reply::RegisterBroker(Ok(()))));
     let replication_quotas = Arc::new(ReplicationQuotas::new(config.clone()));
-    let node = Arc::new(Node::new(NodeParts {
+    let mut node = Node::new(NodeParts {
         id: me,
         replication_quotas,
         config,
@@ -92,7 +101,9 @@ pub async fn node_with(config: BrokerConfig, metrics: Metrics) -> Arc<Node> {
         check_listeners: CheckListeners::new(|_| Ok(())),
         own_keys: OwnKeys::default(),
         links: Links::new(Arc::new(|_| Err("there is no other cluster".to_owned()))),
-    }));
+    });
+    node.hooks = Arc::new(hooks);
+    let node = Arc::new(node);
     // This node serves no connections.
     drop(node.brokers.take_backlog());
     let (stop, stopping) = tokio::sync::watch::channel(false);

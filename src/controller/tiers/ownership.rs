@@ -1,21 +1,15 @@
 //! The cluster's side of the proof that it owns its directory in the bucket. `tiering/ownership.rs` has the protocol.
-//!
-//! The record is a config of a broker with a name that no client can address. The previous release keeps it unchanged, and rejects the command.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use minicbor::{Decode, Encode};
 
-use super::encoding::{KIND, decode, encode, set_command, value_of};
-use crate::command::{ApiError, Command};
-use crate::delta::ConfigResource;
+use crate::command::ApiError;
 use crate::image::MetadataImage;
 use crate::producer_ids;
-use crate::records::{ConfigRecord, ConfigResourceType, Record};
+use crate::records::Record;
+use crate::records::services::ServiceRecord;
 use dohle_base::error::ErrorCode;
-
-const NAME: &str = "bucket.owner";
 
 /// Names an object by which a cluster claims its directory. The greatest claim in the bucket is the owner's.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -84,6 +78,11 @@ pub struct Ownership {
     pub first_backup_term: u64,
 }
 
+impl ServiceRecord for Ownership {
+    const NAME: &'static str = "bucket.owner";
+    type Key = ();
+}
+
 impl Ownership {
     /// Whether this metadata accounts for a claim in the bucket.
     pub fn has_announced(&self, found: Claim) -> bool {
@@ -92,12 +91,7 @@ impl Ownership {
     }
 
     pub fn record(&self) -> Record {
-        Record::Config(ConfigRecord {
-            resource_type: ConfigResourceType::Broker,
-            resource_name: NAME.into(),
-            key: NAME.into(),
-            value: Some(encode(self)),
-        })
+        Self::to_record(&(), Some(self))
     }
 }
 
@@ -111,14 +105,6 @@ pub struct OwnershipCommand {
 }
 
 impl OwnershipCommand {
-    pub fn to_command(&self) -> Command {
-        set_command(ConfigResource::new(KIND, NAME), NAME, self)
-    }
-
-    pub(crate) fn from_command(command: &Command) -> Option<Self> {
-        value_of(command, NAME)
-    }
-
     pub(crate) fn decide(&self, image: &MetadataImage) -> Result<Vec<Record>, ApiError> {
         if *image.ownership() != self.expected {
             let reason = "the bucket's ownership has changed since the request was made";
@@ -148,13 +134,5 @@ impl MetadataImage {
     /// Orders the writers of the backup. It is the zxid, unless the cluster has taken the bucket over from one with higher zxids.
     pub fn backup_term(&self) -> u64 {
         self.applied().0.saturating_add(self.ownership.zxid_offset)
-    }
-
-    /// `None` if the record is about something else. The delta stays empty, so that a heartbeat makes no broker reload its options.
-    pub(crate) fn replay_ownership(&mut self, record: &ConfigRecord) -> Option<()> {
-        let is_own = record.resource_type == ConfigResourceType::Broker
-            && record.resource_name.as_str() == NAME;
-        self.ownership = Arc::new(decode(record.value.as_deref().filter(|_| is_own)?)?);
-        Some(())
     }
 }

@@ -1,0 +1,330 @@
+//! The typed metadata records of services, and the commands that change them. Only this module knows how they are stored.
+//!
+//! `Command` and `Record` are released enums, and an earlier release could not read a new variant. A record is therefore stored as a config
+//! that no client can address, whose value is CBOR in base64. A command sets a config of the resource type `BROKER_LOGGER`, which no client
+//! can send to the controller. An earlier release rejects a command that it does not know.
+//!
+//! | record | resource type | resource name | a release that does not know the record |
+//! | --- | --- | --- | --- |
+//! | `TierHead` | `BROKER_LOGGER` | the key | exits, because it would otherwise treat the tiered records as deleted |
+//! | `Ownership` | `BROKER` | `bucket.owner` | keeps it unchanged |
+//! | any `OpaqueRecord` | `BROKER` | `service/NAME/KEY` | keeps it unchanged |
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use imbl::OrdMap;
+use minicbor::{Decode, Encode};
+
+use super::{ConfigRecord, ConfigResourceType, Record};
+use crate::command::{
+    AlterConfigOp, AlterResourceConfigs, ApiError, Command, IncrementalAlterConfigs, OpType,
+};
+use crate::tiers::ownership::{Ownership, OwnershipCommand};
+use crate::tiers::{self, TierCommand, TierHead};
+use crate::{ConfigResource, MetadataDelta, MetadataImage, ReplayError};
+use dohle_base::config::ConfigText;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{PartitionId, TopicId};
+
+/// The resource type of commands, and of the entries in `MetadataDelta::configs` that stand for records.
+const CARRIER: ConfigResourceType = ConfigResourceType::BrokerLogger;
+const OPAQUE_PREFIX: &str = "service/";
+
+/// A later release may only add optional fields to a record.
+pub trait ServiceRecord: Encode<()> + for<'a> Decode<'a, ()> {
+    /// Unique among all records, and the same in every release. It contains no slash.
+    const NAME: &'static str;
+    type Key: RecordKey;
+
+    /// The stored record that sets or removes the value of `key`.
+    fn to_record(key: &Self::Key, value: Option<&Self>) -> Record {
+        let name = resource_name::<Self>(key);
+        config_record(Self::NAME, name, value.map(encode))
+    }
+}
+
+/// A record that only its service reads. The controller stores it without decoding it, so it needs no code there.
+pub trait OpaqueRecord: ServiceRecord {}
+
+/// Distinguishes the records of one type.
+pub trait RecordKey: Sized {
+    fn to_text(&self) -> String;
+    fn from_text(text: &str) -> Option<Self>;
+}
+
+/// One record per cluster.
+impl RecordKey for () {
+    fn to_text(&self) -> String {
+        String::new()
+    }
+
+    fn from_text(text: &str) -> Option<Self> {
+        text.is_empty().then_some(())
+    }
+}
+
+impl RecordKey for String {
+    fn to_text(&self) -> String {
+        self.clone()
+    }
+
+    fn from_text(text: &str) -> Option<Self> {
+        Some(text.to_owned())
+    }
+}
+
+impl RecordKey for (TopicId, PartitionId) {
+    fn to_text(&self) -> String {
+        format!("{}/{}", self.0, self.1)
+    }
+
+    fn from_text(text: &str) -> Option<Self> {
+        let (topic, index) = text.split_once('/')?;
+        Some((topic.parse().ok()?, PartitionId(index.parse().ok()?)))
+    }
+}
+
+/// A record that a release with an incompatible format has written.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("cannot decode the metadata record {0}")]
+pub struct UnreadableRecord(String);
+
+fn encode(value: &impl Encode<()>) -> ConfigText {
+    // Writing to a vector cannot fail.
+    let bytes = minicbor::to_vec(value).unwrap_or_default();
+    STANDARD_NO_PAD.encode(bytes).into()
+}
+
+fn decode<T: for<'a> Decode<'a, ()>>(text: &str) -> Option<T> {
+    minicbor::decode(&STANDARD_NO_PAD.decode(text).ok()?).ok()
+}
+
+/// The part of a resource name that precedes the key.
+fn prefix<R: ServiceRecord>() -> String {
+    match R::NAME {
+        TierHead::NAME => String::new(),
+        Ownership::NAME => R::NAME.to_owned(),
+        name => format!("{OPAQUE_PREFIX}{name}/"),
+    }
+}
+
+fn resource_name<R: ServiceRecord>(key: &R::Key) -> String {
+    prefix::<R>() + &key.to_text()
+}
+
+/// The `ServiceRecord::NAME` within the resource name of an opaque record.
+fn opaque_type(resource_name: &str) -> Option<&str> {
+    let (name, _) = resource_name.strip_prefix(OPAQUE_PREFIX)?.split_once('/')?;
+    Some(name)
+}
+
+fn config_record(record_type: &str, resource_name: String, value: Option<ConfigText>) -> Record {
+    Record::Config(ConfigRecord {
+        resource_type: match record_type {
+            TierHead::NAME => CARRIER,
+            _ => ConfigResourceType::Broker,
+        },
+        resource_name,
+        key: record_type.into(),
+        value,
+    })
+}
+
+/// Wraps a command that changes a record of the type `R`.
+fn command_for<R: ServiceRecord>(key: &R::Key, command: &impl Encode<()>) -> Command {
+    let set = AlterConfigOp {
+        name: R::NAME.into(),
+        op: OpType::Set,
+        value: Some(encode(command)),
+    };
+    Command::IncrementalAlterConfigs(IncrementalAlterConfigs {
+        resources: vec![AlterResourceConfigs {
+            resource: ConfigResource::new(CARRIER, resource_name::<R>(key)),
+            ops: vec![set],
+        }],
+        validate_only: false,
+    })
+}
+
+impl TierCommand {
+    /// The controller replies with `Reply::Done`.
+    pub fn to_command(&self) -> Command {
+        command_for::<TierHead>(&self.key, self)
+    }
+}
+
+impl OwnershipCommand {
+    pub fn to_command(&self) -> Command {
+        command_for::<Ownership>(&(), self)
+    }
+}
+
+/// A compare-and-swap of an opaque record. It compares the stored text, which may have fields that the sender does not know.
+#[derive(Encode, Decode)]
+pub(crate) struct Swap {
+    #[n(0)]
+    expected: Option<ConfigText>,
+    #[n(1)]
+    new: Option<ConfigText>,
+}
+
+pub(crate) enum ServiceCommand<'a> {
+    Tier(TierCommand),
+    Ownership(Box<OwnershipCommand>),
+    Swap { resource_name: &'a str, swap: Swap },
+}
+
+impl<'a> ServiceCommand<'a> {
+    /// `None` unless `command_for` has created the command.
+    pub(crate) fn of(command: &'a Command) -> Option<Self> {
+        let Command::IncrementalAlterConfigs(command) = command else {
+            return None;
+        };
+        let first = command.resources.first();
+        let first = first.filter(|one| one.resource.kind == CARRIER)?;
+        let (set, resource_name) = (first.ops.first()?, first.resource.name.as_str());
+        let value = set.value.as_deref()?;
+        match set.name.as_str() {
+            TierHead::NAME => decode(value).map(Self::Tier),
+            Ownership::NAME => decode(value).map(Self::Ownership),
+            name if opaque_type(resource_name) == Some(name) => Some(Self::Swap {
+                resource_name,
+                swap: decode(value)?,
+            }),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn decide(self, image: &MetadataImage) -> Result<Vec<Record>, ApiError> {
+        match self {
+            Self::Tier(command) => tiers::decide(image, &command),
+            Self::Ownership(command) => command.decide(image),
+            Self::Swap {
+                resource_name,
+                swap,
+            } => {
+                if image.opaque_records.0.get(resource_name) != swap.expected.as_ref() {
+                    let reason = "the record has changed since the request was made";
+                    return Err(ApiError::new(ErrorCode::InvalidUpdateVersion, reason));
+                }
+                let is_changed = swap.new != swap.expected;
+                let record = is_changed.then(|| opaque_record(resource_name, swap.new));
+                Ok(Vec::from_iter(record))
+            }
+        }
+    }
+}
+
+fn opaque_record(resource_name: &str, value: Option<ConfigText>) -> Record {
+    let record_type = opaque_type(resource_name).unwrap_or_default();
+    config_record(record_type, resource_name.to_owned(), value)
+}
+
+/// The stored values, by resource name.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct OpaqueRecords(OrdMap<String, ConfigText>);
+
+impl OpaqueRecords {
+    /// For a snapshot.
+    pub(crate) fn records(&self) -> impl Iterator<Item = Record> {
+        let values = self.0.iter();
+        values.map(|(name, value)| opaque_record(name, Some(value.clone())))
+    }
+
+    /// The entries of `MetadataDelta::configs` for the records that differ from those in `before`.
+    pub(crate) fn changes_since(&self, before: &Self) -> Vec<ConfigResource> {
+        let names = before.0.keys().chain(self.0.keys());
+        let changed = names.filter(|name| before.0.get(*name) != self.0.get(*name));
+        changed
+            .map(|name| ConfigResource::new(CARRIER, name))
+            .collect()
+    }
+}
+
+impl MetadataImage {
+    pub fn service_record<R: OpaqueRecord>(
+        &self,
+        key: &R::Key,
+    ) -> Result<Option<R>, UnreadableRecord> {
+        let name = resource_name::<R>(key);
+        let value = self.opaque_records.0.get(&name);
+        value
+            .map(|text| decode(text).ok_or(UnreadableRecord(name)))
+            .transpose()
+    }
+
+    /// The command that sets or removes a record. The controller replies with `Reply::Done`, and with INVALID_UPDATE_VERSION if the record is
+    /// no longer the one in this image.
+    pub fn replace_service_record<R: OpaqueRecord>(
+        &self,
+        key: &R::Key,
+        new: Option<&R>,
+    ) -> Command {
+        let swap = Swap {
+            expected: self.opaque_records.0.get(&resource_name::<R>(key)).cloned(),
+            new: new.map(encode),
+        };
+        command_for::<R>(key, &swap)
+    }
+
+    /// Returns whether the record belongs to a service. Otherwise it is an ordinary config.
+    pub(crate) fn replay_service_record(
+        &mut self,
+        record: &ConfigRecord,
+        delta: &mut MetadataDelta,
+    ) -> Result<bool, ReplayError> {
+        let (name, value) = (record.resource_name.as_str(), record.value.as_ref());
+        match record.resource_type {
+            CARRIER => self
+                .replay_tier(record, delta)
+                .ok_or(ReplayError::NotAResource)?,
+            // The delta stays empty, so that a heartbeat wakes no task.
+            ConfigResourceType::Broker if name == Ownership::NAME => {
+                match value.and_then(|text| decode(text)) {
+                    Some(ownership) => self.ownership = Arc::new(ownership),
+                    None => return Ok(false),
+                }
+            }
+            ConfigResourceType::Broker if opaque_type(name).is_some() => {
+                match value {
+                    Some(value) => self.opaque_records.0.insert(name.to_owned(), value.clone()),
+                    None => self.opaque_records.0.remove(name),
+                };
+                delta.configs.insert(ConfigResource::new(CARRIER, name));
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// `None` if the record does not describe a head.
+    fn replay_tier(&mut self, record: &ConfigRecord, delta: &mut MetadataDelta) -> Option<()> {
+        let key = RecordKey::from_text(&record.resource_name);
+        let key = key.filter(|_| record.key.as_str() == TierHead::NAME)?;
+        match record.value.as_deref() {
+            Some(value) => self.tiers.insert(key, Arc::new(decode(value)?)),
+            None => self.tiers.remove(&key),
+        };
+        delta.on_service_record::<TierHead>(&key);
+        Some(())
+    }
+}
+
+impl MetadataDelta {
+    pub(crate) fn on_service_record<R: ServiceRecord>(&mut self, key: &R::Key) {
+        let resource = ConfigResource::new(CARRIER, resource_name::<R>(key));
+        self.configs.insert(resource);
+    }
+
+    /// The keys of the records that have been set or removed. `MetadataDelta::whole` lists only opaque records, and no delta lists `Ownership`.
+    pub fn service_records<R: ServiceRecord>(&self) -> impl Iterator<Item = R::Key> {
+        let (resources, prefix) = (self.configs.iter(), prefix::<R>());
+        let resources = resources.filter(|one| one.kind == CARRIER);
+        resources.filter_map(move |one| R::Key::from_text(one.name.strip_prefix(&prefix)?))
+    }
+}
+
+#[cfg(test)]
+mod tests;
