@@ -14,14 +14,12 @@ impl Partition {
         }
         let (log, head) = (&state.log, state.tier_head());
         let local_start = log.log_start_offset();
-        let segments = log
-            .segments
-            .iter()
-            .enumerate()
-            .map(|(at, segment)| SegmentShape {
-                start: segment.base_offset(),
-                end: log.end_of(at),
-                bytes: u64::from(segment.size()),
+        let segments = (0..log.segment_count())
+            .filter_map(|at| log.segment_extent(at))
+            .map(|(offsets, bytes)| SegmentShape {
+                start: offsets.start,
+                end: offsets.end,
+                bytes,
             });
         let bounds = Bounds {
             log_start: state.log_start(),
