@@ -280,7 +280,8 @@ impl Broker {
                 }
             }
         };
-        dohle_runtime::ensemble::metadata_repair::rescue(&self.node);
+        let logs = self.node.partitions.logs();
+        dohle_runtime::ensemble::metadata_repair::rescue(&self.node.cluster, logs);
         reason
     }
 }

@@ -5,7 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::command::{ApiError, CreatableTopic, CreateTopics, CreatedTopic, ReplicaAssignment};
+use crate::command::{
+    ApiError, ConfigEntry, CreatableTopic, CreateTopics, CreatedTopic, ReplicaAssignment,
+};
 use crate::configs;
 use crate::decide::Environment;
 use crate::delta::ConfigResource;
@@ -17,13 +19,43 @@ use crate::partitions::{
 };
 use crate::records::{ConfigRecord, ConfigResourceType, Record, RemoveTopicRecord, TopicRecord};
 use crate::topic_policy::Policy;
-use dohle_base::config::ConfigOverrides;
+use dohle_base::config::{BrokerConfig, ConfigOverrides};
 use dohle_base::error::ErrorCode;
+use dohle_base::internal_topics::InternalTopic;
 use dohle_base::types::TopicId;
 
 pub use dohle_base::internal_topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
 
 pub const MAX_NAME_LENGTH: usize = 249;
+
+/// The settings for creating an internal topic in a cluster with `live_brokers` active brokers.
+pub fn creatable_internal(
+    topic: &InternalTopic,
+    config: &BrokerConfig,
+    live_brokers: usize,
+) -> CreatableTopic {
+    let mut layout = (topic.layout)(config);
+    let live = i16::try_from(live_brokers.max(1)).unwrap_or(i16::MAX);
+    let replication_factor = layout.replication_factor.min(live);
+    if let Some(min_isr) = layout.min_isr {
+        let min_isr = min_isr.min(replication_factor.into());
+        layout
+            .configs
+            .push(("min.insync.replicas", min_isr.to_string()));
+    }
+    layout.configs.sort();
+    let entries = layout.configs.into_iter().map(|(name, value)| ConfigEntry {
+        name: name.into(),
+        value: Some(value.into()),
+    });
+    CreatableTopic {
+        name: topic.name.to_owned(),
+        num_partitions: layout.partitions,
+        replication_factor,
+        assignments: Vec::new(),
+        configs: entries.collect(),
+    }
+}
 
 /// Whether the topic belongs to a coordinator rather than to users.
 pub fn is_internal(name: &str) -> bool {

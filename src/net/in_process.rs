@@ -27,7 +27,7 @@ const MAX_CONNECTIONS: usize = 10_000;
 
 /// Returns after `shutdown` has turned true and every connection has closed, or after half of the shutdown timeout.
 pub async fn serve(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
-    let Some(mut backlog) = node.brokers.take_backlog() else {
+    let Some(mut backlog) = node.cluster.brokers.take_backlog() else {
         return;
     };
     let security = Arc::new(ListenerSecurity::in_process(&node.config()));

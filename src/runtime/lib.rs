@@ -3,15 +3,11 @@
 //! Every request gets the same `Node` handle. Decisions belong in the state machines, where they can be tested without sockets or clocks.
 
 pub mod clients;
-pub mod clock;
 pub mod coordinators;
 pub mod ensemble;
 pub mod links;
-pub mod long_work;
 pub mod monitoring;
 mod node;
-pub mod peers;
-mod quorum_wait;
 pub mod replicas;
 #[doc(hidden)]
 pub mod schema_hook;
@@ -20,8 +16,10 @@ pub mod storage;
 pub mod testing;
 pub mod topic_lists;
 
-pub use clock::{monotonic_clock, wall_clock};
-pub use node::{CheckListeners, Node, NodeParts, authorizer};
+pub use dohle_ensemble::peers;
+pub use dohle_host::{clock, long_work, monotonic_clock, wall_clock};
+pub use dohle_security::authorizer::configured as authorizer;
+pub use node::{CheckListeners, Node, NodeParts};
 
 /// Builds the main async runtime: work stealing across `worker.threads` threads, by default one per processor. This is the only place that
 /// configures it.

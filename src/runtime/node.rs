@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 use crate::clients::client_activity::ClientActivities;
 use crate::clients::client_metrics::ClientMetrics;
@@ -22,9 +21,7 @@ use crate::coordinators::txn_coordinator::TxnCoordinators;
 use crate::ensemble::zab_peer::{AddVoter, MetadataHandle, Quorum, RemoveVoter, SubmitError};
 use crate::links::Links;
 use crate::monitoring::rates::Rates;
-use crate::peers::broker_connection::OwnKeys;
-use crate::peers::broker_pool::BrokerPool;
-use crate::quorum_wait::QuorumWait;
+use crate::peers::broker_connection::{Asks, ConnectionError, OwnKeys};
 use crate::replicas::isolation::IsolatedPartitions;
 use crate::replicas::partition::Partition;
 use crate::replicas::partitions::Partitions;
@@ -32,22 +29,21 @@ use crate::replicas::replication_quotas::ReplicationQuotas;
 use crate::storage::cold_reads::ColdReads;
 use crate::topic_lists::TopicLists;
 use dohle_base::config::broker::refused_change;
-use dohle_base::config::{AuthorizerClass, BrokerConfig, ConfigOverrides, InvalidConfig};
+use dohle_base::config::{BrokerConfig, ConfigOverrides, InvalidConfig};
 use dohle_base::error::ErrorCode;
 use dohle_base::logging::LogLevels;
 use dohle_base::metrics::Metrics;
 use dohle_base::rate_windows::Windows;
 use dohle_base::types::{NodeId, PartitionId, ProducerId, TimestampMs, TopicId};
+use dohle_client::Client;
 use dohle_controller::command::{ApiError, Command, CreatableTopic, Reply};
 use dohle_controller::handover;
 use dohle_controller::image::MetadataImage;
+use dohle_ensemble::Cluster;
 use dohle_explain::diagnostics::Health;
 use dohle_replication::fetch_session::SessionCache;
 use dohle_security::Authorizer;
 use dohle_zab::Status;
-
-/// The longest that a request for an unknown resource waits for this node to sync its metadata.
-const SYNC_WITHIN: Duration = Duration::from_millis(500);
 
 pub struct NodeParts {
     pub id: NodeId,
@@ -88,6 +84,7 @@ impl std::fmt::Debug for CheckListeners {
 #[derive(Debug)]
 pub struct Node {
     pub id: NodeId,
+    pub cluster: Arc<Cluster>,
     pub partitions: Arc<Partitions>,
     pub groups: Arc<GroupCoordinators>,
     pub transactions: Arc<TxnCoordinators>,
@@ -108,7 +105,6 @@ pub struct Node {
     pub rates: Rates,
     /// The balancer's planned work; 0 unless this node is the active controller.
     pub(crate) replicas_to_copy: AtomicUsize,
-    pub brokers: BrokerPool,
     pub isolated: IsolatedPartitions,
     pub(crate) share_questions: crate::coordinators::share_state::StateRequests,
     pub links: Links,
@@ -121,13 +117,9 @@ pub struct Node {
     /// Empty until the tiered storage service has started.
     #[doc(hidden)]
     pub tier_monitor: std::sync::OnceLock<Box<dyn crate::monitoring::tiers::TierMonitor>>,
-    config: Arc<ArcSwap<BrokerConfig>>,
     pub metadata: MetadataHandle,
     producer_ids: ProducerIdManager,
-    side_effects: QuorumWait,
-    changes: QuorumWait,
     check_listeners: CheckListeners,
-    stopping: watch::Sender<bool>,
 }
 
 impl Node {
@@ -151,10 +143,12 @@ impl Node {
         let options = config.load_full();
         let slots = options.max_incremental_fetch_session_cache_slots;
         let windows = Windows::of(options.quota_window_num, options.quota_window_size_seconds);
-        let authorizer = authorizer(&options);
+        let authorizer = crate::authorizer(&options);
         let cold_reads = ColdReads::new(Arc::clone(&config), Arc::clone(&metrics));
+        let cluster = Arc::new(Cluster::new(id, config, metadata.clone(), own_keys.clone()));
         Self {
             id,
+            cluster,
             partitions,
             groups,
             transactions,
@@ -166,7 +160,6 @@ impl Node {
             group_lag: GroupLag::default(),
             rates: Rates::default(),
             replicas_to_copy: AtomicUsize::new(0),
-            brokers: BrokerPool::default(),
             isolated: IsolatedPartitions::default(),
             share_questions: Default::default(),
             audit: Default::default(),
@@ -182,34 +175,25 @@ impl Node {
             clients: ClientActivities::default(),
             client_metrics: ClientMetrics::default(),
             fetch_sessions: Mutex::new(SessionCache::new(usize::try_from(slots).unwrap_or(0))),
-            config,
             metadata,
             producer_ids: ProducerIdManager::default(),
-            side_effects: QuorumWait::for_a_side_effect(),
-            changes: QuorumWait::for_a_change(),
             check_listeners,
-            stopping: watch::Sender::new(false),
         }
     }
 
     /// Ends all long polls, on shutdown.
     pub fn give_up_waits(&self) {
-        self.stopping.send_replace(true);
+        self.cluster.give_up_waits();
     }
 
     /// Resolves once `give_up_waits` has been called.
     pub async fn waits_given_up(&self) {
-        // The sender lives as long as the node.
-        let _ = self
-            .stopping
-            .subscribe()
-            .wait_for(|stopping| *stopping)
-            .await;
+        self.cluster.waits_given_up().await;
     }
 
     /// The current config, including dynamic overrides.
     pub fn config(&self) -> Arc<BrokerConfig> {
-        self.config.load_full()
+        self.cluster.config()
     }
 
     /// Checks that this broker could use the listeners that result from `overrides`.
@@ -224,7 +208,26 @@ impl Node {
 
     /// Committed metadata, as of this node's last applied commit.
     pub fn metadata(&self) -> Arc<MetadataImage> {
-        self.metadata.image()
+        self.cluster.metadata()
+    }
+
+    /// All metadata known to be committed, including changes that a slow local disk keeps this node from applying.
+    pub fn newest_metadata(&self) -> Arc<MetadataImage> {
+        self.cluster.newest_metadata()
+    }
+
+    /// Returns a client for this node's cluster, which authenticates as this node.
+    pub fn client(&self) -> Result<Client, ConnectionError> {
+        self.cluster.client()
+    }
+
+    /// Sends a request to any broker, including this one. Fails after `request.timeout.ms`, or as soon as the broker is fenced or restarts.
+    pub async fn ask_broker<R: Asks>(
+        &self,
+        to: NodeId,
+        request: &R,
+    ) -> Result<R::Response, ConnectionError> {
+        self.cluster.ask_broker(to, request).await
     }
 
     /// This node's input to `dohle explain`.
@@ -261,11 +264,7 @@ impl Node {
         &self,
         is_found: impl Fn(&MetadataImage) -> bool,
     ) -> Arc<MetadataImage> {
-        if self.metadata.leader().is_none() {
-            return self.metadata();
-        }
-        let current = self.current_metadata_with(is_found, SYNC_WITHIN).await;
-        current.unwrap_or_else(|| self.metadata())
+        self.cluster.metadata_with(is_found).await
     }
 
     /// Like `metadata_with`, for callers that must not see stale state. Returns `None` if no leader responds in time.
@@ -274,12 +273,7 @@ impl Node {
         is_found: impl Fn(&MetadataImage) -> bool,
         within: Duration,
     ) -> Option<Arc<MetadataImage>> {
-        let image = self.metadata();
-        if is_found(&image) {
-            return Some(image);
-        }
-        let synced = tokio::time::timeout(within, self.metadata.sync()).await;
-        matches!(synced, Ok(Ok(()))).then(|| self.metadata())
+        self.cluster.current_metadata_with(is_found, within).await
     }
 
     /// Submits a command to the controller. Resolves once this node has applied the commit.
@@ -296,17 +290,13 @@ impl Node {
     /// Like `submit`, for a side effect of another request. Fails quickly if there is no quorum.
     pub async fn submit_soon(&self, command: Command) -> Result<Reply, SubmitError> {
         let decided = self.submit(command);
-        self.side_effects.wait(|| self.has_leader(), decided).await
+        self.cluster.wait_briefly(decided).await
     }
 
     /// Like `submit`, for a request without a timeout. Waits as long as there is an active controller.
     pub async fn submit_while_led(&self, command: Command) -> Result<Reply, SubmitError> {
         let decided = self.submit(command);
-        self.changes.wait(|| self.has_leader(), decided).await
-    }
-
-    fn has_leader(&self) -> bool {
-        self.metadata.leader().is_some()
+        self.cluster.wait_while_led(decided).await
     }
 
     /// Rejects new topics and partitions when the disk has room for little more than their logs and metadata records.
@@ -359,7 +349,7 @@ impl Node {
     /// The ensemble, as its leader sees it. Fails quickly without a leader, because the caller may be diagnosing exactly that.
     pub async fn describe_quorum(&self) -> Result<Quorum, ApiError> {
         let told = self.metadata.describe_quorum();
-        Ok(self.side_effects.wait(|| self.has_leader(), told).await?)
+        Ok(self.cluster.wait_briefly(told).await?)
     }
 
     pub async fn add_voter(&self, voter: AddVoter) -> Result<(), ApiError> {
@@ -409,15 +399,5 @@ impl Node {
                 None => code,
             }
         })
-    }
-}
-
-/// The configured authorizer.
-pub fn authorizer(config: &BrokerConfig) -> Authorizer {
-    match config.authorizer_class_name {
-        AuthorizerClass::None => Authorizer::AllowAll,
-        AuthorizerClass::Standard => {
-            Authorizer::standard(&config.super_users, config.allow_everyone_if_no_acl_found)
-        }
     }
 }

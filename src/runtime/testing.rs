@@ -94,7 +94,7 @@ pub async fn node_with(config: BrokerConfig, metrics: Metrics) -> Arc<Node> {
         links: Links::new(Arc::new(|_| Err("there is no other cluster".to_owned()))),
     }));
     // This node serves no connections.
-    drop(node.brokers.take_backlog());
+    drop(node.cluster.brokers.take_backlog());
     let (stop, stopping) = tokio::sync::watch::channel(false);
     let marked = node.clone();
     tokio::spawn(async move {

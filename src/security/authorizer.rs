@@ -131,6 +131,16 @@ pub struct Requester<'a> {
     pub host: IpAddr,
 }
 
+/// The configured authorizer.
+pub fn configured(config: &BrokerConfig) -> Authorizer {
+    match config.authorizer_class_name {
+        AuthorizerClass::None => Authorizer::AllowAll,
+        AuthorizerClass::Standard => {
+            Authorizer::standard(&config.super_users, config.allow_everyone_if_no_acl_found)
+        }
+    }
+}
+
 impl Authorizer {
     /// `super_users` has the option's format: `User:a;User:b`.
     pub fn standard(super_users: &str, allow_where_no_acl: bool) -> Self {

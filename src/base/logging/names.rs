@@ -42,6 +42,8 @@ const MOVED: &[(&str, &str)] = &[
     ("dohle_api::records", "dohle::api"),
     ("dohle_api::topics", "dohle::api"),
     ("dohle_broker::startup", "dohle::broker"),
+    ("dohle_ensemble", "dohle::runtime"),
+    ("dohle_host", "dohle::runtime"),
     ("dohle_links", "dohle::runtime::links"),
     ("dohle_log::directory", "dohle::log"),
     ("dohle_log::partition", "dohle::log"),

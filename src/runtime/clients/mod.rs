@@ -6,5 +6,6 @@ pub mod client_activity;
 pub mod client_metrics;
 pub mod client_quotas;
 pub(crate) mod denials;
-pub mod listen;
 pub mod networks;
+
+pub use dohle_host::listen;

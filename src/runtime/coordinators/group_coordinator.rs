@@ -9,7 +9,6 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 
 use super::coordinator::{Decoded, LedShards, RecordUnreadable, ShardMachine, ShardOptions};
-use super::internal_topics;
 use crate::long_work;
 use crate::replicas::partitions::Partitions;
 use dohle_base::config::BrokerConfig;
@@ -449,7 +448,7 @@ fn concerns_groups(delta: &MetadataDelta) -> bool {
 
 /// The definition of `__consumer_offsets`, which is created on the first coordinator lookup for a group.
 pub fn offsets_topic(config: &BrokerConfig, live_brokers: usize) -> CreatableTopic {
-    internal_topics::creatable(
+    dohle_controller::topics::creatable_internal(
         &dohle_base::internal_topics::OFFSETS_TOPIC,
         config,
         live_brokers,

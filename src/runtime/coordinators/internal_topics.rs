@@ -4,42 +4,12 @@
 //! so a single node works without configuration.
 
 use crate::node::Node;
-use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics::InternalTopic;
 use dohle_controller::balance::coordinators::lacking_replicas;
-use dohle_controller::command::{
-    ApiError, Command, ConfigEntry, CreatableTopic, CreateTopics, Reply,
-};
+use dohle_controller::command::{ApiError, Command, CreatableTopic, CreateTopics, Reply};
+use dohle_controller::topics::creatable_internal;
 use dohle_explain::internal_topics::MissingReplicas;
-
-pub(crate) fn creatable(
-    topic: &InternalTopic,
-    config: &BrokerConfig,
-    live_brokers: usize,
-) -> CreatableTopic {
-    let mut layout = (topic.layout)(config);
-    let live = i16::try_from(live_brokers.max(1)).unwrap_or(i16::MAX);
-    let replication_factor = layout.replication_factor.min(live);
-    if let Some(min_isr) = layout.min_isr {
-        let min_isr = min_isr.min(replication_factor.into());
-        layout
-            .configs
-            .push(("min.insync.replicas", min_isr.to_string()));
-    }
-    layout.configs.sort();
-    let entries = layout.configs.into_iter().map(|(name, value)| ConfigEntry {
-        name: name.into(),
-        value: Some(value.into()),
-    });
-    CreatableTopic {
-        name: topic.name.to_owned(),
-        num_partitions: layout.partitions,
-        replication_factor,
-        assignments: Vec::new(),
-        configs: entries.collect(),
-    }
-}
 
 /// For `dohle explain`.
 #[doc(hidden)]
@@ -82,7 +52,7 @@ impl Node {
     #[doc(hidden)]
     pub fn creatable_internal_topic(&self, topic: &InternalTopic) -> CreatableTopic {
         let live = self.metadata().brokers().filter(|b| b.is_active()).count();
-        creatable(topic, &self.config(), live)
+        creatable_internal(topic, &self.config(), live)
     }
 
     /// Creates an internal topic if it does not exist.
@@ -123,7 +93,7 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dohle_base::config::Origin;
+    use dohle_base::config::{BrokerConfig, Origin};
     use dohle_base::internal_topics::{
         CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE, find,
     };
@@ -150,7 +120,7 @@ mod tests {
             (SHARE_GROUP_STATE, 4, shares),
         ] {
             for (live, copies) in [(0, 1), (1, 1), (2, 2), (5, 3)] {
-                let topic = creatable(find(name).unwrap(), &config, live);
+                let topic = creatable_internal(find(name).unwrap(), &config, live);
                 let made = (topic.num_partitions, topic.replication_factor);
                 assert_eq!(made, (partitions, copies), "{name} on {live}");
                 let entries = topic.configs.iter();

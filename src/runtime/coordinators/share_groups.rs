@@ -9,7 +9,6 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use crate::node::Node;
-use crate::peers::broker_connection::Asks;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, TopicId};
 use dohle_controller::topics::CONSUMER_OFFSETS;
@@ -22,10 +21,6 @@ use dohle_protocol::messages::{ShareGroupDescribeRequest, StrBytes};
 
 /// The result for each partition.
 pub type OfPlaces = BTreeMap<Place, Result<(), Refused>>;
-
-impl Asks for ShareGroupDescribeRequest {
-    const VERSION: i16 = 1;
-}
 
 impl Node {
     /// Sends a share group request to the local group coordinator.

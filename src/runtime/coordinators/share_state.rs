@@ -11,7 +11,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::node::Node;
-use crate::peers::broker_connection::Asks;
 use crate::peers::request_batcher::RequestBatcher;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
@@ -32,22 +31,6 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// Batches requests of the same group and kind.
 pub(crate) type StateRequests = RequestBatcher<(Arc<str>, Discriminant<Asked>), Request, Reply>;
-
-impl Asks for InitializeShareGroupStateRequest {
-    const VERSION: i16 = 0;
-}
-impl Asks for ReadShareGroupStateRequest {
-    const VERSION: i16 = 0;
-}
-impl Asks for WriteShareGroupStateRequest {
-    const VERSION: i16 = 1;
-}
-impl Asks for DeleteShareGroupStateRequest {
-    const VERSION: i16 = 0;
-}
-impl Asks for ReadShareGroupStateSummaryRequest {
-    const VERSION: i16 = 1;
-}
 
 /// Whether a retry may succeed shortly, possibly at another coordinator.
 fn is_passing(error: ErrorCode) -> bool {

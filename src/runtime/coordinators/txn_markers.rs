@@ -16,7 +16,6 @@ use tokio::time::{Instant, timeout_at};
 use super::coordinator::shards::Shard;
 use crate::long_work;
 use crate::node::Node;
-use crate::peers::broker_connection::Asks;
 use crate::replicas::partition::CommitOutcome;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{AppendOrigin, NodeId, PartitionId, ProducerId, TopicPartition};
@@ -118,10 +117,6 @@ async fn send(node: &Node, leader: NodeId, markers: Vec<Marker>) -> Vec<WrittenM
         transaction: marker.transaction,
     });
     written.collect()
-}
-
-impl Asks for WriteTxnMarkersRequest {
-    const VERSION: i16 = 2;
 }
 
 async fn send_to(node: &Node, leader: NodeId, markers: &[Marker]) -> Vec<WrittenMarker> {

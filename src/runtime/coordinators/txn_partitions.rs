@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::node::Node;
-use crate::peers::broker_connection::Asks;
 use crate::replicas::partition::Partition;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, PartitionId, ProducerEpoch, ProducerId, TopicPartition};
@@ -203,10 +202,6 @@ impl Node {
             }
         }
     }
-}
-
-impl Asks for AddPartitionsToTxnRequest {
-    const VERSION: i16 = 5;
 }
 
 /// Groups the partitions by topic, relying on the set's order.

@@ -1,11 +1,8 @@
-//! This node's part in the ZAB ensemble and in the controller.
+//! The controller's tasks that also read this node's partitions, and the modules of `dohle-ensemble`.
 
 pub mod balancer;
 pub mod cluster_events;
-pub mod metadata_repair;
-pub mod signing_key;
-pub mod standalone;
-pub(crate) mod wakeup_relay;
-pub mod zab_link;
-pub mod zab_peer;
-pub mod zab_settings;
+
+pub use dohle_ensemble::{
+    metadata_repair, signing_key, standalone, zab_link, zab_peer, zab_settings,
+};

@@ -1,7 +1,6 @@
 //! Metrics, readiness and rate-limited logging.
 
 pub mod collectors;
-pub mod log_limit;
 pub mod rates;
 pub mod readiness;
 #[doc(hidden)]
@@ -9,3 +8,5 @@ pub mod tiers;
 mod topic_rates;
 #[doc(hidden)]
 pub mod traffic;
+
+pub use dohle_host::log_limit;

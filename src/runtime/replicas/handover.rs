@@ -9,15 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use minicbor::{Decode, Encode};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::ensemble::zab_peer::SubmitError;
+use crate::ensemble::zab_peer::{HandoverRequest, SubmitError};
 use crate::node::Node;
 use crate::{long_work, monotonic_clock};
-use dohle_base::types::{NodeId, Zxid};
+use dohle_base::types::NodeId;
 use dohle_controller::command::{Command, Reply};
 use dohle_controller::handover::{LeadershipTerm, TermsByLeader};
 use dohle_controller::image::MetadataImage;
@@ -31,21 +30,6 @@ const COMMIT_MS: i64 = 3_000;
 const MAX_DRAINS: usize = 8;
 /// Relayed requests that a broker serves at the same time.
 const MAX_SERVED: usize = 256;
-
-/// CBOR, under the rules of `controller::records`.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct HandoverRequest {
-    #[n(0)]
-    reigns: Vec<LeadershipTerm>,
-    /// How long to wait for produces. `None` cancels the handover.
-    #[n(1)]
-    drain_ms: Option<u32>,
-    #[n(2)]
-    id: HandoverId,
-    /// The position of the submitter's metadata. A leader that is behind it may not know of its leadership term yet.
-    #[n(3)]
-    applied: Zxid,
-}
 
 impl Node {
     pub(crate) async fn submit_with_handover(

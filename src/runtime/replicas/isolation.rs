@@ -97,15 +97,6 @@ impl IsolatedPartitions {
     }
 }
 
-impl Node {
-    /// All metadata known to be committed, including changes that a slow local disk keeps this node from applying.
-    pub fn newest_metadata(&self) -> Arc<MetadataImage> {
-        let applied = self.metadata();
-        let preview = self.metadata.lease().preview_after(&applied);
-        preview.unwrap_or(applied)
-    }
-}
-
 /// Runs until shutdown.
 pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     let lease = node.metadata.lease();

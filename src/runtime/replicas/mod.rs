@@ -9,7 +9,6 @@ pub mod handover;
 pub mod isolation;
 pub mod isr_changes;
 pub mod leadership_check;
-pub mod lease;
 pub mod partition;
 pub(crate) mod partition_read;
 pub mod partitions;
@@ -17,3 +16,5 @@ pub mod partitions;
 pub mod remote_log;
 pub mod replica_fetcher;
 pub mod replication_quotas;
+
+pub use dohle_ensemble::lease;

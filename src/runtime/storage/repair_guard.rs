@@ -11,7 +11,6 @@ use futures_util::future::join_all;
 
 use super::repairs::status::damaged_replicas;
 use crate::node::Node;
-use crate::peers::broker_connection::Asks;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::command::{ApiError, Reassignment};
@@ -21,10 +20,6 @@ use dohle_protocol::messages::DescribeClusterRequest;
 
 /// A broker that does not respond by then is assumed to have no damage.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-
-impl Asks for DescribeClusterRequest {
-    const VERSION: i16 = 0;
-}
 
 impl Node {
     /// One result for each reassignment, in order.

@@ -1,4 +1,5 @@
 //! Tests that span several modules.
 
 mod fetch;
+mod lease;
 pub mod read_committed;

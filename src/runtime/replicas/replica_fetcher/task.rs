@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 
 use super::{Change, FetcherParts, TaskId};
-use crate::peers::broker_connection::{Asks, BrokerConnection, Caller, ConnectionError};
+use crate::peers::broker_connection::{BrokerConnection, Caller, ConnectionError};
 use crate::replicas::partition::Partition;
 use crate::replicas::partition::following::{FollowError, FromLeader};
 use crate::{long_work, monotonic_clock, wall_clock};
@@ -39,10 +39,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often all positions are compared with their logs. A partition with a response is compared at once.
 const REALIGN_EVERY_MS: i64 = 2_000;
 const PIPELINE_TAG: i32 = durable_offsets::TAG.cast_signed();
-
-impl Asks for FetchRequest {
-    const VERSION: i16 = 17;
-}
 
 pub(super) struct Task {
     parts: FetcherParts,

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{BeginsWithin, RESPONSE_TIMEOUT, Task, from_leader};
-use crate::peers::broker_connection::Asks;
 use crate::replicas::partition::Partition;
 use crate::replicas::partition::following::FollowError;
 use crate::replicas::remote_log::PRODUCERS_TAG;
@@ -25,10 +24,6 @@ const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 /// Where logs restart, and the leader's producer state for those with a remote tier.
 type RestartPoints = (Vec<Beginning>, HashMap<FollowedPartition, Bytes>);
-
-impl Asks for ListOffsetsRequest {
-    const VERSION: i16 = 11;
-}
 
 impl Task {
     /// Restarts empty logs at the first batch of the response, and appends it.

@@ -38,6 +38,7 @@ use uuid::Uuid;
 
 use self::disconnected::LostServers;
 use self::driver::{Driver, Response};
+pub use self::handovers::HandoverRequest;
 pub use self::leader_requests::{AddVoter, Quorum, QuorumMember, RemoveVoter};
 use self::leader_requests::{LeaderRequest, LeaderResponse, Relayed};
 use self::log_writer::{LogWriter, Written};
@@ -45,10 +46,9 @@ use self::outage::Outage;
 use self::requests::Requests;
 use self::snapshots::Snapshots;
 pub use self::waiting::{Contact, Waiting};
-use crate::ensemble::wakeup_relay::WakeupRelay;
-use crate::ensemble::zab_link::{LinkError, LinkEvent, LinkOptions};
-use crate::monotonic_clock;
-use crate::replicas::lease::HeldLease;
+use crate::lease::HeldLease;
+use crate::wakeup_relay::WakeupRelay;
+use crate::zab_link::{LinkError, LinkEvent, LinkOptions};
 use dohle_base::disk::storage::Storage;
 use dohle_base::error::ErrorCode;
 use dohle_base::metrics::Metrics;
@@ -60,6 +60,7 @@ use dohle_controller::records::Record;
 use dohle_controller::sessions::Sessions;
 use dohle_controller::snapshot::{RecordsError, decode_records};
 use dohle_controller::{Command, ConfigSchema, MetadataDelta, MetadataImage, Reply, Settings};
+use dohle_host::monotonic_clock;
 use dohle_security::token_bucket::Buckets;
 use dohle_zab::founding::{self, Conflict};
 use dohle_zab::{self as zab, EnsembleError, Peer, PeerOptions, Status, Voters};
@@ -269,12 +270,12 @@ impl MetadataHandle {
     }
 
     /// How many times a node was lost, however briefly.
-    pub(crate) fn losses(&self) -> u64 {
+    pub fn losses(&self) -> u64 {
         self.lost.losses()
     }
 
-    #[cfg(test)]
-    pub(crate) fn lose_for_a_moment(&self, node: NodeId) {
+    #[cfg(any(test, feature = "test-hooks"))]
+    pub fn lose_for_a_moment(&self, node: NodeId) {
         self.lost.lose(node, monotonic_clock());
         self.lost.find(node);
     }
@@ -573,7 +574,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         outbound: BTreeMap::new(),
         hellos: BTreeMap::new(),
         are_links_judged: false,
-        violations: crate::monitoring::log_limit::LogLimit::seldom(),
+        violations: dohle_host::log_limit::LogLimit::seldom(),
         started: Instant::now(),
         speculative: MetadataImage::default(),
         buckets: Buckets::new(options.mutation_windows),

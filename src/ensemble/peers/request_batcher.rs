@@ -31,7 +31,7 @@ struct BrokerQueue<K, Q, A> {
 }
 
 #[derive(Debug)]
-pub(crate) struct RequestBatcher<K, Q, A>(Mutex<HashMap<NodeId, BrokerQueue<K, Q, A>>>);
+pub struct RequestBatcher<K, Q, A>(Mutex<HashMap<NodeId, BrokerQueue<K, Q, A>>>);
 
 impl<K, Q, A> Default for RequestBatcher<K, Q, A> {
     fn default() -> Self {
@@ -41,7 +41,7 @@ impl<K, Q, A> Default for RequestBatcher<K, Q, A> {
 
 impl<K: Clone + Eq + Hash, Q: Clone, A: Clone> RequestBatcher<K, Q, A> {
     /// `send` returns the answers to questions of one kind, in order. The result is `None` if it omits this one.
-    pub(crate) async fn ask<F: Future<Output = Vec<A>>>(
+    pub async fn ask<F: Future<Output = Vec<A>>>(
         &self,
         (to, kind): (NodeId, K),
         question: Q,

@@ -25,7 +25,7 @@ static TURNS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(processors()
 /// The most threads that `at_once` may occupy.
 static SPARE_THREADS: Semaphore = Semaphore::const_new(64);
 
-pub(crate) fn processors() -> usize {
+pub fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, NonZero::get)
 }
 
@@ -78,7 +78,7 @@ async fn step<T>(mut work: Pin<&mut impl Future<Output = T>>) -> Poll<T> {
 }
 
 /// For work that cannot queue for a permit, because it must keep its place in a sequence.
-pub(crate) fn at_once<T>(work: impl FnOnce() -> T) -> T {
+pub fn at_once<T>(work: impl FnOnce() -> T) -> T {
     match has_threads().then(|| SPARE_THREADS.try_acquire()) {
         Some(Ok(_thread)) => block_in_place(work),
         _ => work(),
@@ -92,7 +92,7 @@ pub fn for_partitions<T>(count: usize, work: impl FnOnce() -> T) -> T {
 }
 
 /// For a lock that is usually held briefly, but may be held during an fsync or a long scan.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     let soon = mutex.try_lock_for(SHORT_WAIT);
     soon.unwrap_or_else(|| at_once(|| mutex.lock()))
 }

@@ -47,7 +47,7 @@ impl Asks for dohle_protocol::messages::ProduceRequest {
 pub struct BrokerConnection(Connection);
 
 /// A broker's endpoint for inter-broker traffic: the configured listener, or else one with the inter-broker security protocol, or else any.
-pub(crate) fn endpoint_for_brokers<'a>(
+pub fn endpoint_for_brokers<'a>(
     broker: &'a BrokerRegistration,
     config: &BrokerConfig,
 ) -> Option<&'a BrokerEndpoint> {
@@ -117,7 +117,7 @@ pub(super) fn local_broker(
 }
 
 /// A client that authenticates as the calling node, and therefore has full access. It dials every broker, including the caller's own.
-/// Code that runs in a node uses [`Node::client`](crate::Node::client) instead.
+/// Code that runs in a node uses [`Cluster::client`](crate::Cluster::client) instead.
 pub fn client_of_cluster(
     caller: Caller<'_>,
     client_id: String,
@@ -255,7 +255,7 @@ impl BrokerConnection {
     }
 
     /// Sends the frames from `notices` while it waits for the response.
-    pub(crate) async fn ask_with_notices<R: Asks>(
+    pub async fn ask_with_notices<R: Asks>(
         &mut self,
         request: &R,
         notices: mpsc::UnboundedReceiver<bytes::Bytes>,

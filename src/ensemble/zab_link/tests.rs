@@ -980,7 +980,7 @@ async fn servers_believe_the_certificates_that_listeners_believe() {
 #[test]
 fn elliptic_keys_that_java_has_written_are_taken() {
     use base64::Engine as _;
-    let recorded = include_bytes!("../../../../conformance/golden/key-stores-4.4.0.tsv.gz");
+    let recorded = include_bytes!("../../../conformance/golden/key-stores-4.4.0.tsv.gz");
     let recorded = std::io::read_to_string(flate2::read::GzDecoder::new(&recorded[..])).unwrap();
     let rows = recorded
         .lines()

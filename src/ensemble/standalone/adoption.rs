@@ -13,7 +13,7 @@ use dohle_log::{LogFolder, OpenError};
 use super::history::Condition;
 use super::partition_count::{self, Placements};
 use super::{RecoveredNode, StandaloneError};
-use crate::coordinators::internal_topics;
+use dohle_controller::topics::creatable_internal;
 
 const MIN_LAG: &str = "min.compaction.lag.ms";
 const MAX_LAG: &str = "max.compaction.lag.ms";
@@ -133,7 +133,7 @@ impl Evidence {
         // A tiered topic cannot be compacted.
         let mut configs = lossless_options(self.was_compacted && !draft.has_tier(id));
         if let Some(internal) = dohle_base::internal_topics::find(name) {
-            let internal = internal_topics::creatable(internal, config, 1);
+            let internal = creatable_internal(internal, config, 1);
             // Another count would hide the state of groups and transactions, so that of a known topic is never guessed.
             if draft.image.topic_by_id(id).is_none() {
                 let configured = internal.num_partitions;

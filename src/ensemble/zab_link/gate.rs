@@ -8,12 +8,11 @@ use rustls::pki_types::CertificateDer;
 
 use super::Address;
 use super::options::LinkError;
-use crate::authorizer;
-use crate::ensemble::zab_settings;
+use crate::zab_settings;
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
-use dohle_security::authorizer::{CLUSTER, Requester};
+use dohle_security::authorizer::{self, CLUSTER, Requester};
 use dohle_security::principal_mapping::PrincipalMapping;
 use dohle_security::server_certificate::{self, KnownServer, NoServer, Refused, Right, Shown};
 use dohle_security::{Authorizer, Operation, Principal, ResourceType, certificate, names, subject};
@@ -68,7 +67,7 @@ impl Gate {
             })?,
             authorizer: match has_secret {
                 true => Authorizer::AllowAll,
-                false => authorizer(config),
+                false => authorizer::configured(config),
             },
         })
     }

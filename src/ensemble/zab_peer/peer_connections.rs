@@ -8,10 +8,10 @@ use tokio::sync::mpsc;
 
 use super::driver::Driver;
 use super::{Message, ZabPeerError};
-use crate::ensemble::zab_link::{Address, Identity, LinkError, LinkEvent, ZabLink};
-use crate::monotonic_clock;
+use crate::zab_link::{Address, Identity, LinkError, LinkEvent, ZabLink};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
+use dohle_host::monotonic_clock;
 use dohle_zab::admission::{Belonging, disconnect_reason};
 use dohle_zab::founding::Decision;
 use dohle_zab::{Hello, Input, Voter};

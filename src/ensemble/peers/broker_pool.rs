@@ -1,6 +1,6 @@
 //! A pool of idle connections to the cluster's brokers, for occasional requests.
 //!
-//! [`Node::ask_broker`] and [`Node::client`] reach this node's own broker through memory, because its advertised address may work only
+//! [`Cluster::ask_broker`] and [`Cluster::client`] reach this node's own broker through memory, because its advertised address may work only
 //! for others. Callers therefore need no special case for the local broker.
 //!
 //! Each connection carries one request at a time, so no caller waits behind another's response. Requests must be safe to repeat: if a
@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use super::broker_connection::{
     Asks, BrokerConnection, Caller, ConnectionError, client_of_cluster, local_broker,
 };
-use crate::node::Node;
+use crate::Cluster;
 use dohle_base::types::NodeId;
 use dohle_client::Client;
 use dohle_client::in_process::Incoming;
@@ -70,7 +70,7 @@ impl BrokerPool {
     }
 }
 
-impl Node {
+impl Cluster {
     /// Returns a client for this node's cluster, which authenticates as this node.
     pub fn client(&self) -> Result<Client, ConnectionError> {
         let config = self.config();

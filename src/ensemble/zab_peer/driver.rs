@@ -27,11 +27,9 @@ use super::{
     DriverRequest, Message, MetadataListener, RESPONSE_TIMEOUT_MS, Shown, SubmitError, Waiter,
     Waiting, ZabPeerError, ZabPeerOptions,
 };
-use crate::clock::clock_with_sleep;
-use crate::ensemble::wakeup_relay::WakeupRelay;
-use crate::ensemble::zab_link::{Outbound, ZabLink};
-use crate::monitoring::log_limit::LogLimit;
-use crate::replicas::lease::HeldLease;
+use crate::lease::HeldLease;
+use crate::wakeup_relay::WakeupRelay;
+use crate::zab_link::{Outbound, ZabLink};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::command::Reply;
@@ -40,6 +38,8 @@ use dohle_controller::records::{Record, RequestRecord};
 use dohle_controller::sessions::Sessions;
 use dohle_controller::snapshot::decode_records;
 use dohle_controller::{MetadataDelta, MetadataImage};
+use dohle_host::clock::clock_with_sleep;
+use dohle_host::log_limit::LogLimit;
 use dohle_security::token_bucket::Buckets;
 use dohle_zab::{Event, Hello, Input, Peer, Proposal, ProposalKind, Ready};
 use dohle_zab_log::ZabLogError;

@@ -1,8 +1,8 @@
 //! The first step of a start: repairs `meta.properties` and the ZAB directory, and reports what was damaged. Also the last step of a
 //! node whose storage has failed: saving the metadata that is still in memory.
 
-use crate::ensemble::zab_peer::ZabPeerError;
-use crate::node::Node;
+use crate::Cluster;
+use crate::zab_peer::ZabPeerError;
 use dohle_base::disk::storage::{RealStorage, Storage};
 use dohle_base::metrics::Metrics;
 use dohle_base::types::NodeId;
@@ -74,14 +74,14 @@ pub fn run<E: From<OpenError> + From<ZabPeerError>>(
 
 /// Saves the metadata in the first log directory that is still usable, for `dohle standalone`. Blocks on the disk.
 #[doc(hidden)]
-pub fn rescue(node: &Node) {
-    let (image, logs) = (node.newest_metadata(), node.partitions.logs());
+pub fn rescue(cluster: &Cluster, logs: &LogManager) {
+    let image = cluster.newest_metadata();
     let Some(dir) = logs.dirs().iter().find(|dir| dir.is_online()) else {
         return;
     };
     let snapshot = Snapshot {
         zxid: image.applied(),
-        voters: Voters::new([(node.id, Voter::default())]),
+        voters: Voters::new([(cluster.id, Voter::default())]),
         body: image.to_snapshot().into(),
     };
     match rescue::write(&RealStorage, dir.path(), &snapshot) {

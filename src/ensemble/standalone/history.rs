@@ -16,7 +16,7 @@ use dohle_zab_log::ZabLogError;
 use dohle_zab_log::inspection::Inspection;
 use dohle_zab_log::salvage::{ReadableSnapshot, Salvage, salvage};
 
-use crate::ensemble::{metadata_repair, zab_settings};
+use crate::{metadata_repair, zab_settings};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {

@@ -2,4 +2,5 @@
 
 pub mod broker_connection;
 pub(crate) mod broker_pool;
-pub(crate) mod request_batcher;
+pub mod request_batcher;
+mod versions;

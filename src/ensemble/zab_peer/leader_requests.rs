@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
-use crate::replicas::handover::HandoverRequest;
+use super::handovers::HandoverRequest;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::handover::{LeadershipTerm, TermsByLeader};
@@ -64,7 +64,7 @@ pub(super) struct Relayed {
 
 /// Identifies the open request that waits for a broker's response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Submitter {
+pub struct Submitter {
     #[n(0)]
     pub(super) node: NodeId,
     #[n(1)]

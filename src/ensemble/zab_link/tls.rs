@@ -18,7 +18,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::connection::{Stream, stream};
 use super::trust::Trust;
-use crate::ensemble::signing_key::signing_key;
+use crate::signing_key::signing_key;
 use dohle_security::{certificate, names};
 
 const NO_CERTIFICATE: &str = "the file contains no PEM certificate; only PEM is supported";

@@ -1,25 +1,42 @@
-//! The ensemble's part in a planned change of leader (`runtime/handover.rs`): conditional commands, and drain requests.
+//! The ensemble's part in a planned change of leader (`replicas/handover.rs`): conditional commands, and drain requests.
 //!
 //! The ensemble's leader relays a drain request to the broker and the response back, because a dedicated controller cannot log in to a broker's
 //! listeners. The leader keeps no state: the submitter's request stays open until the response arrives, and is repeated after an election.
 
 use std::collections::BTreeSet;
 
+use minicbor::{Decode, Encode};
+
 use super::driver::Driver;
 use super::leader_requests::{LeaderRequest, LeaderResponse, Relayed, Submitter};
 use super::{MetadataHandle, SubmitError};
-use crate::replicas::handover::HandoverRequest;
-use dohle_base::types::NodeId;
+use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::handover::{LeadershipTerm, TermsByLeader};
 use dohle_controller::{Command, Reply};
+use dohle_replication::admission::HandoverId;
 
 /// Relayed requests that wait for this broker. Beyond this they are dropped, and their drains time out.
 pub(super) const QUEUED_HANDOVERS: usize = 256;
 
+/// CBOR, under the rules of `controller::records`.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct HandoverRequest {
+    #[n(0)]
+    pub reigns: Vec<LeadershipTerm>,
+    /// How long to wait for produces. `None` cancels the handover.
+    #[n(1)]
+    pub drain_ms: Option<u32>,
+    #[n(2)]
+    pub id: HandoverId,
+    /// The position of the submitter's metadata. A leader that is behind it may not know of its leadership term yet.
+    #[n(3)]
+    pub applied: Zxid,
+}
+
 impl MetadataHandle {
     /// Like `submit`, but the command may end only the `drained` leadership terms. The inner error lists any others that it would end, in which
     /// case nothing was changed.
-    pub(crate) async fn submit_if_drained(
+    pub async fn submit_if_drained(
         &self,
         command: Command,
         drained: BTreeSet<LeadershipTerm>,
@@ -36,7 +53,7 @@ impl MetadataHandle {
     }
 
     /// Resolves when the broker has served the request, or at once if the broker is disconnected or runs an earlier release.
-    pub(crate) async fn relay_handover(
+    pub async fn relay_handover(
         &self,
         broker: NodeId,
         request: HandoverRequest,
@@ -47,12 +64,12 @@ impl MetadataHandle {
     }
 
     /// The next request for this broker; none once the peer has stopped.
-    pub(crate) async fn next_handover(&self) -> Option<(Submitter, HandoverRequest)> {
+    pub async fn next_handover(&self) -> Option<(Submitter, HandoverRequest)> {
         let relayed = self.handovers.lock().await.recv().await?;
         Some((relayed.submitter, relayed.request))
     }
 
-    pub(crate) async fn complete_handover(&self, submitter: Submitter) {
+    pub async fn complete_handover(&self, submitter: Submitter) {
         // The submitter reports a timeout.
         let _ = self
             .ask_leader(LeaderRequest::HandoverServed(submitter))

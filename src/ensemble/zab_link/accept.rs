@@ -18,9 +18,9 @@ use super::handshake::{Acceptor, Opening, Refusal, voters_frame, welcome_frame};
 use super::links::Claim;
 use super::owner::Owner;
 use super::{Address, Closed, LinkError, LinkEvent, LinkOptions, Shared, owner, pairs};
-use crate::clients::listen::{listen, resolve};
-use crate::monitoring::log_limit::LogLimit;
 use dohle_base::types::NodeId;
+use dohle_host::listen::{listen, resolve};
+use dohle_host::log_limit::LogLimit;
 
 /// The limit on concurrent handshakes. Further connections are rejected.
 const MAX_HANDSHAKES: usize = 64;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 
-use crate::ensemble::zab_peer::OpenLimits;
+use crate::zab_peer::OpenLimits;
 use dohle_base::config::{self, BrokerConfig, ConfigOverrides};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;

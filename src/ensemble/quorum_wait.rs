@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::ensemble::zab_peer::SubmitError;
+use crate::zab_peer::SubmitError;
 
 /// Longer than an election takes.
 const ELECTION: Duration = Duration::from_secs(1);

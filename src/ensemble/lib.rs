@@ -1,0 +1,17 @@
+//! This node's part in the ZAB ensemble and in the controller, and its connections to the other nodes.
+//!
+//! The rest of the node reaches all of this through [`Cluster`]. This crate knows no partitions and no coordinators.
+
+mod cluster;
+pub mod lease;
+pub mod metadata_repair;
+pub mod peers;
+mod quorum_wait;
+pub mod signing_key;
+pub mod standalone;
+mod wakeup_relay;
+pub mod zab_link;
+pub mod zab_peer;
+pub mod zab_settings;
+
+pub use cluster::Cluster;

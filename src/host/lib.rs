@@ -1,0 +1,8 @@
+//! What the machine provides to every part of a node: clocks, threads for long work, listening sockets, and limits on repeated log lines.
+
+pub mod clock;
+pub mod listen;
+pub mod log_limit;
+pub mod long_work;
+
+pub use clock::{monotonic_clock, wall_clock};
