@@ -9,7 +9,6 @@ pub mod links;
 pub mod monitoring;
 mod node;
 pub mod replicas;
-#[doc(hidden)]
 pub mod schema_hook;
 pub mod storage;
 #[cfg(any(test, feature = "test-hooks"))]

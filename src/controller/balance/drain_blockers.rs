@@ -12,9 +12,6 @@ use dohle_base::types::{NodeId, PartitionId, TopicId};
 /// The number of partitions that an error lists.
 const MAX_LISTED: usize = 10;
 
-#[doc(hidden)]
-pub use self::DrainBlockers as Staying;
-
 /// Replicas of one broker that cannot move, in topic order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DrainBlockers {
@@ -42,7 +39,6 @@ pub fn staying(image: &MetadataImage, plan: &Plan, broker: NodeId) -> DrainBlock
 }
 
 /// Fails if a new drain of `broker` could not finish, so that no replica moves in vain.
-#[doc(hidden)]
 pub fn check_new_drain(image: &MetadataImage, broker: NodeId) -> Result<(), ApiError> {
     let command = MarkBrokers {
         ids: vec![broker],

@@ -3,10 +3,8 @@
 pub mod collectors;
 pub mod rates;
 pub mod readiness;
-#[doc(hidden)]
 pub mod tiers;
 mod topic_rates;
-#[doc(hidden)]
 pub mod traffic;
 
 pub use dohle_host::log_limit;

@@ -1,9 +1,7 @@
 //! The partitions of this node: appends, fetches, replication and leadership.
 
 pub mod fetch;
-#[doc(hidden)]
 pub mod fetch_waiter;
-#[doc(hidden)]
 pub mod follower_watch;
 pub mod handover;
 pub mod isolation;
@@ -12,7 +10,6 @@ pub mod leadership_check;
 pub mod partition;
 pub(crate) mod partition_read;
 pub mod partitions;
-#[doc(hidden)]
 pub mod remote_log;
 pub mod replica_fetcher;
 pub mod replication_quotas;
