@@ -13,8 +13,8 @@ use dohle_registry::SchemaRegistry;
 use dohle_runtime::coordinators::{group_lag, txn_markers};
 use dohle_runtime::ensemble::{balancer, cluster_events};
 use dohle_runtime::monitoring::rates;
-use dohle_runtime::replicas::{handover, isolation, isr_changes};
-use dohle_runtime::storage::directory_assignments;
+use dohle_runtime::replicas::{handover, isolation, isr_sender};
+use dohle_runtime::storage::directory_reports;
 use dohle_service::{Context, Service, Services, Stop, Task};
 use dohle_tiered::TieredStorage;
 
@@ -26,15 +26,23 @@ pub(crate) fn list(listeners: Arc<ClientListeners>, audit_log: AuditLog) -> Serv
         Arc::new(Fetchers),
         // Stops after every service that causes events.
         Arc::new(audit_log),
-        Arc::new(Task(directory_assignments::run)),
+        Arc::new(Task(|node, stop| {
+            directory_reports::run(node.replicas.clone(), stop)
+        })),
         Arc::new(Task(registration::keep)),
         Arc::new(Task(balancer::run)),
         Arc::new(Task(cluster_events::run)),
         Arc::new(Task(group_lag::run)),
         Arc::new(Task(rates::run)),
-        Arc::new(Task(isr_changes::run)),
-        Arc::new(Task(isolation::run)),
-        Arc::new(Task(handover::run)),
+        Arc::new(Task(|node, stop| {
+            isr_sender::run(node.replicas.clone(), stop)
+        })),
+        Arc::new(Task(|node, stop| {
+            isolation::run(node.replicas.clone(), stop)
+        })),
+        Arc::new(Task(|node, stop| {
+            handover::run(node.replicas.clone(), stop)
+        })),
         Arc::new(TieredStorage::default()),
         Arc::new(ClusterLinks),
         Arc::new(Task(txn_markers::run)),

@@ -15,7 +15,7 @@ use dohle_controller::{MetadataDelta, MetadataImage};
 use dohle_runtime::Node;
 use dohle_runtime::storage::log_cleaner::LogCleaner;
 use dohle_runtime::storage::maintenance::{self, MaintenanceStop};
-use dohle_runtime::storage::{disk_monitor, log_dirs, repairs, space_watch};
+use dohle_runtime::storage::{directory_failures, disk_monitor, repairs, space_watch};
 use dohle_service::{Context, Service, Stop};
 
 /// One service for all of these threads, because they can wait for each other: all must be signaled before any is joined.
@@ -89,34 +89,40 @@ impl Threads {
             let (flusher, place) = (Arc::clone(&place.flusher), place.clone());
             self.spawn("log-flusher", move |node, _| flusher.run(&node.metrics))?;
             self.spawn("log-dir-probe", move |node, stop| {
-                disk_monitor::run_probes(node, &place, stop);
+                disk_monitor::run_probes(&node.replicas, &place, stop);
             })?;
         }
         self.spawn("log-maker", |node, _| node.partitions.maker().run())?;
         self.spawn("log-dir-failures", |node, _| {
-            log_dirs::handle_failures(&node.partitions);
+            directory_failures::handle_failures(&node.partitions);
         })?;
         let movers = self.node.config().num_replica_alter_log_dirs_threads;
         let movers = movers.and_then(|count| usize::try_from(count).ok());
         for _ in 0..movers.unwrap_or(places.len()) {
             let runtime = Handle::current();
             self.spawn("log-mover", move |node, _| {
-                node.partitions.mover().run(node, &runtime);
+                node.partitions.mover().run(&node.replicas, &runtime);
             })?;
         }
         let runtime = Handle::current();
         self.spawn("log-dir-health", move |node, stop| {
-            disk_monitor::run(node, &runtime, stop);
+            let disconnect_clients = || node.clients.disconnect_all();
+            disk_monitor::run(&node.replicas, &disconnect_clients, &runtime, stop);
         })?;
-        self.spawn("log-dir-space", space_watch::run)?;
-        self.spawn("log-maintenance", maintenance::run)?;
+        self.spawn("log-dir-space", |node, stop| {
+            space_watch::run(&node.replicas, stop);
+        })?;
+        self.spawn("log-maintenance", |node, stop| {
+            maintenance::run(&node.replicas, &node.metrics, stop);
+        })?;
         let cleaner = Arc::clone(&self.cleaner);
         self.spawn("log-cleaner", move |_, _| cleaner.run())?;
         let (fetchers, runtime) = (Arc::clone(&context.fetchers), Handle::current());
         self.spawn("log-repairs", move |node, _| {
-            repairs::run(node, &fetchers, &runtime);
+            repairs::run(&node.replicas, &fetchers, &runtime);
         })?;
-        self.handles.push(repairs::jobs::start(&self.node)?);
+        self.handles
+            .push(repairs::jobs::start(&self.node.replicas)?);
         Ok(())
     }
 
@@ -135,7 +141,7 @@ impl Threads {
         let partitions = &self.node.partitions;
         self.maintenance.stop();
         self.cleaner.stop();
-        partitions.repairs().stop();
+        self.node.replicas.repairs.stop();
         for place in partitions.log_dirs().places() {
             place.flusher.stop();
         }

@@ -302,7 +302,7 @@ async fn in_sync(State(state): State<HttpState>) -> Response {
     let counts = move || {
         (
             image.partitions_behind(me),
-            node.as_deref().map_or(0, repairable_replicas),
+            node.map_or(0, |node| repairable_replicas(&node.replicas)),
         )
     };
     match tokio::task::spawn_blocking(counts).await {

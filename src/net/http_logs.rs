@@ -84,7 +84,7 @@ impl Operator {
     }
 
     fn submit(&self, task: Task) -> Response {
-        match self.node.partitions.repairs().jobs.submit(task) {
+        match self.node.replicas.repairs.jobs.submit(task) {
             Some(id) => Json(id).into_response(),
             None => {
                 let message = format!(
@@ -107,7 +107,7 @@ async fn damage(operator: Operator, Query(scope): Query<Scope>) -> Response {
         if scope.topic.is_some() && operator.partitions(&scope).is_empty() {
             return operator.no_replica(&scope);
         }
-        let mut replicas = damaged_replicas(&operator.node);
+        let mut replicas = damaged_replicas(&operator.node.replicas);
         replicas.retain(|one| {
             scope.contains(&one.topic, one.partition) && operator.may_describe(&one.topic)
         });
@@ -168,7 +168,7 @@ async fn skip(
 
 /// Only the user who started a job knows its id, so the report needs no further filter.
 async fn job(operator: Operator, Path(id): Path<u64>) -> Response {
-    match operator.node.partitions.repairs().jobs.poll(id) {
+    match operator.node.replicas.repairs.jobs.poll(id) {
         Some(report) => Json(report).into_response(),
         None => error(
             StatusCode::NOT_FOUND,

@@ -61,9 +61,24 @@ pub mod coordinator {
 }
 
 pub mod directory_assignments {
-    pub use dohle_runtime::storage::directory_assignments::{
-        DirectoryAssignments, NotAssigned, assign, run,
-    };
+    pub use dohle_runtime::storage::directory_assignments::{DirectoryAssignments, NotAssigned};
+
+    use dohle_controller::command::DirectoryAssignment;
+    use dohle_runtime::storage::directory_reports;
+
+    pub async fn assign(
+        node: &super::Node,
+        assignments: Vec<DirectoryAssignment>,
+    ) -> Result<(), NotAssigned> {
+        directory_reports::assign(&node.replicas, assignments).await
+    }
+
+    pub async fn run(
+        node: std::sync::Arc<super::Node>,
+        shutdown: tokio::sync::watch::Receiver<bool>,
+    ) {
+        directory_reports::run(node.replicas.clone(), shutdown).await;
+    }
 }
 
 pub mod fetch {
@@ -97,7 +112,14 @@ pub mod internal_topics {
 }
 
 pub mod isr_changes {
-    pub use dohle_runtime::replicas::isr_changes::{IsrChanges, run};
+    pub use dohle_runtime::replicas::isr_changes::IsrChanges;
+
+    pub async fn run(
+        node: std::sync::Arc<super::Node>,
+        shutdown: tokio::sync::watch::Receiver<bool>,
+    ) {
+        dohle_runtime::replicas::isr_sender::run(node.replicas.clone(), shutdown).await;
+    }
 }
 
 pub mod lease {
@@ -126,7 +148,9 @@ pub mod log_cleaner {
 }
 
 pub mod log_dirs {
-    pub use dohle_runtime::storage::log_dirs::{LogDirs, Place, handle_failures};
+    pub use dohle_runtime::storage::log_dirs::{LogDirs, Place};
+
+    pub use dohle_runtime::storage::directory_failures::handle_failures;
 }
 
 pub mod log_maker {
@@ -134,7 +158,11 @@ pub mod log_maker {
 }
 
 pub mod maintenance {
-    pub use dohle_runtime::storage::maintenance::{MaintenanceStop, run};
+    pub use dohle_runtime::storage::maintenance::MaintenanceStop;
+
+    pub fn run(node: &std::sync::Arc<super::Node>, stop: &MaintenanceStop) {
+        dohle_runtime::storage::maintenance::run(&node.replicas, &node.metrics, stop);
+    }
 }
 
 pub mod networks {
@@ -211,7 +239,11 @@ pub mod share_progress {
 }
 
 pub mod space_watch {
-    pub use dohle_runtime::storage::space_watch::{Looked, look, relieve, run};
+    pub use dohle_runtime::storage::space_watch::{Looked, look, relieve};
+
+    pub fn run(node: &std::sync::Arc<super::Node>, stop: &super::maintenance::MaintenanceStop) {
+        dohle_runtime::storage::space_watch::run(&node.replicas, stop);
+    }
 }
 
 pub mod standalone {

@@ -8,15 +8,14 @@ pub mod ensemble;
 pub mod links;
 pub mod monitoring;
 mod node;
-pub mod replicas;
 pub mod schema_hook;
-pub mod storage;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod testing;
 pub mod topic_lists;
 
 pub use dohle_ensemble::peers;
 pub use dohle_host::{clock, long_work, monotonic_clock, wall_clock};
+pub use dohle_replicas::{self as replicas, storage};
 pub use dohle_security::authorizer::configured as authorizer;
 pub use node::{CheckListeners, Node, NodeParts};
 
@@ -29,6 +28,3 @@ pub fn build(worker_threads: usize) -> std::io::Result<tokio::runtime::Runtime> 
     }
     builder.thread_name("dohle-worker").enable_all().build()
 }
-
-#[cfg(test)]
-mod tests;

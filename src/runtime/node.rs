@@ -22,7 +22,8 @@ use crate::ensemble::zab_peer::{AddVoter, MetadataHandle, Quorum, RemoveVoter, S
 use crate::links::Links;
 use crate::monitoring::rates::Rates;
 use crate::peers::broker_connection::{Asks, ConnectionError, OwnKeys};
-use crate::replicas::isolation::IsolatedPartitions;
+use crate::replicas::Replicas;
+use crate::replicas::leadership_check::Certain;
 use crate::replicas::partition::Partition;
 use crate::replicas::partitions::Partitions;
 use crate::replicas::replication_quotas::ReplicationQuotas;
@@ -37,7 +38,6 @@ use dohle_base::rate_windows::Windows;
 use dohle_base::types::{NodeId, PartitionId, ProducerId, TimestampMs, TopicId};
 use dohle_client::Client;
 use dohle_controller::command::{ApiError, Command, CreatableTopic, Reply};
-use dohle_controller::handover;
 use dohle_controller::image::MetadataImage;
 use dohle_ensemble::Cluster;
 use dohle_explain::diagnostics::Health;
@@ -85,6 +85,7 @@ impl std::fmt::Debug for CheckListeners {
 pub struct Node {
     pub id: NodeId,
     pub cluster: Arc<Cluster>,
+    pub replicas: Arc<Replicas>,
     pub partitions: Arc<Partitions>,
     pub groups: Arc<GroupCoordinators>,
     pub transactions: Arc<TxnCoordinators>,
@@ -105,7 +106,6 @@ pub struct Node {
     pub rates: Rates,
     /// The balancer's planned work; 0 unless this node is the active controller.
     pub(crate) replicas_to_copy: AtomicUsize,
-    pub isolated: IsolatedPartitions,
     pub(crate) share_questions: crate::coordinators::share_state::StateRequests,
     pub links: Links,
     pub own_keys: OwnKeys,
@@ -143,9 +143,11 @@ impl Node {
         let authorizer = crate::authorizer(&options);
         let cold_reads = ColdReads::new(Arc::clone(&config), Arc::clone(&metrics));
         let cluster = Arc::new(Cluster::new(id, config, metadata.clone(), own_keys.clone()));
+        let replicas = Arc::new(Replicas::new(Arc::clone(&cluster), Arc::clone(&partitions)));
         Self {
             id,
             cluster,
+            replicas,
             partitions,
             groups,
             transactions,
@@ -157,7 +159,6 @@ impl Node {
             group_lag: GroupLag::default(),
             rates: Rates::default(),
             replicas_to_copy: AtomicUsize::new(0),
-            isolated: IsolatedPartitions::default(),
             share_questions: Default::default(),
             audit: Default::default(),
             schemas: Default::default(),
@@ -275,39 +276,22 @@ impl Node {
 
     /// Submits a command to the controller. Resolves once this node has applied the commit.
     pub async fn submit(&self, command: Command) -> Result<Reply, SubmitError> {
-        if let Some(refused) = self.refuse_for_want_of_room(&command) {
-            return Ok(refused);
-        }
-        if handover::is_planned(&command) {
-            return Box::pin(self.submit_with_handover(command)).await;
-        }
-        self.metadata.submit(command).await
+        self.replicas.submit(command).await
     }
 
     /// Like `submit`, for a side effect of another request. Fails quickly if there is no quorum.
     pub async fn submit_soon(&self, command: Command) -> Result<Reply, SubmitError> {
-        let decided = self.submit(command);
-        self.cluster.wait_briefly(decided).await
+        self.replicas.submit_soon(command).await
     }
 
     /// Like `submit`, for a request without a timeout. Waits as long as there is an active controller.
     pub async fn submit_while_led(&self, command: Command) -> Result<Reply, SubmitError> {
-        let decided = self.submit(command);
-        self.cluster.wait_while_led(decided).await
+        self.replicas.submit_while_led(command).await
     }
 
-    /// Rejects new topics and partitions when the disk has room for little more than their logs and metadata records.
-    fn refuse_for_want_of_room(&self, command: &Command) -> Option<Reply> {
-        let count = match command {
-            Command::CreateTopics(command) => command.topics.len(),
-            Command::CreatePartitions(command) => command.topics.len(),
-            _ => return None,
-        };
-        let error = self.partitions.log_dirs().refuse_creation()?;
-        Some(match command {
-            Command::CreateTopics(_) => Reply::CreateTopics(vec![Err(error); count]),
-            _ => Reply::CreatePartitions(vec![Err(error); count]),
-        })
+    /// The partitions that this node certainly leads, even without a lease.
+    pub async fn led_for_certain(&self, partitions: &[(&str, PartitionId)]) -> Certain {
+        self.replicas.led_for_certain(partitions).await
     }
 
     /// A unique id for an idempotent producer.
@@ -372,12 +356,7 @@ impl Node {
         topic: &str,
         index: PartitionId,
     ) -> Result<Arc<Partition>, ErrorCode> {
-        self.partitions.by_name(topic, index).map_err(|code| {
-            match self.metadata().partition(topic, index) {
-                Some(_) if code != ErrorCode::KafkaStorageError => ErrorCode::NotLeaderOrFollower,
-                _ => code,
-            }
-        })
+        self.replicas.partition_by_name(topic, index)
     }
 
     pub fn partition_by_id(
@@ -385,16 +364,12 @@ impl Node {
         topic: TopicId,
         index: PartitionId,
     ) -> Result<Arc<Partition>, ErrorCode> {
-        self.partitions.by_id(topic, index).map_err(|code| {
-            let image = self.metadata();
-            match image.topic_by_id(topic).map(|t| t.partition(index)) {
-                Some(Some(_)) if code != ErrorCode::KafkaStorageError => {
-                    ErrorCode::NotLeaderOrFollower
-                }
-                Some(Some(_)) => code,
-                Some(None) => ErrorCode::UnknownTopicOrPartition,
-                None => code,
-            }
-        })
+        self.replicas.partition_by_id(topic, index)
+    }
+}
+
+impl AsRef<Replicas> for Node {
+    fn as_ref(&self) -> &Replicas {
+        &self.replicas
     }
 }

@@ -94,7 +94,7 @@ impl Node {
         let found = kept.iter().find(|kept| kept.key == *key)?;
         let is_current =
             found.lost.as_ref() == Some(&lost) && found.image.shows_the_same_as(&image);
-        let is_current = is_current && found.isolation == self.isolated.version();
+        let is_current = is_current && found.isolation == self.replicas.isolated.version();
         is_current.then(|| Arc::clone(&found.list))
     }
 
@@ -103,7 +103,7 @@ impl Node {
         key: ListKey,
         make: impl FnOnce(&MetadataImage) -> TopicList,
     ) -> Arc<TopicList> {
-        let (losses, isolation) = (self.metadata.losses(), self.isolated.version());
+        let (losses, isolation) = (self.metadata.losses(), self.replicas.isolated.version());
         let (image, lost) = (self.metadata(), self.lost_servers());
         let list = Arc::new(make(&image));
         // A node that was lost and came back during the build may be missing from part of the list.

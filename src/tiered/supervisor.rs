@@ -21,7 +21,6 @@ use dohle_base::types::LeaderEpoch;
 use dohle_controller::MetadataDelta;
 use dohle_replication::link_lifecycle::is_coordinator;
 use dohle_runtime::replicas::partition::Partition;
-use dohle_runtime::replicas::remote_log::change_tier;
 use dohle_runtime::storage::maintenance::delete_old_segments_of;
 use dohle_runtime::{Node, monotonic_clock};
 use dohle_service::Context;
@@ -378,7 +377,9 @@ impl Supervisor {
                 match purge.run(&*store, &head, now).await {
                     // After a failure, the next run sends the command again.
                     Ok(true) => drop(
-                        change_tier(&node, key, LeaderEpoch::UNKNOWN, TierChange::Forget).await,
+                        node.replicas
+                            .change_tier(key, LeaderEpoch::UNKNOWN, TierChange::Forget)
+                            .await,
                     ),
                     Ok(false) => {}
                     Err(error) => statuses.log_purge_failure(&head.directory, &error),

@@ -14,7 +14,6 @@ use dohle_base::types::{LeaderEpoch, Offset, TopicPartition};
 use dohle_bucket::{PART_BYTES, Upload};
 use dohle_log::{FetchedSlice, Reads};
 use dohle_runtime::replicas::partition::{Isolation, NotRead, Partition, ReadRequest};
-use dohle_runtime::replicas::remote_log::change_tier;
 use dohle_runtime::storage::maintenance::delete_old_segments_of;
 use dohle_runtime::{Node, monotonic_clock};
 use dohle_tiering::builder::{SegmentBuilder, SegmentFacts};
@@ -63,7 +62,8 @@ pub(crate) async fn commit(
     change: TierChange,
 ) -> Result<Arc<TierHead>, TierError> {
     let key = partition.tier_key();
-    change_tier(node, key, leader_epoch, change)
+    node.replicas
+        .change_tier(key, leader_epoch, change)
         .await
         .map_err(|refused| {
             let kind = match refused.error {

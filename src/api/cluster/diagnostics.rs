@@ -33,13 +33,13 @@ pub fn answer(ctx: &RequestContext, asked: &BTreeMap<i32, Bytes>) -> BTreeMap<i3
     if asked.contains_key(&stalled_disk::TAG)
         && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
     {
-        let disks = json(disk_monitor::stalled_disks(&ctx.node));
+        let disks = json(disk_monitor::stalled_disks(&ctx.node.replicas));
         fields.extend(disks.map(|disks| (stalled_disk::TAG, disks.into())));
     }
     if asked.contains_key(&low_space::TAG)
         && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
     {
-        let dirs = json(disk_monitor::low_space(&ctx.node));
+        let dirs = json(disk_monitor::low_space(&ctx.node.replicas));
         fields.extend(dirs.map(|dirs| (low_space::TAG, dirs.into())));
     }
     if asked.contains_key(&internal_topics::TAG)
@@ -102,7 +102,8 @@ fn damaged(ctx: &RequestContext) -> Option<Vec<u8>> {
     const MAX_REPLICAS: usize = 1000;
     const MAX_FILES: usize = 100;
     let may = |resource, name: &str| ctx.authorize(Operation::Describe, resource, name);
-    let mut replicas = may(ResourceType::Cluster, CLUSTER).then(|| damaged_replicas(&ctx.node))?;
+    let mut replicas =
+        may(ResourceType::Cluster, CLUSTER).then(|| damaged_replicas(&ctx.node.replicas))?;
     replicas.retain(|replica| may(ResourceType::Topic, &replica.topic));
     replicas.truncate(MAX_REPLICAS);
     for replica in &mut replicas {

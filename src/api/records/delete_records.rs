@@ -25,7 +25,6 @@ use dohle_controller::tiers::TierChange;
 use dohle_controller::topics::is_internal;
 use dohle_log::CheckpointKind;
 use dohle_runtime::replicas::partition::Partition;
-use dohle_runtime::replicas::remote_log::change_tier;
 use dohle_security::{Operation, ResourceType};
 
 /// In a request: delete up to the high watermark.
@@ -103,7 +102,11 @@ async fn move_tier(
         return Ok((partition, start));
     }
     let (key, change) = (partition.tier_key(), TierChange::MoveStart(start));
-    let moved = change_tier(&ctx.node, key, partition.reign()?, change).await;
+    let moved = ctx
+        .node
+        .replicas
+        .change_tier(key, partition.reign()?, change)
+        .await;
     moved.map_err(|refused| match refused.error {
         ErrorCode::UnknownTopicId => ErrorCode::UnknownTopicOrPartition,
         ErrorCode::RequestTimedOut => ErrorCode::RequestTimedOut,

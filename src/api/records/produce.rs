@@ -518,7 +518,7 @@ async fn redirect(ctx: &RequestContext, response: &mut ProduceResponse, deadline
             false => node.partitions.by_id(topic.topic_id, it.index).ok(),
         }));
     }
-    if !refused.is_empty() && node.isolated.any() {
+    if !refused.is_empty() && node.replicas.isolated.any() {
         ctx.activity.set_refused();
     }
     for partition in refused {

@@ -77,7 +77,7 @@ async fn alter(
         })
     });
     let partitions: Vec<Reassignment> = partitions.collect();
-    let mut results = ctx.node.check_repairs(&partitions).await;
+    let mut results = ctx.node.replicas.check_repairs(&partitions).await;
     let checked = partitions.into_iter().zip(&results);
     let allowed = checked.filter_map(|(requested, result)| result.is_ok().then_some(requested));
     let command = Command::AlterReassignments(AlterReassignments {

@@ -63,7 +63,7 @@ pub(crate) async fn handle(
         return Ok(Some(all_topics::answer(&ctx, &rest).await?));
     }
     let (mut image, refused) = prepare(&ctx, &request, &wanted).await;
-    if ctx.node.isolated.any() {
+    if ctx.node.replicas.isolated.any() {
         // A deposed leader may know its successor before it can apply the election.
         image = ctx.node.newest_metadata();
     }
@@ -137,7 +137,7 @@ fn describe_wanted(
     }
     let mut response = with_brokers(ctx);
     response.topics = topics;
-    if ctx.node.isolated.any() {
+    if ctx.node.replicas.isolated.any() {
         redirect(ctx, image, &mut response);
     }
     show_cluster_operations(ctx, request, &mut response);

@@ -64,7 +64,7 @@ pub(crate) fn serving_leader(
     is_producer: bool,
 ) -> Result<NodeId, ErrorCode> {
     let leader = leader(ctx, image, state)?;
-    let isolated = (leader == ctx.node.id).then(|| ctx.node.isolated.get(id, state));
+    let isolated = (leader == ctx.node.id).then(|| ctx.node.replicas.isolated.get(id, state));
     match isolated.flatten() {
         Some(Isolated::CutOff) => Err(ErrorCode::LeaderNotAvailable),
         Some(Isolated::PeersDown) if is_producer => Err(ErrorCode::LeaderNotAvailable),

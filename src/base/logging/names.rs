@@ -14,7 +14,7 @@ const MOVED: &[(&str, &str)] = &[
         "dohle::runtime::share_partitions::led",
     ),
     (
-        "dohle_runtime::replicas::partitions::lost_replicas",
+        "dohle_replicas::partitions::lost_replicas",
         "dohle::runtime::partitions::begun_anew",
     ),
     (
@@ -26,16 +26,21 @@ const MOVED: &[(&str, &str)] = &[
         "dohle::runtime::links::returning",
     ),
     (
-        "dohle_runtime::storage::descriptor_budget",
+        "dohle_replicas::storage::descriptor_budget",
         "dohle::runtime::file_shares",
     ),
     (
-        "dohle_runtime::storage::journal_release",
+        "dohle_replicas::storage::journal_release",
         "dohle::runtime::settling",
     ),
     (
-        "dohle_runtime::storage::log_shutdown",
+        "dohle_replicas::storage::log_shutdown",
         "dohle::runtime::closing",
+    ),
+    ("dohle_replicas::isr_sender", "dohle::runtime::isr_changes"),
+    (
+        "dohle_replicas::storage::directory_reports",
+        "dohle::runtime::directory_assignments",
     ),
     ("dohle_api::cluster", "dohle::api"),
     ("dohle_api::configs", "dohle::api"),
@@ -49,11 +54,11 @@ const MOVED: &[(&str, &str)] = &[
     ("dohle_log::partition", "dohle::log"),
     ("dohle_log::producers", "dohle::log"),
     ("dohle_log::startup", "dohle::log"),
+    ("dohle_replicas::storage", "dohle::runtime"),
+    ("dohle_replicas", "dohle::runtime"),
     ("dohle_runtime::clients", "dohle::runtime"),
     ("dohle_runtime::coordinators", "dohle::runtime"),
     ("dohle_runtime::ensemble", "dohle::runtime"),
-    ("dohle_runtime::replicas", "dohle::runtime"),
-    ("dohle_runtime::storage", "dohle::runtime"),
     ("dohle_base", "dohle"),
 ];
 
@@ -162,9 +167,12 @@ mod tests {
             ("dohle_net::listener", "dohle::net::listener"),
             ("dohle_zab_log::recovery", "dohle::zab_log::recovery"),
             ("dohle_base::disk::log_dir", "dohle::disk::log_dir"),
-            ("dohle_runtime::storage::flusher", "dohle::runtime::flusher"),
             (
-                "dohle_runtime::storage_other",
+                "dohle_replicas::storage::flusher",
+                "dohle::runtime::flusher",
+            ),
+            (
+                "dohle_replicas::storage_other",
                 "dohle::runtime::storage_other",
             ),
             (

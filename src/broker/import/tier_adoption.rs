@@ -12,7 +12,6 @@ use dohle_base::config::BrokerConfig;
 use dohle_bucket::{Bucket, BucketError};
 use dohle_controller::tiers::{cluster_directory, partition_directory};
 use dohle_runtime::Node;
-use dohle_runtime::replicas::remote_log::change_tier;
 use dohle_tiering::adoption::indexes::{build_table, spread_aborted};
 use dohle_tiering::adoption::inventory;
 use dohle_tiering::adoption::manifest::Manifest;
@@ -210,7 +209,7 @@ impl Adoption {
                 .and_then(|topic| topic.partition(tier.key.1))
                 .map(|state| state.leader_epoch);
             let epoch = epoch.ok_or_else(|| failed("the partition was not created".to_owned()))?;
-            let changed = change_tier(node, tier.key, epoch, change).await;
+            let changed = node.replicas.change_tier(tier.key, epoch, change).await;
             changed.map_err(|error| failed(error.to_string()))?;
         }
         Ok(())

@@ -250,7 +250,7 @@ impl ClientActivities {
     }
 
     /// Shuts down every socket without the help of its task, which may be stuck. Returns how many. Needs `pidfd_getfd`, which some sandboxes forbid.
-    pub(crate) fn disconnect_all(&self) -> usize {
+    pub fn disconnect_all(&self) -> usize {
         let all: Vec<Arc<Activity>> = {
             let open = self.open.lock();
             open.all.iter().filter_map(Weak::upgrade).collect()

@@ -38,7 +38,7 @@ impl Collect for NodeCollector {
         ensemble(&node, samples);
         replication_quotas(&node, samples);
         log_dirs(&node, samples);
-        crate::storage::repairs::status::collect(&node, samples);
+        crate::storage::repairs::status::collect(&node.replicas, samples);
         topics(&node, samples);
         partitions(&node, samples);
         groups(&node, samples);

@@ -1,0 +1,168 @@
+//! Planned changes of leader: the leaders that a command replaces stop appending and finish their waiting produces first.
+//!
+//! Runs on the node that submits the command. The controller rejects the command with a list of the reigns to drain (`controller/handover.rs`), and
+//! the node submits it again. The ensemble relays drain requests to other brokers (`zab_peer/handovers.rs`). The drain is
+//! bounded: after a timeout the command is submitted unconditionally. Only committed metadata changes a leader.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::Replicas;
+use dohle_base::types::NodeId;
+use dohle_controller::command::{Command, Reply};
+use dohle_controller::handover::{LeadershipTerm, TermsByLeader};
+use dohle_controller::image::MetadataImage;
+use dohle_ensemble::zab_peer::{HandoverRequest, SubmitError};
+use dohle_host::{long_work, monotonic_clock};
+use dohle_replication::admission::HandoverId;
+
+/// Waiting produces have this long to finish.
+const DRAIN_MS: u32 = 2_000;
+/// A drained leader waits this long for the command to be committed before it appends again.
+const COMMIT_MS: i64 = 3_000;
+/// The metadata may change during a drain, so that the command replaces further leaders.
+const MAX_DRAINS: usize = 8;
+/// Relayed requests that a broker serves at the same time.
+const MAX_SERVED: usize = 256;
+
+impl Replicas {
+    pub(crate) async fn submit_with_handover(
+        &self,
+        command: Command,
+    ) -> Result<Reply, SubmitError> {
+        let (id, mut paused) = (HandoverId(rand::random()), TermsByLeader::new());
+        let reply = self.drain_and_submit(command, id, &mut paused).await;
+        let image = self.cluster.metadata();
+        paused.retain(|_, reigns| {
+            reigns.retain(|reign| reign.continues_in(&image));
+            !reigns.is_empty()
+        });
+        // A leader that misses this resumes when its pause expires.
+        let _ = timeout_at(after(DRAIN_MS), self.send_to_leaders(&paused, id, None)).await;
+        reply
+    }
+
+    async fn drain_and_submit(
+        &self,
+        command: Command,
+        id: HandoverId,
+        paused: &mut TermsByLeader,
+    ) -> Result<Reply, SubmitError> {
+        let drain_ms = match command {
+            // Half of the time that a stopping broker has for its handover.
+            Command::ChangeBroker(_) => {
+                u32::try_from(self.cluster.config().shutdown_timeout_ms / 8)
+                    .map_or(DRAIN_MS, |ms| ms.min(DRAIN_MS))
+            }
+            _ => DRAIN_MS,
+        };
+        let mut remaining = Duration::from_millis(drain_ms.into());
+        for _ in 0..MAX_DRAINS {
+            let drained: BTreeSet<LeadershipTerm> = paused.values().flatten().copied().collect();
+            let submitted = self
+                .cluster
+                .metadata
+                .submit_if_drained(command.clone(), drained);
+            let undrained = match submitted.await {
+                Ok(Ok(reply)) => return Ok(reply),
+                Ok(Err(undrained)) => undrained,
+                // The command may fit without the list of leadership terms.
+                Err(SubmitError::TooLarge) => return self.cluster.metadata.submit(command).await,
+                Err(error) => return Err(error),
+            };
+            for (leader, reigns) in undrained {
+                paused.entry(leader).or_default().extend(reigns);
+            }
+            // This also renews the pauses of earlier rounds.
+            let (started, drain) = (
+                Instant::now(),
+                self.send_to_leaders(paused, id, Some(drain_ms)),
+            );
+            if timeout(remaining, drain).await.is_err() {
+                break;
+            }
+            remaining = remaining.saturating_sub(started.elapsed());
+        }
+        dohle_base::warn!(
+            timeout_ms = drain_ms,
+            "leadership handover timed out waiting for pending produce requests; producers without idempotence may write duplicates"
+        );
+        self.cluster.metadata.submit(command).await
+    }
+
+    async fn send_to_leaders(&self, reigns: &TermsByLeader, id: HandoverId, drain_ms: Option<u32>) {
+        let applied = self.cluster.metadata().applied();
+        let requests = reigns.iter().map(|(leader, reigns)| {
+            let request = HandoverRequest {
+                reigns: reigns.iter().copied().collect(),
+                drain_ms,
+                id,
+                applied,
+            };
+            self.send_handover(*leader, request)
+        });
+        join_all(requests).await;
+    }
+
+    async fn send_handover(&self, leader: NodeId, request: HandoverRequest) {
+        if leader == self.cluster.id {
+            return self.serve_handover(request).await;
+        }
+        if let Err(error) = self.cluster.metadata.relay_handover(leader, request).await {
+            dohle_base::warn!(leader = leader.0, %error, "leadership handover request failed");
+        }
+    }
+
+    /// The leader's part. Resolves when the partitions are drained or the time is up.
+    async fn serve_handover(&self, request: HandoverRequest) {
+        let held = request.reigns.iter().filter_map(|reign| {
+            let partition = self.partitions.by_id(reign.topic, reign.partition).ok()?;
+            Some((partition, reign.since))
+        });
+        let Some(drain_ms) = request.drain_ms.map(|ms| ms.min(DRAIN_MS)) else {
+            return long_work::for_partitions(request.reigns.len(), || {
+                held.for_each(|(partition, reign)| partition.resume_appends(reign, request.id));
+            });
+        };
+        let is_current = |image: &MetadataImage| image.applied() >= request.applied;
+        let within = Duration::from_millis(drain_ms.into());
+        self.cluster.current_metadata_with(is_current, within).await;
+        let until = monotonic_clock().plus_ms(i64::from(drain_ms) + COMMIT_MS);
+        let commits: Vec<_> = long_work::for_partitions(request.reigns.len(), || {
+            held.filter_map(|(partition, reign)| partition.pause_appends(reign, request.id, until))
+                .collect()
+        });
+        // The submitter reports a timeout.
+        let _ = timeout_at(after(drain_ms), join_all(commits)).await;
+    }
+}
+
+/// Serves the handover requests of other nodes until shutdown.
+pub async fn run(replicas: Arc<Replicas>, mut shutdown: watch::Receiver<bool>) {
+    let mut serving = JoinSet::new();
+    loop {
+        let next = tokio::select! {
+            next = replicas.cluster.metadata.next_handover(), if serving.len() < MAX_SERVED => next,
+            Some(_) = serving.join_next() => continue,
+            _ = shutdown.wait_for(|stopping| *stopping) => return,
+        };
+        let Some((submitter, request)) = next else {
+            return;
+        };
+        let replicas = Arc::clone(&replicas);
+        serving.spawn(async move {
+            replicas.serve_handover(request).await;
+            replicas.cluster.metadata.complete_handover(submitter).await;
+        });
+    }
+}
+
+fn after(ms: u32) -> Instant {
+    Instant::now() + Duration::from_millis(ms.into())
+}

@@ -1,0 +1,170 @@
+//! Finds partitions that this node leads according to its own metadata but that may have another leader. This happens when the ensemble
+//! cannot hear this node and the followers have stopped fetching, or when a slow disk keeps the node from applying a committed election.
+//! Clients of these partitions are told to look for the current leader.
+//!
+//! One task, idle while the lease is valid and the disks are fast. `replication::admission` decides. Requests read the result without
+//! taking a partition's lock.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use futures_util::future::join_all;
+use tokio::sync::watch;
+
+use crate::Replicas;
+use crate::storage::disk_monitor;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, PartitionId, TopicId};
+use dohle_controller::{MetadataImage, PartitionState};
+use dohle_ensemble::peers::broker_connection::endpoint_for_brokers;
+use dohle_host::{long_work, monotonic_clock};
+use dohle_replication::admission::{Isolated, Standing};
+
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// A follower fetches several times in this time, even when there are no records.
+const MIN_SILENT_MS: i64 = 3_000;
+const CONNECT_WITHIN: Duration = Duration::from_millis(500);
+/// Without a complete check for this long, a partition's lock or every worker thread is stuck.
+const STUCK_AFTER_MS: i64 = 2_000;
+
+type Verdicts = BTreeMap<(TopicId, PartitionId), Isolated>;
+
+#[derive(Debug, Default)]
+pub struct IsolatedPartitions {
+    verdicts: ArcSwap<Verdicts>,
+    /// A write hangs and the lease has expired: partitions cannot be checked one by one.
+    is_frozen: AtomicBool,
+    last_complete_check: AtomicU64,
+    /// Changes whenever `get` may return something else.
+    version: AtomicU64,
+}
+
+impl IsolatedPartitions {
+    /// For a partition that this node leads according to its own metadata.
+    pub fn get(
+        &self,
+        partition: (TopicId, PartitionId),
+        state: &PartitionState,
+    ) -> Option<Isolated> {
+        if self.is_frozen.load(Ordering::Acquire) && state.isr.len() > 1 {
+            return Some(Isolated::CutOff);
+        }
+        self.verdicts.load().get(&partition).copied()
+    }
+
+    pub fn any(&self) -> bool {
+        self.is_frozen.load(Ordering::Acquire) || !self.verdicts.load().is_empty()
+    }
+
+    pub fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_check_stuck(&self, now: Tick) -> bool {
+        now > Tick(self.last_complete_check.load(Ordering::Relaxed)).plus_ms(STUCK_AFTER_MS)
+    }
+
+    fn on_complete_check(&self) {
+        let now = monotonic_clock();
+        self.last_complete_check.store(now.0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_frozen(&self, is_frozen: bool) {
+        if self.is_frozen.swap(is_frozen, Ordering::AcqRel) != is_frozen {
+            self.version.fetch_add(1, Ordering::AcqRel);
+        }
+    }
+
+    fn publish(&self, verdicts: Verdicts) {
+        let before = self.verdicts.load();
+        if **before == verdicts {
+            return;
+        }
+        match (before.len(), verdicts.len()) {
+            (0, count) => dohle_base::warn!(
+                count,
+                "leader is isolated: its lease has expired and another broker may lead; producers get NOT_LEADER_OR_FOLLOWER"
+            ),
+            (_, 0) => dohle_base::info!("leader is no longer isolated"),
+            _ => {}
+        }
+        self.verdicts.store(Arc::new(verdicts));
+        self.version.fetch_add(1, Ordering::AcqRel);
+    }
+}
+
+/// Runs until shutdown.
+pub async fn run(replicas: Arc<Replicas>, mut shutdown: watch::Receiver<bool>) {
+    let lease = replicas.cluster.metadata.lease();
+    let mut down: Option<Vec<NodeId>> = None;
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(CHECK_EVERY) => {}
+            _ = shutdown.wait_for(|stopping| *stopping) => return,
+        }
+        if lease.holds() && !replicas.isolated.any() && !disk_monitor::any_slow(&replicas) {
+            replicas.isolated.on_complete_check();
+            down = None;
+            continue;
+        }
+        let count = replicas.cluster.metadata().partition_count();
+        long_work::for_partitions(count, || {
+            check(&replicas, down.as_deref().unwrap_or_default())
+        });
+        // Also before the first verdict of an outage, but not while the followers replicate.
+        if lease.is_heard() {
+            down = None;
+        } else if down.is_none() || replicas.isolated.any() {
+            down = Some(refusing_brokers(&replicas).await);
+        }
+    }
+}
+
+fn check(replicas: &Replicas, down: &[NodeId]) {
+    let fetch_wait_ms = i64::from(replicas.cluster.config().replica_fetch_wait_max_ms);
+    let silent_ms = MIN_SILENT_MS.max(2 * fetch_wait_ms);
+    let (applied, newest) = (
+        replicas.cluster.metadata(),
+        replicas.cluster.newest_metadata(),
+    );
+    let is_heard = replicas.cluster.metadata.lease().is_heard();
+    let before = replicas.isolated.verdicts.load_full();
+    let (mut verdicts, mut is_complete) = (Verdicts::new(), true);
+    for partition in replicas.partitions.all() {
+        let key = (partition.topic_id, partition.index);
+        let leader =
+            |image: &MetadataImage| Some(image.topic_by_id(key.0)?.partition(key.1)?.leader);
+        let is_deposed = leader(&applied) == Some(replicas.cluster.id)
+            && leader(&newest) != Some(replicas.cluster.id);
+        let standing = Standing::of(is_deposed, is_heard);
+        let checked = partition.check_isolation(standing, silent_ms, down);
+        is_complete &= checked.is_some();
+        let verdict = checked.unwrap_or_else(|| before.get(&key).copied());
+        verdicts.extend(verdict.map(|verdict| (key, verdict)));
+    }
+    replicas.isolated.publish(verdicts);
+    if is_complete {
+        replicas.isolated.on_complete_check();
+    }
+}
+
+/// The other brokers whose port is closed. An unreachable broker is not among them.
+async fn refusing_brokers(replicas: &Replicas) -> Vec<NodeId> {
+    let (image, config) = (replicas.cluster.metadata(), replicas.cluster.config());
+    let others = image
+        .brokers()
+        .filter(|broker| broker.id != replicas.cluster.id);
+    let attempts = others.map(async |broker| {
+        let endpoint = endpoint_for_brokers(broker, &config)?;
+        let connecting = tokio::net::TcpStream::connect((endpoint.host.as_str(), endpoint.port));
+        let connected = tokio::time::timeout(CONNECT_WITHIN, connecting)
+            .await
+            .ok()?;
+        (connected.err()?.kind() == ErrorKind::ConnectionRefused).then_some(broker.id)
+    });
+    join_all(attempts).await.into_iter().flatten().collect()
+}

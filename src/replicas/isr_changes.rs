@@ -1,0 +1,240 @@
+//! The queue of partitions whose ISR should change, and what their leaders know about the other brokers. `isr_sender` empties the queue.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use arc_swap::ArcSwapOption;
+use indexmap::IndexMap;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::partition::Partition;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, PartitionId, TopicId};
+use dohle_controller::cluster_events::Partitions;
+use dohle_controller::delta::MetadataDelta;
+use dohle_controller::disk_health;
+use dohle_controller::image::MetadataImage;
+use dohle_controller::node_list::NodeList;
+use dohle_controller::topic_image::PartitionState;
+use dohle_ensemble::lease::HeldLease;
+use dohle_host::monotonic_clock;
+
+/// Kafka's default session timeout, for which its clients continue to see a dead broker.
+const DEAD_BROKER_LISTED_MS: i64 = 9_000;
+
+/// The partitions whose ISR should change.
+#[derive(Debug)]
+pub struct IsrChanges {
+    lag_ms: i64,
+    /// Consumers fetch from followers, so followers are notified whenever the high watermark moves.
+    followers_serve: bool,
+    /// The lease on all partitions that this node leads.
+    lease: Arc<HeldLease>,
+    /// Brokers that are registered but not active.
+    unavailable: Mutex<NodeList>,
+    /// The current metadata, for the state of the other brokers' disks.
+    image: ArcSwapOption<MetadataImage>,
+    /// Until when each dead broker is still shown to clients. `None` before the first metadata image.
+    died: Mutex<Option<BTreeMap<NodeId, Tick>>>,
+    due: Mutex<IndexMap<(TopicId, PartitionId), Arc<Partition>>>,
+    added: Notify,
+    pub counts: IsrCounts,
+    /// Partitions that this node leads after an unclean election that has not been logged yet.
+    unclean: Mutex<Partitions>,
+}
+
+/// Counts since startup, for the partitions that this node led.
+#[derive(Debug, Default)]
+pub struct IsrCounts {
+    pub shrinks: AtomicU64,
+    pub expands: AtomicU64,
+    pub unclean_elections: AtomicU64,
+}
+
+impl IsrCounts {
+    /// A replica that was reassigned away does not count as a shrink.
+    pub fn changed(&self, before: &NodeList, after: &PartitionState) {
+        let lacks = |list: &NodeList, other: &NodeList| {
+            let mut nodes = list.iter().filter(|node| after.replicas.contains(node));
+            nodes.any(|node| !other.contains(node))
+        };
+        if lacks(before, &after.isr) {
+            self.shrinks.fetch_add(1, Ordering::Relaxed);
+        }
+        if lacks(&after.isr, before) {
+            self.expands.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Default for IsrChanges {
+    fn default() -> Self {
+        Self::new(30_000, false)
+    }
+}
+
+impl IsrChanges {
+    /// `lag_ms` is `replica.lag.time.max.ms`.
+    pub fn new(lag_ms: i64, followers_serve: bool) -> Self {
+        Self {
+            lag_ms,
+            followers_serve,
+            lease: Arc::default(),
+            unavailable: Mutex::new([].into()),
+            image: ArcSwapOption::empty(),
+            died: Mutex::default(),
+            due: Mutex::default(),
+            added: Notify::new(),
+            counts: IsrCounts::default(),
+            unclean: Mutex::default(),
+        }
+    }
+
+    /// Records that this node leads a partition without having all its committed records.
+    pub(crate) fn elected_uncleanly(&self, topic: &Arc<str>, partition: PartitionId) {
+        let counted = &self.counts.unclean_elections;
+        counted.fetch_add(1, Ordering::Relaxed);
+        self.unclean.lock().add(topic, partition);
+    }
+
+    /// The unclean elections since the last call.
+    pub fn take_unclean(&self) -> Partitions {
+        std::mem::take(&mut *self.unclean.lock())
+    }
+
+    pub fn with_lease(mut self, lease: &Arc<HeldLease>) -> Self {
+        self.lease = Arc::clone(lease);
+        self
+    }
+
+    pub fn lease(&self) -> &HeldLease {
+        &self.lease
+    }
+
+    pub fn lag_ms(&self) -> i64 {
+        self.lag_ms
+    }
+
+    pub(crate) fn followers_serve(&self) -> bool {
+        self.followers_serve
+    }
+
+    /// Returns whether a broker has become inactive since the last call.
+    pub(crate) fn update_unavailable(&self, image: &MetadataImage) -> bool {
+        self.update_dead(image, monotonic_clock());
+        let away = image.brokers().filter(|broker| !broker.is_active());
+        let away: NodeList = away.map(|broker| broker.id).collect();
+        let before = std::mem::replace(&mut *self.unavailable.lock(), away.clone());
+        away.iter().any(|node| !before.contains(node))
+    }
+
+    /// A broker that shuts down cleanly is hidden from clients immediately.
+    fn update_dead(&self, image: &MetadataImage, now: Tick) {
+        let mut died = self.died.lock();
+        let before = died.take();
+        let until = before
+            .as_ref()
+            .map_or(Tick(0), |_| now.plus_ms(DEAD_BROKER_LISTED_MS));
+        let before = before.unwrap_or_default();
+        let fenced = image.brokers().filter(|broker| broker.fenced);
+        let ends = fenced.map(|broker| {
+            let known = before.get(&broker.id).copied();
+            let until = if broker.in_controlled_shutdown {
+                Tick(0)
+            } else {
+                until
+            };
+            (broker.id, known.unwrap_or(until))
+        });
+        *died = Some(ends.collect());
+    }
+
+    /// Such a broker is still shown to clients, because some hang if a broker that they need is briefly missing.
+    pub fn has_just_died(&self, node: NodeId) -> bool {
+        let died = self.died.lock();
+        let until = died.as_ref().and_then(|died| died.get(&node));
+        until.is_some_and(|until| monotonic_clock() < *until)
+    }
+
+    pub fn is_unavailable(&self, node: NodeId) -> bool {
+        self.unavailable.lock().contains(&node)
+    }
+
+    /// Called with every commit. Returns whether a broker has lost a log directory.
+    pub(crate) fn see_disks(&self, image: &MetadataImage, delta: &MetadataDelta) -> bool {
+        let before = self.image.swap(Some(Arc::new(image.clone())));
+        let online = |image: &MetadataImage, id| image.broker(id).map(|it| it.directories.len());
+        before.is_some_and(|before| {
+            let mut changed = delta.brokers.iter();
+            changed.any(|id| online(image, *id) < online(&before, *id))
+        })
+    }
+
+    /// Whether the controller keeps a replica out of the ISR because its disk is slow, full or offline.
+    pub(crate) fn is_sidelined(
+        &self,
+        (topic, index): (TopicId, PartitionId),
+        node: NodeId,
+        min_insync: i32,
+    ) -> bool {
+        self.image.load().as_deref().is_some_and(|image| {
+            let state = image.topic_by_id(topic).and_then(|it| it.partition(index));
+            state.is_some_and(|state| {
+                let min_isr = usize::try_from(min_insync).unwrap_or(1);
+                !image.is_in_online_dir(state, node)
+                    || disk_health::is_sidelined(
+                        image,
+                        state,
+                        node,
+                        min_isr.min(state.replicas.len()),
+                    )
+            })
+        })
+    }
+
+    pub fn add(&self, partition: &Arc<Partition>) {
+        let mut due = self.due.lock();
+        // A caught-up follower triggers this repeatedly while the controller request is in flight.
+        let before = due.insert((partition.topic_id, partition.index), Arc::clone(partition));
+        if before.is_none() {
+            self.added.notify_one();
+        }
+    }
+
+    /// Waits until a partition is added, and takes all that are queued.
+    pub(crate) async fn take(&self) -> Vec<Arc<Partition>> {
+        self.added.notified().await;
+        let due = std::mem::take(&mut *self.due.lock());
+        due.into_values().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_controller::testing::{cluster_of, fence};
+
+    #[test]
+    fn clients_hear_for_a_while_of_who_has_died() {
+        let until = |changes: &IsrChanges, node| {
+            let died = changes.died.lock();
+            died.as_ref().unwrap().get(&NodeId(node)).copied()
+        };
+        let changes = IsrChanges::default();
+        let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
+        fence(&mut image, 1);
+        changes.update_dead(&image, Tick(50));
+        assert_eq!(until(&changes, 1), Some(Tick(0)), "it was away before");
+        fence(&mut image, 2);
+        changes.update_dead(&image, Tick(100));
+        fence(&mut image, 3);
+        changes.update_dead(&image, Tick(200));
+        let found = [1, 2, 3].map(|node| until(&changes, node));
+        assert_eq!(found, [0, 9_100, 9_200].map(|at| Some(Tick(at))));
+        let back = cluster_of(&[(1, None), (2, None), (3, None)]);
+        changes.update_dead(&back, Tick(300));
+        assert_eq!(until(&changes, 2), None);
+    }
+}

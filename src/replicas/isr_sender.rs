@@ -1,0 +1,116 @@
+//! Sends ISR changes to the controller for the partitions that this node leads (AlterPartition, KIP-497).
+//!
+//! A partition queues itself when a follower catches up. Lagging followers are checked for at half the `replica.lag.time.max.ms` interval.
+//! All pending changes are sent in one command, and they arrive as committed metadata before the response does.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::Replicas;
+use crate::partition::Partition;
+use crate::partition::leading::WantedIsr;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::Zxid;
+use dohle_controller::command::{AlterPartition, Command, InSyncReplica, PartitionIsr, Reply};
+
+/// The most partitions per command.
+const BATCH: usize = 2_000;
+/// The pause after the controller was unreachable, or rejected a change that it will accept once this node has newer metadata.
+const BACKOFF: Duration = Duration::from_millis(50);
+
+pub async fn run(replicas: Arc<Replicas>, mut shutdown: watch::Receiver<bool>) {
+    let changes = Arc::clone(replicas.partitions.isr_changes());
+    let half = u64::try_from(changes.lag_ms() / 2).unwrap_or(0).max(1);
+    let mut look = tokio::time::interval(Duration::from_millis(half));
+    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        let due = tokio::select! {
+            due = changes.take() => due,
+            _ = look.tick() => {
+                let mut all = replicas.partitions.all();
+                all.retain(|partition| partition.leads_replicas());
+                all
+            }
+            // A dropped sender also means shutdown.
+            _ = shutdown.wait_for(|stopping| *stopping) => return,
+        };
+        for batch in due.chunks(BATCH) {
+            if !change(&replicas, batch).await {
+                // Partitions that still need a change are added again by the next fetch, or found by the next scan.
+                tokio::time::sleep(BACKOFF).await;
+            }
+        }
+    }
+}
+
+/// Requests the ISR changes of a batch. Returns false if a needed change was not made.
+async fn change(replicas: &Replicas, batch: &[Arc<Partition>]) -> bool {
+    let image = replicas.cluster.metadata();
+    let Some(me) = image.broker(replicas.cluster.id) else {
+        return false;
+    };
+    let (mut asking, mut partitions) = (Vec::new(), Vec::new());
+    for partition in batch {
+        if let Some(wanted) = partition.ask_for_isr(|node| image.is_active(node)) {
+            partitions.push(in_command(partition, wanted));
+            asking.push(partition);
+        }
+    }
+    if partitions.is_empty() {
+        return true;
+    }
+    let command = Command::AlterPartition(AlterPartition {
+        broker: replicas.cluster.id,
+        broker_epoch: me.epoch,
+        partitions,
+    });
+    let results = match replicas.submit(command).await {
+        Ok(Reply::AlterPartition(Ok(results))) => results,
+        Ok(Reply::AlterPartition(Err(error))) => {
+            dohle_base::warn!(%error, "the controller rejected this broker's ISR changes");
+            Vec::new()
+        }
+        Ok(_) => Vec::new(),
+        Err(error) => {
+            dohle_base::warn!(%error, "failed to send ISR changes to the controller; retrying");
+            for partition in asking {
+                partition.isr_unanswered();
+                replicas.partitions.isr_changes().add(partition);
+            }
+            return false;
+        }
+    };
+    let mut results = results.into_iter();
+    let mut all_changed = true;
+    for partition in asking {
+        partition.isr_answered();
+        match results.next() {
+            Some(Ok(_)) => continue,
+            // The metadata that explains the rejection has already arrived.
+            Some(Err(error)) if error.error == ErrorCode::FencedLeaderEpoch => {}
+            Some(Err(error)) => dohle_base::debug!(%partition, %error, "ISR change rejected"),
+            None => {}
+        }
+        all_changed = false;
+    }
+    all_changed
+}
+
+fn in_command(partition: &Partition, wanted: WantedIsr) -> PartitionIsr {
+    let members = wanted.isr.into_iter().map(|(id, epoch)| InSyncReplica {
+        id,
+        epoch: u64::try_from(epoch).ok().map(Zxid),
+    });
+    PartitionIsr {
+        topic_id: partition.topic_id,
+        partition: partition.index,
+        leader_epoch: wanted.leader_epoch,
+        partition_epoch: wanted.partition_epoch,
+        new_isr: members.collect(),
+        recovering: false,
+        on_disk: wanted.on_disk.then_some(true),
+        lacks: wanted.lacks,
+    }
+}

@@ -1,0 +1,176 @@
+//! A leadership check for when the ensemble is unreachable: the leader asks the replicas that could replace it whether they know of a newer
+//! leader.
+//!
+//! Without a lease, this node may have been replaced while it was paused or partitioned. It is also possible that the ensemble has lost its
+//! quorum and no replica can take over, in which case consumers must still be able to look up end offsets. Each response reflects the
+//! replica's state after the check began, so a lookup made after the check is at least that recent.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::partition::Partition;
+use crate::Replicas;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicPartition};
+use dohle_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use dohle_protocol::messages::{BrokerId, ListOffsetsRequest, StrBytes};
+
+/// Short, because the client has its own timeout.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+const EARLIEST: i64 = -2;
+
+/// Partitions that this node certainly leads even without a lease, each with the leader epoch that was confirmed as the latest.
+#[derive(Debug, Default)]
+pub struct Certain(BTreeMap<TopicPartition, LeaderEpoch>);
+
+impl Certain {
+    pub fn epoch_of(&self, topic: &str, index: PartitionId) -> Option<LeaderEpoch> {
+        // The map is empty while the lease holds.
+        let is_known = !self.0.is_empty();
+        is_known
+            .then(|| self.0.get(&TopicPartition::new(topic, index.0)))?
+            .copied()
+    }
+}
+
+impl Replicas {
+    /// Contacts other brokers only about the partitions that may have a new leader.
+    pub async fn led_for_certain(&self, partitions: &[(&str, PartitionId)]) -> Certain {
+        let held = partitions
+            .iter()
+            .filter_map(|(topic, index)| self.partitions.by_name(topic, *index).ok());
+        let unsure: Vec<Arc<Partition>> = held
+            .filter(|partition| partition.heirs().is_some())
+            .collect();
+        if unsure.is_empty() {
+            return Certain::default();
+        }
+        self.partitions.isr_changes().lease().wait().await;
+        let mut led = BTreeMap::new();
+        let mut by_successor: BTreeMap<NodeId, BTreeMap<TopicPartition, LeaderEpoch>> =
+            BTreeMap::new();
+        for partition in unsure {
+            let Some((epoch, heirs)) = partition.heirs() else {
+                continue;
+            };
+            let name = TopicPartition::new(Arc::clone(&partition.topic), partition.index.0);
+            for successor in heirs {
+                by_successor
+                    .entry(successor)
+                    .or_default()
+                    .insert(name.clone(), epoch);
+            }
+            led.insert(name, epoch);
+        }
+        let asked = by_successor.into_iter().map(async |(successor, asked)| {
+            let confirmed = self.query_successor(successor, &asked).await;
+            let names = asked.into_keys();
+            names.filter(|name| !confirmed.contains(name)).collect()
+        });
+        let unconfirmed: Vec<Vec<TopicPartition>> = join_all(asked).await;
+        for name in unconfirmed.iter().flatten() {
+            led.remove(name);
+        }
+        Certain(led)
+    }
+
+    /// Returns the partitions for which the possible successor knows no later epoch.
+    async fn query_successor(
+        &self,
+        successor: NodeId,
+        asked: &BTreeMap<TopicPartition, LeaderEpoch>,
+    ) -> BTreeSet<TopicPartition> {
+        let request = question(self.cluster.id, asked);
+        let answer = tokio::time::timeout(
+            RESPONSE_TIMEOUT,
+            self.cluster.ask_broker(successor, &request),
+        )
+        .await;
+        let Ok(Ok(answer)) = answer else {
+            return BTreeSet::new();
+        };
+        let topics = answer.topics.iter();
+        let found = topics.flat_map(|topic| {
+            let partitions = topic.partitions.iter();
+            partitions
+                .filter(|found| knows_no_later(found.error_code))
+                .map(|found| TopicPartition::new(topic.name.as_str(), found.partition_index))
+        });
+        found.collect()
+    }
+}
+
+/// A follower returns one of these errors when asked for the log start in a given epoch. If it knew a later epoch, it would return FENCED_LEADER_EPOCH.
+fn knows_no_later(code: i16) -> bool {
+    matches!(
+        ErrorCode::from_code(code),
+        Some(ErrorCode::NotLeaderOrFollower | ErrorCode::UnknownLeaderEpoch)
+    )
+}
+
+fn question(me: NodeId, asked: &BTreeMap<TopicPartition, LeaderEpoch>) -> ListOffsetsRequest {
+    let mut topics: HashMap<&str, Vec<ListOffsetsPartition>> = HashMap::new();
+    for (name, epoch) in asked {
+        let partitions = topics.entry(&name.topic).or_default();
+        partitions.push(ListOffsetsPartition {
+            partition_index: name.partition.0,
+            current_leader_epoch: epoch.0,
+            timestamp: EARLIEST,
+            ..Default::default()
+        });
+    }
+    let topics = topics
+        .into_iter()
+        .map(|(name, partitions)| ListOffsetsTopic {
+            name: StrBytes::from_string(name.to_owned()).into(),
+            partitions,
+            ..Default::default()
+        });
+    ListOffsetsRequest {
+        replica_id: BrokerId(me.0),
+        topics: topics.collect(),
+        ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_who_follows_in_the_same_epoch_or_an_earlier_one_confirms_it() {
+        for (code, confirms) in [
+            (ErrorCode::NotLeaderOrFollower, true),
+            (ErrorCode::UnknownLeaderEpoch, true),
+            (ErrorCode::FencedLeaderEpoch, false),
+            (ErrorCode::None, false),
+            (ErrorCode::KafkaStorageError, false),
+            (ErrorCode::UnknownTopicOrPartition, false),
+        ] {
+            assert_eq!(knows_no_later(code.code()), confirms, "{code}");
+        }
+    }
+
+    #[test]
+    fn it_is_asked_as_a_replica_under_the_epoch_of_each() {
+        let asked = [("a", 0, 5), ("a", 1, 6), ("b", 0, 7)];
+        let asked = asked
+            .map(|(topic, index, epoch)| (TopicPartition::new(topic, index), LeaderEpoch(epoch)));
+        let request = question(NodeId(3), &asked.into());
+        assert_eq!(
+            request.replica_id,
+            BrokerId(3),
+            "who is asked asks nobody in turn"
+        );
+        let topics = request.topics.iter();
+        let mut epochs: Vec<i32> = topics
+            .flat_map(|topic| &topic.partitions)
+            .map(|partition| partition.current_leader_epoch)
+            .collect();
+        epochs.sort_unstable();
+        assert_eq!(epochs, [5, 6, 7]);
+    }
+}

@@ -1,0 +1,26 @@
+//! The partitions of this node: appends, fetches, replication and leadership, and in `storage` the threads that look after their logs.
+//!
+//! Tasks and threads receive [`Replicas`]. A partition knows only the queues through which it reaches them.
+
+pub mod fetch;
+pub mod fetch_waiter;
+pub mod follower_watch;
+mod handle;
+pub mod handover;
+pub mod isolation;
+pub mod isr_changes;
+pub mod isr_sender;
+pub mod leadership_check;
+pub mod partition;
+pub(crate) mod partition_read;
+pub mod partitions;
+pub mod remote_log;
+pub mod replica_fetcher;
+pub mod replication_quotas;
+pub mod storage;
+
+pub use dohle_ensemble::lease;
+pub use handle::Replicas;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,133 @@
+//! A leader's handover and isolation, and a follower's lack of space. `replication::admission` and `controller::disk_health` decide.
+//!
+//! Owned by the partition, under its lock. Only producers are refused: a coordinator would take the error for the end of the reign.
+
+use std::ops::Deref;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::oneshot;
+
+use super::{CommitOutcome, Partition, State};
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{LeaderEpoch, NodeId};
+use dohle_host::{long_work, monotonic_clock};
+use dohle_log::{AppendOrigin, Refused};
+use dohle_replication::admission::{HandoverId, Isolated, Standing};
+
+/// How long the isolation check waits for a partition's lock.
+const LOCK_WITHIN: Duration = Duration::from_millis(20);
+
+/// A partition's lock. Its holder may be stuck in a write to a hanging disk, so a worker thread hands off its connections before it waits for long.
+#[derive(Debug)]
+pub(super) struct StateLock(Mutex<State>);
+
+impl StateLock {
+    pub(super) fn new(state: State) -> Self {
+        Self(Mutex::new(state))
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+        long_work::lock(&self.0)
+    }
+}
+
+impl Deref for StateLock {
+    type Target = Mutex<State>;
+
+    fn deref(&self) -> &Mutex<State> {
+        &self.0
+    }
+}
+
+impl State {
+    pub(super) fn check_admission(
+        &mut self,
+        origin: AppendOrigin,
+        acks_all: bool,
+    ) -> Result<(), ErrorCode> {
+        let (Some(leading), AppendOrigin::Client) = (&mut self.replicated, origin) else {
+            return Ok(());
+        };
+        let admits = leading.admission.admits(acks_all, monotonic_clock);
+        admits.then_some(()).ok_or(ErrorCode::NotLeaderOrFollower)
+    }
+}
+
+impl Partition {
+    /// Rejects producers until the leadership term ends, but no longer than `until`. The receiver resolves when all records are committed.
+    /// Returns `None` if there is nothing to wait for.
+    pub fn pause_appends(
+        &self,
+        reign: LeaderEpoch,
+        handover: HandoverId,
+        until: Tick,
+    ) -> Option<oneshot::Receiver<CommitOutcome>> {
+        let mut state = self.state.lock();
+        if !state.leads_since(reign) {
+            return None;
+        }
+        // An only replica is paused, too: its produces wait for the disk.
+        state.be_observed();
+        state.replicated.as_mut()?.admission.pause(handover, until);
+        let end = state.log.log_end_offset();
+        // Below min.insync.replicas the high watermark stands still.
+        (state.high_watermark < end && !state.is_under_min_isr()).then(|| {
+            let (sender, receiver) = oneshot::channel();
+            state.commits.push_back((end, sender));
+            receiver
+        })
+    }
+
+    /// The handover did not take place.
+    pub fn resume_appends(&self, reign: LeaderEpoch, handover: HandoverId) {
+        let mut state = self.state.lock();
+        if state.reign == reign
+            && let Some(leading) = &mut state.replicated
+        {
+            leading.admission.resume(handover);
+        }
+    }
+
+    /// Whether producers are refused because of a handover.
+    pub fn is_paused(&self) -> bool {
+        let mut state = self.state.lock();
+        let leading = state.replicated.as_mut();
+        leading.is_some_and(|leading| leading.admission.is_paused(monotonic_clock))
+    }
+
+    /// Updates whether this leader is isolated, and returns the verdict. A follower is silent after `silent_ms`; `down` are the brokers that refuse
+    /// connections. `None` if the lock is held: its holder may be stuck.
+    pub fn check_isolation(
+        &self,
+        standing: Standing,
+        silent_ms: i64,
+        down: &[NodeId],
+    ) -> Option<Option<Isolated>> {
+        let mut state = self.state.try_lock_for(LOCK_WITHIN)?;
+        let is_internal = dohle_controller::topics::is_internal(&self.topic);
+        let Some(leading) = &mut state.replicated else {
+            return Some(None);
+        };
+        let silent = leading
+            .replicas
+            .silent_successors(monotonic_clock(), silent_ms);
+        let isolated = Isolated::decide(standing, &silent, down);
+        let before = std::mem::replace(&mut leading.admission.isolated, isolated);
+        // Coordinators keep waiting: they have their own rules for an expired lease.
+        if isolated.is_some() && before != isolated && !is_internal {
+            state.fail_waiters(ErrorCode::NotLeaderOrFollower);
+        }
+        Some(isolated)
+    }
+
+    /// Whether this follower stops copying to keep the last of its disk free. It stops only after the controller has removed it from the ISR.
+    pub(super) fn lacks_room_to_follow(&self, state: &State) -> bool {
+        let min_insync = state.config.min_insync_replicas;
+        state.place.dir.space().refused() == Refused::CoordinatorsToo
+            && state.changes.as_ref().is_some_and(|changes| {
+                changes.is_sidelined((self.topic_id, self.index), state.me, min_insync)
+            })
+    }
+}

@@ -1,0 +1,445 @@
+//! A partition as the leader of several replicas: follower progress, the ISR, and the resulting high watermark.
+//!
+//! Owned by the partition and protected by its lock. `replication::replicas` decides. An ISR change is sent to the controller through
+//! `IsrChanges` and takes effect when it comes back as committed metadata.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{oneshot, watch};
+
+use super::{CommitOutcome, Partition, State};
+use crate::fetch_waiter::FetchWaiter;
+use crate::isr_changes::IsrChanges;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
+use dohle_controller::PartitionState;
+use dohle_controller::command::Lack;
+use dohle_host::monotonic_clock;
+use dohle_replication::admission::Admission;
+use dohle_replication::high_watermark::{self, ReplicaProgress};
+use dohle_replication::quota::Throttled;
+use dohle_replication::replicas::{Durable, FollowerFetch, LeaderLog, Replicas};
+
+/// The most append boundaries that are remembered. Beyond this, several appends share an entry.
+const MARKS: usize = 1024;
+/// How often to recheck which replicas are alive.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// A follower fetches several times in this period, even if there are no new records.
+const SILENT_MS: u64 = 3_000;
+
+/// The state of a leader that has followers.
+#[derive(Debug)]
+pub(super) struct Leading {
+    pub(super) replicas: Replicas,
+    pub(super) admission: Admission,
+    changes: Arc<IsrChanges>,
+    /// Follower fetches that are waiting for records.
+    waiting: Vec<Arc<FetchWaiter>>,
+    /// The end offset of each append, and the total bytes up to it, which become readable when the high watermark reaches that offset.
+    marks: VecDeque<(Offset, u64)>,
+    /// Signaled when a follower's log start offset advances.
+    low_watermark: watch::Sender<()>,
+}
+
+/// An ISR to request from the controller.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WantedIsr {
+    pub leader_epoch: LeaderEpoch,
+    pub partition_epoch: i32,
+    /// Each replica with the broker epoch of its fetches, or -1 if that is unknown.
+    pub isr: Vec<(NodeId, i64)>,
+    /// All members have the committed records on disk, and acknowledge only after flushing.
+    pub on_disk: bool,
+    /// If set, the request is for another leader instead of a new ISR.
+    pub lacks: Option<Lack>,
+}
+
+impl Leading {
+    pub(super) fn new(me: NodeId, state: &PartitionState, changes: &Arc<IsrChanges>) -> Self {
+        let lag_ms = changes.lag_ms();
+        Self {
+            replicas: Replicas::new(me, state, lag_ms, monotonic_clock()),
+            admission: Admission::default(),
+            changes: Arc::clone(changes),
+            waiting: Vec::new(),
+            marks: VecDeque::new(),
+            low_watermark: watch::Sender::default(),
+        }
+    }
+
+    /// How long this node has certainly been the only leader, without interruption. `None` if another may have taken over.
+    fn alone_for(&self) -> Option<Duration> {
+        match self.replicas.has_heir() {
+            true => self.changes.lease().held_for(),
+            false => Some(Duration::MAX),
+        }
+    }
+
+    pub(super) fn high_watermark(
+        &self,
+        partition: (TopicId, PartitionId),
+        current: Offset,
+        mine: ReplicaProgress,
+        durable: bool,
+        min_insync: i32,
+    ) -> Offset {
+        if self.replicas.is_under_min_isr(min_insync) {
+            return current;
+        }
+        let is_away = |node| {
+            self.changes.is_unavailable(node)
+                || self.changes.is_sidelined(partition, node, min_insync)
+        };
+        let others = self.replicas.in_sync(monotonic_clock(), is_away);
+        high_watermark::advance(current, others.chain([mine]), durable)
+    }
+
+    pub(super) fn appended(&mut self, end: Offset, all_bytes: u64, bytes: usize) {
+        if self.marks.len() >= MARKS {
+            self.marks.pop_back();
+        }
+        self.marks.push_back((end, all_bytes));
+        for follower in &self.waiting {
+            follower.bytes_readable(bytes as u64);
+        }
+    }
+
+    /// The total bytes of the appends that end at or before `offset`.
+    pub(super) fn bytes_below(&mut self, offset: Offset) -> u64 {
+        let mut below = 0;
+        while let Some((end, bytes)) = self.marks.front()
+            && *end <= offset
+        {
+            below = *bytes;
+            self.marks.pop_front();
+        }
+        below
+    }
+
+    /// Whether consumers may read from followers, which therefore need every new high watermark immediately.
+    pub(super) fn has_reading_followers(&self) -> bool {
+        self.changes.followers_serve() || self.replicas.is_observed()
+    }
+
+    pub(super) fn notify_high_watermark(&mut self) {
+        if self.has_reading_followers() {
+            self.wake_followers();
+        }
+    }
+
+    /// Ends the followers' waiting fetches, so that they learn of a change without new records.
+    pub(super) fn wake_followers(&mut self) {
+        self.waiting.drain(..).for_each(|follower| follower.wake());
+    }
+
+    pub(super) fn wait(&mut self, waiter: &Arc<FetchWaiter>) {
+        // A session's waiter stays registered between fetches, and is left behind when its connection closes.
+        self.waiting
+            .retain(|other| Arc::strong_count(other) > 1 && !Arc::ptr_eq(other, waiter));
+        self.waiting.push(Arc::clone(waiter));
+    }
+
+    pub(super) fn leave(&mut self, waiter: &Arc<FetchWaiter>) {
+        if let Some(at) = self.waiting.iter().position(|w| Arc::ptr_eq(w, waiter)) {
+            self.waiting.swap_remove(at);
+        }
+    }
+}
+
+impl Drop for Leading {
+    /// Wakes waiting followers, so that they learn of the new leader.
+    fn drop(&mut self) {
+        self.waiting.iter().for_each(|follower| follower.wake());
+    }
+}
+
+impl State {
+    pub(super) fn leads_since(&self, reign: LeaderEpoch) -> bool {
+        self.leading_epoch().is_ok() && self.reign == reign
+    }
+
+    /// Applies the committed replica set.
+    pub(super) fn lead_replicas(
+        &mut self,
+        committed: &PartitionState,
+        changes: &Arc<IsrChanges>,
+        is_new_epoch: bool,
+    ) {
+        match &mut self.replicated {
+            _ if committed.replicas.len() < 2 => self.replicated = None,
+            Some(leading) => {
+                if is_new_epoch {
+                    leading.replicas.epoch_begins();
+                }
+                if committed.partition_epoch > leading.replicas.partition_epoch() {
+                    changes.counts.changed(leading.replicas.isr(), committed);
+                }
+                leading.replicas.committed(committed, monotonic_clock());
+            }
+            None => self.begin_leading(committed, changes),
+        }
+    }
+
+    fn begin_leading(&mut self, committed: &PartitionState, changes: &Arc<IsrChanges>) {
+        let mut leading = Leading::new(self.me, committed, changes);
+        leading.appended(self.log.log_end_offset(), self.appended_bytes, 0);
+        self.replicated = Some(Box::new(leading));
+    }
+
+    /// Fails if another broker may now be the leader. Call this after reading the state that is to be reported (`dohle_ensemble::lease`).
+    pub(super) fn is_sole_leader(&self) -> Result<(), ErrorCode> {
+        let alone = self.alone_for();
+        alone.map(|_| ()).ok_or(ErrorCode::NotLeaderOrFollower)
+    }
+
+    fn alone_for(&self) -> Option<Duration> {
+        let replicated = self.replicated.as_ref();
+        replicated.map_or(Some(Duration::MAX), |leading| leading.alone_for())
+    }
+
+    /// Creates the leader state for a partition with no other replica, such as when an observer follows it.
+    pub(super) fn be_observed(&mut self) {
+        if let (Some(epoch), None, Some(changes)) = (self.leading, &self.replicated, &self.changes)
+        {
+            let alone = PartitionState::alone(self.leader, epoch);
+            self.begin_leading(&alone, &Arc::clone(changes));
+        }
+    }
+
+    fn leader_log(&self) -> LeaderLog {
+        LeaderLog {
+            log_end: self.log.log_end_offset(),
+            high_watermark: self.high_watermark,
+            reign_start: self.leading_from,
+            is_on_disk: self.config.durable_acks
+                && self.log.durable_offset() >= self.high_watermark,
+        }
+    }
+}
+
+impl Partition {
+    /// How long this node has certainly been the only leader, without interruption. `None` if another may have taken over, or the leadership
+    /// term `reign` has ended.
+    pub fn led_alone_for(&self, reign: LeaderEpoch) -> Option<Duration> {
+        let state = self.state.lock();
+        state.alone_for().filter(|_| state.leads_since(reign))
+    }
+
+    /// This node's leader epoch, and the replicas that may have taken over. `None` if none can have, or if this node is not the leader.
+    pub fn heirs(&self) -> Option<(LeaderEpoch, Vec<NodeId>)> {
+        let state = self.state.lock();
+        let epoch = state.leading_epoch().ok()?;
+        let leading = state.replicated.as_ref()?;
+        let is_unsure = leading.alone_for().is_none();
+        is_unsure.then(|| (epoch, leading.replicas.heirs().collect()))
+    }
+
+    /// Returns a receiver that fires when the current log end is committed in the same leadership term, or `None` if it already is.
+    pub fn committed_in(&self, reign: LeaderEpoch) -> Option<oneshot::Receiver<CommitOutcome>> {
+        let mut state = self.state.lock();
+        let end = state.log.log_end_offset();
+        let leads = state.leads_since(reign);
+        let is_committed = state.high_watermark >= end;
+        if leads && is_committed && state.is_sole_leader().is_ok() {
+            return None;
+        }
+        let (sender, receiver) = oneshot::channel();
+        // A follower that acknowledges the log end knows of no other leader.
+        if leads && !is_committed {
+            state.commits.push_back((end, sender));
+        }
+        Some(receiver)
+    }
+
+    /// Records a follower's fetch, which implies that it has everything below the fetch offset. Returns why it is throttled, if it is, and
+    /// whether it is in sync.
+    pub fn on_follower_fetch(self: &Arc<Self>, fetch: FollowerFetch) -> (Throttled, bool) {
+        self.on_pipelined_fetch(fetch, None)
+    }
+
+    /// The same for a follower that may not have flushed everything below its fetch offset.
+    pub fn on_pipelined_fetch(
+        self: &Arc<Self>,
+        fetch: FollowerFetch,
+        durable: Option<Durable>,
+    ) -> (Throttled, bool) {
+        let mut state = self.state.lock();
+        self.take_progress(&mut state, fetch, durable);
+        let listed = &state.config.leader_replication_throttled_replicas;
+        let by_topic = listed.has(self.index, state.me);
+        let replicas = state.replicated.as_ref().map(|leading| &leading.replicas);
+        let throttled = Throttled {
+            by_topic,
+            by_plan: replicas.is_some_and(|all| all.moves_to(fetch.node)),
+        };
+        let now = monotonic_clock();
+        let in_sync = replicas.is_some_and(|all| all.is_in_sync(fetch.node, now));
+        (throttled, in_sync)
+    }
+
+    fn take_progress(
+        self: &Arc<Self>,
+        state: &mut State,
+        fetch: FollowerFetch,
+        durable: Option<Durable>,
+    ) {
+        let log = state.leader_log();
+        state.be_observed();
+        let Some(leading) = &mut state.replicated else {
+            return;
+        };
+        let now = monotonic_clock();
+        if !leading.replicas.knows(fetch.node) {
+            leading.replicas.on_observer_fetch(fetch, log.log_end, now);
+            return;
+        }
+        let replicas = &mut leading.replicas;
+        if replicas.on_pipelined_fetch(fetch, durable, log.log_end, now) {
+            leading.low_watermark.send_replace(());
+        }
+        self.on_follower_progress(state, fetch.node);
+    }
+
+    /// Applies one entry of a follower's flush report.
+    pub fn on_flush_report(self: &Arc<Self>, node: NodeId, durable: Durable) {
+        let mut state = self.state.lock();
+        if state.leading_epoch().is_ok()
+            && let Some(leading) = &mut state.replicated
+        {
+            leading.replicas.on_flush_report(node, durable);
+            self.on_follower_progress(&mut state, node);
+        }
+    }
+
+    fn on_follower_progress(self: &Arc<Self>, state: &mut State, node: NodeId) {
+        let log = state.leader_log();
+        if let Some(leading) = &state.replicated {
+            let replicas = &leading.replicas;
+            if replicas.can_join(node, log) || replicas.must_leave(node) || replicas.can_prove(log)
+            {
+                leading.changes.add(self);
+            }
+        }
+        self.advance_high_watermark(state);
+    }
+
+    /// Returns the ISR change to request, if any, and marks it as pending. `may_join` reports which brokers are active.
+    pub fn ask_for_isr(&self, may_join: impl Fn(NodeId) -> bool) -> Option<WantedIsr> {
+        let mut state = self.state.lock();
+        if let Some(wanted) = state.wanted_to_yield() {
+            return Some(wanted);
+        }
+        let leader_epoch = state.leading_epoch().ok()?;
+        let log = state.leader_log();
+        let (id, min_insync) = (
+            (self.topic_id, self.index),
+            state.config.min_insync_replicas,
+        );
+        let Leading {
+            replicas, changes, ..
+        } = &mut **state.replicated.as_mut()?;
+        let may_join = |node| may_join(node) && !changes.is_sidelined(id, node, min_insync);
+        let isr = replicas.wanted_isr(log, monotonic_clock(), may_join)?;
+        replicas.asked(&isr);
+        let nodes: Vec<NodeId> = isr.iter().map(|(node, _)| *node).collect();
+        Some(WantedIsr {
+            leader_epoch,
+            partition_epoch: replicas.partition_epoch(),
+            on_disk: replicas.answers_from_disk(&nodes, log),
+            isr,
+            lacks: None,
+        })
+    }
+
+    /// Called when the controller has responded, and all its decisions up to then have been applied here.
+    pub fn isr_answered(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        if let Some(leading) = &mut state.replicated {
+            leading.replicas.answered();
+        }
+        state.trust.on_refused();
+        self.ask_to_yield(&state);
+        self.advance_high_watermark(&mut state);
+    }
+
+    /// Called when no response arrived. The requested ISR may still have been committed.
+    pub fn isr_unanswered(&self) {
+        if let Some(leading) = &mut self.state.lock().replicated {
+            leading.replicas.unanswered();
+        }
+    }
+
+    /// Called when a broker is gone, because the high watermark may have been waiting for its replica.
+    pub fn go_on_without(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        if state.replicated.is_some() {
+            self.advance_high_watermark(&mut state);
+        }
+    }
+
+    pub(crate) fn has_reading_followers(&self) -> bool {
+        let state = self.state.lock();
+        let leading = state.replicated.as_ref();
+        leading.is_some_and(|leading| leading.has_reading_followers())
+    }
+
+    /// Whether this node leads the partition, and it has followers.
+    pub fn leads_replicas(&self) -> bool {
+        self.state.lock().replicated.is_some()
+    }
+
+    /// Resolves when no live replica has records below `offset`. Returns the lowest log start offset among them.
+    pub async fn deleted_below(&self, offset: Offset, is_alive: impl Fn(NodeId) -> bool) -> Offset {
+        loop {
+            let mut news = {
+                let mut state = self.state.lock();
+                let start = state.log.log_start_offset();
+                let Some(leading) = &mut state.replicated else {
+                    return start;
+                };
+                let low = leading.replicas.low_watermark(start, &is_alive);
+                if low >= offset {
+                    return low;
+                }
+                leading.wake_followers();
+                leading.low_watermark.subscribe()
+            };
+            // Use a timeout, because a replica that dies sends no notification and must not be waited for.
+            let _ = tokio::time::timeout(RECHECK_INTERVAL, news.changed()).await;
+        }
+    }
+
+    /// An in-sync replica that has `offset` and is closer to the consumer.
+    pub fn nearest_replica(
+        &self,
+        offset: Offset,
+        is_near: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let state = self.state.lock();
+        let replicas = &state.replicated.as_ref()?.replicas;
+        let now = monotonic_clock();
+        replicas.nearest(offset, |node| {
+            replicas.is_in_sync(node, now) && is_near(node)
+        })
+    }
+
+    /// Returns whether the partition is under-replicated, and whether it is under the minimum ISR for `acks=all`. Both are false on a follower.
+    /// The ISR cannot shrink while this node is cut off from the ensemble, so then only replicas that still fetch are counted.
+    pub fn under_replicated(&self) -> (bool, bool) {
+        let state = self.state.lock();
+        let Some(leading) = &state.replicated else {
+            return (false, state.is_under_min_isr());
+        };
+        let replicas = &leading.replicas;
+        if leading.changes.lease().holds() {
+            return (replicas.lacks_in_sync(), state.is_under_min_isr());
+        }
+        let since = Tick(monotonic_clock().0.saturating_sub(SILENT_MS));
+        let heard = replicas.heard_in_sync(since);
+        let wanted = replicas.wanted_in_sync(state.config.min_insync_replicas);
+        (heard < replicas.count(), heard < wanted)
+    }
+}

@@ -1,0 +1,106 @@
+//! A leader that may lack committed records gives up leadership to a replica that has them. `dohle_replication::trust` decides.
+//!
+//! Runs under the partition's lock. Meanwhile the leader serves no request, so no follower truncates its log to match.
+
+use std::sync::Arc;
+
+use super::leading::WantedIsr;
+use super::{Partition, State};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, NodeId, Offset};
+use dohle_controller::PartitionState;
+use dohle_host::monotonic_clock;
+use dohle_replication::trust::{Elected, LogConfidence, Trust};
+
+impl State {
+    /// How this node was elected, if it is the leader.
+    pub(super) fn elected(&self, committed: &PartitionState) -> Option<Elected> {
+        let elected = if committed.recovering || committed.replicas.len() < 2 {
+            Elected::AsItIs
+        } else if self.config.durable_acks && !committed.volatile {
+            Elected::ByItsDisk
+        } else {
+            Elected::ByItsMemory
+        };
+        (committed.leader == self.me).then_some(elected)
+    }
+
+    /// A restarted leader may have lost the end of its log. Until its followers have fetched, it must not tell a client that its
+    /// offset or sequence number is too high.
+    pub(super) fn is_log_end_unconfirmed(&self) -> bool {
+        let leading = self.replicated.as_ref();
+        self.trust.is_in_doubt() && leading.is_some_and(|leading| !leading.replicas.is_confirmed())
+    }
+
+    /// The request to the controller while this node is giving up leadership.
+    pub(super) fn wanted_to_yield(&self) -> Option<WantedIsr> {
+        Some(WantedIsr {
+            lacks: Some(self.trust.yields()?),
+            leader_epoch: self.leading?,
+            partition_epoch: self.replicated.as_ref()?.replicas.partition_epoch(),
+            isr: Vec::new(),
+            on_disk: false,
+        })
+    }
+}
+
+impl Partition {
+    /// Must be called before the partition learns its leader.
+    pub fn doubt(&self, doubt: LogConfidence) {
+        self.state.lock().trust = Trust::new(doubt);
+    }
+
+    /// Called before a follower whose log ends at `theirs` is told to truncate to `cut`. Fails if it must not truncate.
+    pub fn before_cut(
+        self: &Arc<Self>,
+        follower: NodeId,
+        theirs: (LeaderEpoch, Offset),
+        cut: Offset,
+    ) -> Result<(), ErrorCode> {
+        let mut state = self.state.lock();
+        if state.leading.is_none() {
+            return Ok(());
+        }
+        state.leading_epoch()?;
+        let last = state.log.epoch_of(state.leading_from.plus(-1));
+        let inherited = (last.unwrap_or(LeaderEpoch::UNKNOWN), state.leading_from);
+        let leading = state.replicated.as_ref();
+        let is_heir = leading.is_some_and(|led| led.replicas.heirs().any(|heir| heir == follower));
+        // An epoch that has not begun yet can only be a damaged header.
+        let is_from_future = Some(inherited.0) > state.leading && !state.mirrors;
+        let is_ahead = (theirs > inherited || is_from_future) && cut < theirs.1;
+        // A follower outside the ISR cannot refuse, so it waits until the ISR has confirmed the end of this log.
+        if is_ahead && !is_heir && state.is_log_end_unconfirmed() {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        if is_ahead && is_heir {
+            state.trust.on_heir_ahead(monotonic_clock());
+            if state.trust.yields().is_some() {
+                dohle_base::warn!(
+                    partition = %self, end = inherited.1.0, follower = follower.0, its_end = theirs.1.0,
+                    "a follower has records that this restarted leader lacks; giving up leadership"
+                );
+                self.ask_to_yield(&state);
+            }
+        }
+        state.leading_epoch().map(drop)
+    }
+
+    /// A follower has refused to truncate records that it knows to be committed.
+    pub fn on_truncation_refused(self: &Arc<Self>, follower: NodeId) {
+        let mut state = self.state.lock();
+        let leading = state.replicated.as_ref();
+        let is_heir = leading.is_some_and(|led| led.replicas.heirs().any(|heir| heir == follower));
+        if is_heir && state.leading_epoch().is_ok() {
+            dohle_base::warn!(partition = %self, follower = follower.0, "leader lacks committed records; giving up leadership");
+            state.trust.on_better_replica();
+            self.ask_to_yield(&state);
+        }
+    }
+
+    pub(super) fn ask_to_yield(self: &Arc<Self>, state: &State) {
+        if let (Some(_), Some(changes)) = (state.trust.yields(), &state.changes) {
+            changes.add(self);
+        }
+    }
+}

@@ -1,0 +1,314 @@
+//! Chooses the log directory when a partition's log is found, created or moved.
+//!
+//! An existing log is used where it is found. A new log is created in the directory that the metadata assigns or, without an assignment, in
+//! the requested directory or the one with the fewest logs. If a crash during a move's swap leaves two logs, the one in the assigned
+//! directory wins, because it was complete when it was renamed. An unfinished copy is never used as the log.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::{Partitions, Slot};
+use crate::partition::Partition;
+use crate::storage::log_dirs::Place;
+use dohle_base::config::BrokerConfig;
+use dohle_base::config::broker::{ALL_CORDONED, absolute};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{NodeId, Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
+use dohle_controller::records::DirectoryId;
+use dohle_controller::topic_image::PartitionState;
+use dohle_log::{FoundLog, LogConfig, LogDirOffline, PartitionLog, can_be_moved};
+
+impl Partitions {
+    /// Takes the partition's log that was found at startup, and sets aside other logs with the same name.
+    pub(super) fn found_log(
+        &self,
+        name: &TopicPartition,
+        id: TopicId,
+        state: &PartitionState,
+        now: TimestampMs,
+    ) -> io::Result<Option<FoundLog>> {
+        let found = self.found.lock().remove(name).unwrap_or_default();
+        // Either the topic was deleted and recreated while this node was down, or an operator put a log here.
+        let (mut found, stale): (Vec<FoundLog>, Vec<FoundLog>) = found
+            .into_iter()
+            .partition(|found| found.log.topic_id() == id);
+        for stale in stale {
+            self.put_aside(
+                stale.log,
+                "the current topic with this name has a different topic id",
+                now,
+            );
+        }
+        if found.len() < 2 {
+            return Ok(found.pop());
+        }
+        let assigned = self.assigned_directory(state);
+        let mut at = found.iter().position(|found| {
+            let place = self.dirs.place_of(found.log.directory());
+            assigned.is_some() && place.and_then(Place::id) == assigned
+        });
+        let has_records = |found: &FoundLog| found.log.log_end_offset() > Offset::ZERO;
+        if state.emptied().contains(&self.me)
+            && !at.and_then(|at| found.get(at)).is_some_and(has_records)
+        {
+            // The empty log was created while the other log's disk was unavailable.
+            at = found.iter().position(has_records).or(at);
+        }
+        let Some(at) = at else {
+            let dirs: Vec<String> = found
+                .iter()
+                .map(|found| found.log.directory().display().to_string())
+                .collect();
+            return Err(io::Error::other(format!(
+                "found several logs for the partition and cannot determine which is current: {}. Move all but one out of the log \
+                 directories, then restart this broker",
+                dirs.join(", ")
+            )));
+        };
+        let right = found.swap_remove(at);
+        for other in found {
+            if other.log.log_end_offset() > right.log.log_end_offset() {
+                self.put_aside(
+                    other.log,
+                    "this duplicate log is longer than the log in the assigned directory",
+                    now,
+                );
+                continue;
+            }
+            dohle_base::warn!(dir = %other.log.directory().display(), "deleting the old copy of a replica that was moved to another log directory");
+            self.delete_log(other.log, now);
+        }
+        Ok(Some(right))
+    }
+
+    /// Resumes a move that a previous process left unfinished.
+    pub(super) fn continue_move(
+        &self,
+        name: &TopicPartition,
+        partition: &Arc<Partition>,
+        now: TimestampMs,
+    ) {
+        let Some(future) = self.futures.lock().remove(name) else {
+            return;
+        };
+        let place = self.dirs.place_of(future.log.directory()).cloned();
+        match place {
+            Some(place)
+                if future.log.topic_id() == partition.topic_id
+                    && !Arc::ptr_eq(&place.dir, &partition.dir()) =>
+            {
+                partition.continue_move(future.log, place);
+                self.mover.add(Arc::clone(partition));
+            }
+            // A copy of a log that still exists.
+            _ if future.log.topic_id() == partition.topic_id => self.delete_log(future.log, now),
+            _ => self.put_aside(
+                future.log,
+                "the current topic with this name has a different topic id",
+                now,
+            ),
+        }
+    }
+
+    /// Refuses to create an empty log if only a partial copy exists, because the original must be elsewhere.
+    fn refuse_beside_copy(
+        &self,
+        name: &TopicPartition,
+        id: TopicId,
+        place: &Place,
+    ) -> io::Result<()> {
+        let futures = self.futures.lock();
+        let beside = futures.get(name).is_some_and(|future| {
+            future.log.topic_id() == id && future.log.directory().starts_with(place.dir.path())
+        });
+        if beside {
+            return Err(io::Error::other(
+                "only an incomplete copy of the log remains from a replica move; the original log directory is offline or missing",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Applies `cordoned.log.dirs`, the directories that get no new logs. Changes are reported to the controller.
+    pub fn cordon(&self, config: &BrokerConfig) {
+        let is_cordoned = |dir: &Path| {
+            let mut cordoned = config.cordoned_log_dirs.iter();
+            cordoned.any(|one| one.as_os_str() == ALL_CORDONED || absolute(one) == dir)
+        };
+        let mut changed = false;
+        for place in self.dirs.places() {
+            let cordoned = is_cordoned(place.dir.path());
+            changed |= place.dir.set_cordoned(cordoned) != cordoned;
+        }
+        if changed {
+            self.assignments.set_cordoned(self.dirs.cordoned());
+        }
+    }
+
+    /// AlterReplicaLogDirs for one partition.
+    pub fn alter_log_dir(
+        &self,
+        name: &TopicPartition,
+        to: &Path,
+        now: TimestampMs,
+    ) -> Result<(), ErrorCode> {
+        if !can_be_moved(name) {
+            return Err(ErrorCode::InvalidTopicException);
+        }
+        let places = self.dirs.places();
+        let place = places.iter().find(|place| place.dir.path() == to);
+        let place = place.ok_or(ErrorCode::LogDirNotFound)?;
+        if !place.dir.is_online() {
+            return Err(ErrorCode::KafkaStorageError);
+        }
+        if place.dir.is_cordoned() {
+            return Err(ErrorCode::InvalidReplicaAssignment);
+        }
+        let partition = match self.by_name(&name.topic, name.partition) {
+            Ok(partition) if partition.is_online() => partition,
+            Ok(_) => return Err(ErrorCode::KafkaStorageError),
+            Err(ErrorCode::KafkaStorageError) => return Err(ErrorCode::KafkaStorageError),
+            Err(code) => {
+                self.dirs.prefer(name, place);
+                return Err(code);
+            }
+        };
+        let _one_at_a_time = self.altering.lock();
+        match partition.future_dir() {
+            Some(dir) if Arc::ptr_eq(&dir, &place.dir) => return Ok(()),
+            Some(_) => {
+                self.delete_future(&partition, now);
+                self.note_where_it_is(&partition);
+            }
+            None => {}
+        }
+        if Arc::ptr_eq(&partition.dir(), &place.dir) {
+            return Ok(());
+        }
+        if !self.dirs.all_online() {
+            // A copy may exist in an offline directory.
+            return Err(ErrorCode::KafkaStorageError);
+        }
+        partition
+            .begin_move(&self.logs, place.clone())
+            .map_err(|error| {
+                dohle_base::error!(%partition, %error, "failed to create the destination log for a replica move");
+                ErrorCode::KafkaStorageError
+            })?;
+        self.mover.add(partition);
+        Ok(())
+    }
+
+    /// Cancels a move, and deletes the copy's files.
+    pub(super) fn delete_future(&self, partition: &Arc<Partition>, now: TimestampMs) {
+        let Some(future) = partition.cancel_move() else {
+            return;
+        };
+        if future.place.dir.is_online()
+            && let Err(error) = future.with_log(|log| self.logs.delete(log, now))
+        {
+            dohle_base::error!(%partition, %error, "failed to delete the destination log of a replica move");
+        }
+    }
+
+    /// Reports the log's current directory, because the controller may have been told the destination of a canceled move.
+    pub(crate) fn note_where_it_is(&self, partition: &Partition) {
+        if let Some(id) = partition.dir().id() {
+            let id = DirectoryId(id.0);
+            self.assignments
+                .add(partition.topic_id, partition.index, id);
+        }
+    }
+
+    /// Creates an empty log in the directory that the metadata assigns, or else in any eligible one. Fails if a log with records may exist but
+    /// be unreachable.
+    pub(super) fn create_log(
+        &self,
+        name: &TopicPartition,
+        id: TopicId,
+        config: LogConfig,
+        state: &PartitionState,
+    ) -> io::Result<PartitionLog> {
+        let assigned = self.assigned_directory(state);
+        let is_assigned = |place: &&Place| {
+            assigned.is_some() && place.dir.id().map(|id| DirectoryId(id.0)) == assigned
+        };
+        if let Some(place) = self.dirs.places().iter().find(is_assigned) {
+            self.refuse_beside_copy(name, id, place)?;
+            return self.logs.create(name, id, config, &place.dir);
+        }
+        let preferred = self.dirs.take_preferred(name);
+        if let Some(dir) = preferred.filter(|_| assigned.is_none()) {
+            return self.logs.create(name, id, config, &dir);
+        }
+        if let Some(assigned) = assigned.filter(|_| !self.is_to_be_copied_again(name, state)) {
+            let id = TopicId(assigned.0);
+            return Err(io::Error::other(format!(
+                "the log is in the directory with id {id}, which is offline or not listed in log.dirs. If the directory is permanently \
+                 lost and no other replica is the leader, run an unclean election for this partition to restart it with an empty log"
+            )));
+        }
+        // No directory is assigned: the replica is new, or this node exited before it could report the directory.
+        let is_new = self.started.load(Ordering::Acquire)
+            && !matches!(self.slot(id, name.partition), Slot::Offline);
+        if !is_new && !self.dirs.all_online() {
+            return Err(io::Error::other(
+                "the log may be in an offline log directory",
+            ));
+        }
+        let mut last = io::Error::other(LogDirOffline);
+        for dir in self.logs.dirs_for_new_log() {
+            match self.logs.create(name, id, config.clone(), &dir) {
+                Ok(log) => return Ok(log),
+                Err(error) => last = error,
+            }
+        }
+        Err(last)
+    }
+
+    /// Whether other replicas had every record that this one may have had, and no offline directory may still hold its log. If none of them
+    /// leads any more, an unclean election may choose this replica as a last resort.
+    fn is_to_be_copied_again(&self, name: &TopicPartition, state: &PartitionState) -> bool {
+        (state.leader != NodeId::NONE || state.emptied().contains(&self.me))
+            && !state.isr.contains(&self.me)
+            && !state.elr().contains(&self.me)
+            && self.dirs.all_online()
+            && !self.futures.lock().contains_key(name)
+    }
+
+    fn assigned_directory(&self, state: &PartitionState) -> Option<DirectoryId> {
+        let assigned = state.directory(self.me);
+        (!assigned.is_reserved()).then_some(assigned)
+    }
+
+    /// With several directories, the controller must know the log's location, so that a restart does not create an empty log elsewhere. With
+    /// one directory, it is reported only if the controller has a different one.
+    pub(super) fn note_directory(
+        &self,
+        topic: TopicId,
+        index: PartitionId,
+        state: &PartitionState,
+        partition: &Partition,
+    ) {
+        let id = partition.dir().id().map(|id| DirectoryId(id.0));
+        let assigned_dir = state.directory(self.me);
+        let nothing_told =
+            self.assigned_directory(state).is_none() && assigned_dir != DirectoryId::LOST;
+        if let Some(id) = id
+            && assigned_dir != id
+            && (self.dirs.places().len() > 1 || !nothing_told)
+        {
+            self.assignments.add(topic, index, id);
+        }
+    }
+
+    /// Reports a replica as lost if its log may be in any offline directory. The controller would otherwise not know, and leave clients waiting
+    /// for this node.
+    pub(super) fn note_lost(&self, topic: TopicId, index: PartitionId, state: &PartitionState) {
+        if self.assigned_directory(state).is_none() && !self.dirs.all_online() {
+            self.assignments.add(topic, index, DirectoryId::LOST);
+        }
+    }
+}

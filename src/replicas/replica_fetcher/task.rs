@@ -1,0 +1,518 @@
+//! One fetcher task: a connection to a leader, its fetch session, and the partitions replicated over it.
+//!
+//! The task continues to fetch while earlier records are being flushed, and reports each flush to the leader
+//! (`replication::flush_pipeline`). `replication::fetcher` builds the requests, and the partitions append the records. Adding a partition
+//! interrupts a waiting fetch, because that partition's producers are waiting for this replica.
+
+mod truncation;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, mpsc};
+
+use super::{Change, FetcherParts, TaskId};
+use crate::partition::Partition;
+use crate::partition::following::{FollowError, FromLeader};
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
+use dohle_ensemble::peers::broker_connection::{BrokerConnection, Caller, ConnectionError};
+use dohle_host::{long_work, monotonic_clock, wall_clock};
+use dohle_protocol::durable_offsets::{self, DurableOffset, DurableOffsets, FetchId, FlushReport};
+use dohle_protocol::messages::fetch_request::{
+    FetchPartition, FetchTopic, ForgottenTopic, ReplicaState,
+};
+use dohle_protocol::messages::fetch_response::PartitionData;
+use dohle_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
+use dohle_replication::diverging::LeadersEpoch;
+use dohle_replication::fetcher::{Fetcher, FollowedPartition, NextFetch, Position};
+use dohle_replication::flush_pipeline::FlushPipeline;
+use dohle_replication::quota::Side;
+
+const RECONNECT_AFTER: Duration = Duration::from_millis(50);
+/// Partition changes arrive in bursts. This delay lets a waiting fetch be canceled only once per burst.
+const GATHER: Duration = Duration::from_millis(3);
+/// The fetch timeout. A leader responds slightly later than the fetch's maximum wait.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often all positions are compared with their logs. A partition with a response is compared at once.
+const REALIGN_EVERY_MS: i64 = 2_000;
+const PIPELINE_TAG: i32 = durable_offsets::TAG.cast_signed();
+
+pub(super) struct Task {
+    parts: FetcherParts,
+    id: TaskId,
+    changes: mpsc::UnboundedReceiver<Change>,
+    partitions: HashMap<FollowedPartition, Arc<Partition>>,
+    fetcher: Fetcher,
+    pipeline: FlushPipeline,
+    /// Notified when a partition in the pipeline has been flushed.
+    flushed: Arc<Notify>,
+    connection: Option<BrokerConnection>,
+    /// The leader is unreachable, and that has been logged.
+    unreachable: bool,
+    /// To be truncated at their damage before the next fetch.
+    to_recopy: Vec<Arc<Partition>>,
+}
+
+/// The follow-up work from one response.
+#[derive(Default)]
+struct Work {
+    diverging: Vec<(Arc<Partition>, LeaderEpoch, LeadersEpoch)>,
+    out_of_range: Vec<Arc<Partition>>,
+    begins_within: Vec<BeginsWithin>,
+}
+
+/// The data for an empty log whose leader's log starts inside a batch.
+struct BeginsWithin {
+    partition: Arc<Partition>,
+    offset: Offset,
+    leader_epoch: LeaderEpoch,
+    data: PartitionData,
+}
+
+impl Task {
+    pub(super) fn new(
+        parts: FetcherParts,
+        id: TaskId,
+        changes: mpsc::UnboundedReceiver<Change>,
+    ) -> Self {
+        Self {
+            parts,
+            id,
+            changes,
+            partitions: HashMap::new(),
+            fetcher: Fetcher::default(),
+            pipeline: FlushPipeline::default(),
+            flushed: Arc::default(),
+            connection: None,
+            unreachable: false,
+            to_recopy: Vec::new(),
+        }
+    }
+
+    /// Runs until the channel of partition changes is closed.
+    pub(super) async fn run(mut self) {
+        let mut realign_at = Tick(0);
+        loop {
+            while let Ok(change) = self.changes.try_recv() {
+                self.take(change);
+            }
+            if !self.to_recopy.is_empty() {
+                self.recopy().await;
+            }
+            if monotonic_clock() >= realign_at {
+                self.realign_all();
+                realign_at = monotonic_clock().plus_ms(REALIGN_EVERY_MS);
+            }
+            if self.connection.is_none() {
+                self.pipeline.on_disconnected();
+            }
+            self.refresh_pipeline();
+            let Some(unflushed) = self.pipeline.for_fetch(monotonic_clock()) else {
+                if !self.wait_for_flush().await {
+                    return;
+                }
+                continue;
+            };
+            self.hold_back();
+            let Some(next) = self.fetcher.next_fetch(monotonic_clock()) else {
+                if !self.wait_for_change().await {
+                    return;
+                }
+                continue;
+            };
+            match self.fetch(next, unflushed).await {
+                Ok(Some(answer)) => self.take_answer(answer).await,
+                // The partitions have changed.
+                Ok(None) => {}
+                Err(error) => {
+                    self.lose_connection(&error);
+                    tokio::time::sleep(RECONNECT_AFTER).await;
+                }
+            }
+        }
+    }
+
+    fn take(&mut self, change: Change) {
+        match change {
+            Change::Follow(partition) | Change::NewEpoch(partition) => {
+                let key = (partition.topic_id, partition.index);
+                match partition.begin_following() {
+                    Some((position, _)) => {
+                        self.fetcher.follow(key, position);
+                        self.pipeline.track(key, position, 0);
+                        self.partitions.insert(key, partition);
+                    }
+                    // The replica is now the leader, or was removed. That change is also sent to this task.
+                    None => self.fetcher.unfollow(key),
+                }
+            }
+            Change::Recopy(partition) => self.to_recopy.push(partition),
+            Change::ReportAgain(key) => {
+                if let Some(partition) = self.partitions.get(&key).cloned() {
+                    self.take(Change::Follow(partition));
+                }
+            }
+            Change::Unfollow(key) => {
+                self.partitions.remove(&key);
+                self.pipeline.forget(key);
+                self.fetcher.unfollow(key);
+                self.to_recopy
+                    .retain(|log| (log.topic_id, log.index) != key);
+            }
+            Change::Release(handover) => {
+                self.take(Change::Unfollow(handover.key()));
+                handover.complete();
+            }
+        }
+    }
+
+    /// Takes the position from the log again if the two disagree, and returns whether they did.
+    fn realign(&mut self, key: FollowedPartition, partition: &Partition) -> bool {
+        let Some(position) = partition.position() else {
+            // The partition is closed, or led here. A fetch would claim records that this replica cannot serve.
+            self.pipeline.forget(key);
+            self.fetcher.unfollow(key);
+            return true;
+        };
+        let is_stale = self.fetcher.realign(key, position);
+        if is_stale {
+            dohle_base::debug!(%partition, offset = position.offset.0, "fetch offset does not match the log end; continuing from the log end");
+            self.pipeline.track(key, position, 0);
+        }
+        is_stale
+    }
+
+    /// An idle partition gets no response that would reveal a stale position.
+    fn realign_all(&mut self) {
+        let partitions = std::mem::take(&mut self.partitions);
+        long_work::for_partitions(partitions.len(), || {
+            for (key, partition) in &partitions {
+                self.realign(*key, partition);
+            }
+        });
+        self.partitions = partitions;
+    }
+
+    /// No fetch is in progress: its records would be appended behind a gap.
+    async fn recopy(&mut self) {
+        let (logs, partitions) = (
+            std::mem::take(&mut self.to_recopy),
+            Arc::clone(&self.parts.partitions),
+        );
+        let keys: Vec<FollowedPartition> =
+            logs.iter().map(|log| (log.topic_id, log.index)).collect();
+        let cut = tokio::task::spawn_blocking(move || {
+            // A log that stays as it is keeps its damage, and is reviewed again.
+            logs.iter().for_each(|log| drop(log.discard_from_damage()));
+            partitions.settle_cuts(&logs);
+        });
+        if cut.await.is_ok() {
+            keys.into_iter()
+                .for_each(|key| self.take(Change::ReportAgain(key)));
+        }
+    }
+
+    /// Records a new position, which was reached by appending `bytes`.
+    fn advance(&mut self, key: FollowedPartition, position: Position, bytes: usize) {
+        self.fetcher.moved(key, position);
+        self.pipeline.track(key, position, bytes);
+    }
+
+    /// Returns the durable offsets that have changed.
+    fn refresh_pipeline(&mut self) -> Vec<DurableOffset> {
+        let refreshed = self.pipeline.refresh(monotonic_clock(), |key, epoch| {
+            self.partitions
+                .get(&key)?
+                .flush_progress(epoch, &self.flushed)
+        });
+        // If such a partition is to be followed again, a change is on its way.
+        for key in refreshed.lost {
+            self.fetcher.unfollow(key);
+        }
+        refreshed.advanced
+    }
+
+    /// Returns false when the node stops.
+    async fn wait_for_flush(&mut self) -> bool {
+        let wait = self.pipeline.fetch_due().map_or(RESPONSE_TIMEOUT, until);
+        tokio::select! {
+            _ = tokio::time::timeout(wait, self.flushed.notified()) => true,
+            change = self.changes.recv() => change.map(|change| self.take(change)).is_some(),
+        }
+    }
+
+    /// Leaves out throttled, out-of-sync replicas while their quota is exceeded.
+    fn hold_back(&mut self) {
+        let exceeded = self.parts.quotas.exceeded(Side::Follower);
+        if !exceeded.is_any() {
+            return;
+        }
+        let waiting = self.fetcher.behind().filter_map(|key| {
+            let throttled = self.partitions.get(&key)?.throttled();
+            Some((key, exceeded.until(throttled)?))
+        });
+        for (key, until) in waiting.collect::<Vec<_>>() {
+            self.fetcher.hold_back(key, until);
+        }
+    }
+
+    /// Returns false once the channel is closed.
+    async fn wait_for_change(&mut self) -> bool {
+        let rest = self.fetcher.next_deadline().map(until);
+        let change = match rest {
+            Some(rest) => match tokio::time::timeout(rest, self.changes.recv()).await {
+                Ok(change) => change,
+                Err(_) => return true,
+            },
+            None => {
+                // There is nothing to fetch, so do not keep a connection open on the leader.
+                self.connection = None;
+                self.fetcher.begin_again();
+                self.changes.recv().await
+            }
+        };
+        let more = change.is_some();
+        change.into_iter().for_each(|change| self.take(change));
+        more
+    }
+
+    fn lose_connection(&mut self, error: &ConnectionError) {
+        if !std::mem::replace(&mut self.unreachable, true) {
+            dohle_base::warn!(leader = self.id.0.0, %error, "cannot fetch from the leader; retrying until it responds or leadership changes");
+        }
+        self.connection = None;
+        self.fetcher.begin_again();
+    }
+
+    async fn connect(&mut self) -> Result<BrokerConnection, ConnectionError> {
+        if let Some(connection) = self.connection.take() {
+            return Ok(connection);
+        }
+        let client = format!("broker-{}-fetcher-{}", self.parts.me, self.id.1);
+        let (image, config) = (self.parts.metadata.image(), self.parts.config.load());
+        let caller = Caller {
+            me: self.parts.me,
+            config: &config,
+            keys: &self.parts.own_keys,
+        };
+        BrokerConnection::to(self.id.0, caller, client, &image).await
+    }
+
+    /// Returns `None` if a partition change arrives first. The connection is then closed, because the leader is still holding the fetch.
+    async fn fetch(
+        &mut self,
+        next: NextFetch,
+        offsets: Vec<DurableOffset>,
+    ) -> Result<Option<FetchResponse>, ConnectionError> {
+        let (fetch, has_unflushed) = (FetchId(rand::random()), !offsets.is_empty());
+        let mut request = self.request(next);
+        let tags = &mut request.unknown_tagged_fields;
+        tags.insert(PIPELINE_TAG, DurableOffsets { fetch, offsets }.encode());
+        let mut connection = self.connect().await?;
+        // Unbounded, but each report needs a flush of records that were fetched before this request.
+        let (reports, queued) = mpsc::unbounded_channel();
+        let answered = {
+            let answer = connection.ask_with_notices(&request, queued);
+            let answer = tokio::time::timeout(RESPONSE_TIMEOUT, answer);
+            tokio::pin!(answer);
+            loop {
+                let change = tokio::select! {
+                    biased;
+                    answered = &mut answer => break answered,
+                    Some(change) = self.changes.recv() => change,
+                    () = self.flushed.notified(), if has_unflushed => {
+                        let report = self.flush_report(fetch);
+                        // The receiver lives as long as the request.
+                        let _ = report.map(|report| reports.send(report.to_frame()));
+                        continue;
+                    }
+                };
+                let is_new = !matches!(
+                    change,
+                    Change::Unfollow(_) | Change::Release(_) | Change::NewEpoch(_)
+                );
+                self.take(change);
+                if is_new {
+                    tokio::time::sleep(GATHER).await;
+                    self.fetcher.begin_again();
+                    return Ok(None);
+                }
+            }
+        };
+        let answer = answered.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;
+        self.connection = Some(connection);
+        let is_confirmed = answer.unknown_tagged_fields.contains_key(&PIPELINE_TAG);
+        self.pipeline.on_response(is_confirmed);
+        if std::mem::take(&mut self.unreachable) {
+            dohle_base::info!(leader = self.id.0.0, "resumed fetching from the leader");
+        }
+        Ok(Some(answer))
+    }
+
+    fn flush_report(&mut self, fetch: FetchId) -> Option<FlushReport> {
+        let offsets = self.refresh_pipeline();
+        (!offsets.is_empty()).then_some(FlushReport {
+            follower: self.parts.me,
+            durable: DurableOffsets { fetch, offsets },
+        })
+    }
+
+    fn request(&self, next: NextFetch) -> FetchRequest {
+        let config = self.parts.config.load();
+        let image = self.parts.metadata.image();
+        let epoch = image.broker(self.parts.me).map(|broker| broker.epoch.0);
+        let rest = self
+            .fetcher
+            .next_deadline()
+            .map(|due| until(due).as_millis());
+        let rest = rest
+            .and_then(|ms| i32::try_from(ms).ok())
+            .unwrap_or(i32::MAX);
+        let mut topics: Vec<FetchTopic> = Vec::new();
+        for ((topic, index), position) in next.partitions {
+            let partition = FetchPartition::default()
+                .with_partition(index.0)
+                .with_current_leader_epoch(position.leader_epoch.0)
+                .with_fetch_offset(position.offset.0)
+                .with_last_fetched_epoch(position.last_fetched_epoch.0)
+                .with_log_start_offset(position.log_start.0)
+                .with_partition_max_bytes(config.replica_fetch_max_bytes);
+            match topics.last_mut() {
+                Some(last) if last.topic_id == topic.0 => last.partitions.push(partition),
+                _ => topics.push(
+                    FetchTopic::default()
+                        .with_topic_id(topic.0)
+                        .with_partitions(vec![partition]),
+                ),
+            }
+        }
+        let forgotten = next.forgotten.into_iter().map(|(topic, index)| {
+            ForgottenTopic::default()
+                .with_topic_id(topic.0)
+                .with_partitions(vec![index.0])
+        });
+        let replica = ReplicaState::default()
+            .with_replica_id(BrokerId(self.parts.me.0))
+            .with_replica_epoch(
+                epoch
+                    .and_then(|epoch| i64::try_from(epoch).ok())
+                    .unwrap_or(-1),
+            );
+        FetchRequest::default()
+            .with_replica_state(replica)
+            .with_max_wait_ms(config.replica_fetch_wait_max_ms.min(rest))
+            .with_min_bytes(config.replica_fetch_min_bytes)
+            .with_max_bytes(config.replica_fetch_response_max_bytes)
+            .with_session_id(next.session_id)
+            .with_session_epoch(next.session_epoch)
+            .with_topics(topics)
+            .with_forgotten_topics_data(forgotten.collect())
+    }
+
+    async fn take_answer(&mut self, answer: FetchResponse) {
+        if answer.error_code != 0 {
+            // The leader no longer has the fetch session.
+            self.fetcher.begin_again();
+            return;
+        }
+        self.fetcher.answered(answer.session_id);
+        let mut work = Work::default();
+        let topics = answer.responses;
+        let partitions = topics.iter().map(|topic| topic.partitions.len()).sum();
+        long_work::for_partitions(partitions, || {
+            for topic in topics {
+                let id = TopicId(topic.topic_id);
+                for data in topic.partitions {
+                    let key = (id, PartitionId(data.partition_index));
+                    if let Some(partition) = self.partitions.get(&key).cloned() {
+                        self.take_partition(key, partition, data, &mut work);
+                    }
+                }
+            }
+        });
+        if !work.begins_within.is_empty() {
+            self.begin_within(work.begins_within).await;
+        }
+        if !work.diverging.is_empty() {
+            self.truncate(work.diverging).await;
+        }
+        if !work.out_of_range.is_empty() {
+            self.start_again(work.out_of_range).await;
+        }
+    }
+
+    fn take_partition(
+        &mut self,
+        key: FollowedPartition,
+        partition: Arc<Partition>,
+        data: PartitionData,
+        work: &mut Work,
+    ) {
+        let Some(requested) = self.fetcher.asked(key) else {
+            return;
+        };
+        if self.realign(key, &partition) {
+            return;
+        }
+        match ErrorCode::from_code(data.error_code) {
+            Some(ErrorCode::None) => {}
+            Some(ErrorCode::OffsetOutOfRange | ErrorCode::OffsetMovedToTieredStorage) => {
+                work.out_of_range.push(partition);
+                return;
+            }
+            code => {
+                dohle_base::debug!(%partition, leader = self.id.0.0, ?code, "leader returned a fetch error");
+                self.fetcher.refused(key, monotonic_clock());
+                return;
+            }
+        }
+        if data.diverging_epoch.end_offset >= 0 {
+            let leaders = LeadersEpoch {
+                epoch: LeaderEpoch(data.diverging_epoch.epoch),
+                end: Offset(data.diverging_epoch.end_offset),
+            };
+            work.diverging
+                .push((partition, requested.leader_epoch, leaders));
+            return;
+        }
+        let sent = from_leader(&data, requested.leader_epoch);
+        if !sent.records.is_empty() {
+            let (throttled, bytes) = (partition.throttled(), sent.records.len());
+            self.parts.quotas.record(Side::Follower, throttled, bytes);
+        }
+        match partition.append_fetched(sent, Some(requested.offset), wall_clock()) {
+            Ok((position, _)) => {
+                self.fetcher.heard(key, sent.high_watermark);
+                self.advance(key, position, sent.records.len());
+            }
+            Err(FollowError::BeginsWithin(offset)) => work.begins_within.push(BeginsWithin {
+                partition,
+                offset,
+                leader_epoch: requested.leader_epoch,
+                data,
+            }),
+            // The partition's new state is on its way to this task.
+            Err(FollowError::Stale) => self.fetcher.refused(key, monotonic_clock()),
+            Err(error) => {
+                dohle_base::warn!(%partition, leader = self.id.0.0, %error, "failed to append records from the leader; fetching them again");
+                self.fetcher.refused(key, monotonic_clock());
+            }
+        }
+    }
+}
+
+fn from_leader(data: &PartitionData, leader_epoch: LeaderEpoch) -> FromLeader<'_> {
+    FromLeader {
+        leader_epoch,
+        records: data.records.as_deref().unwrap_or_default(),
+        high_watermark: Offset(data.high_watermark),
+        log_start: Offset(data.log_start_offset),
+    }
+}
+
+fn until(due: Tick) -> Duration {
+    Duration::from_millis(due.0.saturating_sub(monotonic_clock().0).max(1))
+}

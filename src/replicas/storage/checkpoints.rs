@@ -1,0 +1,224 @@
+//! Persists offset checkpoints and log truncations in the log directories of a running node.
+//!
+//! Owned by `Partitions`. Called by the maintenance thread, the log cleaner, code that truncates logs, and shutdown. The files belong to
+//! each directory's `ReplicaStore`.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::partition::Partition;
+use crate::partitions::Partitions;
+use dohle_base::parallel;
+use dohle_base::types::{LeaderEpoch, Offset};
+use dohle_log::{CheckpointDraft, CheckpointKind, CutLog, ReplicaStore};
+use dohle_replication::fetcher::{FollowedPartition, Position};
+
+/// The number of logs that are reset concurrently. Each waits for the disk several times.
+const BEGINNING_THREADS: usize = 8;
+
+/// A log that must be discarded, and the leader's log start offset at which to restart it.
+#[derive(Debug, Clone)]
+pub struct Beginning {
+    pub partition: Arc<Partition>,
+    /// The epoch in which the leader reported this.
+    pub leader_epoch: LeaderEpoch,
+    pub offset: Offset,
+}
+
+impl Partitions {
+    /// Writes one kind of checkpoint in every online directory.
+    pub fn checkpoint(&self, kind: CheckpointKind) {
+        for store in self.logs().stores() {
+            self.checkpoint_store(kind, store);
+        }
+    }
+
+    /// Writes a checkpoint in one directory. Returns false on failure.
+    pub fn checkpoint_dir(&self, kind: CheckpointKind, dir: &Path) -> bool {
+        let store = self.logs().store_of(dir);
+        store.is_ok_and(|store| self.checkpoint_store(kind, store))
+    }
+
+    fn checkpoint_store(&self, kind: CheckpointKind, store: &ReplicaStore) -> bool {
+        if !store.dir().is_online() {
+            return false;
+        }
+        let written = store.checkpoint(kind, |draft| self.gather(store, draft));
+        if let Err(error) = &written {
+            let dir = store.dir().path().display();
+            dohle_base::error!(%dir, ?kind, %error, "failed to write checkpoint file");
+        }
+        written.is_ok()
+    }
+
+    /// Adds every log in a directory, and every copy that is moving there.
+    fn gather(&self, store: &ReplicaStore, draft: &mut CheckpointDraft) {
+        for partition in self.all() {
+            if Arc::ptr_eq(&partition.dir(), store.dir()) && partition.is_online() {
+                partition.add_to(draft);
+            }
+            let future = partition.future();
+            if let Some(future) = future.filter(|to| Arc::ptr_eq(&to.place.dir, store.dir())) {
+                future.with_log(|log| draft.add(log, log.log_start_offset()));
+            }
+        }
+    }
+
+    /// Restarts logs at their leaders' log start offsets. Returns each new position, or `None` on failure. After a long downtime there may be
+    /// thousands, and the node's other partitions wait meanwhile. Blocks on the disk.
+    pub fn start_again(&self, logs: Vec<Beginning>) -> Vec<(FollowedPartition, Option<Position>)> {
+        self.start_with_producers(logs, &HashMap::new())
+    }
+
+    /// Like `start_again`. `producers` has the leaders' producer state for tiered partitions, whose earlier records still exist.
+    pub fn start_with_producers(
+        &self,
+        logs: Vec<Beginning>,
+        producers: &HashMap<FollowedPartition, Bytes>,
+    ) -> Vec<(FollowedPartition, Option<Position>)> {
+        let begun = Mutex::new(Vec::new());
+        let all: Vec<Arc<Partition>> = logs.iter().map(|log| Arc::clone(&log.partition)).collect();
+        parallel::for_each(logs, BEGINNING_THREADS, |log| {
+            let (partition, offset) = (log.partition, log.offset);
+            let had_records = partition.with_log(|log| log.size_bytes() > 0);
+            let producers = producers.get(&partition.tier_key());
+            let position = match producers {
+                Some(producers) => {
+                    partition.start_with_producers(log.leader_epoch, offset, producers)
+                }
+                None => partition.start_again_at(log.leader_epoch, offset),
+            };
+            match &position {
+                Ok(_) if producers.is_some() => {
+                    dohle_base::info!(%partition, offset = offset.0, "earlier records are in the remote tier; replicating only the local log");
+                }
+                Ok(_) if !had_records => {}
+                Ok(_) => {
+                    dohle_base::warn!(%partition, offset = offset.0, "replica is entirely outside the leader's offset range; discarding it \
+                     and replicating from the leader");
+                }
+                Err(error) => {
+                    dohle_base::warn!(%partition, %error, "failed to reset replica to the leader's log start offset");
+                }
+            }
+            let key = (partition.topic_id, partition.index);
+            begun.lock().push((key, position.ok()));
+        });
+        self.settle_cuts(&all);
+        begun.into_inner()
+    }
+
+    /// Persists the truncation of these logs, which accept no appends until then. One fsync covers many logs. Blocks on the disk.
+    pub fn settle_cuts(&self, cut: &[Arc<Partition>]) {
+        let mut by_dir: BTreeMap<PathBuf, (Vec<CutLog>, Vec<&Arc<Partition>>)> = BTreeMap::new();
+        for partition in cut {
+            if let Some((dir, cut)) = partition.take_truncation() {
+                let (cuts, partitions) = by_dir.entry(dir.path().to_owned()).or_default();
+                cuts.push(cut);
+                partitions.push(partition);
+            }
+        }
+        for (dir, (cuts, partitions)) in by_dir {
+            let Ok(store) = self.logs().store_of(&dir) else {
+                continue;
+            };
+            let cuts: Vec<&CutLog> = cuts.iter().collect();
+            match store.settle_cuts(&cuts, &|draft| self.gather(store, draft)) {
+                Ok(()) => partitions
+                    .iter()
+                    .for_each(|partition| partition.cut_settled()),
+                // Truncated records could otherwise reappear after later appends.
+                Err(error) => store.dir().fail("cannot persist a log truncation", &error),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use dohle_base::config::BrokerConfig;
+    use dohle_base::disk::crash::CrashStorage;
+    use dohle_base::disk::memory::MemStorage;
+    use dohle_base::disk::storage::{OpenMode, Storage};
+    use dohle_base::types::{NodeId, TimestampMs};
+    use dohle_controller::MetadataDelta;
+    use dohle_controller::testing::{cluster_of, make, topic};
+    use dohle_log::{AppendOrigin, LogManager, test_log};
+
+    /// A directory's checkpoints are written once for all logs, rather than once per log.
+    #[test]
+    fn many_logs_begin_again_together() {
+        let disk = CrashStorage::default();
+        let logs = LogManager::open(Arc::new(disk.clone()), vec!["/data".into()]).unwrap();
+        let partitions = Partitions::new(NodeId(1), Arc::new(logs), Vec::new(), 0);
+        let mut image = cluster_of(&[(1, None), (2, None)]);
+        make(&mut image, vec![topic("t", 40, 2)]);
+        let delta = MetadataDelta::whole(&image);
+        partitions.apply(&image, &delta, &BrokerConfig::default(), TimestampMs(0));
+        let following = partitions.all().into_iter().filter_map(|partition| {
+            Some(Beginning {
+                leader_epoch: partition.position()?.leader_epoch,
+                partition,
+                offset: Offset(5),
+            })
+        });
+        let mut following: Vec<Beginning> = following.collect();
+        let mut begin = |many: usize| {
+            let before = disk.syncs();
+            let begun = partitions.start_again(following.split_off(following.len() - many));
+            assert_eq!(begun.len(), many);
+            for (_, position) in begun {
+                assert_eq!(position.unwrap().offset, Offset(5));
+            }
+            disk.syncs() - before
+        };
+        begin(1);
+        let (alone, together) = (begin(1), begin(10));
+        assert!(together <= 10 * (alone - 2), "{together} {alone}");
+    }
+
+    #[test]
+    fn a_checkpoint_is_written_when_something_has_moved() {
+        let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+        let logs = LogManager::open(Arc::clone(&storage), vec!["/data".into()]).unwrap();
+        let me = NodeId(1);
+        let partitions = Partitions::new(me, Arc::new(logs), Vec::new(), 0);
+        let mut image = cluster_of(&[(1, None)]);
+        make(&mut image, vec![topic("t", 2, 1)]);
+        let delta = MetadataDelta::whole(&image);
+        partitions.apply(&image, &delta, &BrokerConfig::default(), TimestampMs(0));
+        let path = Path::new("/data/recovery-point-offset-checkpoint");
+        let written = || {
+            partitions.checkpoint(CheckpointKind::RecoveryPoint);
+            let text = storage.open(path, OpenMode::Read).ok().map(|file| {
+                let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
+                file.read_at(&mut bytes, 0).unwrap();
+                String::from_utf8(bytes).unwrap()
+            });
+            let _ = storage.remove_file(path);
+            text
+        };
+        let lines = |text: Option<String>| -> Vec<String> {
+            text.unwrap().lines().skip(4).map(str::to_owned).collect()
+        };
+        assert_eq!(lines(written()), ["t 0 0", "t 1 0"]);
+        assert_eq!(written(), None);
+        let partition = partitions
+            .by_name("t", dohle_base::types::PartitionId(1))
+            .unwrap();
+        let batch = test_log::batch(1, 3, 10);
+        let append = || partition.append(&batch, AppendOrigin::Client, false, TimestampMs(1));
+        append().unwrap();
+        assert_eq!(written(), None, "it is not on disk yet");
+        partition.flush();
+        assert_eq!(lines(written()), ["t 0 0", "t 1 3"]);
+        assert_eq!(written(), None);
+    }
+}

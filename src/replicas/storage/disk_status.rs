@@ -1,0 +1,90 @@
+//! The state of a log directory's disk, which its flusher and the threads of `disk_monitor` share.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+
+use dohle_base::state_machine::Tick;
+use dohle_controller::disk_health::{DiskHealth, Room, Speed};
+use dohle_host::monotonic_clock;
+use dohle_log::{LogDir, Refused};
+
+/// A directory counts as out of space for this long after a write failed for that reason.
+const NO_SPACE_FOR_MS: i64 = 10_000;
+
+/// One kind of disk operation, run by one thread at a time.
+#[derive(Debug, Default)]
+pub struct Progress {
+    is_busy: AtomicBool,
+    steps: AtomicU64,
+}
+
+impl Progress {
+    pub(crate) fn during<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.step();
+        self.is_busy.store(true, Ordering::Release);
+        let outcome = work();
+        self.is_busy.store(false, Ordering::Release);
+        outcome
+    }
+
+    /// Part of the work is done, so its deadline starts again.
+    pub fn step(&self) {
+        self.steps.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn in_progress(&self) -> Option<u64> {
+        let is_busy = self.is_busy.load(Ordering::Acquire);
+        is_busy.then(|| self.steps.load(Ordering::Relaxed))
+    }
+}
+
+/// The watchdog's latest result for one directory.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct DiskStatus {
+    pub health: DiskHealth,
+    /// Far slower than the disks of its partitions' other replicas, or unresponsive. The readiness probe fails.
+    pub is_degraded: bool,
+    /// The duration of the last probe, or of the running one if that is longer.
+    pub probe_ms: u64,
+    pub stalls: u64,
+}
+
+impl DiskStatus {
+    /// Stalled, or not yet recovered from a stall.
+    pub fn is_stalled(&self) -> bool {
+        self.health.speed >= Speed::Recovering
+    }
+}
+
+/// The state that the users of one log directory share with the watchdog.
+#[derive(Debug, Default)]
+pub struct DiskMonitor {
+    pub(crate) flushes: Progress,
+    pub(super) probes: Progress,
+    /// The duration of a probe that the watchdog has not seen yet.
+    pub(super) finished_probe_ms: Mutex<Option<u64>>,
+    no_space_until: AtomicU64,
+    pub(super) status: Mutex<DiskStatus>,
+}
+
+impl DiskMonitor {
+    pub fn status(&self) -> DiskStatus {
+        *self.status.lock()
+    }
+
+    /// A write failed for lack of space. Quotas cause that, too, whatever the file system reports as free.
+    pub(crate) fn on_no_space(&self) {
+        let until = monotonic_clock().plus_ms(NO_SPACE_FOR_MS);
+        self.no_space_until.store(until.0, Ordering::Relaxed);
+    }
+
+    pub fn room(&self, dir: &LogDir, now: Tick) -> Room {
+        match dir.space().refused() {
+            _ if now.0 < self.no_space_until.load(Ordering::Relaxed) => Room::Exhausted,
+            Refused::Nobody => Room::Enough,
+            Refused::Producers => Room::Low,
+            Refused::CoordinatorsToo => Room::Exhausted,
+        }
+    }
+}

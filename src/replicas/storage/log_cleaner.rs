@@ -1,0 +1,535 @@
+//! The log cleaner threads: log selection, backoff, throttling and reporting.
+//!
+//! One supervisor runs `log.cleaner.threads` workers, each with a share of the buffers. A partition's lock is held only to check whether it
+//! needs compaction, to claim it, and to swap segments; never while copying. A log that cannot be compacted is marked, logged and counted,
+//! and work continues on the others. Option changes apply from the next log, except for the throttle, which applies immediately.
+//! `log::cleaner` implements the compaction itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use parking_lot::{Condvar, Mutex};
+
+use super::maintenance::delete_old_segments_of;
+use crate::partition::Partition;
+use crate::partitions::Partitions;
+use dohle_base::config::BrokerConfig;
+use dohle_base::metrics::{Collect, Samples, table};
+use dohle_base::types::TimestampMs;
+use dohle_host::wall_clock;
+use dohle_log::cleaner::{
+    CleanError, Cleanable, CleanedSegment, Cleaner, CleanerStats, CleaningHost, CleaningPlan,
+    Throttle, filthiest,
+};
+use dohle_log::{CheckpointKind, is_disk_full, is_process_limit};
+
+/// 2 GiB, the most that one of Kafka's cleaner threads uses.
+const MOST_DEDUPE_BYTES: u64 = i32::MAX as u64;
+
+/// Caps a wait, so that its deadline cannot overflow. The worker then checks again.
+const LONGEST_WAIT: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Debug, Default)]
+struct State {
+    stopping: bool,
+    /// Counts config changes, which wake waiting workers.
+    changes: u64,
+    running: BTreeSet<usize>,
+    /// Workers that panicked. They are not restarted until the config changes.
+    dead: BTreeSet<usize>,
+}
+
+/// A worker's most recent cleaning.
+#[derive(Debug, Clone, Copy, Default)]
+struct LastRun {
+    stats: CleanerStats,
+    elapsed: Duration,
+    compaction_delay_ms: i64,
+}
+
+#[derive(Debug, Default)]
+struct Totals {
+    last_runs: BTreeMap<usize, LastRun>,
+    dirtiest_ratio: f64,
+    last_check: Option<Instant>,
+    cleanings: u64,
+    bytes_read: u64,
+    bytes_written: u64,
+}
+
+#[derive(Debug)]
+pub struct LogCleaner {
+    partitions: Arc<Partitions>,
+    config: Arc<ArcSwap<BrokerConfig>>,
+    state: Mutex<State>,
+    wakeup: Condvar,
+    throttle: Mutex<Throttle>,
+    started: Instant,
+    /// Held while a worker chooses a log.
+    choosing: Mutex<()>,
+    totals: Mutex<Totals>,
+}
+
+impl LogCleaner {
+    pub fn new(partitions: Arc<Partitions>, config: Arc<ArcSwap<BrokerConfig>>) -> Self {
+        Self {
+            partitions,
+            config,
+            state: Mutex::default(),
+            wakeup: Condvar::new(),
+            throttle: Mutex::default(),
+            started: Instant::now(),
+            choosing: Mutex::default(),
+            totals: Mutex::default(),
+        }
+    }
+
+    /// Workers exit at their next buffer, and then `run` returns.
+    pub fn stop(&self) {
+        self.state.lock().stopping = true;
+        self.wakeup.notify_all();
+    }
+
+    /// Called when this broker's config has changed.
+    pub fn options_changed(&self) {
+        let mut state = self.state.lock();
+        state.changes += 1;
+        state.dead.clear();
+        self.wakeup.notify_all();
+    }
+
+    fn wanted_workers(&self) -> usize {
+        let config = self.config.load();
+        if !config.log_cleaner_enable {
+            return 0;
+        }
+        usize::try_from(config.log_cleaner_threads).unwrap_or(0)
+    }
+
+    /// The supervisor loop, which keeps the configured number of workers running.
+    pub fn run(self: &Arc<Self>) {
+        let mut threads: Vec<JoinHandle<()>> = Vec::new();
+        loop {
+            let missing: Vec<usize> = {
+                let mut state = self.state.lock();
+                loop {
+                    if state.stopping {
+                        break;
+                    }
+                    let known = |id: &usize| state.running.contains(id) || state.dead.contains(id);
+                    if (0..self.wanted_workers()).any(|id| !known(&id)) {
+                        break;
+                    }
+                    self.wakeup.wait(&mut state);
+                }
+                if state.stopping {
+                    break;
+                }
+                let wanted = 0..self.wanted_workers();
+                let missing: Vec<usize> = wanted
+                    .filter(|id| !state.running.contains(id) && !state.dead.contains(id))
+                    .collect();
+                state.running.extend(&missing);
+                missing
+            };
+            threads.retain(|thread| !thread.is_finished());
+            threads.extend(missing.into_iter().filter_map(|id| self.start_worker(id)));
+        }
+        for thread in threads {
+            // A worker that panicked is already counted as dead.
+            let _ = thread.join();
+        }
+    }
+
+    fn start_worker(self: &Arc<Self>, id: usize) -> Option<JoinHandle<()>> {
+        let this = Arc::clone(self);
+        let thread = std::thread::Builder::new().name(format!("log-cleaner-{id}"));
+        let spawned = thread.spawn(move || {
+            let _life = WorkerGuard { cleaner: &this, id };
+            this.work(id);
+        });
+        spawned
+            .inspect_err(|error| {
+                dohle_base::error!(%error, "failed to start a log cleaner thread");
+                let mut state = self.state.lock();
+                state.running.remove(&id);
+                state.dead.insert(id);
+            })
+            .ok()
+    }
+
+    fn work(&self, id: usize) {
+        loop {
+            let changes = {
+                let state = self.state.lock();
+                if state.stopping || id >= self.wanted_workers() {
+                    return;
+                }
+                state.changes
+            };
+            let cleaned = self.clean_filthiest(id);
+            self.delete_old_segments();
+            if !cleaned {
+                let backoff = u64::try_from(self.config.load().log_cleaner_backoff_ms);
+                self.wait(Duration::from_millis(backoff.unwrap_or(0)), changes);
+            }
+        }
+    }
+
+    /// Waits until the time has passed, the config changes or the broker stops.
+    fn wait(&self, time: Duration, changes: u64) {
+        let deadline = Instant::now() + time.min(LONGEST_WAIT);
+        let mut state = self.state.lock();
+        while !state.stopping && state.changes == changes {
+            if self.wakeup.wait_until(&mut state, deadline).timed_out() {
+                return;
+            }
+        }
+    }
+
+    /// Returns whether there was a log to clean. Tests call this without a worker thread.
+    pub(crate) fn clean_filthiest(&self, id: usize) -> bool {
+        let now = wall_clock();
+        let Some((partition, plan, delay_ms)) = self.take_filthiest(now) else {
+            return false;
+        };
+        let started = Instant::now();
+        let run = Run {
+            cleaner: self,
+            partition: &partition,
+            plan: &plan,
+            now,
+        };
+        let result = run.clean();
+        let elapsed = started.elapsed();
+        match &result {
+            Ok(stats) => {
+                log_cleaning(&partition, &plan, stats, elapsed);
+                let mut totals = self.totals.lock();
+                totals.cleanings += 1;
+                totals.bytes_read += stats.bytes_read + stats.map_bytes_read;
+                totals.bytes_written += stats.bytes_written;
+                let last = LastRun {
+                    stats: *stats,
+                    elapsed,
+                    compaction_delay_ms: delay_ms,
+                };
+                totals.last_runs.insert(id, last);
+            }
+            Err(error) => run.failed(error),
+        }
+        let cleaned = result.is_ok();
+        let cleaned_to = result.ok().map(|stats| stats.cleaned_to);
+        partition.with_log(|log| log.end_cleaning(cleaned_to));
+        partition.update_manifest();
+        if cleaned {
+            let dir = partition.dir();
+            self.partitions
+                .checkpoint_dir(CheckpointKind::Cleaner, dir.path());
+        }
+        cleaned
+    }
+
+    /// Claims the dirtiest log that is due. Also returns how far its compaction is overdue, in milliseconds.
+    fn take_filthiest(&self, now: TimestampMs) -> Option<(Arc<Partition>, CleaningPlan, i64)> {
+        let _alone = self.choosing.lock();
+        let mut candidates: Vec<(Arc<Partition>, Cleanable)> = Vec::new();
+        // A log is not compacted while it moves between directories.
+        let staying = self
+            .compacted()
+            .filter(|partition| partition.future().is_none() && partition.may_compact());
+        for partition in staying {
+            let high_watermark = partition.offsets().high_watermark;
+            match partition.with_log(|log| log.cleanable(high_watermark, now)) {
+                Ok(Some(found)) => candidates.push((partition, found)),
+                Ok(None) => {}
+                Err(error) => set_aside(&partition, &error.into()),
+            }
+        }
+        let ratios = candidates.iter().map(|(_, found)| found.ratio());
+        {
+            let mut totals = self.totals.lock();
+            totals.dirtiest_ratio = ratios.fold(0.0, f64::max);
+            totals.last_check = Some(Instant::now());
+        }
+        let delays = candidates.iter().map(|(_, found)| found.delay_ms);
+        let delay_ms = delays.max().unwrap_or(0);
+        let at = filthiest(candidates.iter().map(|(_, found)| found))?;
+        let (partition, _) = candidates.swap_remove(at);
+        let high_watermark = partition.offsets().high_watermark;
+        match partition.with_log(|log| log.begin_cleaning(high_watermark, now)) {
+            Ok(plan) => plan.map(|plan| (partition, plan, delay_ms)),
+            Err(error) => {
+                set_aside(&partition, &error.into());
+                None
+            }
+        }
+    }
+
+    fn compacted(&self) -> impl Iterator<Item = Arc<Partition>> {
+        let all = self.partitions.all().into_iter();
+        all.filter(|partition| partition.config().cleanup_policy.compact && partition.is_online())
+    }
+
+    /// Applies retention and DeleteRecords to compacted logs.
+    fn delete_old_segments(&self) {
+        for partition in self.compacted() {
+            delete_old_segments_of(&self.partitions, &partition, wall_clock());
+        }
+    }
+
+    /// Creates a cleaner with one worker's share of the buffers.
+    fn new_cleaner(&self) -> Cleaner {
+        let config = self.config.load();
+        let workers = u64::try_from(config.log_cleaner_threads)
+            .unwrap_or(1)
+            .max(1);
+        let dedupe = u64::try_from(config.log_cleaner_dedupe_buffer_size).unwrap_or(0) / workers;
+        let io = u64::try_from(config.log_cleaner_io_buffer_size).unwrap_or(0) / workers / 2;
+        Cleaner::new(
+            dedupe.min(MOST_DEDUPE_BYTES),
+            config.log_cleaner_io_buffer_load_factor,
+            usize::try_from(io).unwrap_or(0),
+        )
+    }
+}
+
+/// Notifies the supervisor when a worker exits, even by a panic.
+struct WorkerGuard<'a> {
+    cleaner: &'a LogCleaner,
+    id: usize,
+}
+
+impl Drop for WorkerGuard<'_> {
+    fn drop(&mut self) {
+        let mut state = self.cleaner.state.lock();
+        state.running.remove(&self.id);
+        if std::thread::panicking() {
+            state.dead.insert(self.id);
+        }
+        self.cleaner.wakeup.notify_all();
+    }
+}
+
+/// If a cleaning is left unfinished, it has panicked, and the log is not cleaned again.
+struct Unfinished<'a>(&'a Partition);
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.0.with_log(|log| {
+                log.mark_uncleanable();
+                log.end_cleaning(None);
+            });
+        }
+    }
+}
+
+/// One cleaning of one partition.
+struct Run<'a> {
+    cleaner: &'a LogCleaner,
+    partition: &'a Partition,
+    plan: &'a CleaningPlan,
+    now: TimestampMs,
+}
+
+impl Run<'_> {
+    fn clean(&self) -> Result<CleanerStats, CleanError> {
+        let _unfinished = Unfinished(self.partition);
+        let dir = self.partition.dir();
+        // Checkpoint the recovery point first. Above it, crash recovery treats a gap between two segments as a lost end of the first, which
+        // must not apply to gaps left by cleaning.
+        let partitions = &self.cleaner.partitions;
+        if !partitions.checkpoint_dir(CheckpointKind::RecoveryPoint, dir.path()) {
+            return Err(CleanError::Aborted);
+        }
+        let mut cleaner = self.cleaner.new_cleaner();
+        let result = cleaner.clean(self.plan, self.now, self);
+        // Disk errors are expected if the log was deleted or moved meanwhile.
+        match result {
+            Err(CleanError::Disk(_)) if !self.may_continue() => Err(CleanError::Aborted),
+            result => result,
+        }
+    }
+
+    fn may_continue(&self) -> bool {
+        self.partition.with_log(|log| log.may_go_on_cleaning()) && self.partition.is_online()
+    }
+
+    fn failed(&self, error: &CleanError) {
+        let partition = self.partition;
+        match error {
+            CleanError::Aborted => {
+                dohle_base::debug!(%partition, "compaction aborted");
+            }
+            CleanError::Disk(error) if is_disk_full(error) || is_process_limit(error) => {
+                dohle_base::warn!(%partition, %error, "log compaction failed; retrying");
+            }
+            CleanError::Broken(error) => {
+                let dir = partition.dir();
+                dir.fail("cannot swap in compacted segments", error);
+            }
+            error => set_aside(partition, error),
+        }
+    }
+}
+
+fn set_aside(partition: &Partition, error: &CleanError) {
+    if !partition.is_online() {
+        return;
+    }
+    partition.with_log(|log| log.mark_uncleanable());
+    // Compaction resumes when the damage is repaired.
+    if partition.collect_damage() {
+        return;
+    }
+    dohle_base::error!(
+        %partition,
+        %error,
+        "log compaction failed; the partition will grow uncompacted until this broker restarts"
+    );
+}
+
+fn log_cleaning(
+    partition: &Partition,
+    plan: &CleaningPlan,
+    stats: &CleanerStats,
+    elapsed: Duration,
+) {
+    dohle_base::info!(
+        %partition,
+        from = %plan.first_dirty(),
+        to = %stats.cleaned_to,
+        bytes_before = stats.bytes_read,
+        bytes_after = stats.bytes_written,
+        records_before = stats.records_read,
+        records_after = stats.records_written,
+        segments_before = stats.segments_before,
+        segments_after = stats.segments_after,
+        elapsed_ms = elapsed.as_millis() as u64,
+        "compacted log"
+    );
+    if stats.oversized_batches > 0 {
+        dohle_base::warn!(
+            %partition,
+            batches = stats.oversized_batches,
+            "compaction skipped batches that are too large to decompress; later tombstones are retained as well"
+        );
+    }
+    if stats.keyless_records > 0 {
+        dohle_base::warn!(%partition, records = stats.keyless_records, "removed records without a key from a compacted topic");
+    }
+}
+
+impl CleaningHost for Run<'_> {
+    fn pace(&self, bytes: usize) -> Result<(), CleanError> {
+        let cleaner = self.cleaner;
+        let changes = {
+            let state = cleaner.state.lock();
+            if state.stopping {
+                return Err(CleanError::Aborted);
+            }
+            state.changes
+        };
+        if !self.may_continue() {
+            return Err(CleanError::Aborted);
+        }
+        let rate = cleaner.config.load().log_cleaner_io_max_bytes_per_second;
+        let now = cleaner.started.elapsed();
+        let pause = cleaner.throttle.lock().observe(now, bytes, rate);
+        if !pause.is_zero() {
+            cleaner.wait(pause, changes);
+        }
+        Ok(())
+    }
+
+    fn swap(&self, cleaned: CleanedSegment) -> Result<(), CleanError> {
+        let now = self.now;
+        self.partition
+            .with_log(|log| log.announce_swap(&cleaned))?
+            .run()?;
+        let doomed = self
+            .partition
+            .with_log(|log| log.swap_cleaned(cleaned, now))?;
+        // The new names must be durable before the old files are deleted.
+        self.plan.storage().sync_dir(self.plan.directory())?;
+        self.cleaner.partitions.logs().doom(doomed);
+        Ok(())
+    }
+}
+
+impl Collect for LogCleaner {
+    fn collect(&self, samples: &mut Samples) {
+        let dead = self.state.lock().dead.len();
+        samples.push(table::CLEANER_DEAD_THREADS, &[], dead as f64);
+        {
+            let totals = self.totals.lock();
+            let runs = || totals.last_runs.values();
+            let most = |of: fn(&LastRun) -> f64| runs().map(of).fold(0.0, f64::max);
+            let sum = |of: fn(&LastRun) -> u64| runs().map(of).sum::<u64>() as f64;
+            let read = sum(|run| run.stats.bytes_read).max(1.0);
+            let written = sum(|run| run.stats.bytes_written);
+            let last_look = totals.last_check.unwrap_or(self.started);
+            for (spec, value) in [
+                (
+                    table::CLEANER_MAX_BUFFER_UTILIZATION,
+                    100.0 * most(|run| run.stats.buffer_utilization),
+                ),
+                (table::CLEANER_RECOPY, 100.0 * written / read),
+                (
+                    table::CLEANER_MAX_CLEAN_TIME,
+                    most(|run| run.elapsed.as_secs_f64()),
+                ),
+                (
+                    table::CLEANER_MAX_COMPACTION_DELAY,
+                    most(|run| run.compaction_delay_ms as f64 / 1000.0),
+                ),
+                (table::CLEANER_MAX_DIRTY, 100.0 * totals.dirtiest_ratio),
+                (
+                    table::CLEANER_TIME_SINCE_LAST_RUN,
+                    last_look.elapsed().as_secs_f64(),
+                ),
+                (table::CLEANER_CLEANINGS, totals.cleanings as f64),
+                (table::CLEANER_BYTES_READ, totals.bytes_read as f64),
+                (table::CLEANER_BYTES_WRITTEN, totals.bytes_written as f64),
+            ] {
+                samples.push(spec, &[], value);
+            }
+        }
+        self.collect_uncleanable(samples);
+    }
+}
+
+impl LogCleaner {
+    fn collect_uncleanable(&self, samples: &mut Samples) {
+        let mut by_dir: BTreeMap<String, (u64, u64)> = BTreeMap::new();
+        for dir in self.partitions.logs().dirs() {
+            by_dir.insert(dir.path().display().to_string(), (0, 0));
+        }
+        let now = wall_clock();
+        for partition in self.compacted() {
+            let high_watermark = partition.offsets().high_watermark;
+            let left = partition.with_log(|log| {
+                let left = log
+                    .is_uncleanable()
+                    .then(|| log.would_clean(high_watermark, now));
+                left.map(|left| left.map_or(0, |left| left.cleanable_bytes))
+            });
+            let dir = partition.dir().path().display().to_string();
+            if let Some((bytes, (count, all))) = left.zip(by_dir.get_mut(&dir)) {
+                *count += 1;
+                *all += bytes;
+            }
+        }
+        for (dir, (count, bytes)) in by_dir {
+            samples.push(table::CLEANER_UNCLEANABLE_PARTITIONS, &[&dir], count as f64);
+            samples.push(table::CLEANER_UNCLEANABLE_BYTES, &[&dir], bytes as f64);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,191 @@
+//! Periodic log maintenance on one thread: retention, checkpoints, expiring idle producers, and delayed file deletion. It blocks a request
+//! for no longer than it holds a partition's lock.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+
+use crate::Replicas;
+use crate::partition::Partition;
+use crate::partitions::Partitions;
+use dohle_base::config::BrokerConfig;
+use dohle_base::metrics::Metrics;
+use dohle_base::types::TimestampMs;
+use dohle_host::wall_clock;
+use dohle_log::{CheckpointKind, LogDir};
+
+/// How often to check for files whose deletion delay has expired.
+const REMOVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Each task first runs within this time, so that it also runs on a node that restarts often.
+const FIRST_WITHIN: Duration = Duration::from_secs(30);
+
+/// Stops the thread.
+#[derive(Debug, Default)]
+pub struct MaintenanceStop {
+    stopping: Mutex<bool>,
+    wakeup: Condvar,
+}
+
+impl MaintenanceStop {
+    pub fn stop(&self) {
+        *self.stopping.lock() = true;
+        self.wakeup.notify_all();
+    }
+
+    /// Returns true if the thread should stop.
+    pub(crate) fn wait_until(&self, deadline: Instant) -> bool {
+        let mut stopping = self.stopping.lock();
+        while !*stopping {
+            if self.wakeup.wait_until(&mut stopping, deadline).timed_out() {
+                return *stopping;
+            }
+        }
+        true
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Task {
+    Retention,
+    RecoveryPoints,
+    LogStarts,
+    HighWatermarks,
+    Producers,
+    RemoveFiles,
+}
+
+/// Each task with its interval and initial delay.
+fn schedule(config: &BrokerConfig) -> [(Task, Duration, Duration); 6] {
+    let ms = |value: i64| Duration::from_millis(u64::try_from(value.max(1)).unwrap_or(1));
+    let intervals = [
+        (Task::Retention, ms(config.log_retention_check_interval_ms)),
+        (
+            Task::RecoveryPoints,
+            ms(config.log_flush_offset_checkpoint_interval_ms.into()),
+        ),
+        (
+            Task::LogStarts,
+            ms(config.log_flush_start_offset_checkpoint_interval_ms.into()),
+        ),
+        (
+            Task::HighWatermarks,
+            ms(config.replica_high_watermark_checkpoint_interval_ms),
+        ),
+        (
+            Task::Producers,
+            ms(config.producer_id_expiration_check_interval_ms.into()),
+        ),
+        (Task::RemoveFiles, REMOVE_INTERVAL),
+    ];
+    intervals.map(|(task, interval)| (task, interval, interval.min(FIRST_WITHIN)))
+}
+
+/// The main loop of the maintenance thread.
+pub fn run(replicas: &Replicas, metrics: &Metrics, stop: &MaintenanceStop) {
+    let started = Instant::now();
+    let mut tasks = schedule(&replicas.cluster.config())
+        .map(|(task, interval, first)| (task, interval, started + first));
+    while let Some(next) = tasks.iter().map(|(_, _, due)| *due).min() {
+        if stop.wait_until(next) {
+            return;
+        }
+        let now = Instant::now();
+        for (task, interval, due) in &mut tasks {
+            if *due <= now {
+                perform(replicas, metrics, *task, stop);
+                *due = Instant::now() + *interval;
+            }
+        }
+    }
+}
+
+/// Long disk operations end early on shutdown.
+fn perform(replicas: &Replicas, metrics: &Metrics, task: Task, stop: &MaintenanceStop) {
+    let goes_on = || !*stop.stopping.lock();
+    let checkpoint = |kind| replicas.partitions.checkpoint(kind);
+    match task {
+        Task::Retention => {
+            delete_old_segments(&replicas.partitions, wall_clock(), |_| goes_on());
+            replicas.partitions.logs().close_idle_files();
+        }
+        Task::RecoveryPoints => {
+            checkpoint(CheckpointKind::RecoveryPoint);
+            checkpoint(CheckpointKind::Cleaner);
+        }
+        Task::LogStarts => checkpoint(CheckpointKind::LogStartOffset),
+        Task::HighWatermarks => checkpoint(CheckpointKind::HighWatermark),
+        Task::Producers => {
+            let kept = i64::from(replicas.cluster.config().producer_id_expiration_ms);
+            let silent_since = TimestampMs(wall_clock().0 - kept);
+            for partition in replicas.partitions.all() {
+                partition.with_log(|log| log.expire_producers(silent_since));
+            }
+        }
+        Task::RemoveFiles => {
+            let now = wall_clock();
+            for store in replicas.partitions.logs().stores() {
+                store.remove_doomed_while(|remove_at| remove_at <= now, goes_on);
+            }
+            metrics.run_upkeep();
+        }
+    }
+}
+
+/// Skips the partitions of failed directories.
+fn online(partitions: &Partitions) -> impl Iterator<Item = Arc<Partition>> {
+    let all = partitions.all().into_iter();
+    all.filter(|partition| partition.is_online())
+}
+
+/// Applies retention in the directories that `wanted` selects.
+pub(crate) fn delete_old_segments(
+    partitions: &Partitions,
+    now: TimestampMs,
+    wanted: impl Fn(&LogDir) -> bool,
+) {
+    for partition in online(partitions).filter(|partition| wanted(&partition.dir())) {
+        delete_old_segments_of(partitions, &partition, now);
+    }
+}
+
+/// Skips a log that is being cleaned.
+pub fn delete_old_segments_of(partitions: &Partitions, partition: &Partition, now: TimestampMs) {
+    match partition.delete_old_segments(now) {
+        Ok(Some(files)) => {
+            dohle_base::info!(%partition, files = files.paths.len(), "deleting old segments");
+            partitions.logs().doom(files);
+        }
+        Ok(None) => {}
+        Err(error) if !partition.is_online() => {
+            dohle_base::debug!(%partition, %error, "cannot delete old segments of an offline partition");
+        }
+        Err(error) => {
+            dohle_base::error!(%partition, %error, "failed to delete old segments");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_base::config::Origin;
+
+    #[test]
+    fn retention_looks_soon_after_a_start_and_seldom_from_then_on() {
+        let secs = Duration::from_secs;
+        let mut config = BrokerConfig::default();
+        for (interval, first) in [("300000", secs(30)), ("5000", secs(5))] {
+            let name = "log.retention.check.interval.ms";
+            config.set_static(name, interval, Origin::File).unwrap();
+            let every = Duration::from_millis(interval.parse().unwrap());
+            assert_eq!(schedule(&config)[0], (Task::Retention, every, first));
+        }
+        assert!(
+            schedule(&config)
+                .iter()
+                .all(|(.., first)| *first <= secs(30))
+        );
+    }
+}

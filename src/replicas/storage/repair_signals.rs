@@ -1,0 +1,68 @@
+//! How a partition that finds damage wakes the thread in `repairs`.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use parking_lot::{Condvar, Mutex};
+
+use dohle_base::types::LeaderEpoch;
+
+/// In place of the diverging epoch in the response to a repair fetch: the range is only a suspected gap.
+pub(crate) const SUSPECTED_GAP: LeaderEpoch = LeaderEpoch(-2);
+
+#[derive(Debug, Default)]
+struct Signals {
+    has_new_damage: bool,
+    has_repair_ended: bool,
+    is_stopping: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct RepairSignals {
+    signals: Mutex<Signals>,
+    signalled: Condvar,
+    /// Since the start of the process.
+    pub(super) ranges_found: AtomicU64,
+    pub(super) segments_repaired: AtomicU64,
+}
+
+impl RepairSignals {
+    fn signal(&self, set: impl FnOnce(&mut Signals)) {
+        set(&mut self.signals.lock());
+        self.signalled.notify_all();
+    }
+
+    pub(crate) fn on_damage_found(&self, ranges: usize) {
+        self.ranges_found
+            .fetch_add(ranges as u64, Ordering::Relaxed);
+        self.signal(|signals| signals.has_new_damage = true);
+    }
+
+    pub(crate) fn on_segment_repaired(&self) {
+        self.segments_repaired.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn on_repair_ended(&self) {
+        self.signal(|signals| signals.has_repair_ended = true);
+    }
+
+    pub(super) fn stop(&self) {
+        self.signal(|signals| signals.is_stopping = true);
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.signals.lock().is_stopping
+    }
+
+    /// Returns whether new damage was found; `None` when the broker stops.
+    pub(super) fn wait(&self, until: Instant) -> Option<bool> {
+        let mut signals = self.signals.lock();
+        let is_quiet = |signals: &mut Signals| {
+            !(signals.has_new_damage || signals.has_repair_ended || signals.is_stopping)
+        };
+        self.signalled
+            .wait_while_until(&mut signals, is_quiet, until);
+        signals.has_repair_ended = false;
+        (!signals.is_stopping).then(|| std::mem::take(&mut signals.has_new_damage))
+    }
+}

@@ -1,0 +1,159 @@
+//! The thread that looks after damaged replicas: it starts repairs, and tells the fetchers when a follower's role changes.
+//!
+//! A read or the scrubber that finds damage wakes the thread. It also looks at all partitions every few seconds, for damage that the cleaner or
+//! a replica move has found. Repairs run on threads of their own, so that a long one does not delay the decisions about the others.
+
+mod backup;
+pub mod jobs;
+mod peers;
+mod remote_tier;
+mod scrub_schedule;
+mod scrubber;
+pub mod status;
+
+use std::collections::HashSet;
+use std::io;
+use std::sync::Arc;
+use std::thread::{Scope, ScopedJoinHandle};
+use std::time::{Duration, Instant};
+
+use tokio::runtime::Handle;
+
+use self::peers::Peers;
+pub use self::peers::REPAIR_REPLICA_ID;
+#[cfg(any(test, feature = "test-hooks"))]
+pub use self::peers::answer_of;
+use super::repair_signals::RepairSignals;
+use crate::Replicas;
+use crate::partition::Partition;
+use crate::replica_fetcher::ReplicaFetchers;
+use dohle_base::types::Offset;
+use dohle_log::integrity::{Skip, Skipped};
+
+const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const REVIEW_EVERY: Duration = Duration::from_millis(100);
+const CONCURRENT_REPAIRS: usize = 4;
+
+/// The state of the repair thread, the scrubber and the jobs of `dohle log`.
+#[derive(Debug)]
+pub struct Repairs {
+    signals: Arc<RepairSignals>,
+    scrubber: scrubber::Scrubber,
+    pub jobs: jobs::Jobs,
+}
+
+impl Repairs {
+    pub(crate) fn new(signals: Arc<RepairSignals>) -> Self {
+        Self {
+            signals,
+            scrubber: scrubber::Scrubber::default(),
+            jobs: jobs::Jobs::default(),
+        }
+    }
+
+    pub fn stop(&self) {
+        self.signals.stop();
+        self.scrubber.stop();
+        self.jobs.stop();
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.signals.is_stopping()
+    }
+}
+
+/// A damaged replica, and the log start that its fetcher last reported to the leader.
+type Watched = (Arc<Partition>, Option<Offset>);
+
+/// Repairs a replica now, and gives up the offsets in `skip` that no reachable replica has.
+/// Blocks, so it must not run on a worker of `runtime`.
+pub(crate) fn repair(
+    replicas: &Replicas,
+    runtime: &Handle,
+    partition: &Arc<Partition>,
+    skip: Option<&Skip>,
+) -> io::Result<Skipped> {
+    let peers = Peers {
+        replicas,
+        runtime,
+        partition,
+        backup: backup::Backup::of(replicas, runtime, partition),
+    };
+    let skipped = partition.repair(replicas.partitions.logs(), &peers, skip);
+    replicas.repairs.signals.on_repair_ended();
+    skipped
+}
+
+/// The main loop of the repair thread.
+pub fn run(replicas: &Replicas, fetchers: &ReplicaFetchers, runtime: &Handle) {
+    std::thread::scope(|scope| {
+        let (mut damaged, mut running): (Vec<Watched>, Vec<ScopedJoinHandle<'_, ()>>) =
+            (Vec::new(), Vec::new());
+        let (mut next_look, mut wake_at) = (Instant::now(), Instant::now());
+        while let Some(has_new_damage) = replicas.repairs.signals.wait(wake_at) {
+            if has_new_damage || Instant::now() >= next_look {
+                // A partition that is being opened is not in the table yet.
+                next_look = Instant::now()
+                    + if has_new_damage {
+                        REVIEW_EVERY
+                    } else {
+                        FULL_CHECK_INTERVAL
+                    };
+                let known: HashSet<_> = damaged.iter().map(|(one, _)| Arc::as_ptr(one)).collect();
+                let all = replicas.partitions.all().into_iter();
+                damaged.extend(
+                    all.filter(|one| !known.contains(&Arc::as_ptr(one)) && one.collect_damage())
+                        .map(|one| (one, None)),
+                );
+            }
+            running.retain(|repair| !repair.is_finished());
+            damaged.retain_mut(|watched| {
+                review((replicas, fetchers, runtime), scope, watched, &mut running)
+            });
+            wake_at = match damaged.is_empty() {
+                true => next_look,
+                false => Instant::now() + REVIEW_EVERY,
+            };
+        }
+    });
+}
+
+/// Returns whether the replica is still damaged.
+fn review<'scope>(
+    (replicas, fetchers, runtime): (&'scope Replicas, &ReplicaFetchers, &'scope Handle),
+    scope: &'scope Scope<'scope, '_>,
+    (partition, reported): &mut Watched,
+    running: &mut Vec<ScopedJoinHandle<'scope, ()>>,
+) -> bool {
+    let image = replicas.cluster.metadata();
+    let topic = image.topic_by_id(partition.topic_id);
+    let Some(committed) = topic.and_then(|topic| topic.partition(partition.index)) else {
+        return partition.collect_damage();
+    };
+    let actions = partition.review_damage(committed, running.len() < CONCURRENT_REPAIRS);
+    let log_start = partition.position().map(|position| position.log_start);
+    if std::mem::replace(reported, log_start) != log_start {
+        fetchers.report_again(partition);
+    }
+    let Some(actions) = actions else {
+        return false;
+    };
+    if actions.recopy {
+        fetchers.recopy(partition);
+    }
+    if actions.discard_uncommitted && partition.discard_uncommitted_damage() {
+        replicas
+            .partitions
+            .settle_cuts(std::slice::from_ref(partition));
+    }
+    if actions.attempt {
+        let own = Arc::clone(partition);
+        let thread = std::thread::Builder::new().name("log-repair".into());
+        // The partition logs the outcome.
+        match thread.spawn_scoped(scope, move || drop(repair(replicas, runtime, &own, None))) {
+            Ok(repair) => running.push(repair),
+            Err(_) => drop(repair(replicas, runtime, partition, None)),
+        }
+    }
+    true
+}

@@ -1,0 +1,153 @@
+//! Fetches the batches of a damaged range from the partition's other replicas, and then from its remote tier.
+//!
+//! The request is an ordinary Fetch with `REPAIR_REPLICA_ID`. A broker answers it whether or not it leads, up to its log end. An earlier
+//! release takes it for a consumer's, and answers up to its high watermark.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::runtime::Handle;
+
+use super::backup::Backup;
+use super::remote_tier::{self, REMOTE_TIER};
+use crate::Replicas;
+use crate::partition::Partition;
+use crate::storage::repair_signals::SUSPECTED_GAP;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, ProducerId};
+use dohle_log::integrity::{ReplicaAnswer, ReplicaSource};
+use dohle_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ReplicaState};
+use dohle_protocol::messages::fetch_response::PartitionData;
+use dohle_protocol::messages::{BrokerId, FetchRequest};
+
+/// Kafka uses -1 to -3.
+pub const REPAIR_REPLICA_ID: NodeId = NodeId(-100);
+pub(super) const FETCH_BYTES: i32 = 4 << 20;
+const READ_COMMITTED: i8 = 1;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) struct Peers<'a> {
+    pub(super) replicas: &'a Replicas,
+    pub(super) runtime: &'a Handle,
+    pub(super) partition: &'a Arc<Partition>,
+    pub(super) backup: Option<Backup<'a>>,
+}
+
+impl Peers<'_> {
+    async fn fetch(&self, replica: NodeId, offset: Offset) -> Option<PartitionData> {
+        let wanted = FetchPartition::default()
+            .with_partition(self.partition.index.0)
+            .with_fetch_offset(offset.0)
+            .with_partition_max_bytes(FETCH_BYTES);
+        let topic = FetchTopic::default()
+            .with_topic_id(self.partition.topic_id.0)
+            .with_partitions(vec![wanted]);
+        let request = FetchRequest::default()
+            .with_replica_state(
+                ReplicaState::default().with_replica_id(BrokerId(REPAIR_REPLICA_ID.0)),
+            )
+            // For the list of aborted transactions.
+            .with_isolation_level(if self.partition.config().cleanup_policy.compact {
+                READ_COMMITTED
+            } else {
+                0
+            })
+            .with_max_bytes(FETCH_BYTES)
+            .with_topics(vec![topic]);
+        let response = tokio::select! {
+            response = tokio::time::timeout(RESPONSE_TIMEOUT, self.replicas.cluster.ask_broker(replica, &request)) => response.ok()?.ok()?,
+            () = self.replicas.cluster.waits_given_up() => return None,
+        };
+        response
+            .responses
+            .into_iter()
+            .next()?
+            .partitions
+            .into_iter()
+            .next()
+    }
+}
+
+impl ReplicaSource for Peers<'_> {
+    /// The leader first, then the ISR. The remote tier comes last, because downloads cost money.
+    fn replicas(&self) -> Vec<NodeId> {
+        let image = self.replicas.cluster.metadata();
+        let topic = image.topic_by_id(self.partition.topic_id);
+        let Some(state) = topic.and_then(|topic| topic.partition(self.partition.index)) else {
+            // The topic is deleted, or the metadata is not published yet. Nothing may be given up.
+            return vec![NodeId::NONE];
+        };
+        let mut others: Vec<NodeId> = state
+            .replicas
+            .iter()
+            .copied()
+            .filter(|node| *node != self.replicas.cluster.id)
+            .collect();
+        others.sort_by_key(|node| (*node != state.leader, !state.isr.contains(node)));
+        others.extend(self.partition.tier_head().map(|_| REMOTE_TIER));
+        others
+    }
+
+    fn read(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer {
+        if replica == REMOTE_TIER {
+            return remote_tier::read(self.replicas, self.partition, offset);
+        }
+        let is_up = self
+            .replicas
+            .cluster
+            .metadata()
+            .broker(replica)
+            .is_some_and(|broker| !broker.fenced);
+        let Some(data) = is_up
+            .then(|| self.runtime.block_on(self.fetch(replica, offset)))
+            .flatten()
+        else {
+            return ReplicaAnswer::Unreachable;
+        };
+        match ErrorCode::from_code(data.error_code) {
+            Some(ErrorCode::None) => {}
+            Some(ErrorCode::OffsetOutOfRange) => return ReplicaAnswer::Absent,
+            Some(ErrorCode::CorruptMessage) => return ReplicaAnswer::Damaged { until: offset },
+            _ => return ReplicaAnswer::Unreachable,
+        }
+        let aborted = data.aborted_transactions.unwrap_or_default().into_iter();
+        let aborted = aborted.map(|txn| (ProducerId(txn.producer_id.0), Offset(txn.first_offset)));
+        let diverging = &data.diverging_epoch;
+        let damage = Some((LeaderEpoch(diverging.epoch), Offset(diverging.end_offset)))
+            .filter(|(_, end)| end.0 >= 0);
+        let records = data.records.unwrap_or_default();
+        answer_of(
+            offset,
+            Offset(data.log_start_offset),
+            damage,
+            records,
+            aborted.collect(),
+        )
+    }
+
+    fn backup(&self) -> Option<&dyn ReplicaSource> {
+        Some(self.backup.as_ref()?)
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.replicas.repairs.is_stopping()
+    }
+}
+
+/// Interprets the response to a successful repair fetch for `offset`.
+pub fn answer_of(
+    offset: Offset,
+    log_start: Offset,
+    damage: Option<(LeaderEpoch, Offset)>,
+    records: Bytes,
+    aborted: Vec<(ProducerId, Offset)>,
+) -> ReplicaAnswer {
+    match damage {
+        Some((SUSPECTED_GAP, until)) => ReplicaAnswer::SuspectsGap { until },
+        Some((_, until)) => ReplicaAnswer::Damaged { until },
+        None if log_start > offset => ReplicaAnswer::Deleted { log_start },
+        None if records.is_empty() => ReplicaAnswer::Absent,
+        None => ReplicaAnswer::Records { records, aborted },
+    }
+}

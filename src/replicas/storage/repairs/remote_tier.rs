@@ -1,0 +1,76 @@
+//! Reads the batches of a damaged range from the partition's remote tier, which a repair treats as one more replica.
+
+use std::time::{Duration, Instant};
+
+use super::peers::FETCH_BYTES;
+use crate::Replicas;
+use crate::partition::{Isolation, Partition, ReadRequest};
+use crate::remote_log::{RemoteRange, RemoteRead};
+use dohle_base::disk::storage::read_exact_at;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, NodeId, Offset};
+use dohle_explain::damage::OBJECT_STORE;
+use dohle_log::integrity::ReplicaAnswer;
+use dohle_log::{AbortedTxn, FetchedSlice};
+
+pub(super) const REMOTE_TIER: NodeId = NodeId(OBJECT_STORE);
+/// The download continues after this time, so the next attempt may find it complete.
+const DOWNLOAD_WITHIN: Duration = Duration::from_secs(20);
+const POLL_EVERY: Duration = Duration::from_millis(5);
+
+/// Blocks until the download ends. A missing object counts as unreachable, since the store's options may be wrong.
+pub(super) fn read(replicas: &Replicas, partition: &Partition, offset: Offset) -> ReplicaAnswer {
+    let head = partition.tier_head();
+    let Some(head) = head.filter(|head| (head.start..head.end()).contains(&offset)) else {
+        return ReplicaAnswer::Absent;
+    };
+    let Some(remote) = replicas.partitions.remote_log().get() else {
+        return ReplicaAnswer::Unreachable;
+    };
+    let range = RemoteRange {
+        key: partition.tier_key(),
+        offsets: head.start..head.end(),
+        head,
+    };
+    let request = ReadRequest {
+        offset,
+        max_bytes: FETCH_BYTES as usize,
+        min_one_batch: true,
+        isolation: Isolation::ReadCommitted,
+        current_leader_epoch: LeaderEpoch::UNKNOWN,
+        last_fetched_epoch: LeaderEpoch::UNKNOWN,
+        any_replica: true,
+    };
+    let (deadline, repairs) = (Instant::now() + DOWNLOAD_WITHIN, &replicas.repairs);
+    loop {
+        return match remote.read(&range, &request) {
+            RemoteRead::Ready(slice, aborted) => records(&slice, &aborted),
+            RemoteRead::Loading
+                if Instant::now() < deadline && repairs.scrubber.sleep(POLL_EVERY) =>
+            {
+                continue;
+            }
+            RemoteRead::Exhausted => ReplicaAnswer::Absent,
+            RemoteRead::Failed(ErrorCode::CorruptMessage) => {
+                ReplicaAnswer::Damaged { until: offset }
+            }
+            RemoteRead::Loading | RemoteRead::TooLarge | RemoteRead::Failed(_) => {
+                ReplicaAnswer::Unreachable
+            }
+        };
+    }
+}
+
+fn records(slice: &FetchedSlice, aborted: &[AbortedTxn]) -> ReplicaAnswer {
+    let mut records = vec![0; slice.len as usize];
+    if read_exact_at(&*slice.file, &mut records, slice.position).is_err() {
+        return ReplicaAnswer::Unreachable;
+    }
+    let aborted = aborted.iter();
+    ReplicaAnswer::Records {
+        records: records.into(),
+        aborted: aborted
+            .map(|txn| (txn.producer_id, txn.first_offset))
+            .collect(),
+    }
+}

@@ -1,0 +1,198 @@
+//! Moves logs between this broker's log directories, like Kafka's `ReplicaAlterLogDirsManager` and its threads.
+//!
+//! `num.replica.alter.log.dirs.threads` threads share one queue. Each takes the next partition, performs one step of its move, and requeues
+//! it. Their combined rate is limited to `replica.alter.log.dirs.io.max.bytes.per.second`. A move that has caught up is reported to the
+//! controller before the swap (KIP-858); from then on, the log is expected in the new directory.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+
+use super::directory_assignments::NotAssigned;
+use crate::partition::Partition;
+use crate::partition::moving::{MoveError, Swap};
+use crate::partitions::Partitions;
+use dohle_base::types::TimestampMs;
+use dohle_controller::command::DirectoryAssignment;
+use dohle_controller::records::DirectoryId;
+use dohle_log::{CheckpointKind, Refused, is_disk_full, is_process_limit};
+
+const PIECE_BYTES: usize = 1 << 20;
+/// The pause after a temporary error, such as a full disk or an unavailable controller.
+const BACKOFF: Duration = Duration::from_secs(1);
+/// About the duration of a flush.
+const IN_USE_WAIT: Duration = Duration::from_millis(1);
+
+#[derive(Debug)]
+pub(super) struct Move {
+    partition: Arc<Partition>,
+    due: Instant,
+    /// The controller knows the log's destination.
+    assigned: bool,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    moves: VecDeque<Move>,
+    stopping: bool,
+    /// When the throttle time for the bytes copied so far ends.
+    paid: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+pub struct ReplicaMover {
+    queue: Mutex<Queue>,
+    changed: Condvar,
+}
+
+/// The parts of the node that a step needs.
+pub struct MoveContext<'a> {
+    pub partitions: &'a Partitions,
+    pub now: TimestampMs,
+    pub bytes_per_second: i64,
+    pub assign: &'a dyn Fn(DirectoryAssignment) -> Result<(), NotAssigned>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum StepOutcome {
+    Again(Duration),
+    Over,
+}
+
+impl ReplicaMover {
+    pub fn add(&self, partition: Arc<Partition>) {
+        self.queue.lock().moves.push_back(Move {
+            partition,
+            due: Instant::now(),
+            assigned: false,
+        });
+        self.changed.notify_one();
+    }
+
+    pub fn stop(&self) {
+        self.queue.lock().stopping = true;
+        self.changed.notify_all();
+    }
+
+    /// Runs one step of the next move, even if it is not due yet.
+    #[cfg(any(test, feature = "test-hooks"))]
+    pub fn step_next(&self, context: &MoveContext<'_>) {
+        let next = self.queue.lock().moves.pop_front();
+        if let Some(next) = next {
+            self.step(next, context);
+        }
+    }
+
+    pub(super) fn take_next(&self) -> Option<Move> {
+        let mut queue = self.queue.lock();
+        loop {
+            if queue.stopping {
+                return None;
+            }
+            let now = Instant::now();
+            if let Some(at) = queue.moves.iter().position(|next| next.due <= now) {
+                return queue.moves.remove(at);
+            }
+            match queue.moves.iter().map(|next| next.due).min() {
+                Some(due) => {
+                    self.changed.wait_until(&mut queue, due);
+                }
+                None => self.changed.wait(&mut queue),
+            }
+        }
+    }
+
+    pub(super) fn step(&self, mut next: Move, context: &MoveContext<'_>) {
+        let wait = match self.try_step(&mut next, context) {
+            Ok(StepOutcome::Over) => return,
+            Err(MoveError::Over) => {
+                context.partitions.note_where_it_is(&next.partition);
+                return;
+            }
+            Ok(StepOutcome::Again(wait)) => wait,
+            Err(MoveError::Io(error)) if is_disk_full(&error) || is_process_limit(&error) => {
+                BACKOFF
+            }
+            Err(MoveError::Io(error)) => {
+                // A directory failure is reported separately, by the directory.
+                dohle_base::error!(partition = %next.partition, %error, "failed to move replica to another log directory");
+                next.partition.cancel_move();
+                context.partitions.note_where_it_is(&next.partition);
+                return;
+            }
+        };
+        next.due = Instant::now() + wait;
+        self.queue.lock().moves.push_back(next);
+        self.changed.notify_one();
+    }
+
+    fn try_step(
+        &self,
+        next: &mut Move,
+        context: &MoveContext<'_>,
+    ) -> Result<StepOutcome, MoveError> {
+        let partition = &next.partition;
+        let Some(dir) = partition.future_dir() else {
+            return Err(MoveError::Over);
+        };
+        if dir.space().refused() > Refused::Nobody {
+            return Ok(StepOutcome::Again(BACKOFF));
+        }
+        let copied = partition.copy_to_future(PIECE_BYTES, context.now)?;
+        if copied > 0 {
+            return Ok(StepOutcome::Again(
+                self.pay(copied, context.bytes_per_second),
+            ));
+        }
+        partition.flush_future()?;
+        if !next.assigned {
+            let Some(directory) = dir.id() else {
+                return Err(MoveError::Over);
+            };
+            let assignment = DirectoryAssignment {
+                topic_id: partition.topic_id,
+                partition: partition.index,
+                directory: DirectoryId(directory.0),
+            };
+            if let Err(error) = (context.assign)(assignment) {
+                dohle_base::warn!(%partition, %error, "failed to report a replica's new log directory to the controller");
+                return Ok(StepOutcome::Again(BACKOFF));
+            }
+            next.assigned = true;
+        }
+        match partition.swap_with_future(context.partitions.logs(), context.now)? {
+            Swap::Done => {
+                // After a crash, a copy is recovered in full. Now that it is the current log, it is recovered from its recovery point.
+                for kind in CheckpointKind::ALL {
+                    context.partitions.checkpoint_dir(kind, dir.path());
+                }
+                dohle_base::info!(%partition, dir = %dir.path().display(), "moved replica to another log directory");
+                Ok(StepOutcome::Over)
+            }
+            Swap::InUse => Ok(StepOutcome::Again(IN_USE_WAIT)),
+            Swap::Behind => Ok(StepOutcome::Again(Duration::ZERO)),
+        }
+    }
+
+    /// Returns the delay that keeps the copying within `bytes_per_second`.
+    fn pay(&self, bytes: u64, bytes_per_second: i64) -> Duration {
+        let Some(rate) = u64::try_from(bytes_per_second)
+            .ok()
+            .filter(|rate| *rate > 0)
+        else {
+            return Duration::ZERO;
+        };
+        let cost = Duration::from_secs_f64(bytes as f64 / rate as f64);
+        let now = Instant::now();
+        let mut queue = self.queue.lock();
+        let from = queue.paid.map_or(now, |paid| paid.max(now));
+        let paid = from.checked_add(cost).unwrap_or(from);
+        queue.paid = Some(paid);
+        paid - now
+    }
+}
+
+#[cfg(test)]
+mod tests;
