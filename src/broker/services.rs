@@ -32,7 +32,9 @@ pub(crate) fn list(listeners: Arc<ClientListeners>, audit_log: AuditLog) -> Serv
         Arc::new(Task(registration::keep)),
         Arc::new(Task(balancer::run)),
         Arc::new(Task(cluster_events::run)),
-        Arc::new(Task(group_lag::run)),
+        Arc::new(Task(|node, stop| async move {
+            group_lag::run(&node.group_lag, &node.share_context, stop).await;
+        })),
         Arc::new(Task(rates::run)),
         Arc::new(Task(|node, stop| {
             isr_sender::run(node.replicas.clone(), stop)
@@ -45,7 +47,9 @@ pub(crate) fn list(listeners: Arc<ClientListeners>, audit_log: AuditLog) -> Serv
         })),
         Arc::new(TieredStorage::default()),
         Arc::new(ClusterLinks),
-        Arc::new(Task(txn_markers::run)),
+        Arc::new(Task(|node, stop| {
+            txn_markers::run(node.txn_context.clone(), stop)
+        })),
         Arc::new(SchemaRegistry::default()),
         Arc::new(Console),
         // Last, so that no Kafka request arrives before the other services have started or after their `Stop` has run.

@@ -100,7 +100,15 @@ pub mod group_coordinator {
 }
 
 pub mod group_lag {
-    pub use dohle_runtime::coordinators::group_lag::{GroupLag, run};
+    pub use dohle_runtime::coordinators::group_lag::GroupLag;
+
+    pub async fn run(
+        node: std::sync::Arc<super::Node>,
+        shutdown: tokio::sync::watch::Receiver<bool>,
+    ) {
+        dohle_runtime::coordinators::group_lag::run(&node.group_lag, &node.share_context, shutdown)
+            .await;
+    }
 }
 
 pub mod heirs {
@@ -230,8 +238,18 @@ pub mod share_groups {
 
 pub mod share_partitions {
     pub use dohle_runtime::coordinators::share_partitions::{
-        Fetched, LedShare, ShareConnection, ShareFetch, ShareOptions, SharePartitions, share_fetch,
+        Fetched, LedShare, ShareConnection, ShareFetch, ShareOptions, SharePartitions,
     };
+
+    use crate::error::ErrorCode;
+    use dohle_group::share::session::Place;
+
+    pub async fn share_fetch(
+        node: &std::sync::Arc<super::Node>,
+        fetch: ShareFetch,
+    ) -> Vec<(Place, Result<Fetched, ErrorCode>)> {
+        dohle_runtime::coordinators::share_partitions::share_fetch(&node.share_context, fetch).await
+    }
 }
 
 pub mod share_progress {
@@ -263,7 +281,27 @@ pub mod txn_coordinator {
 }
 
 pub mod txn_markers {
-    pub use dohle_runtime::coordinators::txn_markers::{run, write};
+    use std::collections::BTreeSet;
+
+    use crate::error::ErrorCode;
+    use crate::state_machine::TransactionEnd;
+    use crate::types::TopicPartition;
+    use dohle_runtime::coordinators::txn_markers;
+
+    pub async fn run(
+        node: std::sync::Arc<super::Node>,
+        shutdown: tokio::sync::watch::Receiver<bool>,
+    ) {
+        txn_markers::run(node.txn_context.clone(), shutdown).await;
+    }
+
+    pub async fn write(
+        node: &super::Node,
+        end: TransactionEnd,
+        partitions: &BTreeSet<TopicPartition>,
+    ) -> Vec<(TopicPartition, ErrorCode)> {
+        txn_markers::write(&node.txn_context, end, partitions).await
+    }
 }
 
 pub mod txn_partitions {

@@ -3,7 +3,6 @@
 //! Every request gets the same `Node` handle. Decisions belong in the state machines, where they can be tested without sockets or clocks.
 
 pub mod clients;
-pub mod coordinators;
 pub mod ensemble;
 pub mod links;
 pub mod monitoring;
@@ -13,6 +12,7 @@ pub mod schema_hook;
 pub mod testing;
 pub mod topic_lists;
 
+pub use dohle_coordinators as coordinators;
 pub use dohle_ensemble::peers;
 pub use dohle_host::{clock, long_work, monotonic_clock, wall_clock};
 pub use dohle_replicas::{self as replicas, storage};
@@ -28,3 +28,6 @@ pub fn build(worker_threads: usize) -> std::io::Result<tokio::runtime::Runtime> 
     }
     builder.thread_name("dohle-worker").enable_all().build()
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,5 +1,7 @@
 //! The handles that every API needs, and the few queries that span several of them.
 
+mod coordinators;
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
@@ -14,10 +16,10 @@ use crate::clients::denials::Denials;
 use crate::clock::wall_clock;
 use crate::coordinators::group_coordinator::GroupCoordinators;
 use crate::coordinators::group_lag::GroupLag;
-use crate::coordinators::producer_id_manager::ProducerIdManager;
 use crate::coordinators::share_coordinator::ShareCoordinators;
 use crate::coordinators::share_partitions::SharePartitions;
 use crate::coordinators::txn_coordinator::TxnCoordinators;
+use crate::coordinators::{ShareContext, TxnContext};
 use crate::ensemble::zab_peer::{AddVoter, MetadataHandle, Quorum, RemoveVoter, SubmitError};
 use crate::links::Links;
 use crate::monitoring::rates::Rates;
@@ -35,9 +37,9 @@ use dohle_base::error::ErrorCode;
 use dohle_base::logging::LogLevels;
 use dohle_base::metrics::Metrics;
 use dohle_base::rate_windows::Windows;
-use dohle_base::types::{NodeId, PartitionId, ProducerId, TimestampMs, TopicId};
+use dohle_base::types::{NodeId, PartitionId, TimestampMs, TopicId};
 use dohle_client::Client;
-use dohle_controller::command::{ApiError, Command, CreatableTopic, Reply};
+use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::image::MetadataImage;
 use dohle_ensemble::Cluster;
 use dohle_explain::diagnostics::Health;
@@ -86,6 +88,8 @@ pub struct Node {
     pub id: NodeId,
     pub cluster: Arc<Cluster>,
     pub replicas: Arc<Replicas>,
+    pub share_context: Arc<ShareContext>,
+    pub txn_context: Arc<TxnContext>,
     pub partitions: Arc<Partitions>,
     pub groups: Arc<GroupCoordinators>,
     pub transactions: Arc<TxnCoordinators>,
@@ -106,7 +110,6 @@ pub struct Node {
     pub rates: Rates,
     /// The balancer's planned work; 0 unless this node is the active controller.
     pub(crate) replicas_to_copy: AtomicUsize,
-    pub(crate) share_questions: crate::coordinators::share_state::StateRequests,
     pub links: Links,
     pub own_keys: OwnKeys,
     /// Disabled until the startup code assigns the handle that the HTTP server already uses.
@@ -115,7 +118,6 @@ pub struct Node {
     /// Empty until the tiered storage service has started.
     pub tier_monitor: std::sync::OnceLock<Box<dyn crate::monitoring::tiers::TierMonitor>>,
     pub metadata: MetadataHandle,
-    producer_ids: ProducerIdManager,
     check_listeners: CheckListeners,
 }
 
@@ -144,10 +146,24 @@ impl Node {
         let cold_reads = ColdReads::new(Arc::clone(&config), Arc::clone(&metrics));
         let cluster = Arc::new(Cluster::new(id, config, metadata.clone(), own_keys.clone()));
         let replicas = Arc::new(Replicas::new(Arc::clone(&cluster), Arc::clone(&partitions)));
+        let share_context = ShareContext::new(
+            Arc::clone(&replicas),
+            cold_reads.clone(),
+            Arc::clone(&groups),
+            Arc::clone(&share_coordinators),
+            Arc::clone(&shares),
+        );
+        let txn_context = TxnContext::new(
+            Arc::clone(&replicas),
+            Arc::clone(&groups),
+            Arc::clone(&transactions),
+        );
         Self {
             id,
             cluster,
             replicas,
+            share_context: Arc::new(share_context),
+            txn_context: Arc::new(txn_context),
             partitions,
             groups,
             transactions,
@@ -159,7 +175,6 @@ impl Node {
             group_lag: GroupLag::default(),
             rates: Rates::default(),
             replicas_to_copy: AtomicUsize::new(0),
-            share_questions: Default::default(),
             audit: Default::default(),
             schemas: Default::default(),
             tier_monitor: Default::default(),
@@ -174,7 +189,6 @@ impl Node {
             client_metrics: ClientMetrics::default(),
             fetch_sessions: Mutex::new(SessionCache::new(usize::try_from(slots).unwrap_or(0))),
             metadata,
-            producer_ids: ProducerIdManager::default(),
             check_listeners,
         }
     }
@@ -292,22 +306,6 @@ impl Node {
     /// The partitions that this node certainly leads, even without a lease.
     pub async fn led_for_certain(&self, partitions: &[(&str, PartitionId)]) -> Certain {
         self.replicas.led_for_certain(partitions).await
-    }
-
-    /// A unique id for an idempotent producer.
-    pub async fn generate_producer_id(&self) -> Result<ProducerId, ErrorCode> {
-        self.producer_ids.generate(self).await
-    }
-
-    /// The settings for creating a topic automatically. Internal topics and those in `create.topics` have their own.
-    pub fn creatable_topic(&self, name: &str) -> CreatableTopic {
-        let config = self.config();
-        let declared = dohle_base::config::declared_topics::of(&config);
-        let declared = declared.iter().find(|topic| topic.name == name);
-        dohle_base::internal_topics::of_coordinator(name)
-            .map(|topic| self.creatable_internal_topic(topic))
-            .or_else(|| declared.map(dohle_controller::declared_topics::creatable))
-            .unwrap_or_else(|| CreatableTopic::with_defaults(name))
     }
 
     /// The node id of the active controller, or -1 if there is none.

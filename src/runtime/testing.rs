@@ -96,7 +96,7 @@ pub async fn node_with(config: BrokerConfig, metrics: Metrics) -> Arc<Node> {
     // This node serves no connections.
     drop(node.cluster.brokers.take_backlog());
     let (stop, stopping) = tokio::sync::watch::channel(false);
-    let marked = node.clone();
+    let marked = node.txn_context.clone();
     tokio::spawn(async move {
         txn_markers::run(marked, stopping).await;
         drop(stop);

@@ -45,7 +45,7 @@ pub fn answer(ctx: &RequestContext, asked: &BTreeMap<i32, Bytes>) -> BTreeMap<i3
     if asked.contains_key(&internal_topics::TAG)
         && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
     {
-        let topics = json(missing_replicas(&ctx.node));
+        let topics = json(missing_replicas(&ctx.node.cluster));
         fields.extend(topics.map(|topics| (internal_topics::TAG, topics.into())));
     }
     if asked.contains_key(&damage::TAG) {

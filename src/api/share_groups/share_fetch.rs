@@ -227,7 +227,7 @@ async fn fetch(
         min_bytes: at_least_0(request.min_bytes.min(max_bytes)),
         max_bytes: at_least_0(max_bytes),
     };
-    answers.extend(share_fetch(&ctx.node, fetch).await);
+    answers.extend(share_fetch(&ctx.node.share_context, fetch).await);
     for (place, response) in &answers {
         if let Some(fetched) = response
             .as_ref()

@@ -39,7 +39,7 @@ pub(crate) async fn handle(
         .zip(&partitions)
         .collect();
     let written = match is_allowed {
-        true => txn_markers::write_batch(&ctx.node, &ends).await,
+        true => txn_markers::write_batch(&ctx.node.txn_context, &ends).await,
         false => vec![Vec::new(); ends.len()],
     };
     let markers = request.markers.iter().zip(&written);

@@ -6,11 +6,11 @@
 /// Module paths and the logger names that replace them. The first matching prefix applies.
 const MOVED: &[(&str, &str)] = &[
     (
-        "dohle_runtime::coordinators::share_partitions::dead_letters",
+        "dohle_coordinators::share_partitions::dead_letters",
         "dohle::runtime::share_partitions::bury",
     ),
     (
-        "dohle_runtime::coordinators::share_partitions::share_partition",
+        "dohle_coordinators::share_partitions::share_partition",
         "dohle::runtime::share_partitions::led",
     ),
     (
@@ -47,6 +47,7 @@ const MOVED: &[(&str, &str)] = &[
     ("dohle_api::records", "dohle::api"),
     ("dohle_api::topics", "dohle::api"),
     ("dohle_broker::startup", "dohle::broker"),
+    ("dohle_coordinators", "dohle::runtime"),
     ("dohle_ensemble", "dohle::runtime"),
     ("dohle_host", "dohle::runtime"),
     ("dohle_links", "dohle::runtime::links"),
@@ -57,7 +58,6 @@ const MOVED: &[(&str, &str)] = &[
     ("dohle_replicas::storage", "dohle::runtime"),
     ("dohle_replicas", "dohle::runtime"),
     ("dohle_runtime::clients", "dohle::runtime"),
-    ("dohle_runtime::coordinators", "dohle::runtime"),
     ("dohle_runtime::ensemble", "dohle::runtime"),
     ("dohle_base", "dohle"),
 ];

@@ -64,20 +64,27 @@ struct Shared {
     config: Arc<ArcSwap<BrokerConfig>>,
 }
 
-#[derive(Debug)]
+/// Clones share the threads, which exit when the last clone is dropped.
+#[derive(Debug, Clone)]
 pub struct ColdReads {
     shared: Arc<Shared>,
     metrics: Arc<Metrics>,
+    _stop: Arc<StopOnDrop>,
 }
+
+#[derive(Debug)]
+struct StopOnDrop(Arc<Shared>);
 
 impl ColdReads {
     pub fn new(config: Arc<ArcSwap<BrokerConfig>>, metrics: Arc<Metrics>) -> Self {
+        let shared = Arc::new(Shared {
+            queue: Mutex::default(),
+            filled: Condvar::new(),
+            config,
+        });
         Self {
-            shared: Arc::new(Shared {
-                queue: Mutex::default(),
-                filled: Condvar::new(),
-                config,
-            }),
+            _stop: Arc::new(StopOnDrop(Arc::clone(&shared))),
+            shared,
             metrics,
         }
     }
@@ -148,10 +155,10 @@ impl ColdReads {
     }
 }
 
-impl Drop for ColdReads {
+impl Drop for StopOnDrop {
     fn drop(&mut self) {
-        self.shared.queue.lock().stopping = true;
-        self.shared.filled.notify_all();
+        self.0.queue.lock().stopping = true;
+        self.0.filled.notify_all();
     }
 }
 

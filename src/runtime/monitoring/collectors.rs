@@ -274,15 +274,16 @@ fn groups(node: &Node, samples: &mut Samples) {
             samples.push(table::GROUP_LAG, &labels, lag as f64);
         }
     });
-    node.for_each_share_offset(|group, topic, index, done| {
-        // If another type of group has taken over the id, the series belongs to that group.
-        if !committing.contains(group)
-            && let Some(lag) = node.lag_of(topic, index, done)
-        {
-            let labels: [&str; 3] = [group, topic, &index.to_string()];
-            samples.push(table::GROUP_LAG, &labels, lag as f64);
-        }
-    });
+    node.share_context
+        .for_each_share_offset(|group, topic, index, done| {
+            // If another type of group has taken over the id, the series belongs to that group.
+            if !committing.contains(group)
+                && let Some(lag) = node.lag_of(topic, index, done)
+            {
+                let labels: [&str; 3] = [group, topic, &index.to_string()];
+                samples.push(table::GROUP_LAG, &labels, lag as f64);
+            }
+        });
 }
 
 #[cfg(test)]

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::fetch::bytes_of;
-use crate::replicas::partition::{Isolation, Partition, ReadRequest};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TopicPartition};
 use dohle_client::{Fetched, each_record};
+use dohle_replicas::partition::{Isolation, Partition, ReadRequest};
 
 const READ_BYTES: usize = 1 << 20;
 /// The most decompressed bytes kept per read. A batch is decompressed again for its remaining records.

@@ -3,12 +3,12 @@
 
 use tokio::sync::Mutex;
 
-use crate::ensemble::zab_peer::SubmitError;
-use crate::node::Node;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::ProducerId;
 use dohle_controller::command::{AllocateProducerIds, ApiError, Command, Reply};
 use dohle_controller::producer_ids::is_obsolete;
+use dohle_ensemble::zab_peer::SubmitError;
+use dohle_replicas::Replicas;
 
 /// The producer ids that this broker may assign.
 #[derive(Debug, Default)]
@@ -19,20 +19,21 @@ pub struct ProducerIdManager {
 impl ProducerIdManager {
     /// Returns an unused id. If there is no quorum to allocate the next block, fails with COORDINATOR_LOAD_IN_PROGRESS, the only error on which
     /// older clients retry.
-    pub async fn generate(&self, node: &Node) -> Result<ProducerId, ErrorCode> {
+    pub async fn generate(&self, replicas: &impl AsRef<Replicas>) -> Result<ProducerId, ErrorCode> {
+        let replicas = replicas.as_ref();
         // Holding the lock makes concurrent callers wait for the same block.
         let mut left = self.left.lock().await;
-        let image = node.metadata();
+        let image = replicas.cluster.metadata();
         let mut own = left.by_ref().skip_while(|id| is_obsolete(&image, *id));
         if let Some(id) = own.next() {
             return Ok(ProducerId(id));
         }
-        let registration = image.broker(node.id).map(|broker| broker.epoch);
+        let registration = image.broker(replicas.cluster.id).map(|broker| broker.epoch);
         let command = Command::AllocateProducerIds(AllocateProducerIds {
-            broker: node.id,
+            broker: replicas.cluster.id,
             broker_epoch: registration.ok_or(ErrorCode::CoordinatorLoadInProgress)?,
         });
-        let block = match node.submit_soon(command).await {
+        let block = match replicas.submit_soon(command).await {
             Ok(Reply::ProducerIds(block)) => block.map_err(|error| error.error)?,
             Ok(_) => return Err(ErrorCode::UnknownServerError),
             Err(SubmitError::TimedOut | SubmitError::Closed) => {

@@ -3,18 +3,19 @@
 //! Kafka refuses to create these topics if there are fewer brokers than the replication factor. dohle uses the available brokers instead,
 //! so a single node works without configuration.
 
-use crate::node::Node;
 use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics::InternalTopic;
 use dohle_controller::balance::coordinators::lacking_replicas;
 use dohle_controller::command::{ApiError, Command, CreatableTopic, CreateTopics, Reply};
 use dohle_controller::topics::creatable_internal;
+use dohle_ensemble::Cluster;
 use dohle_explain::internal_topics::MissingReplicas;
+use dohle_replicas::Replicas;
 
 /// For `dohle explain`.
-pub fn missing_replicas(node: &Node) -> Vec<MissingReplicas> {
-    let config = node.config();
-    let lacking = lacking_replicas(&node.metadata(), &config).into_iter();
+pub fn missing_replicas(cluster: &Cluster) -> Vec<MissingReplicas> {
+    let config = cluster.config();
+    let lacking = lacking_replicas(&cluster.metadata(), &config).into_iter();
     let missing = lacking.map(|(topic, replicas, wanted)| MissingReplicas {
         topic: topic.to_owned(),
         replicas,
@@ -46,46 +47,59 @@ fn creation_error(reply: Reply) -> ApiError {
     }
 }
 
-impl Node {
-    /// The settings for creating an internal topic on the brokers that are active now.
-    pub fn creatable_internal_topic(&self, topic: &InternalTopic) -> CreatableTopic {
-        let live = self.metadata().brokers().filter(|b| b.is_active()).count();
-        creatable_internal(topic, &self.config(), live)
-    }
+/// The settings for creating an internal topic on the brokers that are active now.
+pub fn creatable_internal_topic(cluster: &Cluster, topic: &InternalTopic) -> CreatableTopic {
+    let live = cluster
+        .metadata()
+        .brokers()
+        .filter(|b| b.is_active())
+        .count();
+    creatable_internal(topic, &cluster.config(), live)
+}
 
-    /// Creates an internal topic if it does not exist.
-    pub async fn make_internal_topic(&self, name: &str) -> Result<(), ApiError> {
-        match self.metadata().topic(name) {
-            Some(_) => Ok(()),
-            None => self.make_topic(self.creatable_topic(name)).await,
+/// Creates an internal topic if it does not exist.
+pub async fn make_internal_topic(replicas: &Replicas, name: &str) -> Result<(), ApiError> {
+    match replicas.cluster.metadata().topic(name) {
+        Some(_) => Ok(()),
+        None => make_topic(replicas, creatable_topic(&replicas.cluster, name)).await,
+    }
+}
+
+/// Creates a topic. Also succeeds if it is created concurrently.
+pub async fn make_topic(replicas: &Replicas, topic: CreatableTopic) -> Result<(), ApiError> {
+    let name = &topic.name.clone();
+    let command = Command::CreateTopics(CreateTopics {
+        topics: vec![topic],
+        validate_only: false,
+    });
+    // The metadata image shows whether another request created the topic first.
+    match replicas.submit_soon(command).await {
+        Ok(Reply::CreateTopics(made)) if made.iter().all(Result::is_ok) => {
+            dohle_base::info!("created internal topic {name}");
+            Ok(())
+        }
+        Ok(_) if replicas.cluster.metadata().topic(name).is_some() => Ok(()),
+        Ok(reply) => {
+            let error = creation_error(reply);
+            dohle_base::warn!(%error, "failed to create internal topic {name}");
+            Err(error)
+        }
+        Err(error) => {
+            dohle_base::warn!(%error, "failed to create internal topic {name}");
+            Err(unavailable(Some(error.to_string())))
         }
     }
+}
 
-    /// Creates a topic. Also succeeds if it is created concurrently.
-    pub async fn make_topic(&self, topic: CreatableTopic) -> Result<(), ApiError> {
-        let name = &topic.name.clone();
-        let command = Command::CreateTopics(CreateTopics {
-            topics: vec![topic],
-            validate_only: false,
-        });
-        // The metadata image shows whether another request created the topic first.
-        match self.submit_soon(command).await {
-            Ok(Reply::CreateTopics(made)) if made.iter().all(Result::is_ok) => {
-                dohle_base::info!("created internal topic {name}");
-                Ok(())
-            }
-            Ok(_) if self.metadata().topic(name).is_some() => Ok(()),
-            Ok(reply) => {
-                let error = creation_error(reply);
-                dohle_base::warn!(%error, "failed to create internal topic {name}");
-                Err(error)
-            }
-            Err(error) => {
-                dohle_base::warn!(%error, "failed to create internal topic {name}");
-                Err(unavailable(Some(error.to_string())))
-            }
-        }
-    }
+/// The settings for creating a topic automatically. Internal topics and those in `create.topics` have their own.
+pub fn creatable_topic(cluster: &Cluster, name: &str) -> CreatableTopic {
+    let config = cluster.config();
+    let declared = dohle_base::config::declared_topics::of(&config);
+    let declared = declared.iter().find(|topic| topic.name == name);
+    dohle_base::internal_topics::of_coordinator(name)
+        .map(|topic| creatable_internal_topic(cluster, topic))
+        .or_else(|| declared.map(dohle_controller::declared_topics::creatable))
+        .unwrap_or_else(|| CreatableTopic::with_defaults(name))
 }
 
 #[cfg(test)]

@@ -20,15 +20,15 @@ use tokio::sync::{Semaphore, oneshot};
 use super::ShardMachine;
 use super::loader::{LoadError, Loader};
 use super::shard::{CoordinatorLog, LogAppend, RunningShard};
-use crate::long_work;
-use crate::replicas::partition::Partition;
-use crate::replicas::partitions::Partitions;
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{AppendOrigin, LeaderEpoch, NodeId, PartitionId, TimestampMs};
 use dohle_controller::topic_image::TopicImage;
 use dohle_group::partition_for;
+use dohle_host::long_work;
+use dohle_replicas::partition::Partition;
+use dohle_replicas::partitions::Partitions;
 
 /// A partition of an internal topic, during one leadership term.
 pub struct LedPartition {

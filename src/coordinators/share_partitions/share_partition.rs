@@ -12,9 +12,7 @@ use tokio::time::Instant;
 
 use super::SharePartitions;
 use super::dead_letters::Dead;
-use crate::node::Node;
-use crate::replicas::fetch_waiter::FetchWaiter;
-use crate::replicas::partition::Partition;
+use crate::ShareContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
@@ -22,6 +20,9 @@ use dohle_group::share::coordinator::{
     Answer, Asked, Refused, ShareKey, Write as StateWrite, merged,
 };
 use dohle_group::share::partition::{Acknowledgement, Limits, SharePartition, Write};
+use dohle_host::wall_clock;
+use dohle_replicas::fetch_waiter::FetchWaiter;
+use dohle_replicas::partition::Partition;
 
 /// The backoff after a failed write.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -100,7 +101,7 @@ impl LedShare {
 
     /// Fences the share partition if the group's offsets were reset, or the group was deleted, since the load. There is no notification of
     /// either, and a hung member keeps the share partition in memory.
-    pub(super) async fn end_if_stale(&self, node: &Node) {
+    pub(super) async fn end_if_stale(&self, context: &ShareContext) {
         let (state_epoch, stored) = {
             let state = self.state.lock();
             if !matches!(state.phase, Phase::Active(_)) {
@@ -109,7 +110,8 @@ impl LedShare {
             (state.state_epoch, state.stored)
         };
         // If the share coordinator is unavailable, the next write detects stale state.
-        let Ok(Answer::Summary(summary)) = node.share_state(&self.key, Asked::Summary).await else {
+        let Ok(Answer::Summary(summary)) = context.share_state(&self.key, Asked::Summary).await
+        else {
             return;
         };
         let is_current = self.with(|machine| summary.is_of(state_epoch, stored, machine.start()));
@@ -203,8 +205,12 @@ impl LedShare {
         self.changed.notify_one();
     }
 
-    pub(super) async fn run(self: Arc<Self>, shares: Arc<SharePartitions>, node: Arc<Node>) {
-        match self.load(&node).await {
+    pub(super) async fn run(
+        self: Arc<Self>,
+        shares: Arc<SharePartitions>,
+        context: Arc<ShareContext>,
+    ) {
+        match self.load(&context).await {
             Ok((machine, state_epoch, stored)) => {
                 let mut state = self.state.lock();
                 if matches!(state.phase, Phase::Loading) {
@@ -222,21 +228,21 @@ impl LedShare {
                 self.fence(code_for_members(refused.error));
             }
         }
-        while let Some(step) = self.next_step(&shares, &node) {
+        while let Some(step) = self.next_step(&shares, &context) {
             match step {
                 Step::Store(write, said) => {
                     // The group may have no local members left, and a new group with the same id may have the same epoch.
                     if said.is_empty() && !shares.sessions.lock().has_group(&self.key.group) {
-                        self.end_if_stale(&node).await;
+                        self.end_if_stale(&context).await;
                     }
                     if self.serves(self.reign) {
-                        self.store((&shares, &node), write, said).await;
+                        self.store((&shares, &context), write, said).await;
                     }
                 }
                 Step::WriteDeadLetters(dead) => {
-                    let (share, node) = (Arc::clone(&self), Arc::clone(&node));
+                    let (share, context) = (Arc::clone(&self), Arc::clone(&context));
                     tokio::spawn(async move {
-                        share.write_dead_letters(&node, dead).await;
+                        share.write_dead_letters(&context, dead).await;
                         share.state.lock().buries = false;
                         share.look_again();
                     });
@@ -247,7 +253,7 @@ impl LedShare {
                     tokio::select! {
                         () = tokio::time::sleep_until(at) => {}
                         () = self.changed.notified() => {}
-                        () = node.waits_given_up() => break,
+                        () = context.cluster.waits_given_up() => break,
                     }
                 }
             }
@@ -257,8 +263,8 @@ impl LedShare {
     }
 
     /// Returns `None` once the share partition is closed.
-    fn next_step(&self, shares: &SharePartitions, node: &Node) -> Option<Step> {
-        let limits = node.share_options(&self.key.group).limits;
+    fn next_step(&self, shares: &SharePartitions, context: &ShareContext) -> Option<Step> {
+        let limits = context.share_options(&self.key.group).limits;
         let mut state = self.state.lock();
         let State {
             phase,
@@ -301,15 +307,15 @@ impl LedShare {
 
     async fn store(
         &self,
-        (shares, node): (&SharePartitions, &Node),
+        (shares, context): (&SharePartitions, &ShareContext),
         write: Write,
         waiters: Vec<oneshot::Sender<Stored>>,
     ) {
         let operation = self.to_store(&write, self.state.lock().state_epoch);
-        let storing = node.share_state(&self.key, operation);
+        let storing = context.share_state(&self.key, operation);
         tokio::pin!(storing);
         let stored = loop {
-            let limits = node.share_options(&self.key.group).limits;
+            let limits = context.share_options(&self.key.group).limits;
             let deadline = self.with(|machine| machine.next_deadline());
             let deadline = deadline.ok().flatten().flatten();
             let until = deadline.map(|tick| shares.started + Duration::from_millis(tick.0));
@@ -326,7 +332,7 @@ impl LedShare {
             }
         };
         let outcome = stored.map(|_| ()).map_err(|refused| refused.error);
-        let limits = node.share_options(&self.key.group).limits;
+        let limits = context.share_options(&self.key.group).limits;
         {
             let mut state = self.state.lock();
             if let Phase::Active(machine) = &mut state.phase {
@@ -356,20 +362,23 @@ impl LedShare {
         }
     }
 
-    async fn load(&self, node: &Arc<Node>) -> Result<(SharePartition, i32, i64), Refused> {
+    async fn load(
+        &self,
+        context: &Arc<ShareContext>,
+    ) -> Result<(SharePartition, i32, i64), Refused> {
         let leader_epoch = self.reign.0;
-        let read = || node.share_state(&self.key, Asked::Read { leader_epoch });
+        let read = || context.share_state(&self.key, Asked::Read { leader_epoch });
         let mut answer = read().await;
         let is_missing =
             matches!(&answer, Err(refused) if refused.error == ErrorCode::InvalidRequest);
-        if is_missing && node.replace_lost_share_state(&self.key).await {
+        if is_missing && context.replace_lost_share_state(&self.key).await {
             answer = read().await;
         }
         let Answer::State(state) = answer? else {
             return Err(ErrorCode::UnknownServerError.into());
         };
         let loaded = match state.start_offset {
-            -1 => Ok(SharePartition::begin(self.reset_offset(node).await?.0)),
+            -1 => Ok(SharePartition::begin(self.reset_offset(context).await?.0)),
             start => SharePartition::load(start, &state.batches),
         };
         let mut machine = loaded.map_err(|error| {
@@ -382,7 +391,7 @@ impl LedShare {
             .with_leader_log(LeaderEpoch::UNKNOWN, |view| view.log.log_end_offset())?;
         // Handle the truncation now. Once the log grows past these offsets again, the new records would look complete.
         if machine.start() + machine.in_flight() > end.0 {
-            self.reinitialize_state(node, state_epoch, machine.start(), end)
+            self.reinitialize_state(context, state_epoch, machine.start(), end)
                 .await?;
             machine.log_ends(end.0);
         }
@@ -393,17 +402,17 @@ impl LedShare {
                 write.complete = -1;
             }
             let operation = self.to_store(&write, state_epoch);
-            node.share_state(&self.key, operation).await?;
-            let limits = node.share_options(&self.key.group).limits;
-            machine.written(write.number, true, &limits, node.shares.now());
+            context.share_state(&self.key, operation).await?;
+            let limits = context.share_options(&self.key.group).limits;
+            machine.written(write.number, true, &limits, context.shares.now());
         }
         let stored = machine.done();
         Ok((machine, state_epoch, stored))
     }
 
     /// The start offset of a group that has not read anything yet (`share.auto.offset.reset`).
-    async fn reset_offset(&self, node: &Arc<Node>) -> Result<Offset, ErrorCode> {
-        let reset = node
+    async fn reset_offset(&self, context: &Arc<ShareContext>) -> Result<Offset, ErrorCode> {
+        let reset = context
             .share_options(&self.key.group)
             .config
             .share_auto_offset_reset;
@@ -415,7 +424,7 @@ impl LedShare {
             return Ok(if reset == "earliest" { start } else { end });
         };
         let back_ms = dohle_base::config::group::duration_ms(duration).unwrap_or(0);
-        let since = TimestampMs(node.now().0.saturating_sub(back_ms));
+        let since = TimestampMs(wall_clock().0.saturating_sub(back_ms));
         let partition = Arc::clone(&self.partition);
         let found = tokio::task::spawn_blocking(move || first_since(&partition, since, start));
         let found = found.await.unwrap_or(Err(ErrorCode::UnknownServerError))?;
@@ -425,10 +434,14 @@ impl LedShare {
     }
 
     /// Handles a log that was truncated below offsets for which the group has state.
-    pub(super) async fn log_ends(&self, node: &Node, end: Offset) -> Result<(), ErrorCode> {
+    pub(super) async fn log_ends(
+        &self,
+        context: &ShareContext,
+        end: Offset,
+    ) -> Result<(), ErrorCode> {
         let state_epoch = self.state.lock().state_epoch;
         let start = self.with(|machine| machine.start())?.unwrap_or(end.0);
-        self.reinitialize_state(node, state_epoch, start, end)
+        self.reinitialize_state(context, state_epoch, start, end)
             .await?;
         self.state.lock().stored = start.min(end.0);
         self.with(|machine| machine.log_ends(end.0)).map(drop)
@@ -437,7 +450,7 @@ impl LedShare {
     /// Reinitializes the stored state, which is the only way to make the share coordinator forget a record's delivery state.
     async fn reinitialize_state(
         &self,
-        node: &Node,
+        context: &ShareContext,
         state_epoch: i32,
         start: i64,
         end: Offset,
@@ -446,7 +459,7 @@ impl LedShare {
             state_epoch,
             start_offset: start.min(end.0),
         };
-        let begun = node.share_state(&self.key, operation).await;
+        let begun = context.share_state(&self.key, operation).await;
         begun.map_err(|refused| refused.error)?;
         let group = &*self.key.group;
         dohle_base::warn!(group, partition = %self.partition, offset = end.0, "the log ends before the share group's position; records \

@@ -9,7 +9,6 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 
 use super::coordinator::{Decoded, LedShards, RecordUnreadable, ShardMachine, ShardOptions};
-use crate::replicas::partitions::Partitions;
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
@@ -23,6 +22,7 @@ use dohle_group::share::coordinator::{
     ShareCoordinatorShard, ShareKey,
 };
 use dohle_protocol::compression::Compression;
+use dohle_replicas::partitions::Partitions;
 
 impl ShardMachine for ShareCoordinator {
     type Request = Request;

@@ -6,8 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::node::Node;
-use crate::replicas::partition::Partition;
+use crate::TxnContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, PartitionId, ProducerEpoch, ProducerId, TopicPartition};
 use dohle_controller::producer_ids::is_obsolete;
@@ -17,6 +16,7 @@ use dohle_protocol::messages::add_partitions_to_txn_request::{
     AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
 };
 use dohle_protocol::messages::{AddPartitionsToTxnRequest, StrBytes};
+use dohle_replicas::partition::Partition;
 use dohle_txn::command::{AddPartitions, Answer, EndTxn, InitProducerId, Reply, Request};
 
 /// The `transaction.version` at which a write adds its partition to the transaction implicitly.
@@ -47,7 +47,7 @@ pub fn by_partition(answers: &[(TopicPartition, ErrorCode)]) -> BTreeMap<(&str, 
         .collect()
 }
 
-impl Node {
+impl TxnContext {
     /// Verifies all partitions in one coordinator request. Partitions without an error may now be written to.
     pub async fn verify_transaction(
         &self,
@@ -55,7 +55,11 @@ impl Node {
         unverified: &[Unverified],
     ) -> Vec<ErrorCode> {
         let names = unverified.iter().map(|one| name_of(&one.partition));
-        let is_asked = writer.joins || self.config().transaction_partition_verification_enable;
+        let is_asked = writer.joins
+            || self
+                .cluster
+                .config()
+                .transaction_partition_verification_enable;
         let answers = match is_asked {
             true => {
                 let add = AddPartitions {
@@ -93,13 +97,13 @@ impl Node {
     ) -> Result<Vec<(TopicPartition, ErrorCode)>, ErrorCode> {
         let id = Arc::clone(&add.transactional_id);
         let index = self.transactions.partition_of(&id);
-        let image = self.metadata();
+        let image = self.cluster.metadata();
         let coordinator = image
             .partition(TRANSACTION_STATE, index)
             .map(|partition| partition.leader)
             .filter(|leader| *leader != NodeId::NONE)
             .ok_or(ErrorCode::CoordinatorNotAvailable)?;
-        if coordinator != self.id {
+        if coordinator != self.cluster.id {
             return self.add_partitions_at(coordinator, add).await;
         }
         match self
@@ -125,7 +129,7 @@ impl Node {
             .with_verify_only(add.verify_only)
             .with_topics(topics_of(&add.partitions));
         let request = AddPartitionsToTxnRequest::default().with_transactions(vec![transaction]);
-        let answer = self.ask_broker(coordinator, &request).await;
+        let answer = self.cluster.ask_broker(coordinator, &request).await;
         let answer = answer.map_err(|error| {
             dohle_base::debug!(%coordinator, %error, "request to the transaction coordinator failed");
             ErrorCode::NetworkException
@@ -156,7 +160,7 @@ impl Node {
     pub async fn init_transactional_producer(&self, mut init: InitProducerId) -> Reply {
         let id = Arc::clone(&init.transactional_id);
         // Only a cluster that has had a link or a restore pays for the lookup.
-        if is_obsolete(&self.metadata(), 0) {
+        if is_obsolete(&self.cluster.metadata(), 0) {
             let describe = Request::Describe(Arc::clone(&id));
             match self.transactions.request(&id, describe).await {
                 Ok(Answer::Described(known)) => {
@@ -179,7 +183,7 @@ impl Node {
 
     /// A new id for a producer whose id is from before a restore, or one that a link's source cluster may have issued too.
     async fn replacement_of(&self, id: ProducerId) -> Result<Option<ProducerId>, ErrorCode> {
-        if !is_obsolete(&self.metadata(), id.0) {
+        if !is_obsolete(&self.cluster.metadata(), id.0) {
             return Ok(None);
         }
         self.generate_producer_id().await.map(Some)

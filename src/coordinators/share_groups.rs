@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 
-use crate::node::Node;
+use crate::ShareContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, TopicId};
 use dohle_controller::topics::CONSUMER_OFFSETS;
@@ -22,7 +22,7 @@ use dohle_protocol::messages::{ShareGroupDescribeRequest, StrBytes};
 /// The result for each partition.
 pub type OfPlaces = BTreeMap<Place, Result<(), Refused>>;
 
-impl Node {
+impl ShareContext {
     /// Sends a share group request to the local group coordinator.
     pub async fn share_group(&self, group: &str, request: ShareRequest) -> ShareReply {
         match self
@@ -184,9 +184,9 @@ impl Node {
     /// The assignment of one member, or of all.
     async fn assigned(&self, group: &Arc<str>, member: Option<&str>) -> Option<BTreeSet<Place>> {
         let index = self.groups.partition_of(group);
-        let image = self.metadata();
+        let image = self.cluster.metadata();
         let coordinator = image.partition(CONSUMER_OFFSETS, index)?.leader;
-        if coordinator == self.id {
+        if coordinator == self.cluster.id {
             let request = ShareRequest::Describe(vec![Arc::clone(group)]);
             let ShareReply::Describe(groups) = self.share_group(group, request).await else {
                 return None;
@@ -214,7 +214,7 @@ impl Node {
     ) -> Option<BTreeSet<Place>> {
         let group = StrBytes::from_string(group.to_owned());
         let request = ShareGroupDescribeRequest::default().with_group_ids(vec![group.into()]);
-        let answer = self.ask_broker(to, &request).await.ok()?;
+        let answer = self.cluster.ask_broker(to, &request).await.ok()?;
         let group = answer
             .groups
             .first()

@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::node::Node;
-use crate::peers::request_batcher::RequestBatcher;
+use crate::ShareContext;
+use crate::internal_topics::make_internal_topic;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::topics::SHARE_GROUP_STATE;
+use dohle_ensemble::peers::request_batcher::RequestBatcher;
 use dohle_group::share::coordinator::{
     Answer, Asked, ReadState, Reply, Request, ShareKey, Summary, Write,
 };
@@ -43,9 +44,9 @@ fn is_passing(error: ErrorCode) -> bool {
     )
 }
 
-impl Node {
+impl ShareContext {
     pub async fn share_state(&self, key: &ShareKey, operation: Asked) -> Reply {
-        let within_ms = self.config().share_coordinator_write_timeout_ms;
+        let within_ms = self.cluster.config().share_coordinator_write_timeout_ms;
         let within = Duration::from_millis(u64::try_from(within_ms).unwrap_or(0));
         let deadline = Instant::now() + within;
         loop {
@@ -60,10 +61,10 @@ impl Node {
     }
 
     async fn ask_share_coordinator(&self, key: &ShareKey, operation: Asked) -> Reply {
-        let made = self.make_internal_topic(SHARE_GROUP_STATE).await;
+        let made = make_internal_topic(&self.replicas, SHARE_GROUP_STATE).await;
         made.map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
         let index = self.share_coordinators.partition_of(&key.to_text());
-        let image = self.metadata();
+        let image = self.cluster.metadata();
         let partition = image.partition(SHARE_GROUP_STATE, index);
         let leader = partition.map_or(NodeId::NONE, |partition| partition.leader);
         let kind = (Arc::clone(&key.group), discriminant(&operation));
@@ -74,10 +75,10 @@ impl Node {
         };
         match leader {
             NodeId::NONE => Err(ErrorCode::CoordinatorNotAvailable.into()),
-            to if to == self.id => self.share_coordinators.request(request).await,
+            to if to == self.cluster.id => self.share_coordinators.request(request).await,
             to => {
                 let send = |all| self.ask_for_share_states(to, all);
-                let reply = self.share_questions.ask((to, kind), request, send).await;
+                let reply = self.state_requests.ask((to, kind), request, send).await;
                 reply.unwrap_or(Err(ErrorCode::NetworkException.into()))
             }
         }
@@ -95,7 +96,7 @@ impl Node {
                 let mut request = $request::default();
                 request.group_id = group_id;
                 request.topics = all.iter().filter_map($topic).collect();
-                self.ask_broker(to, &request).await.map(|answer| {
+                self.cluster.ask_broker(to, &request).await.map(|answer| {
                     let results = answer.results.into_iter();
                     let results = results.flat_map(|topic| topic.partitions);
                     results.map($reply).collect::<Vec<Reply>>()

@@ -11,7 +11,6 @@ use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::coordinator::shards::Shard;
 use super::coordinator::{Decoded, LedShards, RecordUnreadable, ShardMachine, ShardOptions};
-use crate::replicas::partitions::Partitions;
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
@@ -22,6 +21,7 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::topics::TRANSACTION_STATE;
 use dohle_group::coordinator::ReplyToken;
 use dohle_protocol::compression::Compression;
+use dohle_replicas::partitions::Partitions;
 use dohle_txn::command::{Answer, Command, ListedTransaction, Reply, Request, failed};
 use dohle_txn::records::Record;
 use dohle_txn::{TxnConfig, TxnCoordinator, TxnCoordinatorShard};

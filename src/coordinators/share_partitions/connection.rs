@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use crate::node::Node;
+use crate::{HasShareContext, ShareContext};
 
 /// In-flight requests also hold a reference. Dropping the last one closes the connection's sessions.
 #[derive(Debug, Clone, Default)]
@@ -12,15 +12,15 @@ pub struct ShareConnection(Arc<OnceLock<Opened>>);
 #[derive(Debug)]
 struct Opened {
     id: u64,
-    node: Arc<Node>,
+    context: Arc<ShareContext>,
 }
 
 impl ShareConnection {
     /// The id that ties new sessions to this connection.
-    pub fn id(&self, node: &Arc<Node>) -> u64 {
+    pub fn id(&self, owner: &impl HasShareContext) -> u64 {
         let opened = self.0.get_or_init(|| Opened {
             id: rand::random(),
-            node: Arc::clone(node),
+            context: Arc::clone(owner.share_context()),
         });
         opened.id
     }
@@ -28,10 +28,10 @@ impl ShareConnection {
 
 impl Drop for Opened {
     fn drop(&mut self) {
-        let shares = &self.node.shares;
+        let shares = &self.context.shares;
         let gone = shares.sessions.lock().disconnect(self.id);
         for member in gone {
-            shares.release(&self.node, &member);
+            shares.release(&self.context, &member);
         }
     }
 }

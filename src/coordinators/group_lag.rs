@@ -14,9 +14,7 @@ use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-use crate::long_work;
-use crate::node::Node;
-use crate::replicas::partition::Partition;
+use crate::ShareContext;
 use dohle_base::types::{Offset, PartitionId, TopicPartition};
 use dohle_client::{Client, When};
 use dohle_controller::image::MetadataImage;
@@ -26,6 +24,10 @@ use dohle_explain::lag::Lag;
 use dohle_explain::traffic::{GroupReport, LagSample};
 use dohle_group::command::ListGroups;
 use dohle_group::share::command::{ShareReply, ShareRequest};
+use dohle_host::long_work;
+use dohle_host::wall_clock;
+use dohle_replicas::Replicas;
+use dohle_replicas::partition::Partition;
 use history::{History, push_bounded};
 use progress::{Position, Progress, Row, TopicEnds};
 
@@ -74,7 +76,7 @@ impl GroupLag {
         }
     }
 
-    pub(crate) fn samples(&self, group: &str, now_ms: i64) -> Vec<LagSample> {
+    pub fn samples(&self, group: &str, now_ms: i64) -> Vec<LagSample> {
         let samples = self.history.lock().of(group);
         let samples = samples.into_iter().map(|(at_ms, sample)| LagSample {
             age_ms: now_ms - at_ms,
@@ -84,7 +86,7 @@ impl GroupLag {
         samples.collect()
     }
 
-    pub(crate) fn reports(&self) -> Vec<GroupReport> {
+    pub fn reports(&self) -> Vec<GroupReport> {
         let latest = Arc::clone(&self.latest.lock());
         let mut reports: Vec<GroupReport> = Vec::new();
         for ((group, topic), progress) in latest.iter() {
@@ -102,7 +104,7 @@ impl GroupLag {
     }
 
     /// Visits each group and topic that has partitions with an unknown lag, with their number.
-    pub(crate) fn for_each_unknown(&self, mut each: impl FnMut(&str, &str, u32)) {
+    pub fn for_each_unknown(&self, mut each: impl FnMut(&str, &str, u32)) {
         let latest = Arc::clone(&self.latest.lock());
         for ((group, topic), progress) in latest.iter() {
             if progress.lag.unknown_partitions > 0 {
@@ -125,96 +127,106 @@ impl GroupLag {
         *self.latest.lock() = Arc::new(progresses);
         self.history.lock().add(at_ms, lags);
     }
-}
 
-impl Node {
     /// The high watermark, from the local replica or the last sample. `None` if the partition has no leader or was not sampled.
-    pub fn end_of(&self, topic: &str, index: PartitionId) -> Option<Offset> {
-        let image = self.metadata();
+    pub fn end_of(&self, replicas: &Replicas, topic: &str, index: PartitionId) -> Option<Offset> {
+        let image = replicas.cluster.metadata();
         let state = image.partition(topic, index);
         let state = state.filter(|state| image.is_active(state.leader))?;
-        if let Some(partition) = self.in_sync_replica(topic, index, state) {
+        if let Some(partition) = in_sync_replica(replicas, topic, index, state) {
             return Some(partition.offsets().high_watermark);
         }
-        let ends = self.group_lag.ends.read();
+        let ends = self.ends.read();
         let end = ends.get(&TopicPartition::new(topic, index.0))?;
         Some(Offset(*end))
     }
 
     /// The number of records after a committed offset.
-    pub fn lag_of(&self, topic: &str, index: PartitionId, committed: Offset) -> Option<u64> {
-        let end = self.end_of(topic, index)?;
-        Some(u64::try_from(end.0 - committed.0).unwrap_or(0))
-    }
-
-    /// The high watermark of a replica that is out of sync would understate the lag.
-    fn in_sync_replica(
+    pub fn lag_of(
         &self,
+        replicas: &Replicas,
         topic: &str,
         index: PartitionId,
-        state: &PartitionState,
-    ) -> Option<Arc<Partition>> {
-        let partition = self.partitions.by_name(topic, index).ok();
-        partition.filter(|_| state.isr.contains(&self.id))
+        committed: Offset,
+    ) -> Option<u64> {
+        let end = self.end_of(replicas, topic, index)?;
+        Some(u64::try_from(end.0 - committed.0).unwrap_or(0))
     }
 }
 
+/// The high watermark of a replica that is out of sync would understate the lag.
+fn in_sync_replica(
+    replicas: &Replicas,
+    topic: &str,
+    index: PartitionId,
+    state: &PartitionState,
+) -> Option<Arc<Partition>> {
+    let partition = replicas.partitions.by_name(topic, index).ok();
+    partition.filter(|_| state.isr.contains(&replicas.cluster.id))
+}
+
 /// Samples the lag until the node shuts down.
-pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
+pub async fn run(lag: &GroupLag, context: &ShareContext, mut shutdown: watch::Receiver<bool>) {
     tokio::select! {
-        () = sample_repeatedly(&node) => {}
+        () = sample_repeatedly(lag, context) => {}
         // A dropped sender also means shutdown.
         _ = shutdown.wait_for(|stopping| *stopping) => {}
     }
 }
 
-async fn sample_repeatedly(node: &Node) {
+async fn sample_repeatedly(lag: &GroupLag, context: &ShareContext) {
     let (mut client, mut share_groups) = (None, Vec::new());
     let mut pause = Duration::from_secs(1);
     let mut last_sample = Instant::now();
     loop {
         tokio::time::sleep(pause).await;
         // The list is unavailable while a coordinator loads.
-        share_groups = list_share_groups(node).await.unwrap_or(share_groups);
-        let shared = share_rows(node, &share_groups).await;
+        share_groups = list_share_groups(context).await.unwrap_or(share_groups);
+        let shared = share_rows(context, &share_groups).await;
         let started = Instant::now();
-        let (for_starts, for_ends) = long_work::at_once(|| remote_partitions(node, &shared));
+        let (for_starts, for_ends) = long_work::at_once(|| remote_partitions(context, &shared));
         let cost = started.elapsed();
-        let starts = fetch_offsets(node, &mut client, &for_starts, When::Start).await;
-        let ends = fetch_offsets(node, &mut client, &for_ends, When::End).await;
-        *node.group_lag.ends.write() = ends;
+        let starts = fetch_offsets(context, &mut client, &for_starts, When::Start).await;
+        let ends = fetch_offsets(context, &mut client, &for_ends, When::End).await;
+        *lag.ends.write() = ends;
         // The wait for the leaders does not count as cost.
         let started = Instant::now();
         let seconds = started.duration_since(last_sample).as_secs_f64();
         long_work::at_once(|| {
-            let progresses = progresses(node, &shared, &starts);
-            node.group_lag.record(node.now().0, progresses, seconds);
+            let progresses = progresses(lag, context, &shared, &starts);
+            lag.record(wall_clock().0, progresses, seconds);
         });
         last_sample = started;
         pause = MIN_INTERVAL.max((cost + started.elapsed()) * COST_FACTOR);
     }
 }
 
-async fn list_share_groups(node: &Node) -> Option<Vec<Arc<str>>> {
-    if node.metadata().topic(SHARE_GROUP_STATE).is_none() {
+async fn list_share_groups(context: &ShareContext) -> Option<Vec<Arc<str>>> {
+    if context
+        .cluster
+        .metadata()
+        .topic(SHARE_GROUP_STATE)
+        .is_none()
+    {
         return Some(Vec::new());
     }
     let filter = ListGroups {
         states: Vec::new(),
         types: vec!["share".into()],
     };
-    let listed = tokio::time::timeout(REQUEST_TIMEOUT, node.groups.list(filter)).await;
+    let listed = tokio::time::timeout(REQUEST_TIMEOUT, context.groups.list(filter)).await;
     let groups = listed.ok()?.ok()?;
     Some(groups.into_iter().map(|group| group.group_id).collect())
 }
 
 /// The positions of share groups, which the share coordinators hold. Those that are not reported in time are missing.
-async fn share_rows(node: &Node, groups: &[Arc<str>]) -> Vec<Row> {
+async fn share_rows(context: &ShareContext, groups: &[Arc<str>]) -> Vec<Row> {
     let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
     let mut rows = Vec::new();
     for group in groups {
         let request = ShareRequest::StateTopics(Arc::clone(group));
-        let reply = tokio::time::timeout(REQUEST_TIMEOUT, node.share_group(group, request)).await;
+        let reply =
+            tokio::time::timeout(REQUEST_TIMEOUT, context.share_group(group, request)).await;
         let topics = match reply {
             Ok(ShareReply::StateTopics(topics)) => topics,
             Ok(_) => continue,
@@ -224,9 +236,10 @@ async fn share_rows(node: &Node, groups: &[Arc<str>]) -> Vec<Row> {
         for (topic, partitions) in topics {
             places.extend(partitions.into_iter().map(|index| (topic, index)));
         }
-        let found = tokio::time::timeout_at(deadline, node.share_progress(group, places.clone()));
+        let found =
+            tokio::time::timeout_at(deadline, context.share_progress(group, places.clone()));
         let found = found.await.unwrap_or_default();
-        let image = node.metadata();
+        let image = context.cluster.metadata();
         for place in places {
             let position = match found.get(&place) {
                 Some(Ok(at)) if at.start_offset >= 0 => {
@@ -246,16 +259,18 @@ async fn share_rows(node: &Node, groups: &[Arc<str>]) -> Vec<Row> {
 }
 
 /// Visits the rows of each group and topic.
-fn for_each_topic(node: &Node, shared: &[Row], mut each: impl FnMut(&Row, &[Row])) {
+fn for_each_topic(context: &ShareContext, shared: &[Row], mut each: impl FnMut(&Row, &[Row])) {
     let mut rows = shared.to_vec();
-    node.groups.for_each_offset(|group, topic, index, offset| {
-        rows.push(Row {
-            group: Arc::clone(group),
-            topic: Arc::clone(topic),
-            partition: index.0,
-            position: Position::Committed(offset.0),
+    context
+        .groups
+        .for_each_offset(|group, topic, index, offset| {
+            rows.push(Row {
+                group: Arc::clone(group),
+                topic: Arc::clone(topic),
+                partition: index.0,
+                position: Position::Committed(offset.0),
+            });
         });
-    });
     rows.sort_by(|a, b| (&a.group, &a.topic).cmp(&(&b.group, &b.topic)));
     for chunk in rows.chunk_by(|a, b| a.group == b.group && a.topic == b.topic) {
         if let Some(first) = chunk.first() {
@@ -265,10 +280,10 @@ fn for_each_topic(node: &Node, shared: &[Row], mut each: impl FnMut(&Row, &[Row]
 }
 
 /// The partitions whose start offsets, and those whose end offsets, must be fetched from other brokers.
-fn remote_partitions(node: &Node, shared: &[Row]) -> (ByLeader, ByLeader) {
-    let image = node.metadata();
+fn remote_partitions(context: &ShareContext, shared: &[Row]) -> (ByLeader, ByLeader) {
+    let image = context.cluster.metadata();
     let (mut partly_read, mut read) = (BTreeSet::new(), BTreeSet::new());
-    for_each_topic(node, shared, |first, rows| {
+    for_each_topic(context, shared, |first, rows| {
         let count = image
             .topic(&first.topic)
             .map_or(0, |topic| topic.partition_count());
@@ -279,20 +294,24 @@ fn remote_partitions(node: &Node, shared: &[Row]) -> (ByLeader, ByLeader) {
         read.insert(Arc::clone(&first.topic));
     });
     // For the lag metric, which a share coordinator reports.
-    node.for_each_share_offset(|_, topic, _, _| {
+    context.for_each_share_offset(|_, topic, _, _| {
         read.insert(Arc::clone(topic));
     });
     (
-        by_leader(node, &image, &partly_read),
-        by_leader(node, &image, &read),
+        by_leader(context, &image, &partly_read),
+        by_leader(context, &image, &read),
     )
 }
 
-fn by_leader(node: &Node, image: &MetadataImage, topics: &BTreeSet<Arc<str>>) -> ByLeader {
+fn by_leader(
+    context: &ShareContext,
+    image: &MetadataImage,
+    topics: &BTreeSet<Arc<str>>,
+) -> ByLeader {
     let mut by_leader = ByLeader::new();
     for topic in topics.iter().filter_map(|name| image.topic(name)) {
         for (index, state) in topic.partitions() {
-            let is_local = node.in_sync_replica(&topic.name, index, state).is_some();
+            let is_local = in_sync_replica(&context.replicas, &topic.name, index, state).is_some();
             if !is_local && image.is_active(state.leader) {
                 let partition = TopicPartition::new(Arc::clone(&topic.name), index.0);
                 let led = by_leader.entry(state.leader.0).or_default();
@@ -305,7 +324,7 @@ fn by_leader(node: &Node, image: &MetadataImage, topics: &BTreeSet<Arc<str>>) ->
 
 /// Omits the partitions whose leader does not respond. `kept` holds the client between samples.
 async fn fetch_offsets(
-    node: &Node,
+    context: &ShareContext,
     kept: &mut Option<Client>,
     by_leader: &ByLeader,
     when: When,
@@ -314,7 +333,7 @@ async fn fetch_offsets(
     if by_leader.is_empty() {
         return offsets;
     }
-    let Some(client) = kept.take().or_else(|| node.client().ok()) else {
+    let Some(client) = kept.take().or_else(|| context.cluster.client().ok()) else {
         return offsets;
     };
     let mut requests = Vec::new();
@@ -337,11 +356,16 @@ async fn fetch_offsets(
     offsets
 }
 
-fn progresses(node: &Node, shared: &[Row], starts: &Offsets) -> Progresses {
-    let image = node.metadata();
+fn progresses(
+    lag: &GroupLag,
+    context: &ShareContext,
+    shared: &[Row],
+    starts: &Offsets,
+) -> Progresses {
+    let image = context.cluster.metadata();
     let mut ends: BTreeMap<Arc<str>, TopicEnds> = BTreeMap::new();
     let mut progresses = Progresses::new();
-    for_each_topic(node, shared, |first, rows| {
+    for_each_topic(context, shared, |first, rows| {
         // Offsets can outlast their topic.
         let Some(topic) = image.topic(&first.topic) else {
             return;
@@ -349,13 +373,17 @@ fn progresses(node: &Node, shared: &[Row], starts: &Offsets) -> Progresses {
         let ends = ends.entry(Arc::clone(&topic.name)).or_insert_with(|| {
             let mut ends = TopicEnds::default();
             for (index, state) in topic.partitions() {
-                let start = match node.in_sync_replica(&topic.name, index, state) {
+                let start = match in_sync_replica(&context.replicas, &topic.name, index, state) {
                     Some(partition) => Some(partition.offsets().log_start.0),
                     None => starts
                         .get(&TopicPartition::new(Arc::clone(&topic.name), index.0))
                         .copied(),
                 };
-                ends.push(start, node.end_of(&topic.name, index).map(|end| end.0));
+                ends.push(
+                    start,
+                    lag.end_of(&context.replicas, &topic.name, index)
+                        .map(|end| end.0),
+                );
             }
             ends
         });

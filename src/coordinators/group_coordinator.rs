@@ -9,8 +9,6 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 
 use super::coordinator::{Decoded, LedShards, RecordUnreadable, ShardMachine, ShardOptions};
-use crate::long_work;
-use crate::replicas::partitions::Partitions;
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
@@ -34,7 +32,9 @@ use dohle_group::share::{ShareGroupConfig, ShareRecord};
 use dohle_group::streams::command::{StreamsReply, StreamsRequest};
 use dohle_group::streams::{StreamsGroupConfig, StreamsRecord};
 use dohle_group::{GroupConfig, GroupCoordinator, GroupCoordinatorShard};
+use dohle_host::long_work;
 use dohle_protocol::compression::Compression;
+use dohle_replicas::partitions::Partitions;
 
 impl ShardMachine for GroupCoordinator {
     type Request = Request;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 
-use crate::node::Node;
+use crate::ShareContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId};
 use dohle_group::share::coordinator::{Answer, Asked, ShareKey, Summary};
@@ -42,13 +42,13 @@ impl Progress {
     };
 }
 
-impl Node {
+impl ShareContext {
     /// Visits the group, topic, partition and number of completed offsets of every share partition in the local share coordinators.
-    pub(crate) fn for_each_share_offset(
+    pub fn for_each_share_offset(
         &self,
         mut each: impl FnMut(&Arc<str>, &Arc<str>, PartitionId, Offset),
     ) {
-        let image = self.metadata();
+        let image = self.cluster.metadata();
         self.share_coordinators.for_each_done(|key, done| {
             if let Some(topic) = image.topic_by_id(key.topic) {
                 each(&key.group, &topic.name, PartitionId(key.partition), done);
@@ -113,14 +113,14 @@ impl Node {
     }
 
     async fn log_ends(&self, places: impl Iterator<Item = Place>) -> BTreeMap<Place, End> {
-        let image = self.metadata();
+        let image = self.cluster.metadata();
         let mut ends = BTreeMap::new();
         let mut elsewhere: BTreeMap<NodeId, Vec<(Place, Arc<str>)>> = BTreeMap::new();
         for (topic, index) in places {
             let known = image.topic_by_id(topic);
             let leader = known.and_then(|one| image.partition(&one.name, PartitionId(index)));
             match (known, leader.map(|one| one.leader)) {
-                (Some(known), Some(leader)) if leader == self.id => {
+                (Some(known), Some(leader)) if leader == self.cluster.id => {
                     let end = self.end_here(&known.name, PartitionId(index));
                     ends.insert((topic, index), end);
                 }
@@ -143,7 +143,7 @@ impl Node {
     }
 
     fn end_here(&self, topic: &str, index: PartitionId) -> End {
-        let partition = self.partition_by_name(topic, index)?;
+        let partition = self.replicas.partition_by_name(topic, index)?;
         partition.with_leader_log(LeaderEpoch::UNKNOWN, |view| view.high_watermark.0)
     }
 
@@ -170,7 +170,7 @@ impl Node {
             topics: topics.collect(),
             ..Default::default()
         };
-        let answer = self.ask_broker(leader, &request).await;
+        let answer = self.cluster.ask_broker(leader, &request).await;
         let topics = answer.map(|answer| answer.topics).unwrap_or_default();
         let found = topics.iter().flat_map(|topic| {
             let partitions = topic.partitions.iter();

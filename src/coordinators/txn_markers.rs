@@ -14,31 +14,32 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 use super::coordinator::shards::Shard;
-use crate::long_work;
-use crate::node::Node;
-use crate::replicas::partition::CommitOutcome;
+use crate::TxnContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{AppendOrigin, NodeId, PartitionId, ProducerId, TopicPartition};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topics::CONSUMER_OFFSETS;
 use dohle_group::coordinator::TransactionEnd;
+use dohle_host::long_work;
+use dohle_host::wall_clock;
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::messages::write_txn_markers_request::{
     WritableTxnMarker, WritableTxnMarkerTopic,
 };
 use dohle_protocol::messages::{StrBytes, WriteTxnMarkersRequest};
+use dohle_replicas::partition::CommitOutcome;
 use dohle_txn::TxnCoordinator;
 use dohle_txn::command::{Answer, Marker, Request, WrittenMarker};
 
 /// Starts a task for each coordinator shard that is loaded, until the node stops.
-pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
-    let Some(mut begun) = node.transactions.begun() else {
+pub async fn run(context: Arc<TxnContext>, mut shutdown: watch::Receiver<bool>) {
+    let Some(mut begun) = context.transactions.begun() else {
         return;
     };
     loop {
         tokio::select! {
             shard = begun.recv() => match shard {
-                Some(shard) => drop(tokio::spawn(serve(Arc::clone(&node), shard))),
+                Some(shard) => drop(tokio::spawn(serve(Arc::clone(&context), shard))),
                 None => return,
             },
             _ = shutdown.wait_for(|stops| *stops) => return,
@@ -46,14 +47,14 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     }
 }
 
-async fn serve(node: Arc<Node>, shard: Arc<Shard<TxnCoordinator>>) {
+async fn serve(context: Arc<TxnContext>, shard: Arc<Shard<TxnCoordinator>>) {
     // An unloaded shard responds with an error.
     while let Ok(Answer::Markers(markers)) = shard.request(Request::TakeMarkers).await {
-        for (leader, markers) in by_leader(&node.metadata(), &markers) {
-            let (node, shard) = (Arc::clone(&node), Arc::clone(&shard));
+        for (leader, markers) in by_leader(&context.cluster.metadata(), &markers) {
+            let (context, shard) = (Arc::clone(&context), Arc::clone(&shard));
             tokio::spawn(async move {
                 let written = match leader {
-                    Some(leader) => send(&node, leader, markers).await,
+                    Some(leader) => send(&context, leader, markers).await,
                     None => markers
                         .iter()
                         .map(|one| all(one, ErrorCode::None))
@@ -101,15 +102,15 @@ fn all(marker: &Marker, error: ErrorCode) -> WrittenMarker {
     }
 }
 
-async fn send(node: &Node, leader: NodeId, markers: Vec<Marker>) -> Vec<WrittenMarker> {
-    if leader != node.id {
-        return send_to(node, leader, &markers).await;
+async fn send(context: &TxnContext, leader: NodeId, markers: Vec<Marker>) -> Vec<WrittenMarker> {
+    if leader != context.cluster.id {
+        return send_to(context, leader, &markers).await;
     }
     let ends: Vec<_> = markers
         .iter()
         .map(|one| (end_of(one), &one.partitions))
         .collect();
-    let results = write_batch(node, &ends).await;
+    let results = write_batch(context, &ends).await;
     let written = markers.into_iter().zip(results);
     let written = written.map(|(marker, partitions)| WrittenMarker {
         coordinator_epoch: marker.coordinator_epoch,
@@ -119,12 +120,12 @@ async fn send(node: &Node, leader: NodeId, markers: Vec<Marker>) -> Vec<WrittenM
     written.collect()
 }
 
-async fn send_to(node: &Node, leader: NodeId, markers: &[Marker]) -> Vec<WrittenMarker> {
+async fn send_to(context: &TxnContext, leader: NodeId, markers: &[Marker]) -> Vec<WrittenMarker> {
     let request = WriteTxnMarkersRequest {
         markers: markers.iter().map(asked).collect(),
         ..WriteTxnMarkersRequest::default()
     };
-    let answer = match node.ask_broker(leader, &request).await {
+    let answer = match context.cluster.ask_broker(leader, &request).await {
         Ok(answer) => answer,
         Err(error) => {
             dohle_base::debug!(leader = leader.0, %error, "failed to send transaction markers; retrying");
@@ -207,20 +208,20 @@ fn end_of(marker: &Marker) -> TransactionEnd {
 
 /// Ends a transaction in partitions that this broker leads. Returns when the markers are committed.
 pub async fn write(
-    node: &Node,
+    context: &TxnContext,
     end: TransactionEnd,
     partitions: &BTreeSet<TopicPartition>,
 ) -> Vec<(TopicPartition, ErrorCode)> {
-    let mut results = write_batch(node, &[(end, partitions)]).await;
+    let mut results = write_batch(context, &[(end, partitions)]).await;
     results.pop().unwrap_or_default()
 }
 
 /// Like [`write`], for several transactions. The results are in the order of `ends`.
 pub async fn write_batch(
-    node: &Node,
+    context: &TxnContext,
     ends: &[(TransactionEnd, &BTreeSet<TopicPartition>)],
 ) -> Vec<Vec<(TopicPartition, ErrorCode)>> {
-    let timeout_ms = u64::try_from(node.config().request_timeout_ms).unwrap_or(0);
+    let timeout_ms = u64::try_from(context.cluster.config().request_timeout_ms).unwrap_or(0);
     let deadline = Instant::now() + Duration::from_millis(timeout_ms);
     let (mut appended, mut offsets) = (Vec::new(), Vec::new());
     let count = ends.iter().map(|(_, partitions)| partitions.len()).sum();
@@ -228,9 +229,9 @@ pub async fn write_batch(
     long_work::for_partitions(count, || {
         for (end, partitions) in ends {
             for partition in *partitions {
-                let marker = append(node, *end, partition);
+                let marker = append(context, *end, partition);
                 if matches!(marker, PendingMarker::GroupCoordinator) {
-                    offsets.push(end_offsets(node, *end, partition.partition, deadline));
+                    offsets.push(end_offsets(context, *end, partition.partition, deadline));
                 }
                 appended.push(marker);
             }
@@ -263,15 +264,15 @@ enum PendingMarker {
     GroupCoordinator,
 }
 
-fn append(node: &Node, end: TransactionEnd, partition: &TopicPartition) -> PendingMarker {
+fn append(context: &TxnContext, end: TransactionEnd, partition: &TopicPartition) -> PendingMarker {
     let TopicPartition { topic, partition } = partition;
-    let Ok(led) = node.partitions.by_name(topic, *partition) else {
+    let Ok(led) = context.replicas.partitions.by_name(topic, *partition) else {
         return PendingMarker::Finished(ErrorCode::UnknownTopicOrPartition);
     };
     if &**topic == CONSUMER_OFFSETS {
         return PendingMarker::GroupCoordinator;
     }
-    let now = node.now();
+    let now = wall_clock();
     let batch = end.marker.to_batch(end.producer_id, end.epoch, now);
     let origin = AppendOrigin::Marker {
         transaction_version: end.transaction_version,
@@ -293,100 +294,11 @@ async fn committed(commit: oneshot::Receiver<CommitOutcome>, deadline: Instant) 
 }
 
 async fn end_offsets(
-    node: &Node,
+    context: &TxnContext,
     end: TransactionEnd,
     partition: PartitionId,
     deadline: Instant,
 ) -> ErrorCode {
-    let ended = timeout_at(deadline, node.groups.end_transaction(partition, end));
+    let ended = timeout_at(deadline, context.groups.end_transaction(partition, end));
     ended.await.unwrap_or(ErrorCode::RequestTimedOut)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
-    use tokio::runtime::{Builder, Runtime};
-
-    use super::*;
-    use dohle_base::config::BrokerConfig;
-    use dohle_base::config::broker::Origin;
-    use dohle_base::types::ProducerEpoch;
-    use dohle_controller::Command;
-    use dohle_controller::command::{CreatableTopic, CreateTopics};
-
-    const PARTITIONS: i32 = 300;
-
-    async fn node_with_topic() -> Arc<Node> {
-        let mut config = BrokerConfig::default();
-        let relaxed = config.set_static("log.durable.acks", "false", Origin::File);
-        relaxed.unwrap();
-        let node = crate::testing::node(config).await;
-        let topic = CreatableTopic {
-            num_partitions: PARTITIONS,
-            ..CreatableTopic::with_defaults("t")
-        };
-        let create = Command::CreateTopics(CreateTopics {
-            topics: vec![topic],
-            validate_only: false,
-        });
-        node.submit(create).await.unwrap();
-        node
-    }
-
-    fn commit_of(producer_id: usize) -> TransactionEnd {
-        TransactionEnd {
-            producer_id: ProducerId(producer_id as i64),
-            epoch: ProducerEpoch(0),
-            marker: EndTxnMarker {
-                committed: true,
-                coordinator_epoch: 0,
-            },
-            transaction_version: 1,
-        }
-    }
-
-    /// Commits one transaction per set on a runtime with one worker. Returns how many threads took over from that worker.
-    fn handoffs(node: &Arc<Node>, sets: Vec<BTreeSet<TopicPartition>>) -> usize {
-        let threads = Arc::new(AtomicUsize::new(0));
-        let (started, node) = (Arc::clone(&threads), Arc::clone(node));
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .on_thread_start(move || {
-                started.fetch_add(1, Ordering::SeqCst);
-            })
-            .build()
-            .unwrap();
-        let task = runtime.spawn(async move {
-            let ends: Vec<_> = (0..sets.len()).map(commit_of).zip(&sets).collect();
-            let result = |name: &TopicPartition| match name.partition.0 < PARTITIONS {
-                true => (name.clone(), ErrorCode::None),
-                false => (name.clone(), ErrorCode::UnknownTopicOrPartition),
-            };
-            let expected: Vec<Vec<_>> = sets
-                .iter()
-                .map(|set| set.iter().map(result).collect())
-                .collect();
-            assert_eq!(write_batch(&node, &ends).await, expected);
-        });
-        runtime.block_on(task).unwrap();
-        drop(runtime);
-        threads.load(Ordering::SeqCst) - 1
-    }
-
-    #[test]
-    fn many_markers_are_appended_off_the_connection_thread() {
-        let runtime = Runtime::new().unwrap();
-        let node = runtime.block_on(node_with_topic());
-        // The last partition does not exist.
-        let all = (0..=PARTITIONS).map(|index| TopicPartition {
-            topic: "t".into(),
-            partition: PartitionId(index),
-        });
-        assert_eq!(handoffs(&node, vec![all.clone().collect()]), 1);
-        let one_each = all.clone().map(|name| BTreeSet::from([name]));
-        assert_eq!(handoffs(&node, one_each.collect()), 1);
-        assert_eq!(handoffs(&node, vec![all.take(10).collect()]), 0);
-    }
 }

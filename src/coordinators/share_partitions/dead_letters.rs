@@ -9,7 +9,8 @@ use std::time::Duration;
 use super::ShareOptions;
 use super::dead_letter_records::{self, Copies, Copy};
 use super::share_partition::LedShare;
-use crate::node::Node;
+use crate::ShareContext;
+use crate::internal_topics::{creatable_topic, make_topic};
 use dohle_base::config::topic;
 use dohle_base::error::ErrorCode;
 use dohle_client::{Client, ClientError, NewRecord, Producer, ProducerOptions};
@@ -168,8 +169,8 @@ impl Queue<'_> {
 
 impl LedShare {
     /// Writes dead letters for the records. Any that remain are retried on the next call.
-    pub(super) async fn write_dead_letters(&self, node: &Arc<Node>, dead: Vec<Dead>) {
-        let options = node.share_options(&self.key.group);
+    pub(super) async fn write_dead_letters(&self, context: &Arc<ShareContext>, dead: Vec<Dead>) {
+        let options = context.share_options(&self.key.group);
         // The group's dead letter queue was unset after the records were marked for it.
         if options.config.errors_deadletterqueue_topic_name.is_empty() {
             for (first, last, _) in dead {
@@ -177,25 +178,25 @@ impl LedShare {
             }
             return;
         }
-        let written = tokio::time::timeout(WITHIN, self.write_letters(node, &options, &dead));
+        let written = tokio::time::timeout(WITHIN, self.write_letters(context, &options, &dead));
         let group = &*self.key.group;
         match written.await.unwrap_or(Err(DeadLetterError::TooLong)) {
             Ok(()) => {}
             Err(error) if error.is_passing() => {
-                if let Some(unlogged) = node.shares.unburied.admit(std::time::Instant::now()) {
+                if let Some(unlogged) = context.shares.unburied.admit(std::time::Instant::now()) {
                     dohle_base::warn!(group, partition = %self.partition, %error, unlogged, "cannot write undeliverable records to the share \
                      group's dead letter queue; retrying");
                 }
-                node.shares.carrier.lock().take();
+                context.shares.carrier.lock().take();
                 tokio::time::sleep(RETRY_AFTER).await;
                 // The group may have been deleted meanwhile.
-                self.end_if_stale(node).await;
+                self.end_if_stale(context).await;
             }
             Err(error) => {
                 dohle_base::warn!(group, partition = %self.partition, %error, "archiving undeliverable records without writing them to the \
                  share group's dead letter queue");
                 for (first, last, _) in dead {
-                    self.buried(node, (first, last), DeadLetterOutcome::Lost);
+                    self.buried(context, (first, last), DeadLetterOutcome::Lost);
                 }
             }
         }
@@ -214,23 +215,23 @@ impl LedShare {
         count.ok().flatten().unwrap_or(0)
     }
 
-    fn buried(&self, node: &Node, (first, last): (i64, i64), how: DeadLetterOutcome) {
+    fn buried(&self, context: &ShareContext, (first, last): (i64, i64), how: DeadLetterOutcome) {
         let count = self.archive(first, last);
-        *node.shares.letters.lock().entry(how).or_default() += count;
+        *context.shares.letters.lock().entry(how).or_default() += count;
     }
 
     async fn write_letters(
         &self,
-        node: &Arc<Node>,
+        context: &Arc<ShareContext>,
         options: &ShareOptions,
         dead: &[Dead],
     ) -> Result<(), DeadLetterError> {
-        let name = queue(node, &options.config.errors_deadletterqueue_topic_name).await?;
-        let image = node.metadata();
+        let name = queue(context, &options.config.errors_deadletterqueue_topic_name).await?;
+        let image = context.cluster.metadata();
         let partitions = image.topic(&name).map_or(1, |one| one.partition_count());
         let own = image.configs(ConfigResourceType::Topic, &name);
-        let max_bytes = topic::resolve(&node.config(), own).max_message_bytes;
-        let client = carrier(node)?;
+        let max_bytes = topic::resolve(&context.cluster.config(), own).max_message_bytes;
+        let client = carrier(context)?;
         let mut queue = Queue {
             producer: Producer::without_id(&client, &name, ProducerOptions::default()).await?,
             partition: self.key.partition % i32::try_from(partitions).unwrap_or(1).max(1),
@@ -268,19 +269,19 @@ impl LedShare {
                     copy: records.copies.remove(&offset),
                 }));
                 if bytes >= BATCH_BYTES || letters.len() as i64 >= BATCH_LETTERS {
-                    self.post(node, &mut queue, &letters).await?;
+                    self.post(context, &mut queue, &letters).await?;
                     (letters, bytes) = (Vec::new(), 0);
                 }
                 next = until;
             }
         }
-        Ok(self.post(node, &mut queue, &letters).await?)
+        Ok(self.post(context, &mut queue, &letters).await?)
     }
 
     /// Sends the letters in order, and archives each record as soon as its letter is written.
     async fn post(
         &self,
-        node: &Node,
+        context: &ShareContext,
         queue: &mut Queue<'_>,
         letters: &[DeadLetter],
     ) -> Result<(), ClientError> {
@@ -303,7 +304,7 @@ impl LedShare {
                         }
                         how => how,
                     };
-                    self.buried(node, (first.offset, last.offset), how);
+                    self.buried(context, (first.offset, last.offset), how);
                 }
             }
         }
@@ -327,20 +328,20 @@ impl LedShare {
     }
 }
 
-fn carrier(node: &Node) -> Result<Arc<Client>, DeadLetterError> {
-    let mut kept = node.shares.carrier.lock();
+fn carrier(context: &ShareContext) -> Result<Arc<Client>, DeadLetterError> {
+    let mut kept = context.shares.carrier.lock();
     if let Some(client) = &*kept {
         return Ok(Arc::clone(client));
     }
-    let client = node.client();
+    let client = context.cluster.client();
     let client = client.map_err(|error| DeadLetterError::NoWay(error.to_string()))?;
     Ok(Arc::clone(kept.insert(Arc::new(client))))
 }
 
 /// Validates the dead letter topic, and creates it if that is allowed.
-async fn queue(node: &Node, name: &str) -> Result<String, DeadLetterError> {
+async fn queue(context: &ShareContext, name: &str) -> Result<String, DeadLetterError> {
     let name = name.to_owned();
-    let config = node.config();
+    let config = context.cluster.config();
     if name.starts_with("__") {
         return Err(DeadLetterError::Internal(name));
     }
@@ -348,7 +349,7 @@ async fn queue(node: &Node, name: &str) -> Result<String, DeadLetterError> {
     if !name.starts_with(prefix.as_str()) {
         return Err(DeadLetterError::Prefix(name, prefix.clone()));
     }
-    let image = node.metadata();
+    let image = context.cluster.metadata();
     if image.topic(&name).is_some() {
         let own = image.configs(ConfigResourceType::Topic, &name);
         return match topic::resolve(&config, own).errors_deadletterqueue_group_enable {
@@ -359,12 +360,12 @@ async fn queue(node: &Node, name: &str) -> Result<String, DeadLetterError> {
     if !config.errors_deadletterqueue_auto_create_topics_enable {
         return Err(DeadLetterError::Missing(name));
     }
-    let mut topic = node.creatable_topic(&name);
+    let mut topic = creatable_topic(&context.cluster, &name);
     topic.configs.push(ConfigEntry {
         name: IS_QUEUE.into(),
         value: Some("true".into()),
     });
-    let made = node.make_topic(topic).await;
+    let made = make_topic(&context.replicas, topic).await;
     made.map_err(|error| DeadLetterError::CreateFailed(name.clone(), error))?;
     Ok(name)
 }

@@ -24,10 +24,7 @@ pub use fetch::{Fetched, ShareFetch, share_fetch};
 pub use share_partition::LedShare;
 
 use self::dead_letters::DeadLetterOutcome;
-use crate::clock;
-use crate::monitoring::log_limit::LogLimit;
-use crate::node::Node;
-use crate::replicas::partition::Partition;
+use crate::{HasShareContext, ShareContext};
 use dohle_base::config::{GroupConfig, group};
 use dohle_base::error::ErrorCode;
 use dohle_base::metrics::{Samples, table};
@@ -42,6 +39,9 @@ use dohle_group::share::coordinator::ShareKey;
 use dohle_group::share::limits;
 use dohle_group::share::partition::{Limits, Tally};
 use dohle_group::share::session::{SessionKey, ShareSessions};
+use dohle_host::clock;
+use dohle_host::log_limit::LogLimit;
+use dohle_replicas::partition::Partition;
 
 /// The `share.version` level that enables dead letter queues.
 const WITH_DEAD_LETTERS: i16 = 2;
@@ -84,7 +84,7 @@ impl SharePartitions {
     /// Returns a group's share partition for a locally led partition. The first call starts loading it.
     pub fn lead(
         self: &Arc<Self>,
-        node: &Arc<Node>,
+        owner: &impl HasShareContext,
         key: &ShareKey,
         partition: &Arc<Partition>,
     ) -> Result<Arc<LedShare>, ErrorCode> {
@@ -97,8 +97,8 @@ impl SharePartitions {
         if let Some(before) = led.insert(key.clone(), Arc::clone(&begun)) {
             before.fence(ErrorCode::NotLeaderOrFollower);
         }
-        let (shares, node) = (Arc::clone(self), Arc::clone(node));
-        tokio::spawn(Arc::clone(&begun).run(shares, node));
+        let (shares, context) = (Arc::clone(self), Arc::clone(owner.share_context()));
+        tokio::spawn(Arc::clone(&begun).run(shares, context));
         Ok(begun)
     }
 
@@ -128,19 +128,19 @@ impl SharePartitions {
     }
 
     /// Called when a member opens a session. Discards state from an earlier group with the same id.
-    pub async fn opened(&self, node: &Node, member: &SessionKey) {
-        let shares = self.of_group(&member.group);
-        join_all(shares.iter().map(|share| share.end_if_stale(node))).await;
+    pub async fn opened(&self, owner: &impl HasShareContext, member: &SessionKey) {
+        let (context, shares) = (owner.share_context(), self.of_group(&member.group));
+        join_all(shares.iter().map(|share| share.end_if_stale(context))).await;
     }
 
-    pub fn close(&self, node: &Node, member: &SessionKey) {
+    pub fn close(&self, owner: &impl HasShareContext, member: &SessionKey) {
         self.sessions.lock().close(member);
-        self.release(node, member);
+        self.release(owner.share_context(), member);
     }
 
     /// Releases the records of a member whose session has ended.
-    fn release(&self, node: &Node, member: &SessionKey) {
-        let limits = node.share_options(&member.group).limits;
+    fn release(&self, context: &ShareContext, member: &SessionKey) {
+        let limits = context.share_options(&member.group).limits;
         for share in self.of_group(&member.group) {
             share.release(&member.member, &limits);
         }
@@ -222,10 +222,10 @@ pub struct ShareOptions {
     pub limits: Limits,
 }
 
-impl Node {
+impl ShareContext {
     /// The current options of a share group.
     pub fn share_options(&self, group_id: &str) -> ShareOptions {
-        let (image, broker) = (self.metadata(), self.config());
+        let (image, broker) = (self.cluster.metadata(), self.cluster.config());
         let overrides = image.configs(ConfigResourceType::Group, group_id);
         let config = group::resolve(&broker, overrides);
         let mut limits = limits(&broker, overrides, &config);

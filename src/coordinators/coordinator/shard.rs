@@ -23,13 +23,13 @@ use tokio::time::Instant;
 
 use super::ShardMachine;
 use super::reachability::Reachability;
-use crate::{clock, long_work};
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::{Now, Tick};
 use dohle_base::types::{AppendOrigin, Offset, ProducerId, TimestampMs};
 use dohle_group::coordinator::{
     Decision, InTransaction, Outcome, Release, ReplyToken, TransactionEnd,
 };
+use dohle_host::{clock, long_work};
 use dohle_protocol::batch_builder::BatchBuilder;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::NO_SEQUENCE;

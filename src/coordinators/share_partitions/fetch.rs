@@ -11,9 +11,7 @@ use tokio::time::Instant;
 
 use super::ShareOptions;
 use super::share_partition::LedShare;
-use crate::node::Node;
-use crate::replicas::fetch_waiter::FetchWaiter;
-use crate::replicas::partition::{Isolation, NotRead, Partition, ReadOutcome, ReadRequest};
+use crate::ShareContext;
 use dohle_base::disk::storage::{read_exact_at, read_exact_cached_at};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, ProducerId};
@@ -22,6 +20,8 @@ use dohle_group::share::partition::{AcquiredRecords, Limits, ReadBatch, Wanted};
 use dohle_group::share::session::Place;
 use dohle_log::{AbortedTxn, FetchedSlice, Reads};
 use dohle_protocol::record_batch::Batches;
+use dohle_replicas::fetch_waiter::FetchWaiter;
+use dohle_replicas::partition::{Isolation, NotRead, Partition, ReadOutcome, ReadRequest};
 
 /// The most bytes read from one partition at a time. A member fetches again before it has processed this much.
 const PARTITION_BYTES: usize = 1 << 20;
@@ -61,10 +61,10 @@ enum AcquireOutcome {
 }
 
 pub async fn share_fetch(
-    node: &Arc<Node>,
+    context: &Arc<ShareContext>,
     fetch: ShareFetch,
 ) -> Vec<(Place, Result<Fetched, ErrorCode>)> {
-    let ShareOptions { config, limits } = node.share_options(&fetch.group);
+    let ShareOptions { config, limits } = context.share_options(&fetch.group);
     let isolation = match config.share_isolation_level.as_str() {
         "read_committed" => Isolation::ReadCommitted,
         _ => Isolation::ReadUncommitted,
@@ -72,14 +72,14 @@ pub async fn share_fetch(
     let targets: Vec<Target> = fetch
         .places
         .iter()
-        .map(|place| target(node, &fetch, *place))
+        .map(|place| target(context, &fetch, *place))
         .collect();
     let deadline = Instant::now() + fetch.max_wait;
     let waiting = Waiting::new(&targets, isolation);
     loop {
         let is_last = Instant::now() >= deadline;
         let reader = Reader {
-            node,
+            context,
             fetch: &fetch,
             isolation,
             limits,
@@ -98,21 +98,21 @@ pub async fn share_fetch(
         tokio::select! {
             () = waiting.waiter.wait() => {}
             () = tokio::time::sleep_until(deadline) => {}
-            () = node.waits_given_up() => return Vec::new(),
+            () = context.cluster.waits_given_up() => return Vec::new(),
         }
     }
 }
 
-fn target(node: &Arc<Node>, fetch: &ShareFetch, place: Place) -> Target {
+fn target(context: &Arc<ShareContext>, fetch: &ShareFetch, place: Place) -> Target {
     let (topic, index) = place;
-    let partition = node.partition_by_id(topic, PartitionId(index));
+    let partition = context.replicas.partition_by_id(topic, PartitionId(index));
     let key = ShareKey::new(&fetch.group, topic, index);
-    let share = partition.and_then(|partition| node.shares.lead(node, &key, &partition));
+    let share = partition.and_then(|partition| context.shares.lead(context, &key, &partition));
     Target { place, share }
 }
 
 struct Reader<'a> {
-    node: &'a Arc<Node>,
+    context: &'a Arc<ShareContext>,
     fetch: &'a ShareFetch,
     isolation: Isolation,
     limits: Limits,
@@ -129,7 +129,7 @@ impl Reader<'_> {
             .filter_map(|target| target.share.as_ref().ok());
         let led = shares.map(|share| (&*share.partition.topic, share.partition.index));
         let led: Vec<(&str, PartitionId)> = led.collect();
-        let certain = self.node.led_for_certain(&led).await;
+        let certain = self.context.replicas.led_for_certain(&led).await;
         for Target { place, share } in targets {
             // Another leader may already have delivered these records and received their acknowledgements.
             let share = share.as_ref().map_err(|code| *code).and_then(|share| {
@@ -221,7 +221,7 @@ impl Reader<'_> {
             let records = usize::try_from(last.last - first.first + 1).unwrap_or(1);
             *record_bytes = Some(range.end.div_ceil(records.max(1)));
         }
-        let now = self.node.shares.now();
+        let now = self.context.shares.now();
         let read: Vec<ReadBatch> = batches.iter().map(|(batch, _)| *batch).collect();
         let acquired = share.with(|machine| machine.acquire(from, &read, request, limits, now));
         let acquired = acquired?.unwrap_or_default();
@@ -252,7 +252,7 @@ impl Reader<'_> {
         if from < start.0 {
             share.with(|machine| machine.log_begins(start.0))?;
         } else if from > end.0 {
-            share.log_ends(self.node, end).await?;
+            share.log_ends(self.context, end).await?;
         }
         Ok(None)
     }
@@ -271,7 +271,7 @@ impl Reader<'_> {
                 Err(NotRead::Refused(code)) => return Err(code),
                 Err(NotRead::NotCached(missing)) => {
                     reads = missing.next_reads(reads);
-                    self.node.cold_reads.read_in(missing).await;
+                    self.context.cold_reads.read_in(missing).await;
                 }
             }
         }
