@@ -42,6 +42,15 @@ const FORBIDDEN_IN_MACHINES: &[&str] = &[
     "HashSet",
 ];
 
+/// The crates that hold a node's tasks and threads.
+const NODE_CRATES: [&str; 5] = ["host", "ensemble", "replicas", "coordinators", "runtime"];
+
+/// Folders in `NODE_CRATES` that only group modules. Any other folder is one module.
+const GROUPING_FOLDERS: [&str; 5] = ["clients", "ensemble", "monitoring", "peers", "storage"];
+
+/// The most modules of `NODE_CRATES` that may import each other, directly or indirectly.
+const MAX_CYCLE_MODULES: usize = 6;
+
 const LEVELS: [&str; 5] = ["trace", "debug", "info", "warn", "error"];
 
 struct Source {
@@ -354,6 +363,105 @@ fn module_name(line: &str) -> Option<String> {
     let line = without_visibility(line);
     let name = line.strip_prefix("mod ")?.strip_suffix(';')?;
     Some(name.trim_start_matches("r#").to_owned())
+}
+
+/// The paths at the start of `text`, with the braces of an import expanded, and the remaining text.
+fn leading_paths(text: &str) -> (Vec<Vec<&str>>, &str) {
+    let text = text.trim_start();
+    if let Some(mut rest) = text.strip_prefix('{') {
+        let mut all = Vec::new();
+        loop {
+            let (paths, after) = leading_paths(rest);
+            all.extend(paths);
+            let end = after.find([',', '}']).unwrap();
+            rest = &after[end + 1..];
+            if after[end..].starts_with('}') {
+                return (all, rest);
+            }
+        }
+    }
+    let end = text.find(|c: char| !c.is_alphanumeric() && c != '_');
+    let (name, rest) = text.split_at(end.unwrap_or(text.len()));
+    let (mut paths, rest) = rest
+        .strip_prefix("::")
+        .map_or((vec![Vec::new()], rest), leading_paths);
+    paths.iter_mut().for_each(|path| path.insert(0, name));
+    (paths, rest)
+}
+
+/// The modules of a crate that each of its modules imports. A submodule counts as its parent.
+fn imports(sources: &[Source], name: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let own = || {
+        sources
+            .iter()
+            .filter(|it| it.module() == name && !it.is_test())
+    };
+    let root = own().find(|it| it.path.ends_with("lib.rs")).unwrap().code();
+    let exports = root.split("pub use ").skip(1);
+    let exports: Vec<_> = exports.flat_map(|text| leading_paths(text).0).collect();
+    let module_of = |path: &[&str]| {
+        let first = *path.iter().find(|it| !GROUPING_FOLDERS.contains(it))?;
+        let export = exports.iter().find(|it| it.last() == Some(&first));
+        Some(export.map_or(first, |it| it[0]).to_owned())
+    };
+    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for source in own() {
+        let (file, code) = (source.path.with_extension(""), source.code());
+        let here = file.iter().skip(1).map(|it| it.to_str().unwrap());
+        let here: Vec<_> = here.filter(|it| !["lib", "mod"].contains(it)).collect();
+        let Some(module) = module_of(&here) else {
+            continue;
+        };
+        let starts = code
+            .match_indices("crate::")
+            .chain(code.match_indices("super::"));
+        let starts = starts.filter(|(at, _)| !code[..*at].ends_with(':'));
+        for path in starts.flat_map(|(at, _)| leading_paths(&code[at..]).0) {
+            let mut full = here.clone();
+            for segment in path {
+                match segment {
+                    "crate" => full.clear(),
+                    "super" => full.truncate(full.len().saturating_sub(1)),
+                    _ => full.push(segment),
+                }
+            }
+            imports
+                .entry(module.clone())
+                .or_default()
+                .extend(module_of(&full));
+        }
+    }
+    imports
+}
+
+#[test]
+fn import_cycles_are_small() {
+    let (sources, mut cycles) = (sources(), BTreeSet::new());
+    for name in NODE_CRATES {
+        let mut reached = imports(&sources, name);
+        // Warshall's algorithm.
+        for via in reached.clone().keys() {
+            let further = reached[via].clone();
+            for set in reached.values_mut().filter(|set| set.contains(via)) {
+                set.extend(further.iter().cloned());
+            }
+        }
+        for (module, set) in &reached {
+            let leads_back =
+                |other: &&String| reached.get(*other).is_some_and(|it| it.contains(module));
+            let cycle: Vec<_> = set.iter().filter(leads_back).cloned().collect();
+            cycles.insert((name, cycle));
+        }
+    }
+    assert!(
+        cycles.iter().any(|(_, cycle)| cycle.len() > 1),
+        "the imports were not found"
+    );
+    let broken = cycles
+        .iter()
+        .filter(|(_, cycle)| cycle.len() > MAX_CYCLE_MODULES);
+    let broken = broken.map(|(name, cycle)| format!("src/{name}: {}", cycle.join(", ")));
+    report("too many modules import each other", broken.collect());
 }
 
 /// Whether any code outside the option tables reads this field of an options struct.

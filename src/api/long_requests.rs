@@ -1,5 +1,5 @@
 //! Identifies expensive requests: those with very many entries, or that list all objects of a type. They are queued to run outside
-//! the connection tasks (`runtime/long_work.rs`).
+//! the connection tasks (`host/long_work.rs`).
 //!
 //! No other request on the same connection starts until they complete, and their time counts toward `request_percentage` as usual.
 

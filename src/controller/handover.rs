@@ -1,4 +1,4 @@
-//! Keeps a planned command from replacing a running leader that has not been drained (`runtime/replicas/handover.rs` drains it).
+//! Keeps a planned command from replacing a running leader that has not been drained (`replicas/handover.rs` drains it).
 //!
 //! The controller checks the records that it is about to propose. The submitter cannot predict them, because its image is older. Failovers are not
 //! planned: nothing waits for them.

@@ -1,4 +1,4 @@
-//! Decides whether the broker that a request was sent to can still respond. Pure: `runtime/peers/broker_pool.rs` polls this while it waits.
+//! Decides whether the broker that a request was sent to can still respond. Pure: `ensemble/peers/broker_pool.rs` polls this while it waits.
 //!
 //! A request goes to one broker process, identified by its broker epoch. A broker that is shutting down keeps responding until it is
 //! fenced, and still leads the partitions that no other broker has taken over.

@@ -1,6 +1,6 @@
 //! Replication quotas (KIP-73): limits the byte rate of throttled replicas, and decides which replicas wait when the limit is exceeded.
 //!
-//! The node (`runtime/replicas/replication_quotas.rs`) has one quota for leader traffic and one for follower traffic. As in Kafka, the rate is averaged
+//! The node (`replicas/replication_quotas.rs`) has one quota for leader traffic and one for follower traffic. As in Kafka, the rate is averaged
 //! over `replication.quota.window.num` windows. Bytes are counted after the transfer, so one fetch may exceed the quota before throttling
 //! starts. In-sync replicas count toward the quota but are never throttled, because they would drop out of the ISR.
 

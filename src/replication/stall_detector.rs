@@ -1,6 +1,6 @@
 //! Decides from flush times whether one log directory is slow, stalled or recovering.
 //!
-//! Pure; `runtime/storage/disk_monitor.rs` owns one for each directory. The measure is a probe, a small write and flush that is the same on every broker, so that
+//! Pure; `replicas/storage/disk_monitor.rs` owns one for each directory. The measure is a probe, a small write and flush that is the same on every broker, so that
 //! brokers with different loads can be compared. The flusher's own work counts half, because one step of it may take several flushes.
 //!
 //! All limits are multiples of `log.flush.timeout.ms`. A disk is reported as slow well before it can count as stalled, so the controller already knows

@@ -6,7 +6,7 @@
 //!
 //! Records are passed to the socket as file ranges. If `replica.selector.class` enables it, a consumer that reports its rack is
 //! redirected to a replica in that rack. From v11, a follower serves any consumer, up to the high watermark known to that follower.
-//! A broker that is repairing its log can read any replica up to the log end; see `runtime/storage/repairs/peers.rs`.
+//! A broker that is repairing its log can read any replica up to the log end; see `replicas/storage/repairs/peers.rs`.
 //! A dohle follower reports its durable offsets in a tagged field; see `protocol/durable_offsets.rs`.
 //! Unlike Kafka, dohle paces its responses to a librdkafka consumer that pauses after a burst; see `replication/pace.rs`.
 

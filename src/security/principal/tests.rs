@@ -282,7 +282,7 @@ const MADE_IN: [(&str, usize); 12] = [
     // Compared with one alone. `tests/broker/login.rs` has logins that are renewed.
     ("net/login.rs", 1),
     // Used only to look up permissions, never as a client's identity: `the_right_of_a_server_is_that_of_its_certificates_user`.
-    ("runtime/ensemble/zab_link/gate.rs", 1),
+    ("ensemble/zab_link/gate.rs", 1),
     ("security/delegation_token.rs", 1),
     // `valid_variations_are_accepted`
     ("security/kerberos.rs", 1),

@@ -1,6 +1,6 @@
 //! The share coordinator on its partition's leader, and the network path to it.
 //!
-//! A request in flight can still arrive after its sender has timed out or crashed. Like `runtime/coordinators/share_state.rs`, the sender
+//! A request in flight can still arrive after its sender has timed out or crashed. Like `coordinators/share_state.rs`, the sender
 //! retries for a limited time at the coordinator's last known address.
 
 use std::sync::Arc;
