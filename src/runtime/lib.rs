@@ -4,10 +4,11 @@
 
 pub mod clients;
 pub mod ensemble;
+pub mod hooks;
 pub mod links;
 pub mod monitoring;
 mod node;
-pub mod schema_hook;
+pub mod peer_requests;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod testing;
 pub mod topic_lists;

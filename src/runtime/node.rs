@@ -112,11 +112,8 @@ pub struct Node {
     pub(crate) replicas_to_copy: AtomicUsize,
     pub links: Links,
     pub own_keys: OwnKeys,
-    /// Disabled until the startup code assigns the handle that the HTTP server already uses.
-    pub audit: crate::clients::audit::Audit,
-    pub schemas: crate::schema_hook::SchemaHook,
-    /// Empty until the tiered storage service has started.
-    pub tier_monitor: std::sync::OnceLock<Box<dyn crate::monitoring::tiers::TierMonitor>>,
+    /// Empty until the startup code assigns the hooks that the HTTP server already uses.
+    pub hooks: Arc<crate::hooks::Hooks>,
     pub metadata: MetadataHandle,
     check_listeners: CheckListeners,
 }
@@ -175,9 +172,7 @@ impl Node {
             group_lag: GroupLag::default(),
             rates: Rates::default(),
             replicas_to_copy: AtomicUsize::new(0),
-            audit: Default::default(),
-            schemas: Default::default(),
-            tier_monitor: Default::default(),
+            hooks: Arc::default(),
             links,
             own_keys,
             metrics,

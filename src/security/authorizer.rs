@@ -10,6 +10,7 @@ use minicbor::{Decode, Encode};
 
 use super::Principal;
 use crate::acl::{AclSet, Asked, Verdict};
+use dohle_base::config::{AuthorizerClass, BrokerConfig};
 
 macro_rules! codes {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $code:literal $text:literal),* $(,)? }) => {
