@@ -1,4 +1,4 @@
-//! The tokio runtime layer: the tasks, threads and locks that own the pure state machines and the logs.
+//! The node: it connects the ensemble, the replicas and the coordinators, and re-exports their modules.
 //!
 //! Every request gets the same `Node` handle. Decisions belong in the state machines, where they can be tested without sockets or clocks.
 

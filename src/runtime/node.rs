@@ -1,4 +1,4 @@
-//! The handles that every API needs, and the few queries that span several of them.
+//! The handles that every API needs, and the few queries that span several of them. Most methods forward to the handle of a part.
 
 mod coordinators;
 

@@ -114,7 +114,7 @@ impl Rates {
 pub(super) fn of_topics(node: &Node) -> BTreeMap<Arc<str>, Throughput> {
     let baseline = node.rates.topics.lock().baseline();
     baseline.map_or_else(BTreeMap::new, |baseline| {
-        baseline.rates_until(&Sample::take(node))
+        baseline.rates_until(&Sample::take(&node.partitions))
     })
 }
 
@@ -142,7 +142,7 @@ fn produce_stages(node: &Node) -> Stages {
 
 fn take_sample(node: &Node) -> CounterSample {
     let (produces, produce_seconds) = node.metrics.staged(PRODUCE);
-    let sample = Sample::take(node);
+    let sample = Sample::take(&node.partitions);
     let totals = node.rates.topics.lock().add(sample);
     let [records_in, bytes_in, records_out, bytes_out] = totals.map(|total| total as f64);
     CounterSample {

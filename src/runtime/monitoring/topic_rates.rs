@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::node::Node;
+use crate::replicas::partitions::Partitions;
 use dohle_explain::traffic::Throughput;
 
 /// Records in, bytes in, records out and bytes out.
@@ -18,9 +18,9 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    pub(super) fn take(node: &Node) -> Self {
+    pub(super) fn take(partitions: &Partitions) -> Self {
         let mut topics = BTreeMap::new();
-        for (topic, counters) in node.partitions.counters() {
+        for (topic, counters) in partitions.counters() {
             let values = [
                 &counters.messages_in,
                 &counters.bytes_in,
