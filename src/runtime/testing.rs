@@ -105,9 +105,9 @@ async fn start(config: BrokerConfig, metrics: Metrics, hooks: Hooks) -> Arc<Node
     node.hooks = Arc::new(hooks);
     let node = Arc::new(node);
     // This node serves no connections.
-    drop(node.brokers.take_backlog());
+    drop(node.cluster.brokers.take_backlog());
     let (stop, stopping) = tokio::sync::watch::channel(false);
-    let marked = node.clone();
+    let marked = node.txn_context.clone();
     tokio::spawn(async move {
         txn_markers::run(marked, stopping).await;
         drop(stop);

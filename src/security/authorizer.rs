@@ -10,6 +10,7 @@ use minicbor::{Decode, Encode};
 
 use super::Principal;
 use crate::acl::{AclSet, Asked, Verdict};
+use dohle_base::config::{AuthorizerClass, BrokerConfig};
 
 macro_rules! codes {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $code:literal $text:literal),* $(,)? }) => {
@@ -126,6 +127,16 @@ pub enum Authorizer {
 pub struct Requester<'a> {
     pub principal: &'a Principal,
     pub host: IpAddr,
+}
+
+/// The configured authorizer.
+pub fn configured(config: &BrokerConfig) -> Authorizer {
+    match config.authorizer_class_name {
+        AuthorizerClass::None => Authorizer::AllowAll,
+        AuthorizerClass::Standard => {
+            Authorizer::standard(&config.super_users, config.allow_everyone_if_no_acl_found)
+        }
+    }
 }
 
 impl Authorizer {

@@ -1,0 +1,109 @@
+//! The first step of a start: repairs `meta.properties` and the ZAB directory, and reports what was damaged. Also the last step of a
+//! node whose storage has failed: saving the metadata that is still in memory.
+
+use crate::Cluster;
+use crate::zab_peer::ZabPeerError;
+use dohle_base::disk::storage::{RealStorage, Storage};
+use dohle_base::metrics::Metrics;
+use dohle_base::types::NodeId;
+use dohle_log::{LogManager, OpenError, ZAB_DIR};
+use dohle_zab::{Snapshot, Voter, Voters};
+use dohle_zab_log::inspection::inspect;
+use dohle_zab_log::repair::{Source, repair};
+use dohle_zab_log::salvage::ReadableSnapshot;
+use dohle_zab_log::{ZabLogError, rescue};
+
+/// To be called before `forget_lost_vote` and `claim`. `plain` is the unwatched storage: a file that cannot be read is
+/// damage to repair, not a reason to take the log directory offline.
+pub fn run<E: From<OpenError> + From<ZabPeerError>>(
+    logs: &LogManager,
+    plain: &dyn Storage,
+    node: NodeId,
+    has_peers: bool,
+    metrics: &Metrics,
+) -> Result<(), E> {
+    for path in logs.restore_identities(plain, node)? {
+        metrics.metadata_damaged("identity");
+        dohle_base::warn!(file = %path.display(), "damaged or missing meta.properties restored from its copy");
+    }
+    let Some(dir) = logs.own_first_dir(node)?.map(|dir| dir.join(ZAB_DIR)) else {
+        return Ok(());
+    };
+    let inspection = inspect(plain, &dir).map_err(ZabPeerError::from)?;
+    if !has_peers && plain.exists(&dir) {
+        let last = inspection.recovered.last_zxid();
+        let is_emptied = inspection.files.is_empty() && logs.known_cluster()?.is_some();
+        let is_outdated = rescued(logs).is_some_and(|rescued| rescued.zxid > last);
+        // A start would create another cluster, without ACLs and users, or turn the newer topics into strays.
+        if is_emptied || is_outdated {
+            let reason = "the metadata log is missing, or older than the one that this node last used. If it is on a disk \
+                       that is not mounted, mount the disk";
+            let (path, reason) = (dir.clone(), reason.to_owned());
+            let error = ZabLogError::Damaged {
+                path,
+                dir,
+                why: reason,
+            };
+            return Err(ZabPeerError::from(error).into());
+        }
+    }
+    let source = if has_peers {
+        Source::Peers
+    } else {
+        Source::None
+    };
+    let Some(quarantine) = repair(plain, &dir, &inspection, source).map_err(ZabPeerError::from)?
+    else {
+        return Ok(());
+    };
+    metrics.metadata_damaged("files");
+    let resynchronizes = has_peers && (inspection.doubt.is_some() || inspection.is_promise_lost);
+    for finding in &inspection.findings {
+        let (file, cause, kept_in) = (finding.path.display(), &finding.why, quarantine.display());
+        match resynchronizes {
+            true => {
+                dohle_base::error!(%file, %cause, %kept_in, "metadata file is damaged; resynchronizing from the other nodes")
+            }
+            false => {
+                dohle_base::warn!(%file, %cause, %kept_in, "metadata file is damaged; repaired without loss")
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Saves the metadata in the first log directory that is still usable, for `dohle standalone`. Blocks on the disk.
+pub fn rescue(cluster: &Cluster, logs: &LogManager) {
+    let image = cluster.newest_metadata();
+    let Some(dir) = logs.dirs().iter().find(|dir| dir.is_online()) else {
+        return;
+    };
+    let snapshot = Snapshot {
+        zxid: image.applied(),
+        voters: Voters::new([(cluster.id, Voter::default())]),
+        body: image.to_snapshot().into(),
+    };
+    match rescue::write(&RealStorage, dir.path(), &snapshot) {
+        Ok(()) => {
+            let file = dir.path().join(rescue::FILE);
+            dohle_base::warn!(file = %file.display(), "saved the metadata from memory, in case dohle standalone needs it");
+        }
+        Err(error) => dohle_base::error!(%error, "cannot save the metadata from memory"),
+    }
+}
+
+/// The newest metadata that `rescue` has saved.
+pub(crate) fn rescued(logs: &LogManager) -> Option<ReadableSnapshot> {
+    let online = logs.dirs().iter().filter(|dir| dir.is_online());
+    let files = online.filter_map(|dir| rescue::read(&RealStorage, dir.path()));
+    files.max_by_key(|file| file.zxid)
+}
+
+/// To be called once the metadata log is up to date again.
+pub fn discard_rescued(logs: &LogManager) {
+    for dir in logs.dirs().iter().filter(|dir| dir.is_online()) {
+        if let Err(error) = rescue::remove(&RealStorage, dir.path()) {
+            dohle_base::warn!(%error, "cannot delete an outdated copy of the metadata");
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! A pool of idle connections to the cluster's brokers, for occasional requests.
+//!
+//! [`Cluster::ask_broker`] and [`Cluster::client`] reach this node's own broker through memory, because its advertised address may work only
+//! for others. Callers therefore need no special case for the local broker.
+//!
+//! Each connection carries one request at a time, so no caller waits behind another's response. Requests must be safe to repeat: if a
+//! pooled connection has closed, the request is sent again on a new one.
+
+use std::collections::HashMap;
+use std::future::Future;
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+
+use super::broker_connection::{
+    Asks, BrokerConnection, Caller, ConnectionError, client_of_cluster, local_broker,
+};
+use crate::Cluster;
+use dohle_base::types::NodeId;
+use dohle_client::Client;
+use dohle_client::in_process::Incoming;
+use dohle_controller::request_target::{POLL_INTERVAL_MS, RequestTarget};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(POLL_INTERVAL_MS);
+
+/// The maximum number of idle connections to one broker.
+pub(crate) const IDLE: usize = 16;
+
+/// The maximum number of in-process connections that wait to be accepted.
+const BACKLOG: usize = 128;
+
+#[derive(Debug)]
+pub struct BrokerPool {
+    idle: Mutex<HashMap<NodeId, Vec<BrokerConnection>>>,
+    in_process: mpsc::Sender<Incoming>,
+    backlog: Mutex<Option<mpsc::Receiver<Incoming>>>,
+}
+
+impl Default for BrokerPool {
+    fn default() -> Self {
+        let (in_process, backlog) = mpsc::channel(BACKLOG);
+        Self {
+            idle: Mutex::default(),
+            in_process,
+            backlog: Mutex::new(Some(backlog)),
+        }
+    }
+}
+
+impl BrokerPool {
+    /// Returns the queue of in-process connections, once. Dropping the queue refuses further connections.
+    pub fn take_backlog(&self) -> Option<mpsc::Receiver<Incoming>> {
+        self.backlog.lock().take()
+    }
+
+    fn take(&self, to: NodeId) -> Option<BrokerConnection> {
+        self.idle.lock().get_mut(&to)?.pop()
+    }
+
+    fn put(&self, to: NodeId, connection: BrokerConnection) {
+        let mut idle = self.idle.lock();
+        let idle = idle.entry(to).or_default();
+        if idle.len() < IDLE {
+            idle.push(connection);
+        }
+    }
+}
+
+impl Cluster {
+    /// Returns a client for this node's cluster, which authenticates as this node.
+    pub fn client(&self) -> Result<Client, ConnectionError> {
+        let config = self.config();
+        let caller = Caller {
+            me: self.id,
+            config: &config,
+            keys: &self.own_keys,
+        };
+        let image = self.metadata();
+        let local = local_broker(caller, &image, self.brokers.in_process.clone())?;
+        let client = client_of_cluster(caller, format!("broker-{}-pages", self.id), image)?;
+        Ok(client.with_local_broker(local))
+    }
+
+    /// Sends a request to any broker, including this one. Fails after `request.timeout.ms`, or as soon as the broker is fenced or restarts.
+    pub async fn ask_broker<R: Asks>(
+        &self,
+        to: NodeId,
+        request: &R,
+    ) -> Result<R::Response, ConnectionError> {
+        let timeout_ms = u64::try_from(self.config().request_timeout_ms).unwrap_or(0);
+        let target = RequestTarget::of(&self.metadata(), to);
+        let answer = self.ask_within(to, request);
+        let answer = tokio::time::timeout(Duration::from_millis(timeout_ms), answer);
+        let answer = while_live(answer, || target.is_live(&self.metadata())).await;
+        let answer = answer.ok_or_else(|| io::Error::from(io::ErrorKind::HostUnreachable))?;
+        answer.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+    }
+
+    async fn ask_within<R: Asks>(
+        &self,
+        to: NodeId,
+        request: &R,
+    ) -> Result<R::Response, ConnectionError> {
+        while let Some(mut connection) = self.brokers.take(to) {
+            match connection.ask(request).await {
+                Ok(answer) => {
+                    self.brokers.put(to, connection);
+                    return Ok(answer);
+                }
+                // The connection closed while it was idle.
+                Err(ConnectionError::Io(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let client = format!("broker-{}", self.id);
+        let (image, config) = (self.metadata(), self.config());
+        let caller = Caller {
+            me: self.id,
+            config: &config,
+            keys: &self.own_keys,
+        };
+        let mut connection = if to == self.id {
+            let backlog = self.brokers.in_process.clone();
+            BrokerConnection::in_process(caller, client, &image, backlog).await?
+        } else {
+            BrokerConnection::to(to, caller, client, &image).await?
+        };
+        let answer = connection.ask(request).await?;
+        self.brokers.put(to, connection);
+        Ok(answer)
+    }
+}
+
+/// Returns `None` if the broker disappears before it responds.
+async fn while_live<T>(answer: impl Future<Output = T>, is_there: impl Fn() -> bool) -> Option<T> {
+    let mut answer = pin!(answer);
+    loop {
+        if let Ok(answer) = tokio::time::timeout(POLL_INTERVAL, &mut answer).await {
+            return Some(answer);
+        }
+        if !is_there() {
+            return None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_answer_is_waited_for_as_long_as_there_is_somebody_to_give_it() {
+        let started = Instant::now();
+        let slow = async {
+            sleep(Duration::from_secs(20)).await;
+            7
+        };
+        assert_eq!(while_live(slow, || true).await, Some(7));
+        assert_eq!(started.elapsed(), Duration::from_secs(20));
+
+        let started = Instant::now();
+        let is_there = || started.elapsed() < Duration::from_secs(2);
+        let never = sleep(Duration::from_secs(30));
+        assert_eq!(while_live(never, is_there).await, None);
+        assert_eq!(started.elapsed(), Duration::from_secs(2));
+    }
+}

@@ -1,0 +1,265 @@
+//! Accepts peer connections. Until it has authenticated, a peer gets only a few seconds and one small frame at a time.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rustls::pki_types::CertificateDer;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+use super::connection::{self, Stream, read_short, write_short};
+use super::dial::{Failure, in_time, refuse};
+use super::frame::LENGTH_LEN;
+use super::handshake::{Acceptor, Opening, Refusal, voters_frame, welcome_frame};
+use super::links::Claim;
+use super::owner::Owner;
+use super::{Address, Closed, LinkError, LinkEvent, LinkOptions, Shared, owner, pairs};
+use dohle_base::types::NodeId;
+use dohle_host::listen::{listen, resolve};
+use dohle_host::log_limit::LogLimit;
+
+/// The limit on concurrent handshakes. Further connections are rejected.
+const MAX_HANDSHAKES: usize = 64;
+/// The pause in accepting when the process runs out of file descriptors or memory.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+const PEEK_AGAIN_AFTER: Duration = Duration::from_millis(10);
+const BACKLOG: i32 = 128;
+/// How often a repeated rejection is logged. A rejected peer retries every second.
+const REPEAT_LOG_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_LOGGED_REJECTIONS: usize = 1000;
+
+/// Recently rejected peers, with the reason.
+#[derive(Default)]
+struct LoggedRejections(BTreeMap<(IpAddr, String), Instant>);
+
+impl LoggedRejections {
+    fn is_new(&mut self, from: IpAddr, reason: String, now: Instant) -> bool {
+        self.0
+            .retain(|_, logged_at| now.duration_since(*logged_at) < REPEAT_LOG_INTERVAL);
+        let logged_at = (from, reason);
+        let is_new = self.0.len() < MAX_LOGGED_REJECTIONS && !self.0.contains_key(&logged_at);
+        if is_new {
+            self.0.insert(logged_at, now);
+        }
+        is_new
+    }
+}
+
+pub(super) async fn bind(
+    listener: &Address,
+    options: &LinkOptions,
+) -> Result<TcpListener, LinkError> {
+    let failed = |error| LinkError::Listen {
+        address: listener.to_string(),
+        error,
+    };
+    let addresses = resolve(&listener.host, listener.port).await;
+    let addresses = addresses.map_err(failed)?;
+    options.check_reach(listener, &addresses)?;
+    if options.lets_anybody_join(&addresses) {
+        dohle_base::warn!(
+            %listener,
+            "anyone who can reach this address can join the ensemble; set ensemble.secret or ensemble.tls.* on every node"
+        );
+    }
+    listen(&addresses, BACKLOG, |_| Ok(())).map_err(failed)
+}
+
+/// Runs until shutdown.
+pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
+    shared: Arc<Shared<E>>,
+    socket: TcpListener,
+) {
+    let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
+    let mut connections = JoinSet::new();
+    let not_accepted = LogLimit::seldom();
+    let logged = Arc::new(Mutex::new(LoggedRejections::default()));
+    // An unsecured listener that other machines can reach trusts every peer. A warning about this is logged at startup.
+    let is_local = socket.local_addr().is_ok_and(|own| own.ip().is_loopback());
+    let knows_accounts = is_local && !shared.options.is_secured();
+    loop {
+        tokio::select! {
+            accepted = socket.accept() => match accepted {
+                Ok((tcp, address)) => {
+                    // Convert the IPv4-mapped addresses of a dual-stack socket to plain IPv4.
+                    let address = SocketAddr::new(address.ip().to_canonical(), address.port());
+                    let (shared, logged) = (Arc::clone(&shared), Arc::clone(&logged));
+                    let Ok(place) = Arc::clone(&handshakes).try_acquire_owned() else {
+                        let failure = Failure::TooMany(MAX_HANDSHAKES);
+                        shared.refused(None, address.to_string(), &failure);
+                        continue;
+                    };
+                    connections.spawn(async move {
+                        let welcomed = tokio::select! {
+                            welcomed = welcome(&shared, tcp, knows_accounts) => welcomed,
+                            () = shared.stopped() => return,
+                        };
+                        drop(place);
+                        match welcomed {
+                            Ok(Some((claim, theirs, stream))) => {
+                                shared.serve(claim, theirs.hello, stream).await;
+                            }
+                            Ok(None) => {}
+                            Err((node, failure)) => {
+                                report(&shared, (node, address), &failure, &logged);
+                            }
+                        }
+                    });
+                }
+                Err(error) => {
+                    if let Some(unlogged) = not_accepted.admit(Instant::now()) {
+                        dohle_base::warn!(%error, unlogged, "failed to accept peer connections");
+                    }
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
+                }
+            },
+            Some(_) = connections.join_next(), if !connections.is_empty() => {}
+            () = shared.stopped() => break,
+        }
+    }
+    drop(socket);
+    while connections.join_next().await.is_some() {}
+}
+
+fn report<E: From<LinkEvent> + Send + 'static>(
+    shared: &Shared<E>,
+    (node, address): (Option<NodeId>, SocketAddr),
+    failure: &Failure,
+    logged: &Mutex<LoggedRejections>,
+) {
+    let (from, reason) = (address.ip(), failure.to_string());
+    if failure.is_passing() {
+        dohle_base::debug!(%address, %reason, "incoming peer connection not established");
+    } else if logged.lock().is_new(from, reason, Instant::now()) {
+        dohle_base::warn!(%address, reason = %failure, "rejected a peer connection");
+    }
+    shared.refused(node, address.to_string(), failure);
+}
+
+/// `None` if the peer only requested the voter list or inspected this node's certificate, or is a command-line tool.
+type AcceptResult = Result<Option<(Claim, Opening, Stream)>, (Option<NodeId>, Failure)>;
+
+async fn welcome<E: From<LinkEvent> + Send + 'static>(
+    shared: &Shared<E>,
+    tcp: TcpStream,
+    knows_accounts: bool,
+) -> AcceptResult {
+    let mut node = None;
+    let welcomed = in_time(async {
+        connection::configure(&tcp, shared.options.silence)?;
+        let ends = (tcp.local_addr()?, tcp.peer_addr()?);
+        let account = match knows_accounts {
+            true => owner::check(ends.0, ends.1).await,
+            false => Ok(Owner::Trusted),
+        };
+        // Only nodes have the secret or a certificate, so a secured port accepts no tools.
+        if account == Ok(Owner::Trusted) && !shared.options.is_secured() && is_tool(&tcp).await? {
+            // If the driver's queue is full, the connection is closed and the tool retries.
+            let _ = (shared.events).try_send(LinkEvent::Tool(tcp.into_std()?).into());
+            return Ok(None);
+        }
+        let (mut stream, shown) = match &shared.options.tls {
+            Some(tls) => {
+                let (stream, shown) = tls.accept(tcp).await.map_err(Failure::Tls)?;
+                (stream, Some((shown, ends.1.ip())))
+            }
+            None => (connection::stream(tcp), None),
+        };
+        if let Err(refusal) = account {
+            return Err(refuse(shared.own_id(), refusal, &mut stream).await);
+        }
+        match handshake(shared, &mut stream, shown, &mut node).await {
+            Ok(welcomed) => Ok(welcomed.map(|(claim, theirs)| (claim, theirs, stream))),
+            Err(Failure::Refused(refusal)) => {
+                Err(refuse(shared.own_id(), refusal, &mut stream).await)
+            }
+            Err(failure) => Err(failure),
+        }
+    });
+    let welcomed = welcomed.await;
+    welcomed.map_err(|failure| (node, failure))
+}
+
+/// The byte after the length is zero in every Kafka request, and nonzero in every handshake frame.
+async fn is_tool(tcp: &TcpStream) -> std::io::Result<bool> {
+    let mut first = [0; LENGTH_LEN + 1];
+    loop {
+        match tcp.peek(&mut first).await? {
+            0 => return Ok(false),
+            len if len == first.len() => return Ok(first.last() == Some(&0)),
+            // Poll, because peeked bytes keep the socket readable, so it cannot signal that more have arrived.
+            _ => tokio::time::sleep(PEEK_AGAIN_AFTER).await,
+        }
+    }
+}
+
+async fn handshake<E: From<LinkEvent> + Send + 'static>(
+    shared: &Shared<E>,
+    stream: &mut Stream,
+    shown: Option<(CertificateDer<'static>, IpAddr)>,
+    node: &mut Option<NodeId>,
+) -> Result<Option<(Claim, Opening)>, Failure> {
+    let frame = match read_short(stream).await {
+        Err(Closed::ByOther) if shown.is_some() => return Ok(None),
+        read => read?,
+    };
+    let theirs = Acceptor::peek(&frame, &shared.terms(NodeId::NONE))?;
+    let other = theirs.hello.node;
+    *node = Some(other);
+    if let Some((shown, from)) = shown {
+        shared
+            .check_certificate(&shown, &theirs.hello, from)
+            .await?;
+    }
+    let asks = theirs.to == NodeId::NONE;
+    if !asks {
+        shared.links.admit(&theirs)?;
+    }
+    let (acceptor, answer) = Acceptor::new(&frame, &shared.terms(other));
+    write_short(stream, &answer).await?;
+    let link = acceptor.on_proof(&read_short(stream).await?)?;
+    if shared.is_stopping() {
+        return Err(Failure::Closed(Closed::Stopping));
+    }
+    if asks {
+        let voters = voters_frame(&shared.identity.load().voters);
+        write_short(stream, &voters).await?;
+        return Ok(None);
+    }
+    match (pairs::decides(shared.own_id(), other), link) {
+        (true, None) => {
+            let claim = shared.links.decide(&theirs)?;
+            write_short(stream, &welcome_frame(claim.outbound.link())).await?;
+            Ok(Some((claim, theirs)))
+        }
+        (false, Some(link)) => Ok(Some((shared.links.obey(link, &theirs)?, theirs))),
+        _ => Err(Refusal::Malformed("the wrong side assigned the connection number").into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_is_told_once_a_minute() {
+        let (mut told, started) = (LoggedRejections::default(), Instant::now());
+        let mut is_new = |from: &str, reason: &str, after: u64| {
+            let now = started + Duration::from_secs(after);
+            told.is_new(from.parse().unwrap(), reason.to_owned(), now)
+        };
+        let (one, other) = ("10.0.0.1", "10.0.0.2");
+        assert!(is_new(one, "a", 0) && is_new(one, "b", 1) && is_new(other, "a", 2));
+        assert!(!is_new(one, "a", 59) && is_new(one, "a", 60) && !is_new(one, "b", 60));
+        let told = (0..2000).filter(|at| is_new(one, &at.to_string(), 61));
+        assert!(
+            told.count() < MAX_LOGGED_REJECTIONS,
+            "what is kept has an end"
+        );
+        assert!(is_new(one, "a", 200));
+    }
+}

@@ -1,4 +1,0 @@
-//! Tests that span several modules.
-
-mod fetch;
-pub mod read_committed;
