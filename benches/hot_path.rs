@@ -24,7 +24,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use criterion::{Criterion, Throughput};
 use dohle::Embedded;
-use dohle_api::{self, RequestContext};
+use dohle_api::RequestContext;
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_broker::Broker;
 use dohle_protocol::compression::Compression;
@@ -197,14 +197,14 @@ impl Bench {
             principal: Principal::anonymous(),
             may_have_tokens: false,
             listener: "PLAINTEXT".into(),
-            broker_hosts: api::BrokerHosts::default(),
-            unsettled: api::Unsettled::default(),
-            refused: api::RefusedBatches::default(),
+            broker_hosts: dohle_api::BrokerHosts::default(),
+            unsettled: dohle_api::Unsettled::default(),
+            refused: dohle_api::RefusedBatches::default(),
             shares: ShareConnection::default(),
             pace: Arc::default(),
             activity: Arc::clone(&self.activity),
         };
-        let (_, served) = api::start(header.api_key, ctx, body).unwrap();
+        let (_, served) = dohle_api::start(header.api_key, ctx, body).unwrap();
         let reply = self.runtime.block_on(served).unwrap().unwrap();
         black_box(reply).len()
     }
