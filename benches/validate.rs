@@ -15,8 +15,8 @@ use std::hint::black_box;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use dohle_base::config::TopicConfig;
-use dohle_base::types::{Offset, TimestampMs};
-use dohle_log::{AppendOrigin, LogConfig, validate};
+use dohle_base::types::{AppendOrigin, Offset, TimestampMs};
+use dohle_log::{LogConfig, validate};
 use dohle_protocol::compression::{CodecLevel, Compression, decompress};
 use dohle_protocol::record_batch::{BatchBuilder, HEADER_BYTES, ensure_crc};
 

@@ -9,9 +9,10 @@ use anyhow::{Context as _, Result, ensure};
 use dohle_base::config::{BrokerConfig, ConfigOverrides, topic};
 use dohle_base::disk::storage::RealStorage;
 use dohle_base::types::{
-    LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId, TopicPartition,
+    AppendOrigin, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId,
+    TopicPartition,
 };
-use dohle_log::{AppendOrigin, LogConfig, OpenLog, PartitionLog, TimestampOffset, open};
+use dohle_log::{LogConfig, OpenLog, PartitionLog, TimestampOffset, open};
 use dohle_protocol::batch_builder::BatchBuilder;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::end_txn_marker::EndTxnMarker;

@@ -24,10 +24,11 @@ use std::sync::Arc;
 use dohle_base::config::{CleanupPolicy, TopicConfig};
 use dohle_base::disk::storage::Storage;
 use dohle_base::types::{
-    LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId, TopicPartition,
+    AppendOrigin, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId,
+    TopicPartition,
 };
 use dohle_log::cleaner::{CleanError, CleanedSegment, Cleaner, CleaningHost};
-use dohle_log::{AppendOrigin, LogConfig, OpenLog, PartitionLog, open};
+use dohle_log::{LogConfig, OpenLog, PartitionLog, open};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{BatchBuilder, Header};

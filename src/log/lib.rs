@@ -45,11 +45,5 @@ pub use segment::transaction_index::AbortedTxn;
 pub use startup::recovery::{OpenLog, open};
 pub use startup::recovery_progress::RecoveryProgress;
 
-pub use dohle_base::disk::{
-    FreeSpace, LogDir, LogDirFailureChannel, LogDirOffline, MinFree, Refused, block_writer,
-    is_disk_full, is_process_limit, memory, storage,
-};
-pub use dohle_base::types::AppendOrigin;
-
 #[cfg(test)]
 mod tests;

@@ -42,13 +42,14 @@ use super::isr_changes::IsrChanges;
 use crate::storage::descriptor_budget::warn_if_limit;
 use crate::storage::log_dirs::Place;
 use dohle_base::config::TopicConfig;
+use dohle_base::disk::{LogDir, is_disk_full};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{
-    LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TimestampMs, TopicId,
+    AppendOrigin, LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TimestampMs, TopicId,
 };
 use dohle_log::{
-    AppendError, AppendInfo, AppendOrigin, AppendSource, LogConfig, LogDir, NewTransaction,
-    PartitionLog, ProducerEntry, VerificationGuard, is_disk_full,
+    AppendError, AppendInfo, AppendSource, LogConfig, NewTransaction, PartitionLog, ProducerEntry,
+    VerificationGuard,
 };
 use dohle_replication::trust::Trust;
 

@@ -28,6 +28,7 @@ use crate::storage::replica_mover::ReplicaMover;
 use dohle_base::config::{
     BrokerConfig, ConfigOverrides, TopicConfig, TopicPattern, retention_hold, topic,
 };
+use dohle_base::disk::LogDir;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
 use dohle_controller::delta::{MetadataDelta, TopicDelta};
@@ -36,7 +37,7 @@ use dohle_controller::records::ConfigResourceType;
 use dohle_controller::topic_image::{PartitionState, TopicImage};
 use dohle_controller::topics::is_internal;
 use dohle_ensemble::lease::HeldLease;
-use dohle_log::{FoundLog, LogConfig, LogDir, LogManager, PartitionLog};
+use dohle_log::{FoundLog, LogConfig, LogManager, PartitionLog};
 
 /// The local state of a partition.
 #[derive(Debug, Clone, Default)]

@@ -7,10 +7,10 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
+use dohle_base::disk::LogDir;
 use dohle_base::metrics::{Samples, table};
 use dohle_base::types::{Offset, TimestampMs, TopicPartition};
 use dohle_explain::tiers::{DiskTrend, Query};
-use dohle_log::LogDir;
 use dohle_runtime::monitoring::log_limit::Repeated;
 use dohle_runtime::replicas::partition::Partition;
 use dohle_tiering::backlog::{self, Backlog};

@@ -23,8 +23,8 @@ use super::transactional_produce::{self, DeferredBatch, is_of_several, new_trans
 use crate::topics::partition_view::serving_leader;
 use crate::{RequestContext, RequestError, Response};
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{Offset, TimestampMs};
-use dohle_log::{AppendOrigin, AppendSource};
+use dohle_base::types::{AppendOrigin, Offset, TimestampMs};
+use dohle_log::AppendSource;
 use dohle_protocol::current_leader::{CurrentLeader, NodeEndpoint};
 use dohle_protocol::frame::encode_response;
 use dohle_protocol::messages::StrBytes;

@@ -605,8 +605,8 @@ async fn deleted_records_are_gone_for_good_when_it_is_said() {
     use kafka_protocol::messages::delete_records_request as delete;
 
     use crate::testing::make_topic;
+    use dohle_base::disk::storage::OpenMode;
     use dohle_base::types::{AppendOrigin, TimestampMs};
-    use dohle_log::storage::OpenMode;
 
     let node = node(BrokerConfig::default()).await;
     make_topic(&node, "t").await;

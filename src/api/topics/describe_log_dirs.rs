@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::RequestContext;
+use dohle_base::disk::LogDir;
 use dohle_base::error::ErrorCode;
-use dohle_log::LogDir;
 use dohle_protocol::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };

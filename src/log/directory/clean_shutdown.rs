@@ -6,7 +6,8 @@
 use std::io;
 
 use super::checkpoint::{CLEAN_SHUTDOWN, read_text};
-use crate::{LogDir, LogManager};
+use crate::LogManager;
+use dohle_base::disk::LogDir;
 use dohle_base::disk::storage::write_atomically;
 use dohle_base::types::Zxid;
 

@@ -36,12 +36,12 @@ pub struct Block {
 impl Block {
     /// Offsets up to `end` that have no batch, where no checksum tells a loss from compaction or retention. The block counts as damaged
     /// until the other replicas have answered. It has no bytes, and the checksum of no batches.
-    pub fn suspected_gap(end: Point) -> Self {
+    pub(crate) fn suspected_gap(end: Point) -> Self {
         let state = BlockState::Damaged(Some(0));
         Self { end, state }
     }
 
-    pub fn is_suspected_gap(&self, start: Point) -> bool {
+    pub(crate) fn is_suspected_gap(&self, start: Point) -> bool {
         *self == Self::suspected_gap(self.end) && start.position == self.end.position
     }
 
@@ -57,7 +57,7 @@ impl Block {
         }
     }
 
-    pub fn into_damaged(self) -> Self {
+    pub(crate) fn into_damaged(self) -> Self {
         let state = BlockState::Damaged(self.checksum());
         Self { state, ..self }
     }
@@ -111,7 +111,7 @@ impl Blocks {
         }
     }
 
-    pub fn of_segment(base_offset: Offset) -> Self {
+    pub(crate) fn of_segment(base_offset: Offset) -> Self {
         Self::new(Point {
             position: 0,
             offset: base_offset,
@@ -122,7 +122,7 @@ impl Blocks {
         &self.list
     }
 
-    pub fn into_list(self) -> Vec<Block> {
+    pub(crate) fn into_list(self) -> Vec<Block> {
         self.list
     }
 
@@ -136,7 +136,7 @@ impl Blocks {
     }
 
     /// Each block from `index` on, with its start.
-    pub fn iter_from(&self, index: usize) -> impl Iterator<Item = (Point, Block)> {
+    pub(crate) fn iter_from(&self, index: usize) -> impl Iterator<Item = (Point, Block)> {
         let blocks = self.list.iter().enumerate().skip(index);
         blocks.map(|(at, block)| (self.start_of(at), *block))
     }
@@ -148,7 +148,7 @@ impl Blocks {
     }
 
     /// The block that holds the byte at `position`.
-    pub fn index_at(&self, position: u32) -> usize {
+    pub(crate) fn index_at(&self, position: u32) -> usize {
         self.list
             .partition_point(|block| block.end.position <= position)
     }
@@ -201,7 +201,7 @@ impl Blocks {
     }
 
     /// Marks every block that does not fit into a file of `len` bytes. Returns whether there was one.
-    pub fn mark_missing_beyond(&mut self, len: u32) -> bool {
+    pub(crate) fn mark_missing_beyond(&mut self, len: u32) -> bool {
         let from = self.index_at(len);
         let missing = self.list.get_mut(from..).unwrap_or_default();
         missing
@@ -211,7 +211,7 @@ impl Blocks {
     }
 
     /// Covers the rest of a file with an unchecked block.
-    pub fn extend_unchecked(&mut self, end: Point) {
+    pub(crate) fn extend_unchecked(&mut self, end: Point) {
         let known = self.end();
         if end.position > known.position {
             self.push(Block {

@@ -225,7 +225,7 @@ impl<'a> Splice<'a> {
 
     /// Adapts the batches that `replica` has at `offsets`. Returns those to write, and the offset up to which they are complete. `None` if
     /// this replica cannot be used now.
-    pub fn adapt(
+    pub(crate) fn adapt(
         &mut self,
         replica: NodeId,
         batches: Vec<Bytes>,
@@ -307,7 +307,7 @@ impl<'a> Splice<'a> {
     }
 
     /// Call after `adapt` has seen all batches once. Each pruner makes one pass through the log.
-    pub fn pruner(&mut self) -> Pruner<'a> {
+    pub(crate) fn pruner(&mut self) -> Pruner<'a> {
         self.has_pruned = true;
         let readers = self.ahead.iter().map(|(replica, until)| {
             let reader = ReplicaReader::new(self.source, *replica, self.epochs);

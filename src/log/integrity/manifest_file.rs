@@ -79,13 +79,13 @@ impl ManifestFile {
     }
 
     /// Voids the updates in progress: the log has moved, or another log is taking its name.
-    pub fn cancel_updates(&mut self) {
+    pub(crate) fn cancel_updates(&mut self) {
         let mut progress = self.progress.lock();
         self.is_stale |= progress.settled < self.last_update;
         progress.settled = self.last_update;
     }
 
-    pub fn forget_replacement(&mut self) {
+    pub(crate) fn forget_replacement(&mut self) {
         self.is_stale |= self.replacement.take().is_some();
     }
 }

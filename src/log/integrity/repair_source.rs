@@ -158,7 +158,7 @@ impl Replicas<'_> {
     }
 
     /// The very batches of a damaged block of a compacted log, if a replica has them.
-    pub fn exact_copy(&mut self, start: Point, block: Block) -> Option<Vec<Bytes>> {
+    pub(crate) fn exact_copy(&mut self, start: Point, block: Block) -> Option<Vec<Bytes>> {
         let len = (block.end.position - start.position) as usize;
         if !self.is_compacted || len == 0 {
             return None;

@@ -91,7 +91,7 @@ impl<'a> Target<'a> {
     }
 
     /// Copies what exists of a damaged block's bytes. Unreadable pages become zeroes.
-    pub fn keep_damaged(&mut self, start: Point, block: Block) -> io::Result<()> {
+    pub(crate) fn keep_damaged(&mut self, start: Point, block: Block) -> io::Result<()> {
         if let (Some(producers), None) = (&mut self.producers, &self.original.aborted) {
             let lost = LostRange::read(self.old_file, start, block.end)?;
             self.aborted.extend(lost.replay(producers, &[]));

@@ -16,13 +16,13 @@ use crate::cleaner::Cleaner;
 use crate::partition::append_as_leader::marker_of;
 use crate::test_log::{DIR, append, batch, clean, config, flush, open_log, read_bytes};
 use crate::test_txn::{txn_batch, txn_marker};
-use crate::{AppendOrigin, LogConfig, PartitionLog, ReadError, open};
+use crate::{LogConfig, PartitionLog, ReadError, open};
 use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
 use dohle_base::disk::fault::{FaultStorage, Op};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
 use dohle_base::shortfall::Shortfall;
-use dohle_base::types::{LeaderEpoch, NodeId, Offset, TimestampMs};
+use dohle_base::types::{AppendOrigin, LeaderEpoch, NodeId, Offset, TimestampMs};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::{BatchBuilder, BatchHeader, Batches};
 

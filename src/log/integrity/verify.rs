@@ -114,48 +114,48 @@ impl SegmentState {
     }
 
     /// Records index files that were just written.
-    pub fn on_indexes_written(&mut self, checksums: IndexChecksums) {
+    pub(crate) fn on_indexes_written(&mut self, checksums: IndexChecksums) {
         let now = now();
         self.index_checksums = Some(checksums);
         self.modified = self.modified.max(now);
     }
 
-    pub fn trust_indexes(&mut self) {
+    pub(crate) fn trust_indexes(&mut self) {
         self.indexes_verified = Some(now());
     }
 
-    pub fn was_just_written(&self) -> bool {
+    pub(crate) fn was_just_written(&self) -> bool {
         is_within(JUST_WRITTEN_MS, self.modified, now()) && self.written.iter().any(Option::is_some)
     }
 
     /// Call after truncating or renaming the files.
-    pub fn on_files_changed(&mut self) {
+    pub(crate) fn on_files_changed(&mut self) {
         self.generation += 1;
         self.findings.clear();
         self.distrust();
     }
 
-    pub fn distrust(&mut self) {
+    pub(crate) fn distrust(&mut self) {
         self.verified = Vec::new();
         self.indexes_verified = None;
         self.written = [None; 2];
     }
 
     #[cfg(any(test, feature = "test-hooks"))]
-    pub fn trust_all(&mut self) {
+    pub(crate) fn trust_all(&mut self) {
         self.written = [Some((self.blocks.start_of(0), now())), None];
         self.trust_indexes();
     }
 
     /// Ends the trust in bytes that have to be read from disk again.
-    pub fn on_cache_miss(&mut self, position: u32) {
+    pub(crate) fn on_cache_miss(&mut self, position: u32) {
         let start = self.blocks.start_of(self.blocks.index_at(position));
         self.verified.retain(|(at, _)| *at != start.position);
         self.written = [None; 2];
     }
 
     /// Ends all trust if another program has modified one of the segment's files.
-    pub fn on_modified(&mut self, at: TimestampMs) {
+    pub(crate) fn on_modified(&mut self, at: TimestampMs) {
         // The clock of a file server may be ahead.
         if at > self.modified && at <= now() {
             self.modified = at;
@@ -177,13 +177,13 @@ impl SegmentState {
         })
     }
 
-    pub fn are_indexes_trusted(&self) -> bool {
+    pub(crate) fn are_indexes_trusted(&self) -> bool {
         let verified = self.indexes_verified;
         verified.is_some_and(|at| is_within(TRUSTED_FOR_MS, at, now()))
     }
 
     /// A position from which a scan for `offset` crosses neither damage nor bytes that `readable` has skipped.
-    pub fn scan_start(&self, offset: Offset) -> Point {
+    pub(crate) fn scan_start(&self, offset: Offset) -> Point {
         let block = self.blocks.start_of(self.blocks.index_of(offset));
         let written = self.written_from(now());
         let written =
@@ -217,7 +217,7 @@ impl SegmentState {
     }
 
     /// Only under the partition's lock.
-    pub fn apply_findings(&mut self) {
+    pub(crate) fn apply_findings(&mut self) {
         for finding in std::mem::take(&mut self.findings) {
             match finding {
                 Finding::Block(verdict) => self.apply(verdict),

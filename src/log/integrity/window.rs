@@ -104,7 +104,11 @@ impl<'a> Window<'a> {
     }
 
     /// Whether the batch at `position` is complete and matches its CRC.
-    pub fn has_valid_crc(&mut self, position: u32, header: &BatchHeader) -> io::Result<bool> {
+    pub(crate) fn has_valid_crc(
+        &mut self,
+        position: u32,
+        header: &BatchHeader,
+    ) -> io::Result<bool> {
         let end = u64::from(position) + header.size_in_bytes() as u64;
         let Some(end) = u32::try_from(end).ok().filter(|end| *end <= self.end) else {
             return Ok(false);

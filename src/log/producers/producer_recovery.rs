@@ -54,7 +54,7 @@ impl<'a> ProducerSnapshots<'a> {
     }
 
     /// Keeps the newest snapshot, and those at segment boundaries, which truncation uses.
-    pub fn remove_strays(&mut self, segments: &[LogSegment]) -> io::Result<()> {
+    pub(crate) fn remove_strays(&mut self, segments: &[LogSegment]) -> io::Result<()> {
         let newest = self.offsets.last().copied();
         self.keep(|offset| {
             let is_of = |segment: &LogSegment| segment.base_offset() == offset;
@@ -62,7 +62,7 @@ impl<'a> ProducerSnapshots<'a> {
         })
     }
 
-    pub fn remove_beyond(&mut self, last: Offset) -> io::Result<()> {
+    pub(crate) fn remove_beyond(&mut self, last: Offset) -> io::Result<()> {
         self.keep(|offset| offset <= last)
     }
 

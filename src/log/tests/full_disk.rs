@@ -7,12 +7,14 @@ use std::sync::Arc;
 
 use crate::segment::log_segment::file_name;
 use crate::test_log::{DIR, all_batches, config, log, open_log};
-use crate::{AppendError, AppendOrigin, LogConfig, PartitionLog, open};
+use crate::{AppendError, LogConfig, PartitionLog, open};
 use dohle_base::disk::fault::{ENOSPC, FaultStorage, Op};
 use dohle_base::disk::log_dir_storage::is_disk_full;
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
-use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_base::types::{
+    AppendOrigin, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs,
+};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
 

@@ -9,11 +9,13 @@ use proptest::prelude::*;
 
 use crate::directory::journal_replay;
 use crate::test_log::*;
-use crate::{AppendOrigin, Journal, LogConfig, OpenLog, PartitionLog, open};
+use crate::{Journal, LogConfig, OpenLog, PartitionLog, open};
 use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
-use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_base::types::{
+    AppendOrigin, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs,
+};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::BatchBuilder;

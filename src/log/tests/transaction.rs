@@ -4,11 +4,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::test_log::*;
-use crate::{AbortedTxn, AppendError, AppendOrigin, LogConfig, PartitionLog, open};
+use crate::{AbortedTxn, AppendError, LogConfig, PartitionLog, open};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_base::types::{
+    AppendOrigin, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs,
+};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::BatchBuilder;

@@ -9,11 +9,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use super::{CommitOutcome, Partition, State};
+use dohle_base::disk::Refused;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
-use dohle_base::types::{LeaderEpoch, NodeId};
+use dohle_base::types::{AppendOrigin, LeaderEpoch, NodeId};
 use dohle_host::{long_work, monotonic_clock};
-use dohle_log::{AppendOrigin, Refused};
 use dohle_replication::admission::{HandoverId, Isolated, Standing};
 
 /// How long the isolation check waits for a partition's lock.

@@ -9,12 +9,10 @@ use std::time::{Duration, Instant};
 use super::{Partition, State};
 use crate::storage::descriptor_budget::warn_if_limit;
 use crate::storage::flusher::Flusher;
+use dohle_base::disk::{is_disk_full, is_process_limit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::Offset;
-use dohle_log::{
-    CheckpointDraft, FlushPoint, FlushWork, JournalPart, PartitionLog, is_disk_full,
-    is_process_limit,
-};
+use dohle_log::{CheckpointDraft, FlushPoint, FlushWork, JournalPart, PartitionLog};
 
 /// The retry delay for a flush that could not start for lack of resources.
 const FLUSH_RETRY: Duration = Duration::from_secs(1);

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use tokio::sync::{Notify, oneshot};
 
 use super::{CommitOutcome, Partition, State};
+use dohle_base::disk::LogDir;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
-use dohle_log::{AppendError, CutLog, LogDir};
+use dohle_log::{AppendError, CutLog};
 use dohle_replication::diverging::{self, LeadersEpoch};
 use dohle_replication::fetcher::Position;
 use dohle_replication::flush_pipeline::FlushProgress;

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use super::{Partition, State};
-use dohle_base::types::{LeaderEpoch, Offset, ProducerId, TimestampMs};
-use dohle_log::{AppendError, AppendOrigin, Checked, ProducerEntry};
+use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, ProducerId, TimestampMs};
+use dohle_log::{AppendError, Checked, ProducerEntry};
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{BatchHeader, next_batch};
 use dohle_replication::copied_producers::{LogCheck, StoredProducer};

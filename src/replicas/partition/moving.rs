@@ -11,9 +11,10 @@ use parking_lot::Mutex;
 
 use super::{Partition, State};
 use crate::storage::log_dirs::Place;
+use dohle_base::disk::LogDir;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::types::{Offset, TimestampMs};
-use dohle_log::{AppendError, LogConfig, LogDir, LogManager, PartitionLog, ReadError};
+use dohle_log::{AppendError, LogConfig, LogManager, PartitionLog, ReadError};
 
 /// The most bytes that are copied while the partition is locked.
 const LAST_PIECE_BYTES: u64 = 256 << 10;

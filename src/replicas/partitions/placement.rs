@@ -14,11 +14,12 @@ use crate::partition::Partition;
 use crate::storage::log_dirs::Place;
 use dohle_base::config::BrokerConfig;
 use dohle_base::config::broker::{ALL_CORDONED, absolute};
+use dohle_base::disk::LogDirOffline;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
 use dohle_controller::records::DirectoryId;
 use dohle_controller::topic_image::PartitionState;
-use dohle_log::{FoundLog, LogConfig, LogDirOffline, PartitionLog, can_be_moved};
+use dohle_log::{FoundLog, LogConfig, PartitionLog, can_be_moved};
 
 impl Partitions {
     /// Takes the partition's log that was found at startup, and sets aside other logs with the same name.

@@ -147,10 +147,11 @@ mod tests {
     use dohle_base::disk::crash::CrashStorage;
     use dohle_base::disk::memory::MemStorage;
     use dohle_base::disk::storage::{OpenMode, Storage};
+    use dohle_base::types::AppendOrigin;
     use dohle_base::types::{NodeId, TimestampMs};
     use dohle_controller::MetadataDelta;
     use dohle_controller::testing::{cluster_of, make, topic};
-    use dohle_log::{AppendOrigin, LogManager, test_log};
+    use dohle_log::{LogManager, test_log};
 
     /// A directory's checkpoints are written once for all logs, rather than once per log.
     #[test]

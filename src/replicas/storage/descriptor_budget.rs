@@ -8,9 +8,9 @@ use std::io;
 use std::sync::LazyLock;
 use std::time::Instant;
 
+use dohle_base::disk::is_process_limit;
 use dohle_base::disk::open_files::process_limit;
 use dohle_host::log_limit::LogLimit;
-use dohle_log::is_process_limit;
 
 /// Whether the error is a process resource limit. If so, logs a rate-limited warning rather than one per partition.
 pub(crate) fn warn_if_limit(error: &io::Error) -> bool {

@@ -15,13 +15,13 @@ use super::log_dirs::Place;
 use super::maintenance::MaintenanceStop;
 use crate::Replicas;
 use dohle_base::disk::storage::{File, OpenMode};
+use dohle_base::disk::{LogDir, Refused, is_disk_full};
 use dohle_base::state_machine::Tick;
 use dohle_controller::disk_health::{self, Room, Speed};
 use dohle_controller::records::DirectoryId;
 use dohle_explain::low_space::LowSpace;
 use dohle_explain::stalled_disk::StalledDisk;
 use dohle_host::monotonic_clock;
-use dohle_log::{LogDir, Refused, is_disk_full};
 use dohle_replication::stall_detector::{InProgress, StallDetector};
 
 /// Deleted as soon as it is open.

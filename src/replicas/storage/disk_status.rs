@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use dohle_base::disk::{LogDir, Refused};
 use dohle_base::state_machine::Tick;
 use dohle_controller::disk_health::{DiskHealth, Room, Speed};
 use dohle_host::monotonic_clock;
-use dohle_log::{LogDir, Refused};
 
 /// A directory counts as out of space for this long after a write failed for that reason.
 const NO_SPACE_FOR_MS: i64 = 10_000;

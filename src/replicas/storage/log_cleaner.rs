@@ -17,14 +17,15 @@ use super::maintenance::delete_old_segments_of;
 use crate::partition::Partition;
 use crate::partitions::Partitions;
 use dohle_base::config::BrokerConfig;
+use dohle_base::disk::{is_disk_full, is_process_limit};
 use dohle_base::metrics::{Collect, Samples, table};
 use dohle_base::types::TimestampMs;
 use dohle_host::wall_clock;
+use dohle_log::CheckpointKind;
 use dohle_log::cleaner::{
     CleanError, Cleanable, CleanedSegment, Cleaner, CleanerStats, CleaningHost, CleaningPlan,
     Throttle, filthiest,
 };
-use dohle_log::{CheckpointKind, is_disk_full, is_process_limit};
 
 /// 2 GiB, the most that one of Kafka's cleaner threads uses.
 const MOST_DEDUPE_BYTES: u64 = i32::MAX as u64;

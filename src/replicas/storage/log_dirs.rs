@@ -16,11 +16,12 @@ use super::flusher::Flusher;
 use dohle_base::disk::identity::is_displaced;
 use dohle_base::disk::log_dir::META_PROPERTIES;
 use dohle_base::disk::storage::{File, OpenMode};
+use dohle_base::disk::{LogDir, Refused};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_controller::command::ApiError;
 use dohle_controller::records::DirectoryId;
-use dohle_log::{LogDir, LogManager, Refused, ReplicaStore};
+use dohle_log::{LogManager, ReplicaStore};
 
 /// A log directory and its flusher.
 #[derive(Debug, Clone)]

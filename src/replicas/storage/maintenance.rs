@@ -10,10 +10,11 @@ use crate::Replicas;
 use crate::partition::Partition;
 use crate::partitions::Partitions;
 use dohle_base::config::BrokerConfig;
+use dohle_base::disk::LogDir;
 use dohle_base::metrics::Metrics;
 use dohle_base::types::TimestampMs;
 use dohle_host::wall_clock;
-use dohle_log::{CheckpointKind, LogDir};
+use dohle_log::CheckpointKind;
 
 /// How often to check for files whose deletion delay has expired.
 const REMOVE_INTERVAL: Duration = Duration::from_secs(1);

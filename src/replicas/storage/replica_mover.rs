@@ -14,10 +14,11 @@ use super::directory_assignments::NotAssigned;
 use crate::partition::Partition;
 use crate::partition::moving::{MoveError, Swap};
 use crate::partitions::Partitions;
+use dohle_base::disk::{Refused, is_disk_full, is_process_limit};
 use dohle_base::types::TimestampMs;
 use dohle_controller::command::DirectoryAssignment;
 use dohle_controller::records::DirectoryId;
-use dohle_log::{CheckpointKind, Refused, is_disk_full, is_process_limit};
+use dohle_log::CheckpointKind;
 
 const PIECE_BYTES: usize = 1 << 20;
 /// The pause after a temporary error, such as a full disk or an unavailable controller.

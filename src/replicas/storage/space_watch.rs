@@ -10,9 +10,9 @@ use super::maintenance::{self, MaintenanceStop};
 use crate::Replicas;
 use crate::partitions::Partitions;
 use dohle_base::config::BrokerConfig;
+use dohle_base::disk::{LogDir, MinFree, Refused};
 use dohle_base::types::TimestampMs;
 use dohle_host::wall_clock;
-use dohle_log::{LogDir, MinFree, Refused};
 
 /// How often to try to free space in a directory that is too full.
 const RELIEVE_INTERVAL: Duration = Duration::from_secs(2);

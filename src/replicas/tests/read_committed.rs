@@ -10,14 +10,16 @@ use crate::storage::cold_reads::ColdReads;
 use crate::storage::flusher::Flusher;
 use crate::storage::log_dirs::Place;
 use dohle_base::config::{BrokerConfig, ConfigOverrides, topic};
+use dohle_base::disk::LogDir;
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::Storage;
 use dohle_base::types::{
-    LeaderEpoch, NodeId, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId, TopicPartition,
+    AppendOrigin, LeaderEpoch, NodeId, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId,
+    TopicPartition,
 };
 use dohle_log::test_log::batch;
 use dohle_log::test_txn::{txn_batch, txn_marker};
-use dohle_log::{AppendOrigin, LogConfig, LogDir, NewTransaction, OpenLog, open};
+use dohle_log::{LogConfig, NewTransaction, OpenLog, open};
 use dohle_replication::fetch_session::{FetchPartition, FetchTopic};
 
 pub(crate) const ME: NodeId = NodeId(1);

@@ -6,11 +6,11 @@ use std::sync::{Arc, Weak};
 
 use crate::node::Node;
 use crate::replicas::partition::Partition;
+use dohle_base::disk::Refused;
 use dohle_base::metrics::{Collect, Samples, table};
 use dohle_base::types::NodeId;
 use dohle_controller::balance::steps;
 use dohle_controller::image::MetadataImage;
-use dohle_log::Refused;
 use dohle_replication::quota::Side;
 use dohle_txn::TransactionState;
 use dohle_zab::Role;

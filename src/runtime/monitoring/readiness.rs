@@ -11,9 +11,10 @@ use serde_json::{Value, json};
 
 use crate::ensemble::zab_peer::{Contact, MetadataHandle};
 use crate::replicas::partitions::Partitions;
+use dohle_base::disk::Refused;
 use dohle_base::metrics::{Collect, Samples, table};
 use dohle_controller::disk_health::Speed;
-use dohle_log::{RecoveryProgress, Refused};
+use dohle_log::RecoveryProgress;
 
 /// A node's lifecycle phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,9 +7,9 @@ use super::mutation::Mutation;
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::Storage;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, Offset, ProducerId, TimestampMs};
+use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, ProducerId, TimestampMs};
 use dohle_log::test_log::{DIR, config, log, open_log, read_bytes};
-use dohle_log::{AppendError, AppendOrigin, NewTransaction, PartitionLog, VerificationGuard, open};
+use dohle_log::{AppendError, NewTransaction, PartitionLog, VerificationGuard, open};
 use dohle_protocol::record_batch::Batches;
 use dohle_txn::command::Marker;
 

@@ -11,10 +11,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use dohle_base::config::BrokerConfig;
-use dohle_base::disk::MinFree;
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{self, File, OpenMode, Storage as _};
-use dohle_log::LogDir;
+use dohle_base::disk::{LogDir, MinFree};
 use dohle_tiering::cache;
 
 /// How long a disk gets no chunks after a write has failed.

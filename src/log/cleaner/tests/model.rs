@@ -12,10 +12,12 @@ use proptest::prelude::*;
 
 use crate::cleaner::clean::tests::{cleaner, compacted};
 use crate::test_log::{self, DIR, append, clean, first_since, open_log, read_bytes};
-use crate::{AbortedTxn, AppendOrigin, LogConfig, PartitionLog, open};
+use crate::{AbortedTxn, LogConfig, PartitionLog, open};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::Storage;
-use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_base::types::{
+    AppendOrigin, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs,
+};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{BatchBuilder, BatchHeader, Batches, Records};

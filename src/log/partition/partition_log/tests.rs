@@ -4,12 +4,12 @@ use super::*;
 use crate::directory::checkpoint::read_text;
 use crate::startup::recovery::bytes_to_read;
 use crate::test_log::*;
-use crate::{AppendOrigin, OpenLog, open};
+use crate::{OpenLog, open};
 use dohle_base::disk::fault::{EIO, FaultStorage, Op};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::OpenMode;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{ProducerEpoch, ProducerId};
+use dohle_base::types::{AppendOrigin, ProducerEpoch, ProducerId};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
 

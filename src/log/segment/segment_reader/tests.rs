@@ -1,10 +1,10 @@
 use super::*;
 use crate::test_log::{append, batch, config, log};
 use crate::test_txn::{txn_batch, txn_marker};
-use crate::{AppendOrigin, FetchedSlice, LogConfig, PartitionLog, ReadError};
+use crate::{FetchedSlice, LogConfig, PartitionLog, ReadError};
 use dohle_base::disk::cold::ColdStorage;
 use dohle_base::disk::storage::read_exact_at;
-use dohle_base::types::{LeaderEpoch, TimestampMs};
+use dohle_base::types::{AppendOrigin, LeaderEpoch, TimestampMs};
 
 /// Several segments with sparse indexes, and an active segment with more batches than the list of recent batches holds.
 fn filled(storage: &Arc<dyn Storage>) -> PartitionLog {

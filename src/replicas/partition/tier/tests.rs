@@ -2,8 +2,7 @@
 
 use super::*;
 use crate::tests::read_committed::{ME, partition, partition_of, plain};
-use dohle_base::types::{NodeId, ProducerEpoch, ProducerId};
-use dohle_log::AppendOrigin;
+use dohle_base::types::{AppendOrigin, NodeId, ProducerEpoch, ProducerId};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
 use dohle_tiering::{ListSummary, ObjectId};

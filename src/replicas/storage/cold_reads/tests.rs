@@ -7,11 +7,14 @@ use crate::partition::{Isolation, Partition};
 use crate::storage::flusher::Flusher;
 use crate::storage::log_dirs::Place;
 use dohle_base::config::{ConfigOverrides, topic};
+use dohle_base::disk::LogDir;
 use dohle_base::disk::cold::ColdStorage;
 use dohle_base::disk::storage::{File, OpenMode, Storage, read_exact_at};
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, NodeId, Offset, TimestampMs, TopicId, TopicPartition};
-use dohle_log::{AppendOrigin, LogConfig, LogDir, OpenLog, open, test_log};
+use dohle_base::types::{
+    AppendOrigin, LeaderEpoch, NodeId, Offset, TimestampMs, TopicId, TopicPartition,
+};
+use dohle_log::{LogConfig, OpenLog, open, test_log};
 use dohle_replication::fetch_session::{FetchPartition, FetchTopic};
 
 const ME: NodeId = NodeId(1);

@@ -4,11 +4,14 @@ use std::time::Duration;
 use super::*;
 use crate::storage::log_dirs::Place;
 use dohle_base::config::{BrokerConfig, ConfigOverrides, topic};
+use dohle_base::disk::LogDir;
 use dohle_base::disk::crash::CrashStorage;
 use dohle_base::disk::storage::Storage;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, NodeId, Offset, TimestampMs, TopicId, TopicPartition};
-use dohle_log::{AppendOrigin, LogConfig, LogDir, OpenLog, open, test_log};
+use dohle_base::types::{
+    AppendOrigin, LeaderEpoch, NodeId, Offset, TimestampMs, TopicId, TopicPartition,
+};
+use dohle_log::{LogConfig, OpenLog, open, test_log};
 
 const ME: NodeId = NodeId(1);
 

@@ -7,13 +7,13 @@ use dohle_base::config::{CleanupPolicy, Origin, TopicConfig};
 use dohle_base::disk::fault::{EIO, ENOSPC, FaultStorage, Op};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
-use dohle_base::types::{NodeId, Offset, PartitionId};
+use dohle_base::types::{AppendOrigin, NodeId, Offset, PartitionId};
 use dohle_controller::MetadataDelta;
 use dohle_controller::command::Command;
 use dohle_controller::delta::TopicDelta;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::testing::{cluster_of, make, run, topic};
-use dohle_log::{AppendOrigin, LogConfig, LogManager, PartitionLog, RecoveryProgress};
+use dohle_log::{LogConfig, LogManager, PartitionLog, RecoveryProgress};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
 

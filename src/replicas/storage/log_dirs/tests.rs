@@ -14,7 +14,9 @@ use dohle_base::disk::fault::{EIO, ENOSPC, FaultStorage, Op};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{OpenMode, Storage};
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TimestampMs, TopicPartition};
+use dohle_base::types::{
+    AppendOrigin, LeaderEpoch, NodeId, Offset, PartitionId, TimestampMs, TopicPartition,
+};
 use dohle_controller::MetadataDelta;
 use dohle_controller::command::{
     AssignReplicasToDirs, Command, CreatePartitions, CreatePartitionsTopic, ElectLeaders,
@@ -27,7 +29,7 @@ use dohle_controller::testing::{
     cluster_of, commit, fence, lies_in, make, partition_of, registration, restarted, run, topic,
 };
 use dohle_log::test_log::batch;
-use dohle_log::{AppendOrigin, LogConfig, OpenError, RecoveryProgress};
+use dohle_log::{LogConfig, OpenError, RecoveryProgress};
 use dohle_replication::fetch_session::{FetchPartition, FetchTopic};
 
 const ME: NodeId = NodeId(1);

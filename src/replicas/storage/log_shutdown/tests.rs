@@ -6,12 +6,12 @@ use super::*;
 use dohle_base::config::{BrokerConfig, topic};
 use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
 use dohle_base::disk::storage::Storage;
-use dohle_base::types::{NodeId, Offset, TimestampMs};
+use dohle_base::types::{AppendOrigin, NodeId, Offset, TimestampMs};
 use dohle_controller::command::Command;
 use dohle_controller::testing::{cluster_of, make, run, topic};
 use dohle_controller::{MetadataDelta, MetadataImage};
 use dohle_log::test_log::batch;
-use dohle_log::{AppendOrigin, LogConfig, LogManager, RecoveryProgress};
+use dohle_log::{LogConfig, LogManager, RecoveryProgress};
 
 const ME: NodeId = NodeId(1);
 const NOW: TimestampMs = TimestampMs(1000);

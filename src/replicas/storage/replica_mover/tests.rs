@@ -10,14 +10,14 @@ use dohle_base::disk::fault::{EIO, FaultStorage, Op};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::Storage;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicPartition};
+use dohle_base::types::{AppendOrigin, LeaderEpoch, NodeId, Offset, PartitionId, TopicPartition};
 use dohle_controller::MetadataDelta;
 use dohle_controller::command::{AssignReplicasToDirs, Command};
 use dohle_controller::delta::TopicDelta;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::testing::{cluster_of, make, restarted, run, topic};
 use dohle_log::test_log::{all_batches, batch};
-use dohle_log::{AppendOrigin, LogConfig, LogManager, RecoveryProgress};
+use dohle_log::{LogConfig, LogManager, RecoveryProgress};
 
 const ME: NodeId = NodeId(1);
 const NOW: TimestampMs = TimestampMs(1000);
@@ -494,7 +494,7 @@ fn a_full_target_is_waited_for() {
     assert!(node.step() && node.partition().future().is_some());
     disk.heal();
     let to = node.partition().future_dir().unwrap();
-    let min_free = dohle_log::MinFree {
+    let min_free = dohle_base::disk::MinFree {
         bytes: 10,
         percent: -1.0,
     };

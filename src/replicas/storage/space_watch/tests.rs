@@ -10,11 +10,11 @@ use dohle_base::disk::fault::{ENOSPC, FaultStorage, Op};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::Storage;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId};
+use dohle_base::types::{AppendOrigin, LeaderEpoch, NodeId, Offset, PartitionId};
 use dohle_controller::MetadataDelta;
 use dohle_controller::testing::{cluster_of, make, topic};
+use dohle_log::LogManager;
 use dohle_log::test_log::batch;
-use dohle_log::{AppendOrigin, LogManager};
 
 const ME: NodeId = NodeId(1);
 const SECOND: Duration = Duration::from_secs(1);
