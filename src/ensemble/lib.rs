@@ -7,6 +7,7 @@ pub mod lease;
 pub mod metadata_repair;
 pub mod peers;
 mod quorum_wait;
+mod released;
 pub mod signing_key;
 pub mod standalone;
 mod wakeup_relay;

@@ -124,12 +124,7 @@ impl RecoveredNode {
             && self.config.allow_everyone_if_no_acl_found
     }
 
-    /// Makes this node the only voter from its next start.
-    pub fn stand_alone(self) -> Result<(), StandaloneError> {
-        self.stand_alone_with(Vec::new())
-    }
-
-    /// Also appends `more` to the metadata, without validation.
+    /// Makes this node the only voter from its next start. Also appends `more` to the metadata, without validation.
     pub fn stand_alone_with(self, mut more: Vec<Record>) -> Result<(), StandaloneError> {
         let mut draft = self.recovered();
         draft.add(restore::skip_leader_epochs(&draft.image, rand::random()));
@@ -138,7 +133,7 @@ impl RecoveredNode {
         self.commit(draft, more)
     }
 
-    /// The metadata that `stand_alone` continues from.
+    /// The metadata that `stand_alone_with` continues from.
     pub fn image(&self) -> Result<MetadataImage, StandaloneError> {
         Ok(self.recovered().image)
     }

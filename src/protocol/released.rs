@@ -1,4 +1,4 @@
-//! Methods of release 0.1 that only tests still call.
+//! Methods of release 0.1 that the broker does not call.
 //!
 //! They belong in the facade of the `dohle` crate, but Rust allows inherent methods only in the crate of their type.
 

@@ -28,7 +28,7 @@ fn listed(nodes: impl Iterator<Item = i32>) -> String {
 }
 
 impl RecoveredNode {
-    /// Describes the disk, and what `stand_alone` recovers and gives up.
+    /// Describes the disk, and what `stand_alone_with` recovers and gives up.
     pub fn describe(&self) -> String {
         let findings = self.inspection.findings.iter();
         let mut lines: Vec<String> = findings

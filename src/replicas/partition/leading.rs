@@ -255,12 +255,7 @@ impl Partition {
     }
 
     /// Records a follower's fetch, which implies that it has everything below the fetch offset. Returns why it is throttled, if it is, and
-    /// whether it is in sync.
-    pub fn on_follower_fetch(self: &Arc<Self>, fetch: FollowerFetch) -> (Throttled, bool) {
-        self.on_pipelined_fetch(fetch, None)
-    }
-
-    /// The same for a follower that may not have flushed everything below its fetch offset.
+    /// whether it is in sync. `durable` is present if the follower may not have flushed everything below its fetch offset.
     pub fn on_pipelined_fetch(
         self: &Arc<Self>,
         fetch: FollowerFetch,

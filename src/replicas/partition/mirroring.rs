@@ -172,11 +172,6 @@ impl Partition {
         Ok(state.position())
     }
 
-    /// `seal_at` for a partition whose metadata does not record where its own records start.
-    pub fn seal(self: &Arc<Self>, last_epoch: LeaderEpoch, now: TimestampMs) -> Option<Offset> {
-        self.seal_at(last_epoch, None, now)
-    }
-
     /// Aborts the transactions that the source left open in a promoted partition, and returns the offset at which this cluster's own
     /// records start. `last_epoch` and `recorded` come from the metadata. Returns `None` if the call must be repeated later.
     pub fn seal_at(
