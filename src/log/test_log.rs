@@ -11,11 +11,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{AppendInfo, AppendOrigin, CompactionConfig, LogConfig, OpenLog, PartitionLog, open};
+use super::{AppendInfo, CompactionConfig, LogConfig, OpenLog, PartitionLog, open};
 use crate::partition::partition_log::TimestampOffset;
 use dohle_base::config::CleanupPolicy;
 use dohle_base::disk::storage::{Storage, read_exact_at};
-use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition};
+use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::{BatchBuilder, BatchHeader, Batches, Records};
 
