@@ -182,12 +182,12 @@ fn log_lines_have_stable_logger_names() {
     );
 }
 
-/// `cli/terminal.rs`, the log and the audit log escape control characters. Clippy's `print_stdout` and `print_stderr` cover the macros.
+/// `cli/terminal/mod.rs`, the log and the audit log escape control characters. Clippy's `print_stdout` and `print_stderr` cover the macros.
 #[test]
 fn only_the_terminal_module_and_the_log_write_to_the_terminal() {
     const WRITERS: [&str; 4] = [
         "audit/stream.rs",
-        "cli/terminal.rs",
+        "cli/terminal/mod.rs",
         "base/logging.rs",
         "tidy.rs",
     ];
@@ -211,7 +211,7 @@ fn only_the_terminal_module_and_the_log_write_to_the_terminal() {
             }
         }
     }
-    report("print with the functions of `cli/terminal.rs`", broken);
+    report("print with the functions of `cli/terminal/mod.rs`", broken);
 }
 
 /// Cargo enables the features of dev-dependencies only when it builds tests.

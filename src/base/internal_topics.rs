@@ -1,7 +1,7 @@
 //! The table of the topics that dohle creates for itself. Their creation, protection and replication follow from it.
 //!
 //! Every topic here is exempt from the topic policy. It is created with at most one replica per broker, so a single node works without
-//! configuration, and it gets the missing replicas when brokers join (`controller/balance/coordinators.rs`).
+//! configuration, and it gets the missing replicas when brokers join (`controller/partitions/balance/coordinators.rs`).
 
 use crate::config::schema_options::{SchemaOptions, WRITABLE};
 use crate::config::{BrokerConfig, ConfigOverrides};

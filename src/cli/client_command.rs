@@ -2,11 +2,13 @@
 
 use clap::Subcommand;
 
-use super::{
-    acls, brokers, configs, consume, explain, groups, log, produce, quotas, reassign, retention,
-    schemas, topics, transactions, users,
+use crate::admin::{
+    acls, brokers, configs, groups, quotas, reassign, schemas, topics, transactions, users,
 };
+use crate::monitoring::explain;
+use crate::records::{consume, produce};
 use crate::selection::Cluster;
+use crate::storage::{log, retention};
 
 #[derive(Debug, Subcommand)]
 pub enum ClientCommand {
@@ -18,7 +20,7 @@ pub enum ClientCommand {
     /// Read records from topics
     Consume(consume::Consume),
     /// Show live rates by topic, client and group
-    Top(crate::top::Top),
+    Top(crate::monitoring::top::Top),
     /// List, register, check, compare, delete and import schemas
     #[command(visible_alias = "schema")]
     Schemas(schemas::Schemas),
@@ -57,7 +59,7 @@ pub fn run(command: ClientCommand, cluster: &Cluster) -> Result<(), String> {
         ClientCommand::Topics(topics) => topics::run(topics, cluster),
         ClientCommand::Produce(produce) => produce::run(produce, cluster),
         ClientCommand::Consume(consume) => consume::run(consume, cluster),
-        ClientCommand::Top(top) => crate::top::run(top, cluster),
+        ClientCommand::Top(top) => crate::monitoring::top::run(top, cluster),
         ClientCommand::Schemas(schemas) => schemas::run(schemas, cluster),
         ClientCommand::Groups(groups) => groups::run(groups, cluster),
         ClientCommand::Configs(configs) => configs::run(configs, cluster),

@@ -8,8 +8,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgMatches, CommandFactory as _, FromArgMatches as _, Subcommand as _};
 use dohle_base::config::{self, BrokerConfig};
 
+use crate::admin::link::Action;
 use crate::client_command::ClientCommand;
-use crate::link::Action;
 use crate::selection::{Inputs, Invocation, Kind, Properties};
 use crate::terminal::secrets;
 use crate::{Cli, Command, NodeArgs, lines, variables};

@@ -1,6 +1,18 @@
 //! Parses the command line and runs the selected command, or the broker if there is none.
 
-mod admin_http;
+mod admin;
+mod client_command;
+mod command_line;
+mod completion;
+mod connection;
+mod kafka;
+mod launch;
+mod monitoring;
+mod records;
+mod recovery;
+mod selection;
+mod storage;
+mod terminal;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -9,58 +21,22 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
-mod acl_bindings;
-mod acls;
-mod as_owner;
-mod balance;
-mod brokers;
-mod bucket;
-mod client_command;
-mod cluster;
-mod command_line;
-mod configs;
-mod connect;
-mod consume;
-mod explain;
-mod groups;
-mod import;
-mod kafka;
-mod link;
-mod log;
-mod log_adopt;
-mod log_damage;
-mod name_completion;
-mod output;
-mod produce;
-mod progress;
-mod quotas;
-mod reassign;
-mod record_schemas;
-mod registry_connection;
-mod restore;
-mod restore_progress;
-mod retention;
-mod schemas;
-mod selection;
-mod shell;
-mod signals;
-mod standalone;
-mod standalone_bucket;
-mod status;
-mod terminal;
-mod top;
-mod topics;
-mod transactions;
-mod users;
 
+use admin::{balance, link};
 use client_command::ClientCommand;
 use command_line::Process;
+use completion::{name_completion, shell};
+use connection::admin_http;
 use dohle_base::config::{self, BrokerConfig, LogFormat, Origin, kafka_only};
 use dohle_base::logging::STARTED;
 use dohle_broker::{self as broker, Broker, BrokerError};
 use dohle_runtime::monitoring::readiness::Phase;
+use launch::signals::StopSignals;
+use launch::{as_owner, cluster, signals};
+use monitoring::status;
+use recovery::{import, restore, standalone, standalone_bucket};
 use selection::{Inputs as _, Invocation, Target, confirmation};
-use signals::StopSignals;
+use storage::{bucket, log};
 use terminal::{print_error, print_text, println_line};
 
 /// A drop-in Apache Kafka broker: one native binary, its own log, an internal ZAB ensemble

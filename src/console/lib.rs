@@ -2,51 +2,22 @@
 //!
 //! Pages are rendered on the node, from its own metadata and from requests to the cluster, with templates that escape every value. They work
 //! without scripts and load nothing from other sites; `live.js` refreshes their figures through the public JSON routes. The cluster's users
-//! and ACLs control access (`viewer`): a resource that a user may not describe appears not to exist.
+//! and ACLs control access (`admission`): a resource that a user may not describe appears not to exist.
 //!
-//! Each area has a `routes()` function, listed in `router`. Shared by all: `layout`, `response`, `form`, `assets`, `state` and `quota`.
+//! Each area has a `routes()` function, listed in `router`. Shared by all: `admission`, `render`, `form`, `assets` and `state`.
 
-mod access;
 mod actions;
+mod admission;
 mod assets;
-mod brokers;
-mod clients;
-mod configs;
-mod cursor;
-mod decoding;
-mod findings;
+mod cluster;
 mod form;
-mod formats;
 mod groups;
-mod layout;
-mod log_offsets;
-mod login;
-mod overview;
-mod pager;
-mod plots;
-mod produce;
-mod quota;
-mod read_only;
-mod record;
-mod record_detail;
-mod record_list;
-mod record_query;
-mod record_routes;
-mod record_source;
-mod response;
+mod records;
+mod render;
 mod schemas;
-mod search;
-mod spreadsheet;
 mod state;
-mod tiers;
-mod topic_activity;
-mod topic_list;
-mod topic_pages;
-mod topic_routes;
 mod topics;
 mod traffic;
-mod viewer;
-mod write_form;
 
 use std::sync::Arc;
 
@@ -57,10 +28,14 @@ use axum::middleware::{self, Next};
 use axum::response::{Redirect, Response};
 use axum::routing::get;
 
+use admission::{login, quota, read_only, viewer};
+use cluster::{access, brokers, clients, findings, overview};
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::{Authorization, Routes};
 use dohle_service::Service;
+use records::{produce, record_routes};
 pub(crate) use state::ConsoleState;
+use topics::{topic_activity, topic_list, topic_routes};
 
 /// The web console service.
 pub struct Console;

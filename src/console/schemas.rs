@@ -18,10 +18,10 @@ use dohle_schema::{Format, Strictness};
 use maud::{Markup, html};
 
 use crate::ConsoleState;
-use crate::formats::visible;
-use crate::layout::{Section, Tone, badge, empty, finder, grouped, more, page, segment};
-use crate::response::{PageError, html_response};
-use crate::viewer::Viewer;
+use crate::admission::viewer::Viewer;
+use crate::render::formats::visible;
+use crate::render::layout::{Section, Tone, badge, empty, finder, grouped, more, page, segment};
+use crate::render::response::{PageError, html_response};
 
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()

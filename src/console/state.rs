@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::response::PageError;
+use crate::render::response::PageError;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_client::{Client, ClientError};
 use dohle_controller::image::MetadataImage;

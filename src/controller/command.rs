@@ -7,12 +7,12 @@ use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
-use crate::delta::ConfigResource;
+use crate::image::delta::ConfigResource;
 use crate::links::LinkCommand;
 use crate::records::{
     BrokerEndpoint, DirectoryId, FeatureLevelRecord, SupportedFeature, uuid_bytes,
 };
-use crate::security_changes::{SecurityCommand, SecurityReply};
+use crate::security::security_changes::{SecurityCommand, SecurityReply};
 use dohle_base::config::ConfigText;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, ProducerId, TopicId, Zxid};

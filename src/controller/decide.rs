@@ -4,17 +4,18 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
+use crate::brokers::directories;
+use crate::cluster::{features, producer_ids};
 use crate::command::{ApiError, Command, PaidReply, Reply};
-use crate::delta::ConfigResource;
 use crate::image::MetadataImage;
+use crate::image::delta::ConfigResource;
+use crate::partitions::{alter_partition, elect_leaders, elections, reassignment};
 use crate::records::{ConfigResourceType, Record};
+use crate::security::security_changes;
 use crate::tiers::ownership::OwnershipCommand;
 use crate::tiers::{self, TierCommand};
-use crate::topic_policy::Policy;
-use crate::{
-    alter_partition, brokers, configs, directories, elect_leaders, elections, features, links,
-    partitions, producer_ids, reassignment, security_changes, topics,
-};
+use crate::topics::topic_policy::Policy;
+use crate::{brokers, configs, links, partitions, topics};
 use dohle_base::config::{BrokerConfig, ConfigOverrides};
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;

@@ -3,61 +3,36 @@
 //! `decide` takes an image and a command and returns records and a reply. ZAB orders the records, and `MetadataImage::replay` applies them
 //! on every node. The caller supplies time, randomness and ids. This module uses no tokio, files or clocks.
 
-pub mod alter_partition;
-pub mod balance;
 pub mod brokers;
-pub mod client_metrics;
-pub mod client_quotas;
-pub mod cluster_events;
+pub mod cluster;
 pub mod command;
 pub mod configs;
 mod decide;
-#[doc(hidden)]
-pub mod declared_topics;
-pub mod delegation_tokens;
-pub mod delta;
-mod directories;
-pub mod disk_health;
-mod durability;
-pub mod elect_leaders;
-mod elections;
-pub mod features;
-pub mod founding_mark;
-pub mod handover;
 pub mod image;
-pub mod kraft;
-pub mod lease;
 pub mod links;
-pub mod node_list;
-mod partition_change;
 pub mod partitions;
-pub mod placement;
-pub mod producer_ids;
-pub mod reassignment;
 pub mod records;
-pub mod releases;
-mod replay;
-pub mod request_target;
-pub mod restore;
-#[doc(hidden)]
-pub mod salvage;
-pub mod schema;
-pub mod security_changes;
-pub mod security_image;
-pub mod sessions;
-pub mod snapshot;
+pub mod recovery;
+pub mod security;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod testing;
 #[doc(hidden)]
 pub mod tiers;
-pub mod topic_image;
-mod topic_policy;
 pub mod topics;
 
 pub use command::{Command, Reply};
 pub use decide::{ConfigSchema, Decision, Environment, Mutations, Settings, decide};
-pub use delta::{ConfigResource, MetadataDelta, TopicDelta};
 pub use image::MetadataImage;
+pub use image::delta::{ConfigResource, MetadataDelta, TopicDelta};
+pub use image::replay::ReplayError;
+pub use image::topic_image::{PartitionState, TopicImage};
 pub use records::Record;
-pub use replay::ReplayError;
-pub use topic_image::{PartitionState, TopicImage};
+
+pub use brokers::{disk_health, lease, request_target, sessions};
+pub use cluster::{cluster_events, features, founding_mark, producer_ids, releases};
+pub use configs::{client_metrics, schema};
+pub use image::{delta, node_list, snapshot, topic_image};
+pub use partitions::{alter_partition, balance, elect_leaders, handover, reassignment};
+pub use recovery::{kraft, restore, salvage};
+pub use security::{client_quotas, delegation_tokens, security_changes, security_image};
+pub use topics::{declared_topics, placement};

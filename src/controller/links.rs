@@ -22,12 +22,13 @@ pub use self::image::{
     Notes, PartitionTrouble, Returns, Trouble,
 };
 pub use self::promotion::{GroupNews, OwnFrom, Promote, Promoted};
+use crate::cluster::producer_ids;
 use crate::command::{ApiError, ConfigEntry, CreatableTopic, CreatePartitionsTopic};
 use crate::decide::{Environment, Mutations};
 use crate::image::MetadataImage;
+use crate::image::topic_image::TopicImage;
 use crate::records::{PartitionChangeRecord, PartitionRecord, Record};
-use crate::topic_image::TopicImage;
-use crate::{partitions, producer_ids, topics};
+use crate::{partitions, topics};
 use dohle_base::config::TopicPattern;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, ProducerId, TopicId};
@@ -290,7 +291,7 @@ fn make(
         settings: env.settings,
         mutations: Mutations::new(env.mutations.buckets, env.mutations.now),
     };
-    let policy = crate::topic_policy::Policy::unrestricted();
+    let policy = crate::topics::topic_policy::Policy::unrestricted();
     let (mut records, _) = topics::create_one(image, &topic, &policy, &mut env)?;
     records.extend((id == wanted.source_id).then_some(Record::Link(LinkRecord::IdTaken(id))));
     Ok(records)

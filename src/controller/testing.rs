@@ -10,12 +10,12 @@
 
 use uuid::Uuid;
 
+use crate::cluster::features;
 use crate::command::*;
 use crate::decide::*;
-use crate::delta::{ConfigResource, MetadataDelta};
-use crate::features;
 use crate::image::MetadataImage;
-use crate::node_list::NodeList;
+use crate::image::delta::{ConfigResource, MetadataDelta};
+use crate::image::node_list::NodeList;
 use crate::records::*;
 use dohle_base::config::ConfigOverrides;
 use dohle_base::error::ErrorCode;
@@ -118,7 +118,7 @@ pub fn registration(id: i32, rack: Option<&str>) -> RegisterBroker {
         fenced: false,
         cordoned_directories: None,
         observes: None,
-        reads: Some(crate::releases::NEWEST),
+        reads: Some(crate::cluster::releases::NEWEST),
         durable_acks: None,
         ended_cleanly: None,
         process_key: None,

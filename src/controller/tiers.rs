@@ -236,7 +236,9 @@ pub(crate) fn decide(
     let is_changed = current != Some(&changed);
     let mut records = Vec::from_iter(is_changed.then(|| record(key, Some(&changed))));
     if matches!(command.change, TierChange::Succeed { .. }) {
-        records.extend(crate::restore::skip_tiered_epochs(image, key, &changed));
+        records.extend(crate::recovery::restore::skip_tiered_epochs(
+            image, key, &changed,
+        ));
     }
     Ok(records)
 }

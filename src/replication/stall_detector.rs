@@ -4,7 +4,7 @@
 //! brokers with different loads can be compared. The flusher's own work counts half, because one step of it may take several flushes.
 //!
 //! All limits are multiples of `log.flush.timeout.ms`. A disk is reported as slow well before it can count as stalled, so the controller already knows
-//! of equally slow peers by then (`controller/disk_health.rs`).
+//! of equally slow peers by then (`controller/brokers/disk_health.rs`).
 
 use dohle_base::state_machine::Tick;
 use dohle_controller::disk_health::Speed;

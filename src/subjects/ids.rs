@@ -43,7 +43,7 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// `dohle standalone` raises leader epochs by at least this much (`controller/restore.rs`).
+    /// `dohle standalone` raises leader epochs by at least this much (`controller/recovery/restore.rs`).
     pub const RESTORE_EPOCH_JUMP: i32 = 1 << 16;
 }
 

@@ -1,7 +1,7 @@
 //! The topic policy: the `topic.policy.*` options, and the checks of names, sizes and configs against them.
 //!
 //! Config rules apply to effective values, so a topic cannot avoid a rule by inheriting a default. The controller decides which changes
-//! are checked (`controller/topic_policy.rs`).
+//! are checked (`controller/topics/topic_policy.rs`).
 
 use std::ops::RangeInclusive;
 

@@ -42,6 +42,8 @@ const MOVED: &[(&str, &str)] = &[
     ("dohle_api::records", "dohle::api"),
     ("dohle_api::topics", "dohle::api"),
     ("dohle_broker::startup", "dohle::broker"),
+    ("dohle_cli::launch", "dohle::cli"),
+    ("dohle_console::admission", "dohle::console"),
     ("dohle_links", "dohle::runtime::links"),
     ("dohle_log::directory", "dohle::log"),
     ("dohle_log::partition", "dohle::log"),

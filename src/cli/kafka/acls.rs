@@ -8,7 +8,7 @@ use dohle_security::{Operation, ResourceType};
 
 use super::flags::{Arity, ToolArgs};
 use super::{ToolExit, ask, client, joined};
-use crate::acl_bindings::{
+use crate::admin::acl_bindings::{
     self, ALLOW, ANY, Binding, DENY, Entry, Filter, LITERAL, MATCH, PREFIXED, Pattern,
 };
 use crate::println_line;

@@ -13,7 +13,7 @@ use dohle_security::scram::ScramMechanism;
 
 use super::flags::{Arity, ToolArgs};
 use super::{ToolExit, ask, client, joined, quotas};
-use crate::configs::{self, CLIENT_METRICS, GROUP, LOGGER, Resource, changes, describe};
+use crate::admin::configs::{self, CLIENT_METRICS, GROUP, LOGGER, Resource, changes, describe};
 use crate::println_line;
 use crate::terminal::secrets;
 

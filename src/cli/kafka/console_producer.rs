@@ -9,9 +9,9 @@ use dohle_protocol::compression::Compression;
 
 use super::flags::{Arity, ToolArgs};
 use super::{Properties, ToolExit, ask, client, properties};
-use crate::connect::Failure;
+use crate::connection::connect::Failure;
 use crate::println_line;
-use crate::produce::{split, waits, write_lines};
+use crate::records::produce::{split, waits, write_lines};
 
 /// Includes the Java client's size and timeout options, which have no effect here.
 pub const FLAGS: &[(&str, Arity)] = &[

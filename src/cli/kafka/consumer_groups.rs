@@ -14,7 +14,7 @@ use dohle_protocol::messages::{GroupId, OffsetDeleteRequest, StrBytes, TopicName
 use super::flags::{Arity, ToolArgs};
 use super::reset_offsets::{named, reset};
 use super::{ToolExit, ask, client, java, print_plain_error};
-use crate::groups::{Progress, ends, progress};
+use crate::admin::groups::{Progress, ends, progress};
 use crate::{print_text, println_line};
 
 pub const FLAGS: &[(&str, Arity)] = &[

@@ -46,10 +46,10 @@ use dohle_base::config;
 use dohle_client::{Client, ClientError, Refusal};
 use regex::Regex;
 
-use super::connect::{self};
-use super::{print_error, println_line};
-use crate::connect::{Failure, block_on};
+use crate::connection::connect::{self};
+use crate::connection::connect::{Failure, block_on};
 use crate::terminal;
+use crate::{print_error, println_line};
 use flags::{Arity, ToolArgs};
 
 /// A tool's unsuccessful exit.

@@ -16,10 +16,10 @@ use dohle_security::scram::{MIN_ITERATIONS, ScramMechanism};
 use super::configs::{Change, Entities};
 use super::java;
 use super::{ToolExit, joined};
+use crate::admin::quotas::alter_quotas;
+use crate::admin::users::{self, credential, credentials};
 use crate::println_line;
-use crate::quotas::alter_quotas;
 use crate::terminal::secrets::HIDDEN;
-use crate::users::{self, credential, credentials};
 
 /// Each entity type's name on the command line, in requests and in output.
 const KINDS: [(&str, &str, &str); 3] = [

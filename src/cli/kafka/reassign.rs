@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use super::flags::{Arity, ToolArgs};
 use super::reassign_plan::{self, Plan, Replica, Throttles};
 use super::{ToolExit, ask, client, java, joined};
-use crate::configs::{self, Resource, changes};
-use crate::reassign::{Assignments, alter, moving, spread};
+use crate::admin::configs::{self, Resource, changes};
+use crate::admin::reassign::{Assignments, alter, moving, spread};
 use crate::{print_text, println_line};
 use dohle_client::configs::BROKER;
 

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::{ToolExit, joined, json_file};
-use crate::reassign::Moving;
+use crate::admin::reassign::Moving;
 
 /// A replica. Replicas sort in the order in which Kafka's tool lists them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

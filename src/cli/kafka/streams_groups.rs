@@ -17,7 +17,7 @@ use super::typed_groups::{self, GroupType, or_dash};
 use super::{
     ToolExit, ask, check_response, client, consumer_groups, joined, print_plain_error, table,
 };
-use crate::groups::{ends, progress};
+use crate::admin::groups::{ends, progress};
 use crate::{print_text, println_line};
 
 const ALL_INPUTS: &str = "all-input-topics";

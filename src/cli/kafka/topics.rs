@@ -21,8 +21,8 @@ use dohle_protocol::messages::{
 
 use super::flags::{Arity, ToolArgs};
 use super::{ToolExit, ask, client, java, joined, print_plain_error, topic_pattern};
-use crate::configs::{self, Resource};
-use crate::reassign::{Moving, moving};
+use crate::admin::configs::{self, Resource};
+use crate::admin::reassign::{Moving, moving};
 use crate::{print_text, println_line};
 
 pub const FLAGS: &[(&str, Arity)] = &[

@@ -17,8 +17,8 @@ use jiff::Timestamp;
 use super::flags::{Arity, ToolArgs};
 use super::table::tabs;
 use super::{ToolExit, ask, client, java};
+use crate::admin::transactions::partitions_of;
 use crate::print_text;
-use crate::transactions::partitions_of;
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),

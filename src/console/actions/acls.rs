@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use super::apply::{Change, Effect};
 use super::fields::Fields;
 use super::forms::{Form, warning};
-use crate::response::PageError;
+use crate::render::response::PageError;
 use dohle_controller::command::Command;
 use dohle_controller::security_changes::SecurityCommand;
 use dohle_security::acl::{

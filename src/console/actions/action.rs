@@ -1,7 +1,7 @@
 //! The list of actions, with their names and their places in the console.
 
-use crate::layout::{Section, segment};
-use crate::viewer::Viewer;
+use crate::admission::viewer::Viewer;
+use crate::render::layout::{Section, segment};
 
 macro_rules! actions {
     ($($variant:ident $slug:literal $label:literal $section:ident;)*) => {

@@ -10,8 +10,8 @@ use super::{
     acls, audit, brokers, groups, links, permissions, quotas, topic_options, topic_removal, topics,
     users,
 };
-use crate::response::PageError;
-use crate::viewer::Viewer;
+use crate::admission::viewer::Viewer;
+use crate::render::response::PageError;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, TopicPartition};
 use dohle_client::delete_records::delete_before;

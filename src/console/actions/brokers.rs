@@ -5,8 +5,8 @@ use maud::{Markup, html};
 use super::action::Action;
 use super::apply::{Change, Effect, conceal, message_of};
 use super::forms::{Form, warning};
-use crate::layout::{Tone, grouped, tile};
-use crate::response::PageError;
+use crate::render::layout::{Tone, grouped, tile};
+use crate::render::response::PageError;
 use dohle_base::types::NodeId;
 use dohle_controller::balance::drain_blockers::check_new_drain;
 

@@ -4,9 +4,9 @@ use maud::{Markup, html};
 
 use super::action::Action;
 use super::{permissions, quotas, topic_removal};
-use crate::layout::segment;
-use crate::read_only;
-use crate::viewer::Viewer;
+use crate::admission::read_only;
+use crate::admission::viewer::Viewer;
+use crate::render::layout::segment;
 use dohle_base::types::NodeId;
 use dohle_security::acl::Acl;
 use dohle_security::quota::QuotaEntity;

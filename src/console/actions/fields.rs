@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::str::FromStr;
 
-use crate::response::PageError;
+use crate::render::response::PageError;
 
 /// The field with the version of the previewed object.
 pub(super) const VERSION: &str = "version";

@@ -6,9 +6,9 @@ use maud::{Markup, html};
 
 use super::action::Action;
 use super::fields::{CONFIRM, Fields, OFFSETS, VERSION};
-use crate::read_only;
-use crate::response::PageError;
-use crate::viewer::Viewer;
+use crate::admission::read_only;
+use crate::admission::viewer::Viewer;
+use crate::render::response::PageError;
 use dohle_client::Client;
 use dohle_controller::image::MetadataImage;
 

@@ -32,10 +32,10 @@ use axum::{Extension, Router};
 use bytes::Bytes;
 use maud::{Markup, html};
 
-use crate::layout::{self, Section};
-use crate::response::{PageError, Params, html_response};
+use crate::admission::viewer::Viewer;
+use crate::render::layout::{self, Section};
+use crate::render::response::{PageError, Params, html_response};
 use crate::state::ConsoleState;
-use crate::viewer::Viewer;
 use action::Action;
 pub(crate) use buttons::{
     access_buttons, acl_buttons, broker_buttons, group_buttons, quota_buttons, topic_buttons,

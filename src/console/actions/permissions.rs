@@ -4,9 +4,9 @@
 //! an offset reset, and `Describe` on the topics and groups of a promotion.
 
 use super::action::Action;
-use crate::read_only;
-use crate::response::PageError;
-use crate::viewer::Viewer;
+use crate::admission::read_only;
+use crate::admission::viewer::Viewer;
+use crate::render::response::PageError;
 use dohle_controller::topics::is_internal;
 use dohle_runtime::Node;
 use dohle_security::authorizer::{CLUSTER, Requester};

@@ -8,7 +8,7 @@ use super::action::Action;
 use super::apply::{Change, Effect};
 use super::fields::{Fields, VERSION, version_of};
 use super::forms::Form;
-use crate::response::PageError;
+use crate::render::response::PageError;
 use dohle_client::config_units::{readable, to_kafka_value};
 use dohle_controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
 use dohle_controller::command::Command;

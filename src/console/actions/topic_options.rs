@@ -8,7 +8,7 @@ use super::apply::{Change, Effect};
 use super::fields::{Fields, VERSION, version_of};
 use super::forms::{Form, preview_or_error, warning};
 use super::topics::{self, check_code, text};
-use crate::response::PageError;
+use crate::render::response::PageError;
 use dohle_client::config_units::{readable, to_kafka_value};
 use dohle_client::configs::TOPIC;
 use dohle_client::facts::soon;

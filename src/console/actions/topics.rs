@@ -10,7 +10,7 @@ use super::apply::{Change, Effect, rejected};
 use super::fields::{VERSION, version_of};
 use super::forms::{Form, preview_or_error, warning};
 use super::topic_options;
-use crate::response::PageError;
+use crate::render::response::PageError;
 use dohle_client::{Refusal, To};
 use dohle_controller::command::{
     Command, ConfigEntry, CreatableTopic, CreatePartitions, CreatePartitionsTopic, CreateTopics,

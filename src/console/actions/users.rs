@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use super::apply::{Change, Effect};
 use super::fields::{VERSION, version_of};
 use super::forms::{Form, warning};
-use crate::response::PageError;
+use crate::render::response::PageError;
 use dohle_controller::command::Command;
 use dohle_controller::security_changes::{ScramChange, SecurityCommand};
 use dohle_security::scram::{MIN_ITERATIONS, ScramCredential, ScramMechanism};

@@ -11,11 +11,11 @@ use futures_util::future::join_all;
 use maud::{Markup, html};
 use serde::Serialize;
 
-use crate::layout::{Section, Tone, badge, empty, finder, grouped, more, page, segment};
-use crate::response::{PageError, Params, html_response, json_response};
+use crate::admission::viewer::Viewer;
+use crate::render::layout::{Section, Tone, badge, empty, finder, grouped, more, page, segment};
+use crate::render::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::traffic::LagFields;
-use crate::viewer::Viewer;
 use dohle_base::types::NodeId;
 use dohle_client::ListedGroup;
 use dohle_client::facts::soon;

@@ -3,9 +3,9 @@
 use maud::{Markup, html};
 use serde::Serialize;
 
-use crate::layout::grouped;
-use crate::topic_pages;
-use crate::viewer::Viewer;
+use crate::admission::viewer::Viewer;
+use crate::render::layout::grouped;
+use crate::topics::topic_pages;
 use dohle_client::facts::soon;
 use dohle_client::{Client, Group, To};
 use dohle_protocol::messages::streams_group_describe_response::{

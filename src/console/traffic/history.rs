@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::collect::MissingBroker;
-use crate::plots::Point;
+use crate::render::plots::Point;
 use dohle_explain::traffic::Interval;
 
 const STEP_MS: i64 = 10_000;

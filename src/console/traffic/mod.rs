@@ -18,10 +18,10 @@ use axum::{Extension, Router};
 use maud::{Markup, html};
 use tokio::task::spawn_blocking;
 
-use crate::plots::Point;
-use crate::response::{PageError, json_response};
+use crate::admission::viewer::Viewer;
+use crate::render::plots::Point;
+use crate::render::response::{PageError, json_response};
 use crate::state::ConsoleState;
-use crate::viewer::Viewer;
 use cache::Cache;
 pub(crate) use collect::MissingBroker;
 use collect::Reason;

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::collect::MissingBroker;
 use super::snapshot::Snapshot;
-use crate::viewer::Viewer;
+use crate::admission::viewer::Viewer;
 use dohle_explain::diagnostics::{ClientActivity, TopicActivity};
 use dohle_explain::lag::Lag;
 use dohle_explain::traffic::{GroupTopic, Throughput};

@@ -255,7 +255,7 @@ fn an_unclean_election_prefers_who_lacks_a_little_to_an_empty_disk() {
     for elr in [true, false] {
         let mut image = cluster_of(&[(1, None), (2, None)]);
         if !elr {
-            let name = crate::features::ELIGIBLE_LEADER_REPLICAS.to_owned();
+            let name = crate::cluster::features::ELIGIBLE_LEADER_REPLICAS.to_owned();
             let level = FeatureLevelRecord { name, level: 0 };
             commit(&mut image, &[Record::FeatureLevel(level)]);
         }

@@ -7,13 +7,13 @@ use std::fmt;
 use minicbor::{Decode, Encode};
 
 use super::{LinkRecord, known};
-use crate::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
 use crate::command::ApiError;
 use crate::image::MetadataImage;
 use crate::partitions::replay_on_scratch;
 use crate::records::Record;
-use crate::security_changes::{self, SecurityCommand, SecurityReply};
-use crate::security_image::SecurityRecord;
+use crate::security::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
+use crate::security::security_changes::{self, SecurityCommand, SecurityReply};
+use crate::security::security_image::SecurityRecord;
 use dohle_security::acl::Acl;
 use dohle_security::quota::Limit;
 

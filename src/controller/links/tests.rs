@@ -442,7 +442,7 @@ fn acl(user: &str) -> Acl {
 #[test]
 fn what_the_source_has_granted_follows_it_and_nothing_else_does() {
     use crate::links::access::{Grant, changes};
-    use crate::security_changes::SecurityCommand;
+    use crate::security::security_changes::SecurityCommand;
 
     let mut image = linked(&[0]);
     let own = SecurityCommand::CreateAcls(vec![acl("own"), acl("both")]);

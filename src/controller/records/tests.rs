@@ -1,5 +1,5 @@
 use super::*;
-use crate::snapshot::{self, decode_records};
+use crate::image::snapshot::{self, decode_records};
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()

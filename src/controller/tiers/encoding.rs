@@ -14,8 +14,8 @@ use super::{TierCommand, TierHead, TierKey};
 use crate::command::{
     AlterConfigOp, AlterResourceConfigs, Command, IncrementalAlterConfigs, OpType,
 };
-use crate::delta::{ConfigResource, MetadataDelta};
 use crate::image::MetadataImage;
+use crate::image::delta::{ConfigResource, MetadataDelta};
 use crate::records::{ConfigRecord, ConfigResourceType, Record};
 use dohle_base::config::ConfigText;
 use dohle_base::types::PartitionId;

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use minicbor::{Decode, Encode};
 
 use super::encoding::{KIND, decode, encode, set_command, value_of};
+use crate::cluster::producer_ids;
 use crate::command::{ApiError, Command};
-use crate::delta::ConfigResource;
 use crate::image::MetadataImage;
-use crate::producer_ids;
+use crate::image::delta::ConfigResource;
 use crate::records::{ConfigRecord, ConfigResourceType, Record};
 use dohle_base::error::ErrorCode;
 

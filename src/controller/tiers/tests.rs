@@ -1,6 +1,6 @@
 use super::*;
 use crate::command::{Command, Reply};
-use crate::delta::MetadataDelta;
+use crate::image::delta::MetadataDelta;
 use crate::testing::{cluster_of, fence, make, run, topic};
 
 struct Cluster {

@@ -1,0 +1,602 @@
+//! `dohle link`: manages cluster links, which mirror topics and groups from a running Kafka cluster until they are promoted.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use dohle_base::config::BrokerConfig;
+use dohle_client::servers;
+use dohle_controller::links::Returns;
+use dohle_links::access::Access;
+use dohle_links::status::{LinkStatus, TopicStatus};
+use serde_json::json;
+
+use crate::connection::admin_http;
+use crate::terminal::output::{OutputArgs, Rows};
+use crate::{NodeArgs, print_text, println_line};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
+const REPORT_CHANGE_AFTER: Duration = Duration::from_secs(1);
+/// An unchanged status is printed again after this time.
+const REPEAT_REPORT_AFTER: Duration = Duration::from_secs(10);
+/// The number of blockers, and of errors, that a waiting command prints. `dohle link status` lists the rest.
+const MAX_BLOCKERS: usize = 3;
+
+#[derive(Debug, Args)]
+pub struct LinkArgs {
+    #[command(subcommand)]
+    pub(crate) action: Action,
+    /// The user to log in as. The password is read from DOHLE_PASSWORD or the first line of standard input
+    #[arg(long, value_name = "NAME", global = true)]
+    user: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Action {
+    /// Create a cluster link that mirrors a source cluster's topics, preserving offsets, and its consumer group offsets
+    Create {
+        /// The name of the cluster link
+        name: String,
+        /// Comma-separated brokers of the source cluster
+        #[arg(long, value_name = "HOST:PORT")]
+        from: String,
+        /// A client properties file for the source cluster, as used by Kafka's tools. It must include bootstrap.servers. The file is not copied, so it must exist at this path on every node
+        #[arg(long, value_name = "FILE")]
+        command_config: Option<PathBuf>,
+        /// The topics to mirror, as a regular expression that must match the whole name
+        #[arg(long, value_name = "REGEX", default_value = ".*")]
+        topics: String,
+        /// Do not copy ACLs and quotas from the source cluster
+        #[arg(long)]
+        without_access: bool,
+        #[command(flatten)]
+        options: NodeArgs,
+    },
+    /// Show the state and lag of each mirror topic, and what would be lost
+    Status {
+        #[command(flatten)]
+        output: OutputArgs,
+        #[command(flatten)]
+        options: NodeArgs,
+    },
+    /// Promote mirror topics or groups so that clients can use them on this cluster, and wait for completion
+    ///
+    /// Stop their clients first. A topic is promoted once all of its records are copied and writes to it on the source cluster have stopped. A group is promoted once it has no members on the source cluster and its offsets are copied.
+    ///
+    /// Consumers may move later than producers. A group that keeps consuming a promoted topic on the source cluster also advances on this cluster, but never past the records that both clusters have.
+    Promote {
+        /// The name of the cluster link
+        name: String,
+        #[command(flatten)]
+        what: Promotion,
+        #[command(flatten)]
+        options: NodeArgs,
+    },
+    /// Start a reverse link, which copies new records of promoted topics back to the source cluster so that clients can fail back
+    Reverse {
+        /// The name of the cluster link
+        name: String,
+        /// Wait until all records and group offsets are copied back, then stop the reverse link
+        #[arg(long, conflicts_with = "stop")]
+        finish: bool,
+        /// Stop the reverse link immediately
+        #[arg(long)]
+        stop: bool,
+        #[command(flatten)]
+        options: NodeArgs,
+    },
+    /// Show which ACLs, quotas and users of the source cluster are missing on this cluster
+    Access {
+        /// The name of the cluster link
+        name: String,
+        /// Create the missing entries
+        #[arg(long)]
+        apply: bool,
+        #[command(flatten)]
+        options: NodeArgs,
+    },
+    /// Delete a cluster link. All of its topics must have been promoted
+    Delete {
+        /// The name of the cluster link
+        name: String,
+        #[command(flatten)]
+        options: NodeArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Promotion {
+    /// Promote this topic. May be repeated [default: all topics and groups]
+    #[arg(long, value_name = "TOPIC", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    topic: Vec<String>,
+    /// Promote this group, so that it can consume from this cluster before its topics are promoted. May be repeated
+    #[arg(long, value_name = "GROUP", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    group: Vec<String>,
+    /// Promote immediately, without the records that have not been copied yet. Use this if the source cluster is lost
+    #[arg(long, conflicts_with = "cancel")]
+    as_it_is: bool,
+    /// Cancel a pending promotion
+    #[arg(long)]
+    cancel: bool,
+}
+
+impl Promotion {
+    fn means(&self, topic: &String) -> bool {
+        self.topic.is_empty() && self.group.is_empty() || self.topic.contains(topic)
+    }
+}
+
+impl Action {
+    pub(crate) fn node(&mut self) -> &mut NodeArgs {
+        match self {
+            Self::Create { options, .. }
+            | Self::Status { options, .. }
+            | Self::Promote { options, .. }
+            | Self::Reverse { options, .. }
+            | Self::Access { options, .. }
+            | Self::Delete { options, .. } => options,
+        }
+    }
+}
+
+pub(crate) fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
+    let user = link.user.as_deref();
+    admin_http::log_in(config, user)?;
+    match link.action {
+        Action::Create {
+            name,
+            from,
+            command_config,
+            topics,
+            without_access,
+            ..
+        } => {
+            servers(&from).map_err(|reason| format!("--from: {reason}"))?;
+            let file = command_config.as_deref().map(absolute).transpose()?;
+            let file = file.map_or(String::new(), |file| {
+                format!("&command_config={}", quoted(&file))
+            });
+            let (from, topics) = (quoted(&from), quoted(&topics));
+            let path = format!(
+                "PUT /links/{}?from={from}&topics={topics}&access={}{file}",
+                quoted(&name),
+                !without_access
+            );
+            admin_http::changed(config, &path, user)?;
+            let outcome = creation_message(&status_of(config, &name), &name);
+            println_line(&outcome);
+            admin_http::hint_at_hidden_names(&outcome);
+            Ok(())
+        }
+        Action::Status { output, .. } => {
+            let shown = fetch(config)?;
+            rows(&shown, output).print(output);
+            if !output.json {
+                let text = remarks(&shown);
+                print_text(&text);
+                admin_http::hint_at_hidden_names(&text);
+            }
+            for topic in shown.iter().flat_map(|link| &link.topics) {
+                admin_http::hint_at_hidden_names(&topic.name);
+            }
+            Ok(())
+        }
+        Action::Promote { name, what, .. } => promote(config, &name, &what, user),
+        Action::Reverse {
+            name, finish, stop, ..
+        } => reverse(config, &name, (finish, stop), user),
+        Action::Access { name, apply, .. } => access(config, &name, apply, user),
+        Action::Delete { name, .. } => {
+            let last = status_of(config, &name);
+            admin_http::changed(config, &format!("DELETE /links/{}", quoted(&name)), user)?;
+            let troubles = last.topics.iter().flat_map(|topic| &topic.troubles);
+            troubles.for_each(|trouble| println_line(trouble));
+            println_line(&format!("deleted link {name}; the data it copied is kept"));
+            Ok(())
+        }
+    }
+}
+
+fn access(
+    config: &BrokerConfig,
+    name: &str,
+    apply: bool,
+    user: Option<&str>,
+) -> Result<(), String> {
+    let path = format!("PUT /links/{}/access?apply={apply}", quoted(name));
+    let response = admin_http::change(config, &path, user)?;
+    if response.status != 200 {
+        return Err(response.body.trim().to_owned());
+    }
+    let shown: Access = serde_json::from_str(&response.body).map_err(|error| error.to_string())?;
+    let done = if apply { "created" } else { "missing" };
+    for missing in &shown.missing {
+        println_line(&format!("{done}: {missing}"));
+    }
+    for by_hand in &shown.by_hand {
+        println_line(&format!("needs manual action: {by_hand}"));
+    }
+    if shown == Access::default() {
+        println_line("this cluster has all ACLs, quotas and users that the source cluster reports");
+    }
+    Ok(())
+}
+
+/// Makes a path absolute, because the nodes that read it have a different working directory.
+fn absolute(file: &Path) -> Result<String, String> {
+    let found = std::path::absolute(file);
+    let found = found.map_err(|error| format!("{}: {error}", file.display()))?;
+    Ok(found.display().to_string())
+}
+
+/// Percent-encodes text for a URL.
+pub(crate) fn quoted(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        match byte {
+            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
+                out.push(byte.into())
+            }
+            byte => out.push_str(&format!("%{byte:02X}")),
+        }
+    }
+    out
+}
+
+fn fetch(config: &BrokerConfig) -> Result<Vec<LinkStatus>, String> {
+    let http = &config.http_listen;
+    let response = admin_http::page_with_names(config, "/links")?;
+    if response.status != 200 {
+        return Err(format!("{http}: the node is not ready yet"));
+    }
+    serde_json::from_str(&response.body).map_err(|error| format!("{http}: {error}"))
+}
+
+/// A link's status, for informational messages. Returns an empty status if the link cannot be fetched.
+fn status_of(config: &BrokerConfig, name: &str) -> LinkStatus {
+    let mut shown = fetch(config).into_iter().flatten();
+    shown.find(|link| link.name == name).unwrap_or_default()
+}
+
+/// The message for a new link. A link that cannot copy yet is kept, because its source or topics may appear later.
+fn creation_message(link: &LinkStatus, name: &str) -> String {
+    let is_idle = link.topics.is_empty() && link.coming.as_ref().is_some_and(Vec::is_empty);
+    let reason = match link.errors.first() {
+        Some(error) => error.clone(),
+        None if is_idle => format!(
+            "the source cluster has no topics that match '{}', other than internal topics and topics that already exist on this cluster",
+            link.topics_wanted
+        ),
+        None => {
+            return format!(
+                "link {name} is mirroring; run `dohle link status` to see its progress"
+            );
+        }
+    };
+    format!(
+        "link {name} was created, but is not mirroring yet: {reason}\nThe link keeps retrying. To start over, run `dohle link delete {name}`"
+    )
+}
+
+/// The manual's name for a state. JSON keeps the released value.
+fn state_name(state: &str) -> &str {
+    if state == "own" { "promoted" } else { state }
+}
+
+fn rows(shown: &[LinkStatus], output: OutputArgs) -> Rows {
+    let reverse_lag = if output.json {
+        "to_return"
+    } else {
+        "reverse_lag"
+    };
+    let mut rows = Rows::new(&["link", "topic", "state", "partitions", "lag", reverse_lag]);
+    for link in shown {
+        for topic in &link.topics {
+            let state = topic.stopped.as_ref().map_or(&*topic.state, |_| "stopped");
+            let state = if output.json {
+                state
+            } else {
+                state_name(state)
+            };
+            rows.push(vec![
+                json!(link.name),
+                json!(topic.name),
+                json!(state),
+                json!(topic.partitions),
+                json!(topic.lag),
+                json!(topic.to_return),
+            ]);
+        }
+    }
+    rows
+}
+
+/// The notes that accompany the table.
+fn remarks(shown: &[LinkStatus]) -> String {
+    let mut text = String::new();
+    for link in shown {
+        let mut say = |what: &str| text += &format!("{}: {what}\n", link.name);
+        for error in &link.errors {
+            say(error);
+        }
+        match link.coming.as_deref() {
+            Some([first, more @ ..]) => say(&format!(
+                "{} mirrored yet",
+                named(first, more.len(), " not")
+            )),
+            _ if link.topics.is_empty() => say(&format!(
+                "no topics have been mirrored from {} yet",
+                link.from
+            )),
+            _ => {}
+        }
+        for group in &link.groups {
+            say(&format!(
+                "group {}: {}",
+                group.name,
+                state_name(&group.state)
+            ));
+        }
+        for what in &link.waiting {
+            say(&format!("waiting: {what}"));
+        }
+        link.remarks.iter().for_each(|remark| say(remark));
+        let troubles = link.topics.iter().flat_map(|topic| &topic.troubles);
+        let troubles = troubles.filter(|trouble| !link.errors.contains(trouble));
+        troubles.for_each(|trouble| say(trouble));
+    }
+    text
+}
+
+/// Formats a topic name and a count of other topics, followed by "is" or "are" and `rest`.
+fn named(first: &str, others: usize, rest: &str) -> String {
+    match others {
+        0 => format!("{first} is{rest}"),
+        1 => format!("{first} and 1 other topic are{rest}"),
+        _ => format!("{first} and {others} other topics are{rest}"),
+    }
+}
+
+fn records_remain(count: i64) -> String {
+    match count {
+        1 => "1 record remains".to_owned(),
+        _ => format!("{count} records remain"),
+    }
+}
+
+/// Polls a link until `waits` reports nothing pending, and prints the pending items in the meantime.
+fn wait(
+    config: &BrokerConfig,
+    name: &str,
+    mut waits: impl FnMut(&LinkStatus) -> Result<Option<String>, String>,
+) -> Result<LinkStatus, String> {
+    let (mut last_reported, mut reported_at) = (String::new(), Instant::now());
+    loop {
+        let link = fetch(config)?.into_iter().find(|link| link.name == name);
+        let link = link.ok_or_else(|| format!("link {name} does not exist"))?;
+        let Some(what) = waits(&link)? else {
+            return Ok(link);
+        };
+        let pause = if what == last_reported {
+            REPEAT_REPORT_AFTER
+        } else {
+            REPORT_CHANGE_AFTER
+        };
+        if last_reported.is_empty() || reported_at.elapsed() > pause {
+            println_line(&format!("waiting: {what}"));
+            admin_http::hint_at_hidden_names(&what);
+            (last_reported, reported_at) = (what, Instant::now());
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+fn promote(
+    config: &BrokerConfig,
+    name: &str,
+    what: &Promotion,
+    user: Option<&str>,
+) -> Result<(), String> {
+    let before = if what.cancel || what.as_it_is {
+        status_of(config, name)
+    } else {
+        // A new link may not have created its mirror topics yet.
+        wait(config, name, |link| {
+            let mut coming = link.coming.iter().flatten();
+            let topic = coming.find(|topic| what.means(topic) || !what.group.is_empty());
+            let topic = topic.filter(|_| link.errors.is_empty());
+            Ok(topic.map(|topic| format!("{topic} is not mirrored yet")))
+        })?
+    };
+    let mut path = format!(
+        "PUT /links/{}/promotion?topics={}&as_it_is={}&cancel={}",
+        quoted(name),
+        quoted(&what.topic.join(",")),
+        what.as_it_is,
+        what.cancel
+    );
+    for group in &what.group {
+        path += &format!("&group={}", quoted(group));
+    }
+    admin_http::changed(config, &path, user)?;
+    if what.cancel {
+        println_line(canceled(&before, what));
+        return Ok(());
+    }
+    let link = wait(config, name, |link| waiting(link, what))?;
+    print_text(&promoted((&before, &link), what));
+    Ok(())
+}
+
+/// The outcome of `promote --cancel`. `before` has no name if the status could not be read.
+fn canceled(before: &LinkStatus, what: &Promotion) -> &'static str {
+    let is_everything = what.topic.is_empty() && what.group.is_empty();
+    let mut topics = before.topics.iter().filter(|it| what.means(&it.name));
+    let mut groups = before
+        .groups
+        .iter()
+        .filter(|it| is_everything || what.group.contains(&it.name));
+    let was_pending =
+        topics.any(|it| it.state == "promoting") || groups.any(|it| it.state == "promoting");
+    match was_pending || before.name.is_empty() {
+        true => {
+            "promotion canceled; topics and groups that were not yet promoted are still mirrored"
+        }
+        false => "no promotion was pending; nothing was changed",
+    }
+}
+
+/// The outcome of `reverse --stop`. `before` has no name if the status could not be read.
+fn stopped(before: &LinkStatus) -> &'static str {
+    let was_running = matches!(before.returns, Some(Returns::Running | Returns::Finishing));
+    match was_running || before.name.is_empty() {
+        true => "reverse link stopped",
+        false => "no reverse link was running",
+    }
+}
+
+/// The link's blockers and errors in one line. An error may be the cause of a blocker, so neither hides the other.
+fn blockers(link: &LinkStatus) -> Option<String> {
+    let waiting = link.waiting.iter().take(MAX_BLOCKERS);
+    let all = waiting.chain(link.errors.iter().take(MAX_BLOCKERS));
+    let all: Vec<&str> = all.map(String::as_str).collect();
+    (!all.is_empty()).then(|| all.join("; "))
+}
+
+/// Describes the remaining work of a promotion in one line. Fails if the promotion cannot complete.
+fn waiting(link: &LinkStatus, what: &Promotion) -> Result<Option<String>, String> {
+    let meant = link.topics.iter().filter(|topic| what.means(&topic.name));
+    // Topics added after the promotion was requested are not part of it.
+    let left: Vec<&TopicStatus> = meant.filter(|topic| topic.state == "promoting").collect();
+    if let Some(reason) = left.iter().find_map(|topic| topic.stopped.clone()) {
+        return Err(reason);
+    }
+    let mut groups = link.groups.iter().filter(|group| group.state != "own");
+    let group = groups.find(|group| what.group.contains(&group.name));
+    let lag: Option<i64> = left.iter().map(|topic| topic.lag).sum();
+    let blocked_by = blockers(link);
+    let ours = match (left.split_first(), group) {
+        (Some((first, others)), _) => match lag {
+            Some(0) => named(
+                &first.name,
+                others.len(),
+                " caught up; checking that writes to the source cluster have stopped",
+            ),
+            Some(lag) => format!("{} to be copied", records_remain(lag)),
+            None => "the source cluster has not reported its end offsets".to_owned(),
+        },
+        (None, Some(group)) => format!(
+            "the offsets of group {} have not been copied yet",
+            group.name
+        ),
+        (None, None) => return is_complete(link, what).map(|()| None),
+    };
+    Ok(Some(blocked_by.unwrap_or(ours)))
+}
+
+/// Once no promotion is in progress, checks that everything requested was promoted.
+fn is_complete(link: &LinkStatus, what: &Promotion) -> Result<(), String> {
+    if link.topics.is_empty() && what.group.is_empty() {
+        return Err(format!(
+            "link {} has no mirror topics, so nothing was promoted; see `dohle link status`",
+            link.name
+        ));
+    }
+    let mut topics = link.topics.iter().filter(|topic| what.means(&topic.name));
+    let topic = topics.find(|topic| topic.state != "own");
+    let is_own = |name: &&String| link.groups.iter().any(|group| group.name == **name);
+    let group = what.group.iter().find(|name| !is_own(name));
+    match topic.map(|topic| &topic.name).or(group) {
+        Some(name) => Err(format!(
+            "{name} is not promoted: it is new on the source cluster, or its promotion was canceled"
+        )),
+        None => Ok(()),
+    }
+}
+
+fn promoted((before, link): (&LinkStatus, &LinkStatus), what: &Promotion) -> String {
+    let mut text = String::new();
+    for topic in link.topics.iter().filter(|topic| what.means(&topic.name)) {
+        // The topics are sorted by name.
+        let at = before
+            .topics
+            .binary_search_by(|was| was.name.cmp(&topic.name));
+        let was = at.ok().and_then(|at| before.topics.get(at));
+        let more = match (was, topic.closed_ms) {
+            (Some(was), _) if was.state == "own" => " (no change)".to_owned(),
+            (_, Some(ms)) => format!("; writes were blocked for {:.1} s", ms as f64 / 1000.0),
+            (was, None) => match was.and_then(|was| was.lag).filter(|lag| *lag > 0) {
+                Some(lag) => format!("; up to {lag} of its records were not copied"),
+                None => String::new(),
+            },
+        };
+        text += &format!("{} is promoted{more}\n", topic.name);
+        text.extend(topic.troubles.iter().map(|trouble| format!("{trouble}\n")));
+    }
+    for group in &what.group {
+        text += &format!("group {group} is promoted\n");
+    }
+    text.extend(link.remarks.iter().map(|remark| format!("{remark}\n")));
+    text
+}
+
+fn reverse(
+    config: &BrokerConfig,
+    name: &str,
+    (finish, stop): (bool, bool),
+    user: Option<&str>,
+) -> Result<(), String> {
+    let (on, done) = match (finish, stop) {
+        (true, _) => (
+            "finish",
+            "all records and group offsets have been copied to the source cluster; clients can fail back to it",
+        ),
+        (false, true) => ("false", stopped(&status_of(config, name))),
+        (false, false) => (
+            "true",
+            "reverse link started: new records of promoted topics are copied back to the source cluster; run `dohle link status` to see the progress",
+        ),
+    };
+    let path = format!("PUT /links/{}/reverse?on={on}", quoted(name));
+    admin_http::changed(config, &path, user)?;
+    if finish {
+        // The reverse link's remarks disappear from the status when it stops.
+        let mut printed = BTreeSet::new();
+        wait(config, name, |link| {
+            for remark in &link.remarks {
+                if printed.insert(remark.clone()) {
+                    println_line(remark);
+                }
+            }
+            returning(link)
+        })?;
+    }
+    println_line(done);
+    Ok(())
+}
+
+/// Describes the remaining work of `reverse --finish` in one line. Fails if the reverse link ended without finishing.
+fn returning(link: &LinkStatus) -> Result<Option<String>, String> {
+    let left: i64 = link.topics.iter().filter_map(|topic| topic.to_return).sum();
+    let blocked_by = blockers(link);
+    match link.returns {
+        Some(Returns::Finishing) => Ok(Some(blocked_by.unwrap_or_else(|| match left {
+            0 => "all records have been copied back; checking that writes to this cluster have stopped".to_owned(),
+            left => format!("{} to be copied back", records_remain(left)),
+        }))),
+        Some(Returns::Stopped) if left == 0 => Ok(None),
+        Some(Returns::Running) => Err(format!(
+            "the reverse link did not finish and is still running: {}\nRun `dohle link reverse {} --stop` to stop it without the remaining records",
+            blocked_by.unwrap_or_else(|| "see `dohle link status`".to_owned()),
+            link.name
+        )),
+        _ => Err(format!(
+            "the reverse link did not finish: {}. Stop the producers on this cluster and run the command again",
+            records_remain(left)
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests;

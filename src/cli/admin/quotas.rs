@@ -1,0 +1,241 @@
+//! `dohle quotas`: lists, sets and removes quotas for users, client ids and IP addresses.
+
+use std::str::FromStr;
+
+use clap::{Args, Subcommand};
+use dohle_client::config_units::{readable, to_kafka_value};
+use dohle_client::{Client, ClientError, Refusal, To};
+use dohle_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
+use dohle_protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest, StrBytes};
+use serde_json::{Value, json};
+
+use crate::connection::connect::Failure;
+use crate::println_line;
+use crate::selection::Cluster;
+use crate::terminal::output::{OutputArgs, Rows};
+
+#[derive(Debug, Args)]
+pub struct Quotas {
+    #[command(subcommand)]
+    action: Action,
+}
+
+/// The quota entity. A user and a client id together select that user's connections with that client id.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+struct Entity {
+    /// The user name, or "default" for all users without a quota of their own
+    #[arg(long, short = 'u')]
+    user: Option<String>,
+    /// The client id
+    #[arg(long, short = 'c')]
+    client: Option<String>,
+    /// The client IP address
+    #[arg(long, conflicts_with_all = ["user", "client"])]
+    ip: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List all quotas
+    List {
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Set quotas, for example produce=10MiB consume=20MiB requests=50
+    Set {
+        #[command(flatten)]
+        entity: Entity,
+        /// produce or consume (bytes per second), requests (percent of one thread), mutations (partitions created or deleted per second), or connections (new connections per second)
+        #[arg(required = true, value_name = "QUOTA=VALUE")]
+        quotas: Vec<Quota>,
+    },
+    /// Remove quotas
+    Reset {
+        #[command(flatten)]
+        entity: Entity,
+        /// The quotas to remove: produce, consume, requests, mutations or connections
+        #[arg(required = true, value_name = "QUOTA", value_parser = parse_name)]
+        quotas: Vec<&'static str>,
+    },
+}
+
+/// dohle's and Kafka's name for each quota.
+const NAMES: [(&str, &str); 5] = [
+    ("produce", "producer_byte_rate"),
+    ("consume", "consumer_byte_rate"),
+    ("requests", "request_percentage"),
+    ("mutations", "controller_mutation_rate"),
+    ("connections", "connection_creation_rate"),
+];
+
+fn parse_name(text: &str) -> Result<&'static str, String> {
+    let mut names = NAMES.iter();
+    let found = names.find(|(ours, kafkas)| [ours, kafkas].contains(&&text));
+    found.map(|(_, kafkas)| *kafkas).ok_or_else(|| {
+        let names: Vec<&str> = NAMES.iter().map(|(ours, _)| *ours).collect();
+        format!("unknown quota; expected one of: {}", names.join(", "))
+    })
+}
+
+#[derive(Debug, Clone, PartialEq)]
+struct Quota {
+    name: &'static str,
+    value: f64,
+}
+
+/// Unlike a config, a quota is a floating-point number, so it may have an exponent before its unit.
+fn with_binary_unit(text: &str) -> Option<f64> {
+    let units = [("KiB", 1_u32 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30)];
+    units.into_iter().find_map(|(unit, factor)| {
+        let number: f64 = text.strip_suffix(unit)?.trim().parse().ok()?;
+        Some(number * f64::from(factor))
+    })
+}
+
+impl FromStr for Quota {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (name, value) = text.split_once('=').ok_or("expected QUOTA=VALUE")?;
+        let name = parse_name(name)?;
+        if let Some(value) = with_binary_unit(value) {
+            return Ok(Self { name, value });
+        }
+        let number = to_kafka_value(name, value)?;
+        let number = number.trim().parse::<f64>();
+        let value = number.map_err(|_| format!("{value} is not a number"))?;
+        Ok(Self { name, value })
+    }
+}
+
+pub fn run(quotas: Quotas, cluster: &Cluster) -> Result<(), String> {
+    match quotas.action {
+        Action::List { output } => cluster.run(async |client| list(client, output).await),
+        Action::Set { entity, quotas } => {
+            let ops = quotas.iter().map(|quota| {
+                let op = OpData::default().with_key(text(quota.name));
+                op.with_value(quota.value)
+            });
+            cluster.run(async |client| alter(client, &entity, ops.collect()).await)
+        }
+        Action::Reset { entity, quotas } => {
+            let ops = quotas.iter().map(|quota| {
+                let op = OpData::default().with_key(text(quota));
+                op.with_remove(true)
+            });
+            cluster.run(async |client| alter(client, &entity, ops.collect()).await)
+        }
+    }
+}
+
+fn text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}
+
+async fn list(client: &Client, output: OutputArgs) -> Result<(), Failure> {
+    let answer = client
+        .ask(To::Any, &DescribeClientQuotasRequest::default())
+        .await?;
+    if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
+        return Err(refusal.about("quotas").into());
+    }
+    let mut rows = Rows::new(&["user", "client", "ip", "quota", "value"]);
+    for entry in answer.entries.unwrap_or_default() {
+        let name = |kind: &str| {
+            let mut entities = entry.entity.iter();
+            let found = entities.find(|entity| entity.entity_type.as_str() == kind);
+            found.map_or(Value::Null, |entity| {
+                json!(
+                    entity
+                        .entity_name
+                        .as_ref()
+                        .map_or("default", |name| name.as_str())
+                )
+            })
+        };
+        for value in &entry.values {
+            let mut names = NAMES.iter();
+            let known = names.find(|(_, kafkas)| *kafkas == value.key.as_str());
+            let with_unit = readable(value.key.as_str(), &value.value.to_string());
+            let shown = match with_unit {
+                _ if output.json => json!(value.value),
+                Some(size) => json!(format!("{size}/s")),
+                None => json!(value.value.to_string()),
+            };
+            rows.push(vec![
+                name("user"),
+                name("client-id"),
+                name("ip"),
+                json!(known.map_or(value.key.as_str(), |(ours, _)| ours)),
+                shown,
+            ]);
+        }
+    }
+    rows.print(output);
+    Ok(())
+}
+
+async fn alter(client: &Client, entity: &Entity, ops: Vec<OpData>) -> Result<(), Failure> {
+    let named = [
+        ("user", &entity.user),
+        ("client-id", &entity.client),
+        ("ip", &entity.ip),
+    ];
+    let parts = named.into_iter().filter_map(|(kind, name)| {
+        let name = name.as_deref()?;
+        Some((kind, Some(name).filter(|name| *name != "default")))
+    });
+    let parts: Vec<_> = parts.collect();
+    alter_quotas(client, &parts, ops).await?;
+    let names = parts.iter().map(|(kind, name)| match name {
+        Some(name) => format!("{kind} {name}"),
+        None => format!("the default {kind}"),
+    });
+    let names = names.collect::<Vec<_>>().join(" with ");
+    println_line(&format!("updated the quotas of {names}"));
+    Ok(())
+}
+
+/// Changes the quotas of an entity, given as (type, name) pairs. A missing name selects the default quota.
+pub async fn alter_quotas(
+    client: &Client,
+    entity: &[(&str, Option<&str>)],
+    ops: Vec<OpData>,
+) -> Result<(), ClientError> {
+    let parts = entity.iter().map(|(kind, name)| {
+        let part = EntityData::default().with_entity_type(text(kind));
+        part.with_entity_name(name.map(text))
+    });
+    let entry = EntryData::default()
+        .with_entity(parts.collect())
+        .with_ops(ops);
+    let request = AlterClientQuotasRequest::default().with_entries(vec![entry]);
+    let answer = client.ask(To::Controller, &request).await?;
+    let mut entries = answer.entries.iter();
+    let refused =
+        entries.find_map(|entry| Refusal::of(entry.error_code, entry.error_message.as_deref()));
+    refused.map_or(Ok(()), |refusal| Err(refusal.about("quotas")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quotas_have_names_and_units() {
+        let quota = |text: &str| text.parse::<Quota>();
+        assert_eq!(
+            quota("produce=10MiB"),
+            Ok(Quota {
+                name: "producer_byte_rate",
+                value: 10_485_760.0
+            })
+        );
+        assert_eq!(quota("request_percentage=12.5").unwrap().value, 12.5);
+        assert_eq!(quota("produce=1e3KiB").unwrap().value, 1_024_000.0);
+        for bad in ["produce", "produce=much", "prod=1"] {
+            assert!(quota(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! `dohle reassign`: starts, lists and cancels partition reassignments.
+
+use std::collections::BTreeMap;
+
+use clap::{Args, Subcommand};
+use dohle_base::types::TopicPartition;
+use dohle_client::{Client, ClientError, Refusal, To};
+use dohle_protocol::messages::alter_partition_reassignments_request::{
+    ReassignablePartition, ReassignableTopic,
+};
+use dohle_protocol::messages::{
+    AlterPartitionReassignmentsRequest, BrokerId, ListPartitionReassignmentsRequest, StrBytes,
+    TopicName,
+};
+use serde_json::json;
+
+use crate::connection::connect::{Failure, fail_if_any};
+use crate::println_line;
+use crate::selection::Cluster;
+use crate::terminal::output::{OutputArgs, Rows};
+
+const WITHIN_MS: i32 = 30_000;
+
+#[derive(Debug, Args)]
+pub struct Reassign {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List the reassignments in progress
+    List {
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Move a topic's partitions to the specified brokers. The partitions remain available during the move
+    Move {
+        /// The topic name
+        topic: String,
+        /// The target broker ids, preferred leader first. The list is rotated by one for each subsequent partition
+        #[arg(long, value_name = "ID,ID,…", value_delimiter = ',', required = true)]
+        to: Vec<i32>,
+        /// The replication factor [default: the number of brokers in --to]
+        #[arg(long, short = 'r', value_name = "COUNT")]
+        replicas: Option<usize>,
+        /// Move only this partition. May be repeated
+        #[arg(long, short = 'p', value_name = "NUMBER", value_delimiter = ',')]
+        partition: Vec<i32>,
+    },
+    /// Cancel a topic's reassignments in progress, keeping the original replicas
+    Cancel {
+        /// The topic name
+        topic: String,
+        /// Cancel only this partition. May be repeated
+        #[arg(long, short = 'p', value_name = "NUMBER", value_delimiter = ',')]
+        partition: Vec<i32>,
+    },
+}
+
+pub fn run(reassign: Reassign, cluster: &Cluster) -> Result<(), String> {
+    match reassign.action {
+        Action::List { output } => cluster.run(async |client| {
+            let mut rows = Rows::new(&["topic", "partition", "replicas", "adding", "removing"]);
+            let ids = |ids: &[BrokerId]| json!(ids.iter().map(|id| id.0).collect::<Vec<_>>());
+            for moving in moving(client).await? {
+                rows.push(vec![
+                    json!(moving.topic),
+                    json!(moving.partition),
+                    ids(&moving.replicas),
+                    ids(&moving.adding),
+                    ids(&moving.removing),
+                ]);
+            }
+            rows.print(output);
+            Ok(())
+        }),
+        Action::Move {
+            topic,
+            to,
+            replicas,
+            partition,
+        } => {
+            let count = replicas.unwrap_or(to.len());
+            if count == 0 || count > to.len() {
+                return Err(format!(
+                    "--replicas {count}: must be between 1 and {}, the number of brokers in --to",
+                    to.len()
+                ));
+            }
+            cluster.run(async |client| {
+                let partitions = partitions(client, &topic, &partition).await?;
+                let places = spread(&partitions, &to, count).into_iter();
+                let places = places.map(|(partition, brokers)| {
+                    (
+                        TopicPartition::new(topic.as_str(), partition),
+                        Some(brokers),
+                    )
+                });
+                alter_topic(client, &topic, &places.collect()).await
+            })
+        }
+        Action::Cancel { topic, partition } => cluster.run(async |client| {
+            let moving = moving(client).await?.into_iter();
+            let of_topic = moving.filter(|moving| moving.topic == topic);
+            let chosen = of_topic
+                .filter(|moving| partition.is_empty() || partition.contains(&moving.partition));
+            let places = chosen.map(|moving| {
+                let partition = TopicPartition::new(topic.as_str(), moving.partition);
+                (partition, None)
+            });
+            let places: Assignments = places.collect();
+            match places.is_empty() {
+                true => Err(format!("no matching reassignment of {topic} is in progress").into()),
+                false => alter_topic(client, &topic, &places).await,
+            }
+        }),
+    }
+}
+
+/// The partitions in `named`, or all partitions if it is empty.
+async fn partitions(client: &Client, topic: &str, named: &[i32]) -> Result<Vec<i32>, Failure> {
+    let found = client.topic(topic, false).await?.partitions;
+    let mut all: Vec<i32> = found.iter().map(|state| state.partition_index).collect();
+    all.sort_unstable();
+    match named.iter().find(|partition| !all.contains(partition)) {
+        Some(missing) => Err(format!("{topic} has no partition {missing}").into()),
+        None if named.is_empty() => Ok(all),
+        None => Ok(named.to_vec()),
+    }
+}
+
+/// Each partition's replica list starts at the next broker, which also spreads the leaders.
+pub fn spread(partitions: &[i32], brokers: &[i32], count: usize) -> BTreeMap<i32, Vec<i32>> {
+    let of = |at: usize| {
+        let ring = brokers.iter().copied().cycle();
+        ring.skip(at % brokers.len().max(1)).take(count).collect()
+    };
+    let partitions = partitions.iter().enumerate();
+    partitions
+        .map(|(at, partition)| (*partition, of(at)))
+        .collect()
+}
+
+pub struct Moving {
+    pub topic: String,
+    pub partition: i32,
+    pub replicas: Vec<BrokerId>,
+    pub adding: Vec<BrokerId>,
+    pub removing: Vec<BrokerId>,
+}
+
+/// The ongoing reassignments, sorted.
+pub async fn moving(client: &Client) -> Result<Vec<Moving>, ClientError> {
+    let request = ListPartitionReassignmentsRequest::default()
+        .with_timeout_ms(WITHIN_MS)
+        .with_topics(None);
+    let response = client.ask(To::Controller, &request).await?;
+    if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
+        return Err(refusal.about("listing reassignments"));
+    }
+    let mut moving = Vec::new();
+    for topic in response.topics {
+        for partition in topic.partitions {
+            moving.push(Moving {
+                topic: topic.name.to_string(),
+                partition: partition.partition_index,
+                replicas: partition.replicas,
+                adding: partition.adding_replicas,
+                removing: partition.removing_replicas,
+            });
+        }
+    }
+    moving.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+    Ok(moving)
+}
+
+/// The target replicas of each partition. `None` cancels its reassignment.
+pub type Assignments = BTreeMap<TopicPartition, Option<Vec<i32>>>;
+
+/// Starts or cancels reassignments, and returns the rejected ones with their errors.
+pub async fn alter(
+    client: &Client,
+    places: &Assignments,
+    may_change_factor: bool,
+) -> Result<BTreeMap<TopicPartition, Refusal>, ClientError> {
+    let mut topics: Vec<ReassignableTopic> = Vec::new();
+    for (TopicPartition { topic, partition }, replicas) in places {
+        let replicas = replicas.as_ref();
+        let replicas = replicas.map(|ids| ids.iter().copied().map(BrokerId).collect());
+        let partition = ReassignablePartition::default().with_partition_index(partition.0);
+        let partition = partition.with_replicas(replicas);
+        match topics.last_mut() {
+            Some(last) if last.name.as_str() == &**topic => last.partitions.push(partition),
+            _ => {
+                let name = TopicName(StrBytes::from_string(topic.to_string()));
+                let changed = ReassignableTopic::default().with_name(name);
+                topics.push(changed.with_partitions(vec![partition]));
+            }
+        }
+    }
+    let request = AlterPartitionReassignmentsRequest::default()
+        .with_timeout_ms(WITHIN_MS)
+        .with_allow_replication_factor_change(may_change_factor)
+        .with_topics(topics);
+    let response = client.ask(To::Controller, &request).await?;
+    if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
+        return Err(refusal.about("partition reassignment"));
+    }
+    let mut refused = BTreeMap::new();
+    for topic in response.responses {
+        for result in topic.partitions {
+            let refusal = Refusal::of(result.error_code, result.error_message.as_deref());
+            let partition = TopicPartition::new(topic.name.as_str(), result.partition_index);
+            refused.extend(refusal.map(|refusal| (partition, refusal)));
+        }
+    }
+    Ok(refused)
+}
+
+async fn alter_topic(client: &Client, topic: &str, places: &Assignments) -> Result<(), Failure> {
+    let refused = alter(client, places, true).await?.into_iter();
+    let refused = refused.map(|(partition, refusal)| refusal.about(partition).to_string());
+    fail_if_any(&refused.collect::<Vec<_>>())?;
+    let noun = if places.len() == 1 {
+        "partition"
+    } else {
+        "partitions"
+    };
+    println_line(&format!(
+        "request accepted for {} {noun} of {topic}; run `dohle reassign list` to see the reassignments in progress",
+        places.len()
+    ));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leaders_are_spread_over_the_brokers() {
+        let spread = spread(&[0, 1, 2, 3], &[5, 6, 7], 2);
+        let spread: Vec<Vec<i32>> = spread.into_values().collect();
+        assert_eq!(spread, [[5, 6], [6, 7], [7, 5], [5, 6]]);
+    }
+}

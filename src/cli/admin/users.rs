@@ -1,0 +1,201 @@
+//! `dohle users`: manages SCRAM credentials. SASL/PLAIN users are defined in each broker's configuration instead.
+
+use std::num::NonZeroU32;
+
+use clap::{Args, Subcommand, ValueEnum};
+use dohle_client::{Client, ClientError, Refusal, To};
+use dohle_protocol::messages::alter_user_scram_credentials_request::{
+    ScramCredentialDeletion, ScramCredentialUpsertion,
+};
+use dohle_protocol::messages::{
+    AlterUserScramCredentialsRequest, DescribeUserScramCredentialsRequest, StrBytes,
+};
+use dohle_security::scram::{MAX_ITERATIONS, MIN_ITERATIONS, ScramMechanism};
+use serde_json::json;
+
+use crate::println_line;
+use crate::selection::Cluster;
+use crate::terminal::output::{OutputArgs, Rows};
+use crate::terminal::password;
+
+#[derive(Debug, Args)]
+pub struct Users {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Mechanism {
+    #[value(name = "SCRAM-SHA-256", alias = "scram-sha-256")]
+    Sha256,
+    #[value(name = "SCRAM-SHA-512", alias = "scram-sha-512")]
+    Sha512,
+}
+
+impl From<Mechanism> for ScramMechanism {
+    fn from(mechanism: Mechanism) -> Self {
+        match mechanism {
+            Mechanism::Sha256 => Self::Sha256,
+            Mechanism::Sha512 => Self::Sha512,
+        }
+    }
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List SCRAM users and their mechanisms
+    List {
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Create a user or change a password. The password is read from DOHLE_PASSWORD or the first line of standard input
+    Set {
+        /// The user name
+        user: String,
+        /// The SCRAM mechanism
+        #[arg(long, value_enum, default_value = "SCRAM-SHA-256")]
+        mechanism: Mechanism,
+        /// The SCRAM iteration count. Higher values make password guessing slower
+        #[arg(long, default_value_t = MIN_ITERATIONS, value_parser = clap::value_parser!(i32).range(i64::from(MIN_ITERATIONS)..=i64::from(MAX_ITERATIONS)))]
+        iterations: i32,
+    },
+    /// Delete a user's SCRAM credentials
+    Delete {
+        /// The user name
+        user: String,
+        /// Delete only the credential for this mechanism
+        #[arg(long, value_enum)]
+        mechanism: Option<Mechanism>,
+    },
+}
+
+pub fn run(users: Users, cluster: &Cluster) -> Result<(), String> {
+    match users.action {
+        Action::List { output } => cluster.run(async |client| {
+            let mut rows = Rows::new(&["user", "mechanism", "iterations"]);
+            for (user, mechanism, iterations) in credentials(client, None).await? {
+                rows.push(vec![
+                    json!(user),
+                    json!(mechanism.name()),
+                    json!(iterations),
+                ]);
+            }
+            rows.print(output);
+            Ok(())
+        }),
+        Action::Set {
+            user,
+            mechanism,
+            iterations,
+        } => {
+            let password = password::read(&user)?;
+            if password.is_empty() {
+                return Err("the password is empty".to_owned());
+            }
+            let credential = credential(&user, mechanism.into(), iterations, &password);
+            let request =
+                AlterUserScramCredentialsRequest::default().with_upsertions(vec![credential]);
+            cluster.run(async |client| {
+                alter(client, &request).await?;
+                let mechanism = ScramMechanism::from(mechanism).name();
+                println_line(&format!("set the {mechanism} credential of user {user}"));
+                Ok(())
+            })
+        }
+        Action::Delete { user, mechanism } => cluster.run(async |client| {
+            let known = credentials(client, Some(&user)).await?.into_iter();
+            let requested = mechanism.map(ScramMechanism::from);
+            let deletions = known.map(|(_, mechanism, _)| mechanism);
+            let deletions =
+                deletions.filter(|known| requested.is_none_or(|requested| requested == *known));
+            let deletions: Vec<_> = deletions.collect();
+            if deletions.is_empty() {
+                let mechanism = requested.map_or("SCRAM", |requested| requested.name());
+                return Err(format!(
+"user {user} has no {mechanism} password; run `dohle users list` to see the existing users"
+).into());
+            }
+            for mechanism in deletions {
+                let deletion = ScramCredentialDeletion::default().with_name(text(&user));
+                let deletion = deletion.with_mechanism(mechanism.code());
+                let request =
+                    AlterUserScramCredentialsRequest::default().with_deletions(vec![deletion]);
+                alter(client, &request).await?;
+                let mechanism = mechanism.name();
+                println_line(&format!(
+                    "deleted the {mechanism} credential of user {user}"
+                ));
+            }
+            Ok(())
+        }),
+    }
+}
+
+fn text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}
+
+/// Builds a SCRAM credential. Only the salted password is sent, never the password itself.
+pub fn credential(
+    user: &str,
+    mechanism: ScramMechanism,
+    iterations: i32,
+    password: &str,
+) -> ScramCredentialUpsertion {
+    let salt: [u8; 24] = rand::random();
+    let times = u32::try_from(iterations).ok().and_then(NonZeroU32::new);
+    let salted = mechanism.salted_password(password, &salt, times.unwrap_or(NonZeroU32::MIN));
+    ScramCredentialUpsertion::default()
+        .with_name(text(user))
+        .with_mechanism(mechanism.code())
+        .with_iterations(iterations)
+        .with_salt(salt.to_vec().into())
+        .with_salted_password(salted.into())
+}
+
+/// The credentials of one user or of all users. A user without credentials is not an error.
+pub async fn credentials(
+    client: &Client,
+    user: Option<&str>,
+) -> Result<Vec<(String, ScramMechanism, i32)>, ClientError> {
+    use dohle_base::error::ErrorCode::ResourceNotFound;
+    use dohle_protocol::messages::describe_user_scram_credentials_request::UserName;
+    // An empty list also means all users. With a null list, Kafka fails to build its error response and never responds.
+    let named = user.map(|user| vec![UserName::default().with_name(text(user))]);
+    let request =
+        DescribeUserScramCredentialsRequest::default().with_users(Some(named.unwrap_or_default()));
+    let response = client.ask(To::Any, &request).await?;
+    if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
+        return Err(refusal.about("SCRAM users"));
+    }
+    let mut found = Vec::new();
+    for result in response.results {
+        match Refusal::of(result.error_code, result.error_message.as_deref()) {
+            Some(refusal) if refusal.code == ResourceNotFound => continue,
+            Some(refusal) => return Err(refusal.about(result.user.as_str())),
+            None => {}
+        }
+        for info in result.credential_infos {
+            if let Some(mechanism) = ScramMechanism::from_code(info.mechanism) {
+                found.push((result.user.to_string(), mechanism, info.iterations));
+            }
+        }
+    }
+    found.sort();
+    Ok(found)
+}
+
+/// A request may contain only one change per user.
+pub async fn alter(
+    client: &Client,
+    request: &AlterUserScramCredentialsRequest,
+) -> Result<(), ClientError> {
+    let response = client.ask(To::Controller, request).await?;
+    for result in response.results {
+        let refused = Refusal::of(result.error_code, result.error_message.as_deref());
+        if let Some(refusal) = refused {
+            return Err(refusal.about(result.user.as_str()));
+        }
+    }
+    Ok(())
+}

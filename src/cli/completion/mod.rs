@@ -1,0 +1,4 @@
+//! Shell completions and man pages.
+
+pub(crate) mod name_completion;
+pub(crate) mod shell;

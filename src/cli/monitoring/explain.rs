@@ -1,0 +1,361 @@
+//! `dohle explain`: diagnoses problems and prints the cause, the evidence and the next step. The facts are collected over the Kafka
+//! protocol, so it works with any cluster; dohle brokers report additional details.
+
+use clap::{Args, Subcommand};
+use dohle_client::Client;
+use dohle_client::facts;
+use dohle_explain::diagnostics::ClientActivity;
+use dohle_explain::{
+    Answer, Finding, broker, client, cluster, damage, disk, group, partition, retention, tiers,
+};
+use serde_json::json;
+
+use crate::connection::connect::Failure;
+use crate::selection::Cluster;
+use crate::terminal::output::{OutputArgs, Rows};
+use crate::terminal::{plain, stderr_is_terminal};
+use crate::{print_error, print_text, println_line};
+
+/// The maximum number of unhealthy topics to inspect.
+const TOPICS: usize = 100;
+
+#[derive(Debug, Args)]
+pub struct Explain {
+    #[command(subcommand)]
+    what: Option<What>,
+    /// A topic or partition (orders-0) to check for a missing leader or out-of-sync replicas. If omitted, the whole cluster is checked
+    #[arg(value_name = "TOPIC[-PARTITION]")]
+    partition: Option<String>,
+    /// Print one JSON object per line instead of a table
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+/// The cluster to examine, and the output format.
+struct ExplainContext<'a> {
+    cluster: &'a Cluster,
+    output: OutputArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum What {
+    /// Explain why a consumer group is lagging
+    Group {
+        /// The group id
+        group: String,
+    },
+    /// Explain why partitions have no leader or are under-replicated. Specify TOPIC for all partitions, or TOPIC-0 for one
+    #[command(visible_alias = "topic")]
+    Partition {
+        /// A topic (orders) or one of its partitions (orders-0)
+        partition: String,
+    },
+    /// Check a broker for problems, including slow produce requests
+    Broker {
+        /// The broker id
+        id: i32,
+    },
+    /// Show which topics use the most disk space, and how to free it
+    Disk,
+    /// Explain why old records of a topic have not been deleted
+    Retention {
+        /// The topic name
+        topic: String,
+    },
+    /// Show the activity of a client, identified by its client.id, and whether it is throttled
+    Client {
+        /// The client id
+        client: String,
+    },
+    /// List active producers and consumers with their client id, user, address, library and throughput
+    Clients {
+        /// Show only clients that produce to or consume from this topic
+        #[arg(long, short = 't')]
+        topic: Option<String>,
+        /// Also show clients that are connected but idle
+        #[arg(long)]
+        all: bool,
+    },
+}
+
+pub fn run(explain: Explain, cluster: &Cluster) -> Result<(), String> {
+    let output = OutputArgs { json: explain.json };
+    let context = &ExplainContext { cluster, output };
+    match (explain.what, explain.partition) {
+        (Some(_), Some(topic)) => Err(format!(
+            "{topic}: specify either a topic or a subcommand, not both"
+        )),
+        (Some(what), None) => run_one(what, context),
+        (None, Some(partition)) => partitions(&partition, context),
+        (None, None) => all(context),
+    }
+}
+
+fn run_one(what: What, context: &ExplainContext<'_>) -> Result<(), String> {
+    match what {
+        What::Group { group } => report(context, async |client| {
+            let waits = || {
+                if stderr_is_terminal() {
+                    print_error(&format!(
+                        "watching {group} for {} s",
+                        facts::LOOK_FOR.as_secs()
+                    ));
+                }
+            };
+            let (found, reads) = facts::any_group(client, &group, waits).await?;
+            let findings = match reads {
+                dohle_client::Reads::Partitions => group::explain(&found),
+                dohle_client::Reads::Records => {
+                    let queue = facts::dead_letters(client, &found).await;
+                    let queue = queue
+                        .iter()
+                        .filter_map(dohle_explain::dead_letters::explain);
+                    queue.chain(group::explain_shared(&found)).collect()
+                }
+            };
+            Ok(behind_quorum(client, findings, group::well(&found)).await)
+        }),
+        What::Partition { partition } => partitions(&partition, context),
+        What::Broker { id } => report(context, async |client| {
+            let found = facts::broker(client, id).await?;
+            let damaged = facts::damage_on_brokers(client, std::slice::from_ref(&found)).await;
+            let findings = damage::explain(damaged, broker::explain(&found));
+            let found = [found];
+            let findings = facts::with_low_space(client, &found, &[], findings).await;
+            let findings = facts::with_stalled_disks(client, &found, findings).await;
+            let findings = tiers::explain(facts::tier_problems_on(client, id).await, findings);
+            Ok(Answer::of(findings, broker::well(id)))
+        }),
+        What::Disk => disks(context),
+        What::Retention { topic } => report(context, async |client| {
+            let found = facts::retention(client, &topic).await?;
+            let mut findings = facts::with_retention_hold(client, Vec::new()).await;
+            if findings.is_empty() {
+                findings = retention::explain(&found);
+            }
+            Ok(Answer::of(findings, retention::well(&topic)))
+        }),
+        What::Client { client } => one_client(&client, context),
+        What::Clients { topic, all } => context.cluster.run(async |client| {
+            let mut found = clients(client).await?;
+            for one in &mut found {
+                let is_throttled = one.throttled_percent > 0;
+                one.topics.retain(|known| {
+                    let is_busy = known.written_bytes_per_second + known.read_bytes_per_second > 0;
+                    (all || is_busy || is_throttled)
+                        && topic.iter().all(|topic| known.topic == *topic)
+                });
+            }
+            let is_shown = |one: &ClientActivity| all && topic.is_none() || !one.topics.is_empty();
+            found.retain(is_shown);
+            rows(&found).print(context.output);
+            Ok(())
+        }),
+    }
+}
+
+fn disks(context: &ExplainContext<'_>) -> Result<(), String> {
+    report(context, async |client| {
+        let (dirs, topics) = facts::disks(client).await?;
+        let tiered = facts::offloading_topics(client, &dirs).await;
+        let findings = disk::explain_tiered(&dirs, &topics, &tiered);
+        let findings = facts::with_low_space(client, &[], &dirs, findings).await;
+        let findings = facts::with_retention_hold(client, findings).await;
+        let findings = tiers::explain(facts::tier_problems(client, None).await, findings);
+        Ok(Answer::of(
+            findings,
+            facts::disk_summary(client, &dirs).await,
+        ))
+    })
+}
+
+fn all(context: &ExplainContext<'_>) -> Result<(), String> {
+    report(context, async |client| {
+        let brokers = facts::brokers(client).await?;
+        let partitions = facts::troubled(client, TOPICS).await?;
+        let disks = facts::troubled_disks(client).await;
+        let tiered = facts::offloading_topics(client, &disks.0).await;
+        let of_disks = disk::explain_tiered(&disks.0, &disks.1, &tiered);
+        let mut findings = cluster::explain_with_disks(&brokers, &partitions, of_disks);
+        findings.extend(facts::missing_replicas(client, None).await);
+        let findings = damage::explain(facts::damage_on_brokers(client, &brokers).await, findings);
+        let findings = facts::with_low_space(client, &brokers, &disks.0, findings).await;
+        let findings = facts::with_retention_hold(client, findings).await;
+        let findings = facts::with_stalled_disks(client, &brokers, findings).await;
+        let findings = tiers::explain(facts::tier_problems(client, None).await, findings);
+        Ok(Answer::of(findings, cluster::WELL.to_owned()))
+    })
+}
+
+fn partitions(asked_for: &str, context: &ExplainContext<'_>) -> Result<(), String> {
+    report(context, async |client| {
+        let facts = facts::partitions(client, asked_for).await?;
+        let mut findings: Vec<Finding> = facts.iter().flat_map(partition::explain).collect();
+        findings.extend(facts::missing_replicas(client, Some(asked_for)).await);
+        let findings = damage::explain(facts::damage_in_partitions(client, &facts).await, findings);
+        let findings = tiers::explain(facts::tier_problems_in(client, &facts).await, findings);
+        Ok(behind_quorum(client, findings, partition::well(asked_for)).await)
+    })
+}
+
+/// Reports a lost quorum first, because the frozen metadata makes the cluster look healthy.
+async fn behind_quorum(client: &Client, findings: Vec<Finding>, all_clear: String) -> Answer {
+    let health = facts::health(client).await;
+    let lost = health.as_ref().and_then(broker::without_quorum);
+    Answer::of(lost.into_iter().chain(findings).collect(), all_clear)
+}
+
+fn report(
+    context: &ExplainContext<'_>,
+    explain: impl AsyncFnOnce(&Client) -> Result<Answer, Failure>,
+) -> Result<(), String> {
+    print(&context.cluster.run(explain)?, context.output);
+    Ok(())
+}
+
+fn print(
+    Answer {
+        findings,
+        well: all_clear,
+    }: &Answer,
+    output: OutputArgs,
+) {
+    if output.json {
+        let mut rows = Rows::new(&["cause", "evidence", "next"]);
+        for finding in findings {
+            rows.push(vec![
+                json!(finding.cause),
+                json!(finding.evidence),
+                json!(finding.next),
+            ]);
+        }
+        return rows.print(output);
+    }
+    match all_clear {
+        Some(all_clear) => println_line(all_clear),
+        None => print_text(&findings.iter().map(shown).collect::<String>()),
+    }
+}
+
+/// A finding quotes clients' ids, which may contain newlines.
+fn shown(finding: &Finding) -> String {
+    let mut finding = finding.clone();
+    let lines = finding.evidence.iter_mut();
+    for line in lines.chain([&mut finding.cause, &mut finding.next]) {
+        *line = plain(line);
+    }
+    finding.to_string()
+}
+
+async fn clients(client: &Client) -> Result<Vec<ClientActivity>, Failure> {
+    let reports = facts::client_reports(client).await?;
+    if let Some(finding) = client::incomplete(&reports.silent_brokers) {
+        print_error(&finding.cause);
+    }
+    reports.clients.ok_or_else(|| {
+        "no broker reported its clients: this requires dohle brokers (not Apache Kafka) and the Describe permission on the cluster".into()
+    })
+}
+
+fn one_client(name: &str, context: &ExplainContext<'_>) -> Result<(), String> {
+    context.cluster.run(async |client| {
+        let mut found = clients(client).await?;
+        found.retain(|one| one.client_id == name);
+        let answer = Answer::of(client::explain(name, &found), client::well(name));
+        print(&answer, context.output);
+        if !context.output.json && !found.is_empty() {
+            rows(&found).print(context.output);
+        }
+        Ok(())
+    })
+}
+
+/// One row per client and topic.
+fn rows(clients: &[ClientActivity]) -> Rows {
+    let mut rows = Rows::new(&[
+        "client",
+        "user",
+        "address",
+        "software",
+        "connections",
+        "topic",
+        "writes_bytes_per_second",
+        "reads_bytes_per_second",
+        "throttled_percent",
+    ]);
+    for one in clients {
+        let topics = one.topics.iter().map(Some);
+        let none = one.topics.is_empty().then_some(None);
+        for topic in topics.chain(none) {
+            rows.push(vec![
+                json!(one.client_id),
+                json!(one.user),
+                json!(one.address),
+                json!(one.software),
+                json!(one.connections),
+                json!(topic.map(|topic| &topic.topic)),
+                json!(topic.map(|topic| topic.written_bytes_per_second)),
+                json!(topic.map(|topic| topic.read_bytes_per_second)),
+                json!(one.throttled_percent),
+            ]);
+        }
+    }
+    rows
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use dohle_explain::diagnostics::TopicActivity;
+
+    use super::*;
+
+    #[derive(Debug, Parser)]
+    struct Words {
+        #[command(flatten)]
+        explain: Explain,
+    }
+
+    #[test]
+    fn a_topic_needs_no_word_before_it() {
+        let parse =
+            |words: &str| Words::try_parse_from(words.split(' ')).map(|words| words.explain);
+        assert_eq!(
+            parse("x orders-0 --json").unwrap().partition.as_deref(),
+            Some("orders-0")
+        );
+        assert!(matches!(
+            parse("x group a").unwrap().what,
+            Some(What::Group { .. })
+        ));
+        assert!(parse("x").unwrap().partition.is_none());
+        let before = parse("x --json topic a").unwrap();
+        assert!(before.json && matches!(before.what, Some(What::Partition { .. })));
+    }
+
+    #[test]
+    fn clients_have_a_line_for_each_topic() {
+        let topic = TopicActivity {
+            topic: "t".to_owned(),
+            written_bytes_per_second: 5,
+            read_bytes_per_second: 0,
+        };
+        let client = |topics| ClientActivity {
+            client_id: "c".to_owned(),
+            user: "User:a".to_owned(),
+            address: "10.0.0.1".to_owned(),
+            connections: 2,
+            topics,
+            ..ClientActivity::default()
+        };
+        let expected = "\
+client  user    address   software  connections  topic  writes bytes per second  reads bytes per second  throttled percent
+c       User:a  10.0.0.1  -         2            t      5                        0                       0
+c       User:a  10.0.0.1  -         2            -      -                        -                       0
+";
+        assert_eq!(
+            rows(&[client(vec![topic]), client(Vec::new())]).table(),
+            expected
+        );
+    }
+}

@@ -1,0 +1,5 @@
+//! The commands that read and write records.
+
+pub(crate) mod consume;
+pub(crate) mod produce;
+pub(crate) mod record_schemas;

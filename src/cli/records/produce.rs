@@ -1,0 +1,284 @@
+//! `dohle produce`: writes records from the command line or standard input to a topic.
+
+mod input;
+mod writer;
+
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal as _};
+
+use clap::{Args, ValueEnum};
+use dohle_client::record_format::Format;
+use dohle_client::record_json::{self, OwnedRecord};
+use dohle_client::{Acks, Client, Placed, Producer, ProducerOptions};
+use dohle_protocol::compression::Compression;
+
+pub use writer::write_lines;
+
+use crate::connection::connect::Failure;
+use crate::records::record_schemas::{Encoding, EncodingArgs};
+use crate::selection::Cluster;
+use crate::terminal::progress::{Progress, records};
+use crate::terminal::{print_error, println_line};
+
+/// Fewer records may be typed, even if they come through a pipe, as in `cat | dohle produce`.
+const MIN_RECORDS_FOR_PROGRESS: u64 = 1000;
+
+#[derive(Debug, Args)]
+pub struct Produce {
+    /// The topic to write to
+    topic: String,
+    /// The record values. If omitted, each line of standard input is one record
+    values: Vec<String>,
+    /// The key to set on every record
+    #[arg(long, short, conflicts_with_all = ["separator", "json"])]
+    key: Option<String>,
+    /// A header to add to every record. May be repeated
+    #[arg(long, short = 'H', value_name = "NAME=VALUE", value_parser = parse_header)]
+    header: Vec<(String, String)>,
+    /// The separator between the key and the value in each line
+    #[arg(long, short = 'K', value_name = "TEXT", conflicts_with = "json")]
+    separator: Option<String>,
+    /// Write empty keys and values as null. A null value is a tombstone
+    #[arg(long, short = 'Z', conflicts_with = "json")]
+    empty_as_null: bool,
+    /// Read one JSON object per line, as printed by `dohle consume --json`: {"key": …, "value": …, "headers": …}
+    #[arg(long)]
+    json: bool,
+    /// Convert the keys from text to this format: json, hex, base64, int, long, double, uuid or uuid-bytes
+    #[arg(long, value_name = "NAME", conflicts_with = "key_schema")]
+    key_format: Option<Format>,
+    /// Convert the values from text; accepts the same names as --key-format
+    #[arg(long, value_name = "NAME", conflicts_with = "value_schema")]
+    value_format: Option<Format>,
+    /// Write to this partition [default: chosen by key]
+    #[arg(long, short, value_name = "NUMBER")]
+    partition: Option<i32>,
+    /// With --json, write each record to the partition in its `partition` field
+    #[arg(long, requires = "json", conflicts_with = "partition")]
+    keep_partitions: bool,
+    /// The replicas that must acknowledge a write
+    #[arg(long, value_enum, default_value = "all")]
+    acks: WantedAcks,
+    /// The compression codec
+    #[arg(long, short = 'z', value_enum, default_value = "none")]
+    compression: Codec,
+    /// Create the topic if it does not exist and the brokers allow automatic topic creation
+    #[arg(long)]
+    create: bool,
+    #[command(flatten)]
+    encoding: EncodingArgs,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum WantedAcks {
+    All,
+    Leader,
+    None,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Codec {
+    None,
+    Gzip,
+    Snappy,
+    Lz4,
+    Zstd,
+}
+
+fn parse_header(text: &str) -> Result<(String, String), String> {
+    let pair = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((pair.0.to_owned(), pair.1.to_owned()))
+}
+
+pub fn run(produce: Produce, cluster: &Cluster) -> Result<(), String> {
+    // Reject a malformed argument before any record is written or the topic is created.
+    produce.check_values(&Encoding::default())?;
+    cluster.run(async |client| {
+        let encoding = produce.encoding.load(cluster, client).await?;
+        produce.check_values(&encoding)?;
+        write(client, &produce, &encoding).await
+    })
+}
+
+impl Produce {
+    fn options(&self) -> ProducerOptions {
+        ProducerOptions {
+            acks: match self.acks {
+                WantedAcks::All => Acks::All,
+                WantedAcks::Leader => Acks::Leader,
+                WantedAcks::None => Acks::None,
+            },
+            compression: match self.compression {
+                Codec::None => Compression::None,
+                Codec::Gzip => Compression::Gzip,
+                Codec::Snappy => Compression::Snappy,
+                Codec::Lz4 => Compression::Lz4,
+                Codec::Zstd => Compression::Zstd,
+            },
+            creates_topic: self.create,
+        }
+    }
+
+    fn check_values(&self, encoding: &Encoding) -> Result<(), String> {
+        for (number, value) in (1..).zip(&self.values) {
+            let cause = match self.parse(number, value.as_bytes(), encoding) {
+                Ok(None) if !self.json => "the value is empty; expected JSON".to_owned(),
+                Ok(_) => continue,
+                Err(cause) => cause,
+            };
+            return Err(format!("record {number}: {cause}\nno records were written"));
+        }
+        Ok(())
+    }
+
+    /// Returns `None` for a blank line, unless that line is a valid record.
+    fn parse(
+        &self,
+        number: u64,
+        mut line: &[u8],
+        encoding: &Encoding,
+    ) -> Result<Option<OwnedRecord>, String> {
+        let is_input = self.values.is_empty();
+        if is_input && number == 1 {
+            input::check_first_line(line)?;
+            line = input::without_byte_order_mark(line);
+        }
+        let is_json = self.json || self.encoding.encodes_values();
+        if is_json {
+            // Concatenated files have a mark on later lines too.
+            line = input::without_byte_order_mark(line);
+        }
+        let separator = self.separator.as_ref().filter(|_| is_input);
+        let lacks_separator = |separator: &String| split(line, separator.as_bytes()).is_none();
+        if input::is_blank(line) && (is_json || separator.is_some_and(lacks_separator)) {
+            return Ok(None);
+        }
+        encoding.apply(self.record(line)?).map(Some)
+    }
+
+    fn record(&self, line: &[u8]) -> Result<OwnedRecord, String> {
+        let mut record = match (self.json, &self.separator) {
+            (true, _) => {
+                record_json::read(line).map_err(|cause| input::json_fault(line).unwrap_or(cause))?
+            }
+            (false, Some(separator)) => {
+                let (key, value) = split(line, separator.as_bytes()).ok_or_else(|| {
+                    format!("missing separator {separator:?} between key and value")
+                })?;
+                OwnedRecord {
+                    key: Some(key.to_vec()),
+                    value: Some(value.to_vec()),
+                    ..OwnedRecord::default()
+                }
+            }
+            (false, None) => OwnedRecord {
+                key: self.key.as_ref().map(|key| key.clone().into_bytes()),
+                value: Some(line.to_vec()),
+                ..OwnedRecord::default()
+            },
+        };
+        if self.empty_as_null {
+            record.key.take_if(|key| key.is_empty());
+            record.value.take_if(|value| value.is_empty());
+        }
+        convert("key", self.key_format, &mut record.key)?;
+        convert("value", self.value_format, &mut record.value)?;
+        let headers = self.header.iter();
+        record
+            .headers
+            .extend(headers.map(|(name, value)| {
+                (name.clone().into_bytes(), Some(value.clone().into_bytes()))
+            }));
+        if !self.keep_partitions {
+            record.partition = self.partition;
+        }
+        Ok(record)
+    }
+}
+
+/// Replaces the text of a key or value with its bytes in `format`. Null stays null.
+fn convert(name: &str, format: Option<Format>, data: &mut Option<Vec<u8>>) -> Result<(), String> {
+    if let (Some(format), Some(data)) = (format, data) {
+        let text = std::str::from_utf8(data).map_err(|_| "expected UTF-8 text".to_owned());
+        let bytes = text.and_then(|text| format.encode(text));
+        *data = bytes.map_err(|cause| format!("invalid {name}: {cause}"))?;
+    }
+    Ok(())
+}
+
+/// Splits a line at the first separator.
+pub fn split<'a>(line: &'a [u8], separator: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
+    let mut places = line.windows(separator.len().max(1));
+    let at = places.position(|window| window == separator)?;
+    Some((line.get(..at)?, line.get(at + separator.len()..)?))
+}
+
+/// The first offset and the number of the written records, by partition.
+#[derive(Default)]
+struct Summary(BTreeMap<i32, (i64, i64)>);
+
+impl Summary {
+    fn add(&mut self, placed: Vec<Placed>) {
+        for batch in placed {
+            let place = self.0.entry(batch.partition);
+            let (_, count) = place.or_insert((batch.first_offset, 0));
+            *count += i64::from(batch.count);
+        }
+    }
+
+    fn count(&self) -> u64 {
+        let counts = self.0.values().map(|(_, count)| count.unsigned_abs());
+        counts.sum()
+    }
+
+    fn print(&self, topic: &str) {
+        for (partition, (first, count)) in &self.0 {
+            let records = if *count == 1 { "record" } else { "records" };
+            let place = match first {
+                -1 => String::new(),
+                first => format!(" starting at offset {first}"),
+            };
+            println_line(&format!("{topic}-{partition}: {count} {records}{place}"));
+        }
+    }
+}
+
+pub fn waits(reason: &dohle_client::ClientError) {
+    print_error(&format!("{reason}; retrying for up to two minutes"));
+}
+
+async fn write(client: &Client, produce: &Produce, encoding: &Encoding) -> Result<(), Failure> {
+    let mut producer = Producer::new(client, &produce.topic, produce.options())
+        .await?
+        .telling(waits);
+    let mut summary = Summary::default();
+    let parse = |number, line: &[u8]| produce.parse(number, line, encoding);
+    let mut progress = Progress::new();
+    let is_typed = io::stdin().is_terminal();
+    let on_written = |placed| {
+        summary.add(placed);
+        if !is_typed && summary.count() >= MIN_RECORDS_FOR_PROGRESS {
+            progress.tell(|elapsed| records(summary.count(), elapsed));
+        }
+    };
+    let outcome = write_lines(&mut producer, &produce.values, parse, on_written).await;
+    drop(progress);
+    summary.print(&produce.topic);
+    let unit = match produce.values.is_empty() {
+        true => "line",
+        false => "record",
+    };
+    outcome.map_err(|stopped| Failure(stopped.report(unit, summary.count())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_is_split_at_the_first_separator() {
+        assert_eq!(split(b"a:b:c", b":"), Some((&b"a"[..], &b"b:c"[..])));
+        assert_eq!(split(b"a->b", b"->"), Some((&b"a"[..], &b"b"[..])));
+        assert_eq!(split(b"ab", b":"), None);
+    }
+}

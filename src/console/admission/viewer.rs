@@ -1,0 +1,213 @@
+//! Authenticates console users and authorizes their requests with the same ACLs that apply to them as Kafka clients.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::{StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Response};
+
+use crate::render::response::PageError;
+use crate::state::ConsoleState;
+use dohle_client::ClientError;
+use dohle_net::http::Peer;
+use dohle_net::http_access::Visitor;
+use dohle_net::http_caller::{Caller, HIDDEN_DETAILS};
+use dohle_net::same_site::{is_of_own_page, is_own_name};
+use dohle_net::single_sign_on::HasSession;
+use dohle_security::authorizer::CLUSTER;
+use dohle_security::http_login::Shown;
+use dohle_security::{Operation, Principal, ResourceType};
+
+#[derive(Clone)]
+pub(crate) struct Viewer(Caller, Option<HasSession>, ConsoleState);
+
+impl Viewer {
+    /// Lets templates decide which buttons to show.
+    pub(crate) fn state(&self) -> &ConsoleState {
+        &self.2
+    }
+
+    pub(crate) fn caller(&self) -> &Caller {
+        &self.0
+    }
+
+    /// Whether the viewer logged in by single sign-on, and can therefore log out.
+    pub(crate) fn has_session(&self) -> bool {
+        self.1.is_some()
+    }
+
+    /// The name in the page header; `None` if no login is required.
+    pub(crate) fn name(&self) -> Option<&str> {
+        match self.0.visitor()? {
+            Visitor::Anybody => None,
+            Visitor::Owner => Some("data directory owner"),
+            Visitor::User(principal) => Some(principal.name()),
+        }
+    }
+
+    /// `None` if the ACLs do not apply to this viewer.
+    pub(crate) fn user(&self) -> Option<&Principal> {
+        match self.0.visitor()? {
+            Visitor::Anybody | Visitor::Owner => None,
+            Visitor::User(principal) => Some(principal),
+        }
+    }
+
+    pub(crate) fn may(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
+        self.0.may(operation, kind, name)
+    }
+
+    /// For errors of requests that may involve topics that are hidden from the viewer.
+    pub(crate) fn filter_error(&self, error: ClientError) -> PageError {
+        match PageError::from(error) {
+            PageError::Cluster(ClientError::Refused { .. } | ClientError::Other(_))
+                if !self.0.may_describe_all() =>
+            {
+                let message = format!("a request to the cluster failed; {HIDDEN_DETAILS}");
+                PageError::Cluster(ClientError::Other(message))
+            }
+            other => other,
+        }
+    }
+
+    pub(crate) fn may_describe(&self, topic: &str) -> bool {
+        self.may(Operation::Describe, ResourceType::Topic, topic)
+    }
+
+    pub(crate) fn may_describe_configs(&self, topic: &str) -> bool {
+        self.may(Operation::DescribeConfigs, ResourceType::Topic, topic)
+    }
+
+    pub(crate) fn may_read(&self, topic: &str) -> bool {
+        self.may(Operation::Read, ResourceType::Topic, topic)
+    }
+
+    pub(crate) fn may_write(&self, topic: &str) -> bool {
+        self.may(Operation::Write, ResourceType::Topic, topic)
+    }
+
+    pub(crate) fn may_describe_group(&self, group: &str) -> bool {
+        self.may(Operation::Describe, ResourceType::Group, group)
+    }
+
+    pub(crate) fn may_describe_cluster(&self) -> bool {
+        self.may(Operation::Describe, ResourceType::Cluster, CLUSTER)
+    }
+
+    pub(crate) fn needs_cluster(&self) -> Result<(), PageError> {
+        let may = self.may_describe_cluster().then_some(());
+        may.ok_or(PageError::Forbidden("Describe on the cluster"))
+    }
+
+    pub(crate) fn may_describe_configs_of_cluster(&self) -> bool {
+        self.may(Operation::DescribeConfigs, ResourceType::Cluster, CLUSTER)
+    }
+}
+
+/// Admits the users that a listener would admit. Rejects cross-site changes, and anonymous requests to an unknown host name.
+pub(crate) async fn admit(
+    State(state): State<ConsoleState>,
+    ConnectInfo(Peer { from, .. }): ConnectInfo<Peer>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    if !request.method().is_safe() && !is_of_own_page(request.headers()) {
+        let message = "cross-site request rejected\n";
+        return (StatusCode::FORBIDDEN, message).into_response();
+    }
+    let shown = request.headers().get(header::AUTHORIZATION);
+    let shown = Shown::parse(shown.map(|value| value.as_bytes()));
+    let guesses = shown != Shown::Nothing;
+    let visitor = match request.method().is_safe() {
+        true => state.access.visitor(shown, from.ip()).await,
+        false => state.access.writer(shown, from.ip()).await,
+    };
+    let visitor = match visitor {
+        Ok(visitor) => visitor,
+        Err(refused) => {
+            if let Some(unlogged) = state
+                .access
+                .refusals
+                .admit(&from.ip().to_string(), Instant::now())
+            {
+                let (path, reason) = (request.uri().path(), refused.why());
+                dohle_base::warn!(client = %from, path, reason, unlogged, "console request rejected");
+            }
+            return state.access.refuse(refused, guesses).await;
+        }
+    };
+    if visitor == Visitor::Anybody {
+        let host = request.headers().get(header::HOST);
+        let host = host.and_then(|host| host.to_str().ok()).unwrap_or_default();
+        let image = state.node.get().map(|node| node.metadata());
+        if !is_own_name(host, image.as_deref()) {
+            let message = "to open the console under this host name, require login or add the name to advertised.listeners; \
+             IP addresses, localhost and host names without a dot are always accepted\n";
+            return (StatusCode::FORBIDDEN, message).into_response();
+        }
+    }
+    let caller = Caller::new(visitor, from.ip(), Arc::clone(&state.access));
+    let session = request.extensions().get::<HasSession>().copied();
+    request
+        .extensions_mut()
+        .insert(Viewer(caller, session, state));
+    next.run(request).await
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::HeaderMap;
+    use axum::http::HeaderValue;
+
+    use super::*;
+
+    #[test]
+    fn no_page_of_another_site_changes_anything() {
+        let table: [(&[(&'static str, &'static str)], bool); 7] = [
+            (&[], true),
+            (
+                &[
+                    ("origin", "http://kafka:9404"),
+                    ("sec-fetch-site", "same-origin"),
+                ],
+                true,
+            ),
+            (&[("origin", "https://KAFKA:9404")], true),
+            (&[("origin", "http://kafka:9405")], false),
+            (&[("origin", "http://evil.example")], false),
+            (&[("origin", "null")], false),
+            (&[("sec-fetch-site", "cross-site")], false),
+        ];
+        for (sent, expected) in table {
+            let mut headers = HeaderMap::new();
+            headers.insert("host", HeaderValue::from_static("kafka:9404"));
+            for (name, value) in sent {
+                headers.insert(*name, HeaderValue::from_static(value));
+            }
+            assert_eq!(is_of_own_page(&headers), expected, "{sent:?}");
+        }
+    }
+    use dohle_controller::testing::cluster_of;
+
+    #[test]
+    fn a_foreign_name_that_leads_here_is_not_taken() {
+        let image = cluster_of(&[(1, None)]);
+        let advertised = image.brokers().next().unwrap().endpoints[0].host.clone();
+        let table = [
+            ("localhost:9404", true),
+            ("127.0.0.1:9404", true),
+            ("[::1]:9404", true),
+            ("::1", true),
+            ("kafka:9404", true),
+            (advertised.as_str(), true),
+            ("evil.example:9404", false),
+            ("localhost.evil.example.", false),
+            ("127.0.0.1.evil.example", false),
+        ];
+        for (host, expected) in table {
+            assert_eq!(is_own_name(host, Some(&image)), expected, "{host}");
+        }
+    }
+}

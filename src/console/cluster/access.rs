@@ -1,0 +1,196 @@
+//! The Access page: ACLs, SCRAM users and quotas, all read from the local metadata.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::Extension;
+use axum::Router;
+use axum::extract::State;
+use axum::response::Response;
+use axum::routing::get;
+use maud::{Markup, html};
+use serde::Serialize;
+
+use crate::actions;
+use crate::admission::viewer::Viewer;
+use crate::render::layout::{Section, Tone, badge, empty, finder, page};
+use crate::render::response::{PageError, Params, html_response, json_response};
+use crate::state::ConsoleState;
+use dohle_client::config_units::readable;
+use dohle_controller::security_image::SecurityImage;
+use dohle_security::acl::{Acl, PatternType, Permission};
+use dohle_security::quota::{EntityName, QuotaEntity};
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route("/console/access", get(show))
+        .route("/access", get(as_json))
+}
+
+/// The maximum number of ACLs on a page.
+const MOST: usize = 500;
+
+#[derive(Debug, Clone, Serialize, PartialEq, Eq, PartialOrd, Ord)]
+struct Rule {
+    principal: String,
+    allowed: bool,
+    operation: &'static str,
+    resource: &'static str,
+    /// Prefixed patterns end with `*`.
+    name: String,
+    host: String,
+    #[serde(skip)]
+    acl: Acl,
+}
+
+#[derive(Debug, Serialize, PartialEq)]
+struct User {
+    user: String,
+    mechanisms: Vec<String>,
+}
+
+#[derive(Debug, Serialize, PartialEq)]
+struct Quota {
+    client: String,
+    limits: BTreeMap<&'static str, f64>,
+    #[serde(skip)]
+    entity: QuotaEntity,
+}
+
+#[derive(Debug, Serialize, PartialEq)]
+struct Rights {
+    acls: Vec<Rule>,
+    /// Whether more ACLs match than are shown.
+    is_cut: bool,
+    users: Vec<User>,
+    /// `None` if the viewer lacks DescribeConfigs on the cluster, which DescribeClientQuotas requires.
+    quotas: Option<Vec<Quota>>,
+}
+
+/// Describes a quota entity, such as `user alice, any client id`.
+fn client(entity: &QuotaEntity) -> String {
+    let parts = [
+        ("user", &entity.user),
+        ("client id", &entity.client_id),
+        ("address", &entity.ip),
+    ];
+    let parts = parts.into_iter().filter_map(|(kind, name)| {
+        Some(match name.as_ref()? {
+            EntityName::Default => format!("any other {kind}"),
+            EntityName::Named(name) => format!("{kind} {name}"),
+        })
+    });
+    parts.collect::<Vec<_>>().join(", ")
+}
+
+fn rights(security: &SecurityImage, find: &str) -> Rights {
+    let rules = security.acls().iter().map(|acl| Rule {
+        principal: acl.principal.clone(),
+        allowed: acl.permission == Permission::Allow,
+        operation: acl.operation.name(),
+        resource: acl.resource.name(),
+        name: match acl.pattern {
+            PatternType::Literal => acl.name.clone(),
+            PatternType::Prefixed => format!("{}*", acl.name),
+        },
+        host: acl.host.clone(),
+        acl: acl.clone(),
+    });
+    let fits = |text: &str| text.contains(find);
+    let rules: BTreeSet<Rule> = rules
+        .filter(|rule| fits(&rule.principal) || fits(&rule.name))
+        .collect();
+    let mut users: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for (user, mechanism, _) in security.scram_users().filter(|(user, ..)| fits(user)) {
+        users
+            .entry(user)
+            .or_default()
+            .push(mechanism.name().to_owned());
+    }
+    let quotas = security.quotas().iter().map(|(entity, limits)| Quota {
+        client: client(entity),
+        entity: entity.clone(),
+        limits: limits
+            .iter()
+            .map(|(key, limit)| (key.name(), limit.value()))
+            .collect(),
+    });
+    Rights {
+        is_cut: rules.len() > MOST,
+        acls: rules.into_iter().take(MOST).collect(),
+        users: users
+            .into_iter()
+            .map(|(user, mechanisms)| User {
+                user: user.to_owned(),
+                mechanisms,
+            })
+            .collect(),
+        quotas: Some(quotas.filter(|quota| fits(&quota.client)).collect()),
+    }
+}
+
+fn find(state: &ConsoleState, viewer: &Viewer, params: &Params) -> Result<Rights, PageError> {
+    viewer.needs_cluster()?;
+    let find = params.get("find").map_or("", |find| find.trim());
+    let mut found = rights(state.node()?.metadata().security(), find);
+    // Require the same permission as the Kafka protocol does.
+    if !viewer.may_describe_configs_of_cluster() {
+        found.quotas = None;
+    }
+    Ok(found)
+}
+
+async fn as_json(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    params: Params,
+) -> Response {
+    json_response(find(&state, &viewer, &params))
+}
+
+async fn show(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    params: Params,
+) -> Response {
+    let words = params.get("find").map_or("", |find| find.trim());
+    let is_on = state.node().is_ok_and(|node| node.authorizer.is_on());
+    let made = find(&state, &viewer, &params);
+    let made = made.map(|found| template(&viewer, &found, (words, is_on)));
+    html_response(&viewer, Section::Access, made)
+}
+
+fn template(viewer: &Viewer, found: &Rights, (words, is_on): (&str, bool)) -> Markup {
+    let body = html! {
+        (actions::access_buttons(viewer))
+        @if !is_on { p.problem { "Authorization is disabled: authorizer.class.name is not set, so ACLs have no effect and all operations are allowed." } }
+        (finder("User, topic or group", words))
+        h2 { "ACLs" }
+        @if found.acls.is_empty() { (empty("No ACLs found.", "On the command line: dohle acls allow User:NAME read topic/NAME")) } @else { div.wide { table {
+            thead { tr { th { "User" } th { "Permission" } th { "Operation" } th { "Resource type" } th { "Name" } th { "Host" } th aria-label="Actions" {} } }
+            tbody { @for rule in &found.acls { tr {
+                td { (rule.principal) }
+                td { @if rule.allowed { (badge(Tone::Good, "allow")) } @else { (badge(Tone::Bad, "deny")) } }
+                td { (rule.operation.to_lowercase()) } td { (rule.resource.to_lowercase()) } td { code { (rule.name) } }
+                td { @if rule.host == "*" { span.quiet { "any" } } @else { code { (rule.host) } } }
+                td.row-buttons { (actions::acl_buttons(viewer, &rule.acl)) }
+            } } }
+        } } }
+        @if found.is_cut { p.quiet { "Showing the first " (MOST) " ACLs." } }
+        h2 { "SCRAM users" }
+        @if found.users.is_empty() { (empty("No SCRAM users found.", "SASL/PLAIN users are not listed, because they are defined in each broker's configuration.")) } @else { div.wide { table {
+            thead { tr { th { "User" } th { "Mechanisms" } th aria-label="Actions" {} } }
+            tbody { @for user in &found.users { tr { td { (user.user) } td { (user.mechanisms.join(", ")) } td.row-buttons { (actions::user_buttons(viewer, &user.user)) } } } }
+        } } }
+        h2 { "Quotas" }
+        @if found.quotas.is_none() { p.quiet { "Viewing quotas requires the DescribeConfigs permission on the cluster." } }
+        @else if found.quotas.iter().all(Vec::is_empty) { (empty("No quotas found.", "On the command line: dohle quotas set --user NAME produce=10MiB")) } @else { div.wide { table {
+            thead { tr { th { "Applies to" } th { "Limits" } th aria-label="Actions" {} } }
+            tbody { @for quota in found.quotas.iter().flatten() { tr {
+                td { (quota.client) }
+                td { @for (name, limit) in &quota.limits { div { code { (name) "=" (readable(name, &limit.to_string()).unwrap_or_else(|| limit.to_string())) } } } }
+                td.row-buttons { (actions::quota_buttons(viewer, &quota.entity)) }
+            } } }
+        } } }
+    };
+    page(viewer, Section::Access, "Access", body)
+}

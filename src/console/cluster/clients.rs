@@ -1,0 +1,139 @@
+//! The Clients page: connected clients with their user, address, library and throughput.
+
+use axum::Extension;
+use axum::Router;
+use axum::extract::State;
+use axum::response::Response;
+use axum::routing::get;
+use maud::{Markup, html};
+
+use crate::admission::viewer::Viewer;
+use crate::cluster::findings;
+use crate::render::layout::{Section, bytes, empty, grouped, page, segment};
+use crate::render::response::{PageError, Params, html_response, json_response};
+use crate::state::ConsoleState;
+use dohle_client::facts;
+use dohle_explain::diagnostics::{ClientActivity, TopicActivity};
+use dohle_explain::{Finding, client};
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route("/console/clients", get(show))
+        .route("/clients", get(as_json))
+}
+
+/// A page shows at most this many clients, choosing the busiest. The number of topics per client is also limited.
+const PAGE: usize = 200;
+const TOPICS: usize = 20;
+
+fn traffic(topic: &TopicActivity) -> u64 {
+    topic.written_bytes_per_second + topic.read_bytes_per_second
+}
+
+/// Returns the clients, busiest first, and a finding if some are missing. A `topic` selects the clients that produce to it or consume from it.
+pub(crate) async fn find(
+    state: &ConsoleState,
+    viewer: &Viewer,
+    topic: &str,
+) -> Result<(Vec<ClientActivity>, Option<Finding>), PageError> {
+    viewer.needs_cluster()?;
+    let reports = facts::client_reports(&*state.client()?).await?;
+    let mut found = reports.clients.unwrap_or_default();
+    for one in &mut found {
+        let is_wanted = |name: &str| topic.is_empty() || name == topic;
+        one.topics
+            .retain(|known| is_wanted(&known.topic) && viewer.may_describe(&known.topic));
+        one.topics
+            .sort_by_key(|known| std::cmp::Reverse(traffic(known)));
+    }
+    found.retain(|one| topic.is_empty() || !one.topics.is_empty());
+    found.sort_by_cached_key(|one| std::cmp::Reverse(one.topics.iter().map(traffic).sum::<u64>()));
+    Ok((found, client::incomplete(&reports.silent_brokers)))
+}
+
+fn topic(params: &Params) -> &str {
+    params.get("topic").map_or("", |topic| topic.trim())
+}
+
+async fn as_json(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    params: Params,
+) -> Response {
+    let found = find(&state, &viewer, topic(&params)).await;
+    json_response(found.map(|(clients, _)| clients))
+}
+
+async fn show(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    params: Params,
+) -> Response {
+    let found = find(&state, &viewer, topic(&params)).await;
+    let made = found.map(|(found, incomplete)| {
+        page(
+            &viewer,
+            Section::Clients,
+            "Clients",
+            html! { (findings::shown(incomplete.as_slice())) (template(&found, topic(&params))) },
+        )
+    });
+    html_response(&viewer, Section::Clients, made)
+}
+
+fn rate(count: u64) -> Markup {
+    html! { @if count > 0 { (bytes(count as f64)) "/s" } @else { span.quiet { "–" } } }
+}
+
+fn template(found: &[ClientActivity], topic: &str) -> Markup {
+    let throttled = found.iter().filter(|one| one.throttled_percent > 0);
+    let held = throttled
+        .take(PAGE)
+        .flat_map(|one| client::explain(&one.client_id, std::slice::from_ref(one)));
+    html! {
+        (findings::shown(&held.collect::<Vec<_>>()))
+        form.finder role="search" {
+            input type="search" name="topic" value=(topic) placeholder="Filter by topic" aria-label="Filter by topic" data-shortcut="/";
+            button { "Find" }
+        }
+        div id="clients" data-refresh { @if found.is_empty() { (empty("No connected clients found.", "Clients are listed only while they are connected.")) } @else { div.wide { table {
+            thead { tr {
+                th { "Client id" } th { "User" } th { "Address" } th { "Library" } th.number { "Connections" }
+                th { "Topic" } th.number { "Writes" } th.number { "Reads" }
+            } }
+            tbody { @for one in found.iter().take(PAGE) {
+                @let topics = || one.topics.iter().take(TOPICS);
+                tr {
+                    td { (one.client_id) } td { (one.user) } td { (one.address) } td { (one.software) } td.number { (grouped(one.connections)) }
+                    td.lines { @for known in topics() { div { a href={ "/console/topics/" (segment(&known.topic)) } { (known.topic) } } } }
+                    td.number { @for known in topics() { div { (rate(known.written_bytes_per_second)) } } }
+                    td.number { @for known in topics() { div { (rate(known.read_bytes_per_second)) } } }
+                }
+            } }
+        } } } }
+        p.quiet { "Rates are averaged over the last ten seconds." @if found.len() > PAGE { " Showing the busiest " (PAGE) " of " (grouped(found.len())) " clients." } }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_client_calls_itself_stays_text() {
+        let hostile = || "<script>".to_owned();
+        let one = ClientActivity {
+            client_id: hostile(),
+            user: hostile(),
+            software: hostile(),
+            throttled_percent: 30,
+            ..ClientActivity::default()
+        };
+        let made = template(&[one], &hostile()).into_string();
+        assert!(!made.contains("<script"), "{made}");
+        assert!(
+            made.contains("&lt;script&gt; is ") && made.contains(" by a quota"),
+            "{made}"
+        );
+    }
+}

@@ -1,0 +1,396 @@
+//! The findings of `dohle explain`: as JSON, as a separate page, and embedded in other pages.
+//!
+//! A page immediately shows the findings that follow from this node's own state. The rest require requests to other brokers, or watching a
+//! group for a few seconds, so `live.js` fetches them; without scripts, a link leads to them. Facts that the viewer is not authorized to see
+//! are removed before the analysis.
+
+use std::collections::BTreeMap;
+
+use axum::Extension;
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::response::Response;
+use axum::routing::get;
+use maud::{Markup, html};
+
+use crate::admission::viewer::Viewer;
+use crate::cluster::clients;
+use crate::render::layout::{Section, page, segment};
+use crate::render::response::{PageError, html_response, json_response};
+use crate::state::ConsoleState;
+use crate::topics::topic_routes::require_topic;
+use dohle_base::types::{NodeId, TopicPartition};
+use dohle_client::facts;
+use dohle_controller::image::MetadataImage;
+use dohle_controller::topic_image::PartitionState;
+use dohle_explain::broker::{self, BrokerFacts};
+use dohle_explain::damage::DamagedReplica;
+use dohle_explain::partition::{self, PartitionFacts};
+use dohle_explain::tiers::{self, Problem, Query, Subject};
+use dohle_explain::{Answer, Finding, client, cluster, damage, disk, group, retention};
+use dohle_security::{Operation, ResourceType};
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route("/console/explain", get(show))
+        .route("/console/explain/{what}", get(show))
+        .route("/console/explain/{what}/{name}", get(show))
+        .route("/explain", get(as_json))
+        .route("/explain/{what}", get(as_json))
+        .route("/explain/{what}/{name}", get(as_json))
+}
+
+/// The maximum number of unhealthy topics to inspect.
+const TOPICS: usize = 100;
+
+/// The arguments of `dohle explain`, as path segments.
+type PathSegments = Path<Vec<String>>;
+
+/// The brokers and the first partitions without a leader, according to the metadata.
+fn remembered(image: &MetadataImage, viewer: &Viewer) -> (Vec<BrokerFacts>, Vec<PartitionFacts>) {
+    let brokers = image.brokers().map(|broker| BrokerFacts {
+        id: broker.id.0,
+        state: match broker.fenced {
+            true => broker::State::Fenced,
+            false => broker::State::Alive,
+        },
+        ..BrokerFacts::default()
+    });
+    let mut brokers: Vec<BrokerFacts> = brokers.collect();
+    let mut leaderless = Vec::new();
+    for topic in image.topics() {
+        for (index, state) in topic.partitions() {
+            let is_led = image.is_active(state.leader);
+            for facts in &mut brokers {
+                let id = NodeId(facts.id);
+                if state.replicas.contains(&id) {
+                    facts.holds += 1;
+                    facts.leads += usize::from(state.leader == id);
+                    facts.lacking += usize::from(!state.isr.contains(&id));
+                    facts.leaderless += usize::from(!is_led);
+                }
+            }
+            if !is_led && leaderless.len() < cluster::PARTITIONS && viewer.may_describe(&topic.name)
+            {
+                let name = TopicPartition::new(topic.name.clone(), index.0);
+                leaderless.push(without_leader(image, name, state));
+            }
+        }
+    }
+    (brokers, leaderless)
+}
+
+fn without_leader(
+    image: &MetadataImage,
+    partition: TopicPartition,
+    state: &PartitionState,
+) -> PartitionFacts {
+    let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
+    let replicas = state.replicas.iter();
+    let offline = replicas.filter(|id| !image.is_in_online_dir(state, **id));
+    let alive = image.brokers().filter(|broker| !broker.fenced);
+    PartitionFacts {
+        partition,
+        leader: None,
+        replicas: ids(&state.replicas),
+        in_sync: ids(&state.isr),
+        eligible: ids(state.elr()),
+        offline: offline.map(|id| id.0).collect(),
+        alive: alive.map(|broker| broker.id.0).collect(),
+        // The value is irrelevant, because a partition without a leader accepts no writes.
+        min_in_sync: 1,
+        refusal: None,
+    }
+}
+
+async fn of_metadata(
+    state: &ConsoleState,
+    viewer: &Viewer,
+) -> Result<(Vec<BrokerFacts>, Vec<PartitionFacts>), PageError> {
+    viewer.needs_cluster()?;
+    let (image, viewer) = (state.node()?.metadata(), viewer.clone());
+    // This is slow with 100,000 partitions.
+    let found = tokio::task::spawn_blocking(move || remembered(&image, &viewer));
+    found.await.map_err(|_| PageError::Internal)
+}
+
+/// The findings on the overview page. Empty if the viewer may not describe the cluster.
+pub(crate) async fn of_cluster(state: &ConsoleState, viewer: &Viewer) -> Markup {
+    let (Ok((mut brokers, partitions)), Ok(node)) =
+        (of_metadata(state, viewer).await, state.node())
+    else {
+        return html! {};
+    };
+    if let Some(own) = brokers.iter_mut().find(|facts| facts.id == node.id.0) {
+        own.health = Some(node.health());
+    }
+    let known = cluster::explain(&brokers, &partitions, &Default::default());
+    let query = Query {
+        subject: Subject::Problems,
+        topics: None,
+    };
+    let own = node
+        .tier_monitor
+        .get()
+        .map(|one| one.problems(node, &query));
+    let known = with_tiers(viewer, own.unwrap_or_default(), known);
+    part(&[], "Check the cluster for problems", &known)
+}
+
+/// A page section with the findings known so far, and a link to the full explanation.
+pub(crate) fn part(words: &[&str], link: &str, known: &[Finding]) -> Markup {
+    let path: String = words
+        .iter()
+        .map(|word| format!("/{}", segment(word)))
+        .collect();
+    html! {
+        section.findings data-findings={ "/explain" (path) } aria-live="polite" {
+            (shown(known))
+            p { a href={ "/console/explain" (path) } { (link) } }
+        }
+    }
+}
+
+/// Renders the same markup as `live.js`.
+pub(crate) fn shown(findings: &[Finding]) -> Markup {
+    html! { @for finding in findings { div.finding {
+        strong { (finding.cause) }
+        ul { @for line in &finding.evidence { li { (line) } } }
+        p { "Next: " (finding.next) }
+    } } }
+}
+
+async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answer, PageError> {
+    let client = state.client()?;
+    let (brokers, mut partitions) = of_metadata(state, viewer).await?;
+    // Whether an under-replicated partition rejects writes depends on its topic's configs.
+    if brokers.iter().any(|facts| facts.lacking > 0)
+        && let Ok(troubled) = facts::troubled(&client, TOPICS).await
+    {
+        let led = troubled.into_iter().filter(|facts| facts.leader.is_some());
+        partitions.extend(led.filter(|facts| viewer.may_describe(&facts.partition.topic)));
+    }
+    let brokers = facts::ask_brokers(&client, brokers).await;
+    let disks = hide_topics(facts::troubled_disks(&client).await, viewer);
+    let tiered = facts::offloading_topics(&client, &disks.0).await;
+    let of_disks = disk::explain_tiered(&disks.0, &disks.1, &tiered);
+    let mut findings = cluster::explain_with_disks(&brokers, &partitions, of_disks);
+    findings.extend(facts::missing_replicas(&client, None).await);
+    let damaged = facts::damage_on_brokers(&client, &brokers).await;
+    let findings = with_damage(viewer, damaged, findings);
+    let findings = facts::with_low_space(&client, &brokers, &disks.0, findings).await;
+    let findings = facts::with_stalled_disks(&client, &brokers, findings).await;
+    let findings = with_tiers(viewer, facts::tier_problems(&client, None).await, findings);
+    Ok(Answer::of(findings, cluster::WELL.to_owned()))
+}
+
+async fn explain(
+    state: &ConsoleState,
+    viewer: &Viewer,
+    words: &[String],
+) -> Result<Answer, PageError> {
+    let client = state.client()?;
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    match words.as_slice() {
+        [] => of_whole_cluster(state, viewer).await,
+        ["broker", id] => {
+            let (mut brokers, _) = of_metadata(state, viewer).await?;
+            brokers.retain(|facts| facts.id.to_string() == *id);
+            let found = facts::ask_brokers(&client, brokers).await.pop();
+            let found = found.ok_or_else(|| PageError::NotFound(format!("broker {id}")))?;
+            let damaged = facts::damage_on_brokers(&client, std::slice::from_ref(&found)).await;
+            let (findings, all_clear) = (broker::explain(&found), broker::well(found.id));
+            let findings = with_damage(viewer, damaged, findings);
+            let problems = facts::tier_problems_on(&client, found.id).await;
+            let found = [found];
+            let findings = facts::with_low_space(&client, &found, &[], findings).await;
+            let findings = facts::with_stalled_disks(&client, &found, findings).await;
+            Ok(Answer::of(
+                with_tiers(viewer, problems, findings),
+                all_clear,
+            ))
+        }
+        ["disk"] => {
+            viewer.needs_cluster()?;
+            let (dirs, topics) = hide_topics(facts::disks(&client).await?, viewer);
+            let tiered = facts::offloading_topics(&client, &dirs).await;
+            let findings = disk::explain_tiered(&dirs, &topics, &tiered);
+            let findings = facts::with_low_space(&client, &[], &dirs, findings).await;
+            let findings = with_tiers(viewer, facts::tier_problems(&client, None).await, findings);
+            Ok(Answer::of(
+                findings,
+                facts::disk_summary(&client, &dirs).await,
+            ))
+        }
+        ["retention", topic] => {
+            require_topic(state, viewer, topic)?;
+            if !viewer.may_describe_configs(topic) {
+                return Err(PageError::Forbidden("DescribeConfigs"));
+            }
+            let found = facts::retention(&client, topic).await?;
+            Ok(Answer::of(
+                retention::explain(&found),
+                retention::well(topic),
+            ))
+        }
+        ["client", name] => {
+            let (mut found, incomplete) = clients::find(state, viewer, "").await?;
+            found.retain(|one| one.client_id == *name);
+            let findings = incomplete.into_iter().chain(client::explain(name, &found));
+            Ok(Answer::of(findings.collect(), client::well(name)))
+        }
+        ["partition" | "topic", asked] => of_partitions(state, viewer, asked).await,
+        ["group", name] => of_group(state, viewer, name).await,
+        words => Err(PageError::NotFound(format!(
+            "explain page {}",
+            words.join(" ")
+        ))),
+    }
+}
+
+type Disks = (Vec<disk::DirFacts>, BTreeMap<String, disk::TopicFacts>);
+
+/// A hidden topic still takes up space, so it gets a placeholder that is the same in every directory.
+fn hide_topics((mut dirs, mut topics): Disks, viewer: &Viewer) -> Disks {
+    let mut placeholders = BTreeMap::new();
+    let mut shown_name = |topic: String| {
+        if viewer.may_describe(&topic) {
+            return topic;
+        }
+        let next = placeholders.len() + 1;
+        format!("(hidden {})", placeholders.entry(topic).or_insert(next))
+    };
+    for dir in &mut dirs {
+        let sizes = std::mem::take(&mut dir.topics).into_iter();
+        dir.topics = sizes
+            .map(|(topic, size)| (shown_name(topic), size))
+            .collect();
+    }
+    topics.retain(|topic, _| viewer.may_describe_configs(topic));
+    (dirs, topics)
+}
+
+fn with_damage(
+    viewer: &Viewer,
+    mut damaged: Vec<DamagedReplica>,
+    findings: Vec<Finding>,
+) -> Vec<Finding> {
+    damaged.retain(|replica| viewer.may_describe_cluster() && viewer.may_describe(&replica.topic));
+    damage::explain(damaged, findings)
+}
+
+fn with_tiers(viewer: &Viewer, mut problems: Vec<Problem>, findings: Vec<Finding>) -> Vec<Finding> {
+    problems.retain(|problem| viewer.may_describe_cluster() && viewer.may_describe(&problem.topic));
+    tiers::explain(problems, findings)
+}
+
+/// Reports a lost quorum first, because the frozen metadata makes the cluster look healthy.
+fn behind_quorum(state: &ConsoleState, viewer: &Viewer, findings: Vec<Finding>) -> Vec<Finding> {
+    let node = state.node().ok().filter(|_| viewer.may_describe_cluster());
+    let lost = node.and_then(|node| broker::without_quorum(&node.health()));
+    lost.into_iter().chain(findings).collect()
+}
+
+async fn of_partitions(
+    state: &ConsoleState,
+    viewer: &Viewer,
+    asked: &str,
+) -> Result<Answer, PageError> {
+    let found = facts::partitions(&*state.client()?, asked).await;
+    let mut found = found.unwrap_or_default();
+    found.retain(|facts| viewer.may_describe(&facts.partition.topic));
+    if found.is_empty() {
+        return Err(PageError::NotFound(format!("topic or partition {asked}")));
+    }
+    let findings = found.iter().flat_map(partition::explain).collect();
+    let damaged = facts::damage_in_partitions(&*state.client()?, &found).await;
+    let findings = with_damage(viewer, damaged, findings);
+    let problems = facts::tier_problems_in(&*state.client()?, &found).await;
+    let findings = with_tiers(viewer, problems, findings);
+    Ok(Answer::of(
+        behind_quorum(state, viewer, findings),
+        partition::well(asked),
+    ))
+}
+
+async fn of_group(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<Answer, PageError> {
+    if !viewer.may_describe_group(name) {
+        return Err(PageError::NotFound(format!("group {name}")));
+    }
+    let found = facts::any_group(&*state.client()?, name, || ()).await;
+    let (mut found, reads) = found.map_err(|error| viewer.filter_error(error))?;
+    if let Some(lacks) = found
+        .rebalance
+        .as_mut()
+        .filter(|_| found.state == group::NOT_READY)
+    {
+        lacks.waits_for.retain(|topic| viewer.may_describe(topic));
+    }
+    let partitions = &mut found.partitions;
+    partitions.retain(|facts| viewer.may_describe(&facts.partition.topic));
+    for facts in partitions {
+        let holder = facts.held_by.take();
+        facts.held_by =
+            holder.filter(|id| viewer.may(Operation::Describe, ResourceType::TransactionalId, id));
+    }
+    let findings = match reads {
+        dohle_client::Reads::Partitions => group::explain(&found),
+        dohle_client::Reads::Records => {
+            let may_read_options =
+                viewer.may(Operation::DescribeConfigs, ResourceType::Group, name);
+            let queue = facts::dead_letters(&*state.client()?, &found).await;
+            let queue = queue.filter(|queue| may_read_options && viewer.may_describe(&queue.topic));
+            let queue = queue
+                .iter()
+                .filter_map(dohle_explain::dead_letters::explain);
+            queue.chain(group::explain_shared(&found)).collect()
+        }
+    };
+    let findings = behind_quorum(state, viewer, findings);
+    Ok(Answer::of(findings, group::well(&found)))
+}
+
+async fn as_json(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(words): PathSegments,
+) -> Response {
+    json_response(explain(&state, &viewer, &words).await)
+}
+
+async fn show(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(words): PathSegments,
+) -> Response {
+    let made = explain(&state, &viewer, &words).await.map(|found| {
+        let body = html! {
+            (shown(&found.findings))
+            @if let Some(all_clear) = &found.well { p.note.well { (all_clear) } }
+        };
+        let title = format!("Explain {}", words.join(" "));
+        page(&viewer, Section::Overview, title.trim_end(), body)
+    });
+    html_response(&viewer, Section::Overview, made)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_in_findings_stay_text() {
+        let hostile = "<img src=x>/..".to_owned();
+        let finding = Finding {
+            cause: hostile.clone(),
+            evidence: vec![hostile.clone()],
+            next: hostile.clone(),
+        };
+        let made = part(&["group", &hostile], "Why?", &[finding]).into_string();
+        assert!(!made.contains("<img"), "{made}");
+        assert!(
+            made.contains("\"/explain/group/%3Cimg%20src%3Dx%3E%2F..\""),
+            "{made}"
+        );
+    }
+}

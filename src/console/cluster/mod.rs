@@ -1,0 +1,8 @@
+//! The pages about the cluster as a whole: the overview, brokers, clients, access and findings.
+
+pub(crate) mod access;
+pub(crate) mod brokers;
+pub(crate) mod clients;
+pub(crate) mod configs;
+pub(crate) mod findings;
+pub(crate) mod overview;

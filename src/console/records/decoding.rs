@@ -1,0 +1,182 @@
+//! Decodes and encodes keys and values that carry a schema id, with the built-in registry or with the one in `schema.registry.url`.
+//!
+//! Except for `Registry::open`, all calls may block.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dohle_base::config::BrokerConfig;
+use dohle_client::record_format::Format;
+use dohle_net::http_client::ClientTls;
+use dohle_registry::View;
+use dohle_registry_client::{DecodeError, Decoder, Field, RegistryClient, RegistryError, decode};
+use dohle_schema::Schema;
+use dohle_schema::wire::{Framed, SchemaId};
+use dohle_security::http_login;
+
+use crate::admission::viewer::Viewer;
+use crate::records::record::{Encoding, ListedRecord, ShownField, ShownFields, StoredRecord};
+use crate::state::ConsoleState;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(8);
+/// Decoded values can be much larger than stored ones.
+const MAX_PAGE_TEXT_BYTES: usize = 64 << 20;
+const UNKNOWN_SCHEMA: u32 = 40403;
+
+pub(crate) enum Registry {
+    BuiltIn(View),
+    External(Box<RegistryClient>, Arc<Decoder>),
+    /// Holds the reason.
+    Unavailable(String),
+}
+
+impl Registry {
+    pub(crate) async fn open(state: &ConsoleState, viewer: &Viewer) -> Self {
+        let Some(node) = state.node.get() else {
+            return Self::Unavailable("this node is not serving clients yet".to_owned());
+        };
+        if !node.config().schema_registry_url.trim().is_empty() {
+            let client = Box::new(external(&node.config()));
+            return Self::External(client, Arc::clone(&state.decoder));
+        }
+        match dohle_registry::view(node, viewer.caller()).await {
+            Ok(view) => Self::BuiltIn(view),
+            Err(error) => Self::Unavailable(error.message),
+        }
+    }
+
+    fn schema(&self, subject: &str, id: SchemaId) -> Result<Arc<Schema>, RegistryError> {
+        match self {
+            Self::External(client, decoder) => decoder.schema(&**client, subject, id),
+            Self::BuiltIn(view) => view.schema(id).map_err(|error| match error.code {
+                UNKNOWN_SCHEMA => RegistryError::NotFound(error.message),
+                _ => RegistryError::Invalid(error.message),
+            }),
+            Self::Unavailable(reason) => Err(RegistryError::Invalid(reason.clone())),
+        }
+    }
+
+    pub(crate) fn show(
+        &self,
+        topic: &str,
+        record: &StoredRecord,
+        formats: (Format, Format),
+    ) -> ShownFields {
+        let mut shown = ShownFields::plain(record, formats);
+        for (field, format, target) in [
+            (Field::Key, formats.0, &mut shown.key),
+            (Field::Value, formats.1, &mut shown.value),
+        ] {
+            if matches!(format, Format::Auto | Format::Json)
+                && let (Some(framed), Some(target)) = (frame(record, field), target)
+            {
+                self.decode_into(target, &field.subject(topic), framed);
+            }
+        }
+        shown
+    }
+
+    fn decode_into(&self, shown: &mut ShownField, subject: &str, framed: Framed<'_>) {
+        // A long key usually starts with a zero byte, like a schema id.
+        let may_be_plain = framed.message_indexes.is_none()
+            && matches!(
+                shown.encoding,
+                Encoding::Plain(Format::Long | Format::UuidBytes)
+            );
+        if may_be_plain && framed.id == SchemaId::Id(0) {
+            return;
+        }
+        match decode(self.schema(subject, framed.id), framed) {
+            Ok(json) => {
+                shown.text = json;
+                shown.encoding = Encoding::Schema;
+            }
+            Err(_) if may_be_plain => {}
+            // The built-in registry is always on, so an unknown id is no sign that the topic uses schemas.
+            Err(DecodeError::UnknownSchema(_)) if matches!(self, Self::BuiltIn(_)) => {}
+            Err(error) => shown.error = Some(error.to_string()),
+        }
+    }
+
+    /// Encodes JSON with the schema and the framing of a field of `original`. Unchanged JSON yields the original bytes, including any
+    /// fields that the schema does not know.
+    pub(crate) fn encode_like(
+        &self,
+        topic: &str,
+        (original, field): (&StoredRecord, Field),
+        json: &str,
+    ) -> Result<Vec<u8>, String> {
+        let (Some(bytes), Some(framed)) = (bytes_of(original, field), frame(original, field))
+        else {
+            return Err("the original record has no schema id".to_owned());
+        };
+        let schema = self.schema(&field.subject(topic), framed.id);
+        let schema = schema.map_err(|error| error.to_string())?;
+        let (payload, indexes) = (framed.payload, framed.message_indexes);
+        if schema.decode(payload, indexes).is_ok_and(|old| old == json) {
+            return Ok(bytes.to_vec());
+        }
+        let encoded = schema.encode_like(json, payload, indexes);
+        let encoded = encoded.map_err(|error| error.to_string())?;
+        let prefix = bytes.strip_suffix(payload).unwrap_or_default();
+        Ok([prefix, encoded.as_slice()].concat())
+    }
+}
+
+fn external(config: &BrokerConfig) -> RegistryClient {
+    let login = config.schema_registry_basic_auth_user_info.as_ref();
+    let authorization = login.map(|login| {
+        let text = login.text();
+        let (user, password) = text.split_once(':').unwrap_or((text, ""));
+        http_login::basic(user, password)
+    });
+    let tls = ClientTls::of_node(config);
+    RegistryClient::new(
+        &config.schema_registry_url,
+        tls,
+        authorization,
+        REQUEST_TIMEOUT,
+    )
+}
+
+fn bytes_of(record: &StoredRecord, field: Field) -> Option<&[u8]> {
+    match field {
+        Field::Key => record.key.as_deref(),
+        Field::Value => record.value.as_deref(),
+    }
+}
+
+fn frame(record: &StoredRecord, field: Field) -> Option<Framed<'_>> {
+    field.frame(bytes_of(record, field), record.headers())
+}
+
+pub(crate) fn has_schema_id(record: &StoredRecord) -> bool {
+    frame(record, Field::Key).is_some() || frame(record, Field::Value).is_some()
+}
+
+pub(crate) fn show_page(
+    registry: Option<&Registry>,
+    topic: &str,
+    records: Vec<StoredRecord>,
+    formats: (Format, Format),
+) -> Vec<ListedRecord> {
+    let deadline = Instant::now() + PAGE_TIMEOUT;
+    let over_limit = Registry::Unavailable(
+        "the page's decoding limit was reached; open the record to decode it".to_owned(),
+    );
+    let mut text_bytes = 0_usize;
+    let listed = records.into_iter().map(|stored| {
+        let is_within_limits = text_bytes < MAX_PAGE_TEXT_BYTES && Instant::now() < deadline;
+        let shown = match registry {
+            Some(registry) if is_within_limits => registry.show(topic, &stored, formats),
+            Some(_) => over_limit.show(topic, &stored, formats),
+            None => ShownFields::plain(&stored, formats),
+        };
+        for field in shown.key.iter().chain(&shown.value) {
+            text_bytes += field.text.len();
+        }
+        ListedRecord { stored, shown }
+    });
+    listed.collect()
+}

@@ -1,0 +1,15 @@
+//! Reading, searching, exporting and writing records.
+
+pub(crate) mod cursor;
+pub(crate) mod decoding;
+pub(crate) mod pager;
+pub(crate) mod produce;
+pub(crate) mod record;
+pub(crate) mod record_detail;
+pub(crate) mod record_list;
+pub(crate) mod record_query;
+pub(crate) mod record_routes;
+pub(crate) mod record_source;
+pub(crate) mod search;
+pub(crate) mod spreadsheet;
+pub(crate) mod write_form;

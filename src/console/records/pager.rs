@@ -1,0 +1,338 @@
+//! Selects one page of records from several partitions, in either direction. Performs no I/O.
+//!
+//! A page covers one contiguous range of offsets in each partition and contains every matching record in those ranges. Adjacent pages
+//! therefore have no gaps and no repeats, even if timestamps are out of order or reading stops early. Timestamps only decide how the
+//! partitions are interleaved.
+//!
+//! Logs can only be read forwards, so the pager requests windows of offsets. They grow while they yield little data, which bridges
+//! compacted ranges, transaction markers and records that do not match.
+
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::ops::{ControlFlow, Range};
+
+use crate::records::record::StoredRecord;
+
+const MAX_PAGE_BYTES: usize = 16 << 20;
+/// Shared by the windows of one round. Each window can hold at least one record.
+const MAX_ROUND_BYTES: usize = 16 << 20;
+const MAX_WINDOWS: usize = 256;
+/// A window that has fetched more than this stops growing, because an interrupted window may have to be discarded.
+const LARGE_WINDOW_BYTES: usize = 2 << 20;
+const GROWTH: i64 = 4;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Older,
+    Newer,
+}
+
+impl Direction {
+    /// Records of a higher rank come first.
+    fn rank(self, timestamp: i64) -> i64 {
+        match self {
+            Self::Older => timestamp,
+            Self::Newer => !timestamp,
+        }
+    }
+}
+
+/// A range of one partition that is being read, and its matching records.
+#[derive(Debug)]
+pub(crate) struct Window {
+    /// Shrinks if there are more matches than the window can hold.
+    pub(crate) range: Range<i64>,
+    /// The next offset to read.
+    pub(crate) next: i64,
+    pub(crate) fetched_bytes: usize,
+    direction: Direction,
+    max_count: usize,
+    max_bytes: usize,
+    matches: VecDeque<StoredRecord>,
+    bytes: usize,
+    /// The timestamp at the far end of the range.
+    edge: Option<i64>,
+}
+
+impl Window {
+    pub(crate) fn is_finished(&self) -> bool {
+        self.next >= self.range.end
+    }
+
+    /// Call for every record in the range, whether or not it matches.
+    pub(crate) fn observe(&mut self, timestamp: i64) {
+        if self.direction == Direction::Newer || self.edge.is_none() {
+            self.edge = Some(timestamp);
+        }
+    }
+
+    pub(crate) fn keep(&mut self, record: StoredRecord) -> ControlFlow<()> {
+        let next = record.offset + 1;
+        self.bytes += record.size();
+        self.matches.push_back(record);
+        if self.direction == Direction::Newer {
+            if self.matches.len() < self.max_count && self.bytes < self.max_bytes {
+                return ControlFlow::Continue(());
+            }
+            self.range.end = next;
+            return ControlFlow::Break(());
+        }
+        while self.matches.len() > 1
+            && (self.matches.len() > self.max_count || self.bytes > self.max_bytes)
+            && let Some(dropped) = self.matches.pop_front()
+        {
+            self.bytes -= dropped.size();
+            self.range.start = dropped.offset + 1;
+            self.edge = Some(dropped.timestamp);
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// The progress in one partition.
+#[derive(Debug)]
+struct Lane {
+    /// The offsets that the page may cover.
+    span: Range<i64>,
+    /// The offsets that it does cover.
+    covered: Range<i64>,
+    /// In the direction of reading.
+    records: VecDeque<StoredRecord>,
+    /// The partition's next match does not fit on the page.
+    is_closed: bool,
+    edge: Option<i64>,
+    width: i64,
+    windows_read: usize,
+}
+
+#[derive(Debug)]
+pub(crate) struct Pager {
+    direction: Direction,
+    count: usize,
+    lanes: BTreeMap<i32, Lane>,
+    /// The partition of each record on the page.
+    order: Vec<i32>,
+    /// The rank of the last record, once the page is full.
+    cutoff: Option<i64>,
+}
+
+impl Pager {
+    /// `first_width` is the number of offsets in each partition's first window.
+    pub(crate) fn new(
+        direction: Direction,
+        count: usize,
+        first_width: i64,
+        spans: &BTreeMap<i32, Range<i64>>,
+    ) -> Self {
+        let lanes = spans.iter().map(|(partition, span)| {
+            let origin = match direction {
+                Direction::Older => span.end,
+                Direction::Newer => span.start,
+            };
+            let lane = Lane {
+                span: span.clone(),
+                covered: origin..origin,
+                records: VecDeque::new(),
+                is_closed: false,
+                edge: None,
+                width: first_width.max(1),
+                windows_read: 0,
+            };
+            (*partition, lane)
+        });
+        Self {
+            direction,
+            count,
+            lanes: lanes.collect(),
+            order: Vec::new(),
+            cutoff: None,
+        }
+    }
+
+    fn can_contribute(&self, lane: &Lane) -> bool {
+        let is_past_cutoff = match (lane.edge, self.cutoff) {
+            (Some(edge), Some(cutoff)) => self.direction.rank(edge) <= cutoff,
+            _ => false,
+        };
+        !lane.is_closed && lane.covered != lane.span && !is_past_cutoff
+    }
+
+    /// The windows to read next, by partition. Empty when the page is complete.
+    pub(crate) fn windows(&self) -> BTreeMap<i32, Window> {
+        let lanes = self.lanes.iter();
+        let mut open: Vec<(&i32, &Lane)> =
+            lanes.filter(|entry| self.can_contribute(entry.1)).collect();
+        open.sort_by_key(|entry| entry.1.windows_read);
+        open.truncate(MAX_WINDOWS);
+        let max_bytes = MAX_ROUND_BYTES / open.len().max(1);
+        let windows = open.into_iter().map(|(partition, lane)| {
+            let Range { start, end } = lane.covered;
+            let range = match self.direction {
+                Direction::Older => start.saturating_sub(lane.width).max(lane.span.start)..start,
+                Direction::Newer => end..end.saturating_add(lane.width).min(lane.span.end),
+            };
+            let window = Window {
+                next: range.start,
+                range,
+                fetched_bytes: 0,
+                direction: self.direction,
+                max_count: self.count,
+                max_bytes,
+                matches: VecDeque::new(),
+                bytes: 0,
+                edge: None,
+            };
+            (*partition, window)
+        });
+        windows.collect()
+    }
+
+    /// Takes back the windows of a round, including unfinished ones.
+    pub(crate) fn add(&mut self, windows: BTreeMap<i32, Window>) {
+        for (partition, window) in windows {
+            let Some(lane) = self.lanes.get_mut(&partition) else {
+                continue;
+            };
+            match self.direction {
+                // The part that was read does not adjoin the covered range.
+                Direction::Older if !window.is_finished() => continue,
+                Direction::Older => {
+                    lane.covered.start = window.range.start;
+                    lane.records.extend(window.matches.into_iter().rev());
+                }
+                Direction::Newer => {
+                    lane.covered.end = window.next.min(window.range.end);
+                    lane.records.extend(window.matches);
+                }
+            }
+            let width = (window.range.end - window.range.start).max(1);
+            lane.width = match window.fetched_bytes > LARGE_WINDOW_BYTES {
+                true => width,
+                false => width.saturating_mul(GROWTH),
+            };
+            lane.edge = window.edge.or(lane.edge);
+            lane.windows_read += 1;
+        }
+        self.merge();
+    }
+
+    /// Interleaves the partitions, and drops the records that do not fit on the page.
+    fn merge(&mut self) {
+        let direction = self.direction;
+        let entry = |partition: i32, index: usize| {
+            let record = self.lanes.get(&partition)?.records.get(index)?;
+            let rank = direction.rank(record.timestamp);
+            let tie_breaker = direction.rank(i64::from(partition));
+            Some((rank, tie_breaker, partition, index, record.size()))
+        };
+        let partitions = self.lanes.keys();
+        let mut heads: BinaryHeap<_> = partitions.filter_map(|key| entry(*key, 0)).collect();
+        let (mut order, mut bytes, mut cutoff) = (Vec::new(), 0, None);
+        while cutoff.is_none()
+            && let Some((rank, _, partition, index, size)) = heads.pop()
+        {
+            order.push(partition);
+            bytes += size;
+            heads.extend(entry(partition, index + 1));
+            if order.len() >= self.count || bytes >= MAX_PAGE_BYTES {
+                cutoff = Some(rank);
+            }
+        }
+        for (_, _, partition, index, _) in heads {
+            if let Some(lane) = self.lanes.get_mut(&partition)
+                && let Some(dropped) = lane.records.split_off(index).pop_front()
+            {
+                lane.is_closed = true;
+                match direction {
+                    Direction::Older => lane.covered.start = dropped.offset + 1,
+                    Direction::Newer => lane.covered.end = dropped.offset,
+                }
+            }
+        }
+        self.order = order;
+        self.cutoff = cutoff;
+    }
+
+    /// Returns the records in the direction of reading, and the offsets that they cover.
+    pub(crate) fn finish(self) -> (Vec<StoredRecord>, BTreeMap<i32, Range<i64>>) {
+        let mut lanes = self.lanes;
+        let order = self.order.iter();
+        let records = order
+            .filter_map(|partition| lanes.get_mut(partition)?.records.pop_front())
+            .collect();
+        let lanes = lanes.into_iter();
+        let covered = lanes.map(|(partition, lane)| (partition, lane.covered));
+        (records, covered.collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Pages through `log` and returns the records. Each page stops reading after `rounds` rounds.
+    fn walk(log: &[StoredRecord], direction: Direction, rounds: usize) -> Vec<StoredRecord> {
+        let mut spans: BTreeMap<i32, Range<i64>> = (0..3).map(|index| (index, 0..400)).collect();
+        let mut all = Vec::new();
+        while spans.values().any(|span| !span.is_empty()) {
+            let mut pager = Pager::new(direction, 7, 2, &spans);
+            for _ in 0..rounds {
+                let mut windows = pager.windows();
+                for (partition, window) in &mut windows {
+                    let range = window.range.clone();
+                    let records = log.iter().filter(|one| one.partition == *partition);
+                    for record in records.filter(|one| range.contains(&one.offset)) {
+                        window.observe(record.timestamp);
+                        if window.keep(record.clone()).is_break() {
+                            break;
+                        }
+                    }
+                    window.next = window.range.end;
+                }
+                pager.add(windows);
+            }
+            assert!(rounds < 20 || pager.windows().is_empty());
+            let (records, covered) = pager.finish();
+            assert!(records.len() <= 7);
+            all.extend(records);
+            for (partition, span) in &mut spans {
+                match direction {
+                    Direction::Older => span.end = covered[partition].start,
+                    Direction::Newer => span.start = covered[partition].end,
+                }
+            }
+        }
+        all
+    }
+
+    /// Three partitions with a compacted range and scattered gaps.
+    fn log(timestamp: fn(i64) -> i64) -> Vec<StoredRecord> {
+        let offsets = (0..400_i64).filter(|offset| offset % 5 != 0 && !(30..350).contains(offset));
+        let record = |offset: i64| {
+            let partition = i32::try_from(offset * offset % 7 % 3).unwrap();
+            StoredRecord::example(partition, offset, timestamp(offset))
+        };
+        offsets.map(record).collect()
+    }
+
+    #[test]
+    fn pages_are_ordered_by_time() {
+        let mut log = log(|offset| offset);
+        assert_eq!(walk(&log, Direction::Newer, 20), log);
+        let newest_first = walk(&log, Direction::Older, 20);
+        log.reverse();
+        assert_eq!(newest_first, log);
+    }
+
+    #[test]
+    fn pages_have_no_gaps_or_repeats() {
+        for log in [log(|_| 5), log(|offset| offset * 37 % 101)] {
+            for direction in [Direction::Older, Direction::Newer] {
+                for rounds in [1, 2, 20] {
+                    let mut all = walk(&log, direction, rounds);
+                    all.sort_by_key(|record| record.offset);
+                    assert_eq!(all, log, "{direction:?}, {rounds} rounds");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! The routes that write records, from the console's form or from JSON in the format of `dohle produce --json`.
+
+use std::collections::BTreeMap;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use axum::extract::{Path, State};
+use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::routing::{get, post};
+use axum::{Extension, Json, Router};
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use crate::admission::viewer::Viewer;
+use crate::records::decoding::Registry;
+use crate::records::record_query::{self, param};
+use crate::records::record_routes::read_one;
+use crate::records::write_form::{self, Form, Notice};
+use crate::render::layout::Section;
+use crate::render::response::{PageError, Params, html_response, json_response};
+use crate::state::ConsoleState;
+use crate::topics::topic_pages::path;
+use crate::topics::topic_routes::require_topic;
+use dohle_client::record_format::Format;
+use dohle_client::record_json::{self, OwnedRecord};
+use dohle_client::{NewRecord, Placed, Producer, ProducerOptions, partition_of_key};
+use dohle_net::http_audit;
+use dohle_security::Operation;
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route(
+            "/console/topics/{topic}/produce",
+            get(show_form).post(submit_form),
+        )
+        .route("/topics/{topic}/messages", post(submit_json))
+}
+
+fn require_write(state: &ConsoleState, viewer: &Viewer, topic: &str) -> Result<(), PageError> {
+    // The audit log records a write as an access to the topic.
+    http_audit::declare_no_change();
+    require_topic(state, viewer, topic)?;
+    if !viewer.may_write(topic) {
+        return Err(PageError::Forbidden("Write"));
+    }
+    // The brokers return a retriable error for a mirror topic, so the producer would wait until it times out.
+    let image = state.node()?.metadata();
+    if image.topic(topic).is_some_and(|found| found.is_mirrored()) {
+        return Err(PageError::Conflict(format!(
+            "cannot write to {topic}: it is a mirror topic of a cluster link; promote the topic first"
+        )));
+    }
+    Ok(())
+}
+
+/// The outcome of writing a list of records.
+#[derive(Default)]
+struct Progress {
+    placed: Vec<Placed>,
+    /// The index of the record that an error applies to.
+    failed: Option<usize>,
+}
+
+/// Chooses partitions as the producer would. Doing it here allows a failed batch to be traced to its records.
+fn partitions(
+    state: &ConsoleState,
+    topic: &str,
+    records: &[OwnedRecord],
+) -> Result<Vec<i32>, PageError> {
+    let image = state.node()?.metadata();
+    let count = image
+        .topic(topic)
+        .map_or(1, |found| found.partitions().count());
+    let count = i32::try_from(count).unwrap_or(i32::MAX).max(1);
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    let without_key = i32::try_from(now.subsec_micros()).unwrap_or(0) % count;
+    let chosen = records
+        .iter()
+        .map(|record| match (record.partition, &record.key) {
+            (Some(partition), _) => partition,
+            (None, Some(key)) => partition_of_key(key, count),
+            (None, None) => without_key,
+        });
+    Ok(chosen.collect())
+}
+
+/// Each partition's records are written in order, so the written ones are a prefix of them.
+fn first_unwritten(partitions: &[i32], placed: &[Placed]) -> Option<usize> {
+    let mut written: BTreeMap<i32, i32> = BTreeMap::new();
+    for batch in placed {
+        *written.entry(batch.partition).or_default() += batch.count;
+    }
+    partitions.iter().position(|partition| {
+        let remaining = written.entry(*partition).or_default();
+        *remaining -= 1;
+        *remaining < 0
+    })
+}
+
+/// Returns when all in-sync replicas have the records.
+async fn write(
+    state: &ConsoleState,
+    topic: &str,
+    records: &[OwnedRecord],
+    progress: &mut Progress,
+) -> Result<(), PageError> {
+    http_audit::note_topic_access(Operation::Write, topic);
+    let partitions = partitions(state, topic, records)?;
+    let client = state.client()?;
+    let mut producer = Producer::new(&client, topic, ProducerOptions::default()).await?;
+    for (index, (record, partition)) in records.iter().zip(&partitions).enumerate() {
+        progress.failed = Some(index);
+        let headers = record.headers();
+        producer.add(&NewRecord {
+            key: record.key.as_deref(),
+            value: record.value.as_deref(),
+            headers: &headers,
+            timestamp: record.timestamp,
+            partition: Some(*partition),
+        })?;
+    }
+    let result = producer.flush(&mut progress.placed).await;
+    progress.failed = first_unwritten(&partitions, &progress.placed);
+    Ok(result?)
+}
+
+async fn show_form(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+    params: Params,
+) -> Response {
+    let form = match (
+        require_write(&state, &viewer, &topic),
+        param(&params, "copy"),
+    ) {
+        (Err(error), _) => Err(error),
+        (Ok(()), "") => Ok(Form::new()),
+        (Ok(()), position) => {
+            let formats = record_query::formats(&params);
+            let record = read_one(&state, &viewer, (&topic, position), formats).await;
+            record.map(|record| write_form::copy_of(&record))
+        }
+    };
+    let notice = match record_query::position(param(&params, "written")) {
+        Some((partition, offset)) => Notice::Written(partition, offset),
+        None => Notice::None,
+    };
+    let page = form.map(|form| write_form::page(&viewer, &topic, &form, notice));
+    html_response(&viewer, Section::Topics, page)
+}
+
+async fn record_of_form(
+    state: &ConsoleState,
+    viewer: &Viewer,
+    topic: &str,
+    form: &Form,
+) -> Result<OwnedRecord, PageError> {
+    let mut original = None;
+    if write_form::uses_schema(form) {
+        let (position, formats) = (param(form, "copy"), (Format::Auto, Format::Auto));
+        let record = read_one(state, viewer, (topic, position), formats).await?;
+        original = Some((record.stored, Registry::open(state, viewer).await));
+    }
+    let (topic, form) = (topic.to_owned(), form.clone());
+    let parsed = tokio::task::spawn_blocking(move || {
+        write_form::parse(&form, |field, json| match &original {
+            Some((record, registry)) => registry.encode_like(&topic, (record, field), json),
+            None => Err("there is no original record to take the schema from".to_owned()),
+        })
+    });
+    let parsed = parsed.await.map_err(|_| PageError::Internal)?;
+    parsed.map_err(PageError::BadRequest)
+}
+
+async fn submit_form(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+    body: Bytes,
+) -> Response {
+    if let Err(error) = require_write(&state, &viewer, &topic) {
+        return html_response(&viewer, Section::Topics, Err(error));
+    }
+    let form = crate::form::fields(&body);
+    let mut progress = Progress::default();
+    let result = match record_of_form(&state, &viewer, &topic, &form).await {
+        Ok(record) => write(&state, &topic, &[record], &mut progress).await,
+        Err(error) => Err(error),
+    };
+    if let Some(placed) = progress.placed.first() {
+        // After a redirect, reloading the page does not write the record again.
+        let query = format!(
+            "/produce?written={}-{}",
+            placed.partition, placed.first_offset
+        );
+        return Redirect::to(&path(&topic, &query)).into_response();
+    }
+    let (status, message) = result
+        .err()
+        .unwrap_or(PageError::Internal)
+        .status_and_message();
+    let page = write_form::page(&viewer, &topic, &form, Notice::Failed(message));
+    (status, page).into_response()
+}
+
+/// The lines that are not blank, numbered from 1 and without byte order marks. Concatenated files can have several.
+fn numbered_lines(body: &[u8]) -> Vec<(usize, &[u8])> {
+    let mut lines = Vec::new();
+    for (index, line) in body.split(|byte| *byte == b'\n').enumerate() {
+        let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
+        if !line.trim_ascii().is_empty() {
+            lines.push((index + 1, line));
+        }
+    }
+    lines
+}
+
+async fn write_lines(
+    state: &ConsoleState,
+    topic: &str,
+    lines: &[(usize, &[u8])],
+    progress: &mut Progress,
+) -> Result<(), PageError> {
+    let mut records = Vec::new();
+    for (index, (_, line)) in lines.iter().enumerate() {
+        progress.failed = Some(index);
+        records.push(record_json::read(line).map_err(PageError::BadRequest)?);
+    }
+    progress.failed = None;
+    write(state, topic, &records, progress).await
+}
+
+async fn submit_json(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+    body: Bytes,
+) -> Response {
+    if let Err(error) = require_write(&state, &viewer, &topic) {
+        return json_response::<()>(Err(error));
+    }
+    let lines = numbered_lines(&body);
+    let mut progress = Progress::default();
+    let result = write_lines(&state, &topic, &lines, &mut progress).await;
+    let placed = progress.placed.iter();
+    let written: Vec<Value> = placed
+        .map(|one| json!({"partition": one.partition, "offset": one.first_offset, "count": one.count}))
+        .collect();
+    let Err(error) = result else {
+        return Json(json!({"written": written})).into_response();
+    };
+    let (status, cause) = error.status_and_message();
+    let count: i32 = progress.placed.iter().map(|one| one.count).sum();
+    let line = progress
+        .failed
+        .and_then(|index| lines.get(index))
+        .map(|line| line.0);
+    let place = line.map_or(String::new(), |line| format!("line {line}: "));
+    let error = format!(
+        "{place}{cause}; {count} of {} records were written",
+        lines.len()
+    );
+    let body = json!({"error": error, "line": line, "written": written, "written_count": count});
+    (status, Json(body)).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_is_traced_to_its_first_record() {
+        let placed = [(0, 2), (1, 1)].map(|(partition, count)| Placed {
+            partition,
+            first_offset: 0,
+            count,
+        });
+        assert_eq!(first_unwritten(&[0, 1, 1, 0], &placed), Some(2));
+        assert_eq!(first_unwritten(&[0, 1, 0], &placed), None);
+    }
+}

@@ -1,0 +1,290 @@
+//! The record list: the search form, the paging links, and one row for each record.
+//!
+//! Rows are rendered only here. `records.js` copies them from further responses when it continues a search or follows a topic.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+
+use crate::admission::viewer::Viewer;
+use crate::records::pager::Direction;
+use crate::records::record::{Encoding, ListedRecord, ShownField};
+use crate::records::record_query::{self, MAX_COUNT, RecordQuery, param};
+use crate::records::record_source::{Page, PageRequest};
+use crate::render::formats::{one_line, truncated};
+use crate::render::layout::{Tone, badge, empty, grouped, segment};
+use crate::topics::topic_pages::{Tab, ids, of_topic, path};
+use dohle_client::log_position;
+use dohle_client::record_format::Format;
+
+/// The part of a key or value that a row contains.
+const ROW_BYTES: usize = 400;
+/// If no key is longer, the key column is narrow.
+const SHORT_KEY_BYTES: usize = 12;
+
+pub(crate) const FORMAT_PARAMS: &[&str] = &["as", "key_as"];
+/// The parameters that select and display records, as opposed to a position in the topic.
+const VIEW_PARAMS: &[&str] = &[
+    "partition",
+    "key",
+    "value",
+    "filter",
+    "aborted",
+    "as",
+    "key_as",
+    "count",
+];
+
+type Params = BTreeMap<String, String>;
+
+/// Appends a query string with the parameters named in `kept`, which `added` overrides. Empty parameters are omitted.
+pub(crate) fn link(path: &str, params: &Params, kept: &[&str], added: &[(&str, &str)]) -> String {
+    let kept = kept.iter().map(|name| (*name, param(params, name)));
+    let all: BTreeMap<&str, &str> = kept.chain(added.iter().copied()).collect();
+    let mut link = path.to_owned();
+    let mut separator = '?';
+    for (name, value) in all {
+        if !value.is_empty() {
+            link += &format!("{separator}{name}={}", segment(value));
+            separator = '&';
+        }
+    }
+    link
+}
+
+pub(crate) fn permanent_link(topic: &str, params: &Params, partition: i32, offset: i64) -> String {
+    let record = path(topic, &format!("/records/{partition}-{offset}"));
+    match record_query::formats(params) {
+        (Format::Auto, Format::Auto) => record,
+        _ => link(&record, params, FORMAT_PARAMS, &[]),
+    }
+}
+
+pub(crate) fn page(
+    viewer: &Viewer,
+    topic: &str,
+    params: &Params,
+    result: Result<(RecordQuery, Page), String>,
+) -> Markup {
+    let body = html! {
+        (form(params))
+        @match &result {
+            Err(error) => { p.problem role="alert" { (error) } }
+            Ok((query, page)) => { (results(topic, params, query, page)) }
+        }
+    };
+    of_topic(viewer, topic, Tab::Messages, body)
+}
+
+fn form(params: &Params) -> Markup {
+    let (key_format, value_format) = record_query::formats(params);
+    let select = |name: &str, chosen: Format| {
+        html! { select name=(name) { @for (format, value, label) in Format::ALL {
+            option value=(value) selected[format == chosen] { (label) }
+        } } }
+    };
+    let hides_aborted = param(params, "aborted") == "hide";
+    html! {
+        form.record-query role="search" {
+            label.grows { "Value contains" input name="value" value=(param(params, "value")) data-shortcut="/"; }
+            label.grows { "Key contains" input name="key" value=(param(params, "key")); }
+            label.filter { "Filter"
+                input name="filter" value=(param(params, "filter")) placeholder="value.status == \"PAID\"" spellcheck="false"
+                    title="Compare key, value, headers.NAME, partition, offset or timestamp with ==, !=, <, <=, >, >= or contains. Combine with and, or, not.";
+            }
+            label.grows { "From"
+                input name="from" value=(param(params, "from")) placeholder="newest"
+                    title="newest, start, an offset, an age (15m), or a time such as 2026-12-23T06:15Z";
+            }
+            label.short { "Partition" input name="partition" value=(param(params, "partition")) placeholder="all" inputmode="numeric"; }
+            label { "Key format" (select("key_as", key_format)) }
+            label { "Value format" (select("as", value_format)) }
+            label { "Aborted" select name="aborted" {
+                option value="mark" { "Mark" }
+                option value="hide" selected[hides_aborted] { "Hide" }
+            } }
+            @if !param(params, "count").is_empty() { input type="hidden" name="count" value=(param(params, "count")); }
+            button.first { "Show" }
+        }
+    }
+}
+
+fn results(topic: &str, params: &Params, query: &RecordQuery, page: &Page) -> Markup {
+    let (list, from) = (path(topic, ""), param(params, "from"));
+    let view = |added: &[(&str, &str)]| link(&list, params, VIEW_PARAMS, added);
+    let (older_cursor, newer_cursor) = (page.older.to_string(), page.newer.to_string());
+    let older = view(&[("from", from), ("before", older_cursor.as_str())]);
+    let newer = view(&[("from", from), ("after", newer_cursor.as_str())]);
+    let max_count = MAX_COUNT.to_string();
+    let reads_newer = PageRequest::new(query).direction == Direction::Newer;
+    let covered = [
+        ("forward", if reads_newer { "true" } else { "" }),
+        ("from", from),
+        ("after", older_cursor.as_str()),
+        ("before", newer_cursor.as_str()),
+        ("count", max_count.as_str()),
+    ];
+    let csv = format!("/topics/{}/messages.csv", segment(topic));
+    let csv = link(&csv, params, VIEW_PARAMS, &covered);
+    let tail = link(&path(topic, "/tail"), params, VIEW_PARAMS, &[]);
+    let (direction, next) = if reads_newer {
+        ("newer", &newer)
+    } else {
+        ("older", &older)
+    };
+    let is_reversed = reads_newer != query.from.is_some();
+    let is_newest = query.from.is_none() && query.after.is_none() && query.before.is_none();
+    html! {
+        div id="records" data-direction=(direction) data-reversed[is_reversed] data-count=(query.count)
+            data-older=(older_cursor) data-newer=(newer_cursor) data-covered=(page.covered) data-remaining=(page.remaining) {
+            div.record-bar {
+                nav aria-label="Pages" {
+                    a href=(view(&[])) { "Newest" }
+                    a data-page="newer" href=[page.has_newer.then_some(&newer)] { "‹ Newer" }
+                    a data-page="older" href=[page.has_older.then_some(&older)] { "Older ›" }
+                    a href=(view(&[("from", "start")])) { "Oldest" }
+                }
+                a data-tail=(tail) data-starts-here[is_newest] href={ (view(&[])) "#live" } hidden { "Live" }
+                span.record-status role="status" { (status(query, page)) }
+                @if page.remaining > 0 && (query.is_search() || page.is_interrupted) {
+                    a data-continue href=(next) { "Continue" }
+                }
+                a data-csv href=(csv) { "Download as CSV" }
+            }
+            (notices(page))
+            div.record-panes {
+                div.record-rows {
+                    (table(topic, params, &page.records))
+                    @if page.records.is_empty() && page.remaining == 0 {
+                        (empty("No records found.", "Try an earlier starting position or a less specific filter."))
+                    }
+                }
+                aside.record-pane aria-label="Selected record" hidden {}
+            }
+        }
+    }
+}
+
+fn status(query: &RecordQuery, page: &Page) -> String {
+    if !query.is_search() {
+        return match page.is_interrupted {
+            true => "The list is incomplete: the time limit was reached.".to_owned(),
+            false => String::new(),
+        };
+    }
+    let has_omissions = page.undecoded > 0 || !page.unavailable.is_empty();
+    format!(
+        "{} found; searched {} of {} offsets. {}",
+        page.records.len(),
+        grouped(page.covered),
+        grouped(page.covered + page.remaining),
+        match page.remaining > 0 || has_omissions {
+            true => "The search is incomplete.",
+            false => "Done.",
+        }
+    )
+}
+
+fn notices(page: &Page) -> Markup {
+    let decode_error = page.records.iter().find_map(|record| record.shown.error());
+    html! { div.record-notices {
+        @if !page.unavailable.is_empty() {
+            p.problem data-omission { "Skipped partitions whose leader is not available: " (ids(&page.unavailable)) "." }
+        }
+        @if page.undecoded > 0 {
+            p.problem data-omission { "Some records could not be decoded with their schema and were searched as bytes." }
+        }
+        @if let Some(error) = decode_error { p.problem { (one_line(error)) } }
+        @if page.held_back > 0 {
+            p.quiet { "An open transaction hides the newest records. To see them, set Aborted to Mark." }
+        }
+    } }
+}
+
+/// The response to one request of a live tail.
+pub(crate) fn tail(topic: &str, params: &Params, page: &Page) -> Markup {
+    html! {
+        div id="records" data-newer=(page.newer.to_string()) data-remaining=(page.remaining) {
+            (notices(page))
+            (table(topic, params, &page.records))
+        }
+    }
+}
+
+fn table(topic: &str, params: &Params, records: &[ListedRecord]) -> Markup {
+    let mut keys = records.iter().filter_map(|one| one.shown.key.as_ref());
+    let has_short_keys = !records.is_empty() && keys.all(|key| key.text.len() <= SHORT_KEY_BYTES);
+    html! {
+        table.records {
+            thead { tr {
+                th.time { "Time" } th.partition { "Partition" } th.offset { "Offset" } th.key.short[has_short_keys] { "Key" } th.value { "Value" }
+            } }
+            tbody { @for record in records { (row(topic, params, record)) } }
+        }
+    }
+}
+
+fn row(topic: &str, params: &Params, record: &ListedRecord) -> Markup {
+    let ListedRecord { stored, shown } = record;
+    let href = permanent_link(topic, params, stored.partition, stored.offset);
+    html! {
+        tr class=[stored.mark()] {
+            td.time { a href=(href) { time { (log_position::show(stored.timestamp)) } } }
+            td.partition { (stored.partition) }
+            td.offset { (stored.offset) }
+            td.key { (cell(shown.key.as_ref())) }
+            td.value {
+                @if let Some(mark) = stored.mark() { (badge(Tone::Warn, mark)) }
+                (cell(shown.value.as_ref()))
+            }
+        }
+    }
+}
+
+fn cell(field: Option<&ShownField>) -> Markup {
+    let Some(field) = field else {
+        return html! { small { "null" } };
+    };
+    let (text, is_cut) = truncated(&field.text, ROW_BYTES);
+    // The label tells a binary number from the same digits as text.
+    let is_labeled = matches!(
+        field.encoding,
+        Encoding::Plain(Format::Int | Format::Long | Format::Double)
+    );
+    html! {
+        @if let Some(error) = &field.error { span.badge.bad title=(one_line(error)) { "not decoded" } }
+        code.cut[is_cut] data-type=[is_labeled.then(|| field.encoding_name())] { (one_line(text)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::records::record::StoredRecord;
+
+    #[test]
+    fn a_row_is_short_escaped_text() {
+        let hostile = "<script>alert(1)</script>\"'&\n";
+        let record = ListedRecord::plain(StoredRecord {
+            key: Some(hostile.into()),
+            value: Some(hostile.repeat(10_000).into()),
+            ..StoredRecord::example(0, 1_234_567, 0)
+        });
+        let row = row("t", &Params::new(), &record).into_string();
+        assert!(!row.contains("<script") && !row.contains('\n'), "{row}");
+        assert!(row.contains("&lt;script&gt;") && row.len() < 3000, "{row}");
+        assert!(row.contains(">1234567<"), "{row}");
+    }
+
+    #[test]
+    fn links_keep_and_escape_parameters() {
+        let params = Params::from([("key".to_owned(), "a&b".to_owned())]);
+        let link = link(
+            "/t",
+            &params,
+            VIEW_PARAMS,
+            &[("after", "0.1-2.3"), ("from", "")],
+        );
+        assert_eq!(link, "/t?after=0.1-2.3&key=a%26b");
+    }
+}

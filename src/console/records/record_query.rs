@@ -1,0 +1,199 @@
+//! The parameters of the routes that read records.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+use crate::records::cursor::Cursor;
+use crate::records::record::{ShownField, ShownFields, StoredRecord};
+use crate::render::formats::one_line;
+use dohle_client::json_text::laid_out;
+use dohle_client::log_position::Moment;
+use dohle_client::record_filter::{Filter, ShownRecord};
+use dohle_client::record_format::Format;
+
+const DEFAULT_COUNT: usize = 50;
+pub(crate) const MAX_COUNT: usize = 500;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct RecordQuery {
+    pub(crate) partition: Option<i32>,
+    /// If set, records are listed oldest first. A cursor replaces it as the starting point.
+    pub(crate) from: Option<Moment>,
+    pub(crate) after: Option<Cursor>,
+    pub(crate) before: Option<Cursor>,
+    /// Reads from `after` toward `before`. If timestamps are out of order, the direction affects how partitions are interleaved.
+    pub(crate) reads_forward: bool,
+    pub(crate) count: usize,
+    /// The key format and the value format.
+    pub(crate) formats: (Format, Format),
+    pub(crate) is_read_committed: bool,
+    pub(crate) key_text: String,
+    pub(crate) value_text: String,
+    pub(crate) filter: Option<Filter>,
+}
+
+/// A parameter without surrounding whitespace; empty if it is missing.
+pub(crate) fn param<'a>(params: &'a BTreeMap<String, String>, name: &str) -> &'a str {
+    params.get(name).map_or("", |text| text.trim())
+}
+
+fn optional<T>(params: &BTreeMap<String, String>, name: &str) -> Result<Option<T>, String>
+where
+    T: FromStr,
+    T::Err: fmt::Display,
+{
+    match param(params, name) {
+        "" => Ok(None),
+        text => match text.parse::<T>() {
+            Ok(value) => Ok(Some(value)),
+            Err(error) => Err(format!("{name}: {error}")),
+        },
+    }
+}
+
+pub(crate) fn number<T: FromStr>(
+    params: &BTreeMap<String, String>,
+    name: &str,
+) -> Result<Option<T>, String> {
+    match param(params, name) {
+        "" => Ok(None),
+        text => match text.parse::<T>() {
+            Ok(number) => Ok(Some(number)),
+            Err(_) => Err(format!("{name}: {text} is not a number")),
+        },
+    }
+}
+
+/// The key format and the value format. Without `key_as`, `as` applies to both. An unknown name means `Auto`.
+pub(crate) fn formats(params: &BTreeMap<String, String>) -> (Format, Format) {
+    let value = param(params, "as").parse::<Format>().unwrap_or_default();
+    let key = param(params, "key_as").parse::<Format>().unwrap_or(value);
+    (key, value)
+}
+
+/// Parses the `PARTITION-OFFSET` of a permanent link.
+pub(crate) fn position(text: &str) -> Option<(i32, i64)> {
+    let (partition, offset) = text.split_once('-')?;
+    Some((partition.parse().ok()?, offset.parse().ok()?))
+}
+
+impl RecordQuery {
+    pub(crate) fn parse(params: &BTreeMap<String, String>) -> Result<Self, String> {
+        let count: Option<usize> = number(params, "count")?;
+        Ok(Self {
+            partition: number(params, "partition")?,
+            from: match param(params, "from") {
+                "newest" => None,
+                _ => optional(params, "from")?,
+            },
+            after: optional(params, "after")?,
+            before: optional(params, "before")?,
+            reads_forward: param(params, "forward") == "true",
+            count: count.unwrap_or(DEFAULT_COUNT).clamp(1, MAX_COUNT),
+            formats: formats(params),
+            is_read_committed: match param(params, "aborted") {
+                "" | "mark" => false,
+                "hide" => true,
+                _ => return Err("aborted: expected mark or hide".to_owned()),
+            },
+            key_text: param(params, "key").to_owned(),
+            value_text: param(params, "value").to_owned(),
+            filter: optional(params, "filter")?,
+        })
+    }
+
+    /// Selects the record at one position.
+    pub(crate) fn single((partition, offset): (i32, i64), formats: (Format, Format)) -> Self {
+        let at = |offset: i64| Some(Cursor(BTreeMap::from([(partition, offset)])));
+        Self {
+            partition: Some(partition),
+            after: at(offset),
+            before: at(offset.saturating_add(1)),
+            count: 1,
+            formats,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn is_search(&self) -> bool {
+        !self.key_text.is_empty() || !self.value_text.is_empty() || self.filter.is_some()
+    }
+
+    pub(crate) fn matches(&self, record: &StoredRecord, shown: &ShownFields) -> bool {
+        let passes = |filter: &Filter| {
+            filter.matches(&ShownRecord {
+                partition: record.partition,
+                offset: record.offset,
+                timestamp: record.timestamp,
+                key: shown.key.as_ref().map(|field| field.text.as_str()),
+                value: shown.value.as_ref().map(|field| field.text.as_str()),
+                headers: &shown.headers,
+            })
+        };
+        contains(&self.key_text, record.key.as_deref(), shown.key.as_ref())
+            && contains(
+                &self.value_text,
+                record.value.as_deref(),
+                shown.value.as_ref(),
+            )
+            && self.filter.as_ref().is_none_or(passes)
+    }
+}
+
+/// Finds text that was copied from a row, from the indented JSON of the detail pane, or from the stored bytes.
+fn contains(wanted: &str, stored: Option<&[u8]>, shown: Option<&ShownField>) -> bool {
+    if wanted.is_empty() {
+        return true;
+    }
+    let (Some(stored), Some(shown)) = (stored, shown) else {
+        return false;
+    };
+    let text = shown.text.as_str();
+    let is_indented = shown.is_json() && wanted.contains(['"', '[', '{']);
+    let in_stored = || {
+        stored
+            .windows(wanted.len())
+            .any(|part| part == wanted.as_bytes())
+    };
+    text.contains(wanted)
+        || (is_indented && text.contains(laid_out(wanted, false).as_str()))
+        || (wanted.contains('\\') && one_line(text).contains(wanted))
+        || (stored != text.as_bytes() && in_stored())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(name: &str, value: &str) -> Result<RecordQuery, String> {
+        RecordQuery::parse(&BTreeMap::from([(name.to_owned(), value.to_owned())]))
+    }
+
+    #[test]
+    fn an_invalid_parameter_is_named() {
+        assert_eq!(parse("count", "9999").unwrap().count, MAX_COUNT);
+        for name in ["partition", "count", "from", "after", "filter", "aborted"] {
+            assert!(parse(name, "x").unwrap_err().starts_with(name), "{name}");
+        }
+    }
+
+    #[test]
+    fn displayed_text_is_found() {
+        let json: &[u8] = br#"{"state" : "PAID"}"#;
+        let table: [(&[u8], &str, bool); 7] = [
+            (json, r#""state":"PAID""#, true),
+            (json, r#""state": "PAID""#, true),
+            (json, "state\" :", true),
+            (json, "PA ID", false),
+            (b"a\nb\x01", "a\\nb\\u{1}", true),
+            (&[0xff, 0], "\\xff\\x00", true),
+            (b"plain", "other", false),
+        ];
+        for (stored, wanted, expected) in table {
+            let shown = ShownField::plain(Format::Auto.show(stored));
+            let found = contains(wanted, Some(stored), Some(&shown));
+            assert_eq!(found, expected, "{wanted}");
+        }
+    }
+}

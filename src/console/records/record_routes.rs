@@ -1,0 +1,242 @@
+//! The routes that list, follow, search and export records.
+//!
+//! A live tail is a series of ordinary requests, each of which continues at the cursor of the previous one. The broker keeps no state for
+//! it, so logins, ACLs, quotas and new partitions take effect with the next request.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Path, State};
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use axum::{Extension, Json, Router};
+use serde_json::json;
+
+use crate::admission::viewer::Viewer;
+use crate::records::pager::Direction;
+use crate::records::record::ListedRecord;
+use crate::records::record_query::{self, RecordQuery, param};
+use crate::records::record_source::{Budget, Page, PageRequest, RecordSource, require_read};
+use crate::records::{record_detail, record_list, search, spreadsheet};
+use crate::render::layout::Section;
+use crate::render::response::{PageError, Params, html_response, json_response};
+use crate::state::{ConsoleState, MAX_TAILS};
+use crate::topics::topic_routes::require_topic;
+use dohle_client::record_format::Format;
+
+const PAGE_TIME: Duration = Duration::from_secs(3);
+/// An export may have to repeat a search that was continued several times.
+const EXPORT_TIME: Duration = Duration::from_secs(30);
+
+/// The broker waits this long before each response of a tail, while it holds one of the `MAX_TAILS` slots.
+const TAIL_INTERVAL: Duration = Duration::from_secs(1);
+const TAIL_COUNT: usize = 100;
+const TAIL_BUDGET: Budget = Budget {
+    time: Duration::from_secs(2),
+    fetched_bytes: 4 << 20,
+    first_offsets: 32,
+};
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route("/console/topics/{topic}", get(list_page))
+        .route(
+            "/console/topics/{topic}/records/{position}",
+            get(record_page),
+        )
+        .route("/console/topics/{topic}/tail", get(tail))
+        .route("/topics/{topic}/messages", get(list_json))
+        .route("/topics/{topic}/messages.csv", get(list_csv))
+        .route("/topics/{topic}/search", get(search_json))
+}
+
+fn open(
+    state: &ConsoleState,
+    viewer: &Viewer,
+    topic: &str,
+    params: &BTreeMap<String, String>,
+) -> Result<Arc<RecordSource>, PageError> {
+    require_read(state, viewer, topic)?;
+    let query = RecordQuery::parse(params).map_err(PageError::BadRequest)?;
+    Ok(RecordSource::new(state, viewer, topic, query))
+}
+
+/// Returns the query, and its page with the records in display order.
+async fn read(
+    source: Result<Arc<RecordSource>, PageError>,
+    time: Duration,
+) -> Result<(RecordQuery, Page), PageError> {
+    let source = source?;
+    let request = PageRequest::new(&source.query);
+    let mut page = source.read(&request, time).await?;
+    if (request.direction == Direction::Newer) != source.query.from.is_some() {
+        page.records.reverse();
+    }
+    Ok((source.query.clone(), page))
+}
+
+/// Reads the record at `position`, which is `PARTITION-OFFSET`.
+pub(crate) async fn read_one(
+    state: &ConsoleState,
+    viewer: &Viewer,
+    (topic, position): (&str, &str),
+    formats: (Format, Format),
+) -> Result<ListedRecord, PageError> {
+    require_read(state, viewer, topic)?;
+    let Some((partition, offset)) = record_query::position(position) else {
+        let message = format!("invalid record position {position}: expected PARTITION-OFFSET");
+        return Err(PageError::BadRequest(message));
+    };
+    let query = RecordQuery::single((partition, offset), formats);
+    let source = RecordSource::new(state, viewer, topic, query);
+    let (_, mut page) = read(Ok(source), PAGE_TIME).await?;
+    let record = format!("the record at offset {offset} of {topic}-{partition}");
+    match page.records.pop() {
+        Some(found) => Ok(found),
+        None if page.is_interrupted => {
+            let message = format!("timed out while fetching {record}; reload the page");
+            Err(PageError::Cluster(dohle_client::ClientError::Other(
+                message,
+            )))
+        }
+        None => Err(PageError::NotFound(record)),
+    }
+}
+
+async fn list_page(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+    params: Params,
+) -> Response {
+    if let Err(error) = require_topic(&state, &viewer, &topic) {
+        return html_response(&viewer, Section::Topics, Err(error));
+    }
+    // Other errors appear below the form, so that the user can correct the input.
+    let result = read(open(&state, &viewer, &topic, &params), PAGE_TIME).await;
+    let result = result.map_err(|error| error.status_and_message().1);
+    record_list::page(&viewer, &topic, &params, result).into_response()
+}
+
+async fn record_page(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path((topic, position)): Path<(String, String)>,
+    params: Params,
+) -> Response {
+    let formats = record_query::formats(&params);
+    let record = read_one(&state, &viewer, (&topic, &position), formats).await;
+    let page = record.map(|record| record_detail::page(&viewer, &topic, &params, &record));
+    html_response(&viewer, Section::Topics, page)
+}
+
+/// Responds with the newest rows after the cursor, and the number of offsets that were skipped to keep up.
+async fn tail(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+    params: Params,
+) -> Response {
+    let source = match open(&state, &viewer, &topic, &params) {
+        Ok(source) => source,
+        Err(error) => return json_response::<()>(Err(error)),
+    };
+    let Ok(_slot) = state.tails.try_acquire() else {
+        let error = format!("this broker serves at most {MAX_TAILS} live tails at a time");
+        return (StatusCode::TOO_MANY_REQUESTS, Json(json!({"error": error}))).into_response();
+    };
+    tokio::time::sleep(TAIL_INTERVAL).await;
+    let request = PageRequest {
+        direction: Direction::Older,
+        from: None,
+        after: source.query.after.clone(),
+        before: None,
+        count: TAIL_COUNT,
+    };
+    match source.read_within(&request, TAIL_BUDGET).await {
+        Ok(mut page) => {
+            if let Some(after) = &request.after {
+                for partition in &page.unavailable {
+                    page.newer.0.insert(*partition, after.offset(*partition));
+                }
+            }
+            record_list::tail(&topic, &params, &page).into_response()
+        }
+        Err(error) => json_response::<()>(Err(error)),
+    }
+}
+
+fn is_incomplete(page: &Page) -> bool {
+    page.is_interrupted || page.undecoded > 0 || !page.unavailable.is_empty()
+}
+
+fn flag_incomplete(mut response: Response, page: &Page) -> Response {
+    if is_incomplete(page) {
+        let value = HeaderValue::from_static("true");
+        response.headers_mut().insert("dohle-incomplete", value);
+    }
+    response
+}
+
+async fn list_json(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+    params: Params,
+) -> Response {
+    let page = match read(open(&state, &viewer, &topic, &params), PAGE_TIME).await {
+        Ok((_, page)) => page,
+        Err(error) => return json_response::<()>(Err(error)),
+    };
+    let mut lines: String = page.records.iter().map(|one| one.to_json(&topic)).collect();
+    if param(&params, "cursors") == "true" {
+        let cursors = json!({
+            "before": page.older.to_string(), "after": page.newer.to_string(),
+            "has_older": page.has_older, "has_newer": page.has_newer,
+        });
+        lines += &format!("{cursors}\n");
+    }
+    let headers = [(header::CONTENT_TYPE, "application/x-ndjson")];
+    flag_incomplete((headers, lines).into_response(), &page)
+}
+
+async fn list_csv(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+    params: Params,
+) -> Response {
+    let page = match read(open(&state, &viewer, &topic, &params), EXPORT_TIME).await {
+        Ok((_, page)) => page,
+        Err(error) => return json_response::<()>(Err(error)),
+    };
+    let suffix = if is_incomplete(&page) {
+        "-incomplete"
+    } else {
+        ""
+    };
+    // Topic names need no escaping in a header.
+    let disposition = format!("attachment; filename=\"{topic}{suffix}.csv\"");
+    let headers = [
+        (header::CONTENT_TYPE, "text/csv; charset=utf-8".to_owned()),
+        (header::CONTENT_DISPOSITION, disposition),
+    ];
+    flag_incomplete(
+        (headers, spreadsheet::csv(&page.records)).into_response(),
+        &page,
+    )
+}
+
+async fn search_json(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+    params: Params,
+) -> Response {
+    match open(&state, &viewer, &topic, &params) {
+        Ok(source) => search::run(source),
+        Err(error) => json_response::<()>(Err(error)),
+    }
+}

@@ -1,0 +1,492 @@
+//! Reads pages of records from the cluster for one user: fetches the windows that `pager` requests, then decodes and filters their records
+//! on blocking threads.
+
+use std::collections::BTreeMap;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate::admission::quota;
+use crate::admission::viewer::Viewer;
+use crate::records::cursor::Cursor;
+use crate::records::decoding::{self, Registry};
+use crate::records::pager::{Direction, Pager, Window};
+use crate::records::record::{ListedRecord, ShownFields, StoredRecord};
+use crate::records::record_query::RecordQuery;
+use crate::render::response::PageError;
+use crate::state::ConsoleState;
+use crate::topics::log_offsets::{self, LogOffsets};
+use crate::topics::topic_routes::require_topic;
+use dohle_base::types::TopicPartition;
+use dohle_client::log_position::Moment;
+use dohle_client::{
+    Client, ClientError, Fetched, MarkingReader, Outcome, Position, Read, each_marked_record,
+};
+use dohle_net::http_audit;
+use dohle_security::Operation;
+
+/// A page exceeds its budget by up to this much to finish one window, so that continuing makes progress.
+const FIRST_WINDOW_TIMEOUT: Duration = Duration::from_secs(10);
+const START_TIMED_OUT: &str = "timed out while finding the starting position; start at an offset, at a time, or fewer records before the end";
+const LISTING_FETCH_BYTES: i32 = 256 << 10;
+const SEARCH_FETCH_BYTES: i32 = 1 << 20;
+
+/// Limits the work for one page.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Budget {
+    pub(crate) time: Duration,
+    pub(crate) fetched_bytes: usize,
+    /// The offsets to read in the first round, in all partitions together.
+    pub(crate) first_offsets: usize,
+}
+
+/// The part of a topic to read a page from.
+#[derive(Debug, Clone)]
+pub(crate) struct PageRequest {
+    pub(crate) direction: Direction,
+    /// The starting point when reading newer records without `after`.
+    pub(crate) from: Option<Moment>,
+    pub(crate) after: Option<Cursor>,
+    pub(crate) before: Option<Cursor>,
+    pub(crate) count: usize,
+}
+
+impl PageRequest {
+    pub(crate) fn new(query: &RecordQuery) -> Self {
+        let has_start = query.after.is_some() || query.from.is_some();
+        Self {
+            direction: match has_start && (query.before.is_none() || query.reads_forward) {
+                true => Direction::Newer,
+                false => Direction::Older,
+            },
+            from: query.from,
+            after: query.after.clone(),
+            before: query.before.clone(),
+            count: query.count,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Page {
+    /// In the direction of reading.
+    pub(crate) records: Vec<ListedRecord>,
+    /// The page covers the offsets from `older` up to `newer`.
+    pub(crate) older: Cursor,
+    pub(crate) newer: Cursor,
+    /// The ends of the partitions.
+    pub(crate) end: Cursor,
+    pub(crate) has_older: bool,
+    pub(crate) has_newer: bool,
+    /// The number of requested offsets that the page covers, and the number that it does not.
+    pub(crate) covered: i64,
+    pub(crate) remaining: i64,
+    /// The budget ran out before the page was complete.
+    pub(crate) is_interrupted: bool,
+    /// The number of records that were searched as bytes because decoding failed.
+    pub(crate) undecoded: usize,
+    /// Partitions that were skipped because their leader did not respond.
+    pub(crate) unavailable: Vec<i32>,
+    /// The number of offsets that open transactions hide from `read_committed`.
+    pub(crate) held_back: i64,
+    /// The delay that the user's consume quota requires after a search.
+    throttle: Duration,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Log {
+    leader: i32,
+    start: i64,
+    last_stable: i64,
+    /// Depends on the isolation level.
+    end: i64,
+}
+
+pub(crate) struct RecordSource {
+    pub(crate) topic: String,
+    pub(crate) query: RecordQuery,
+    state: ConsoleState,
+    viewer: Viewer,
+    registry: OnceCell<Registry>,
+    undecoded: AtomicUsize,
+}
+
+pub(crate) fn require_read(
+    state: &ConsoleState,
+    viewer: &Viewer,
+    topic: &str,
+) -> Result<(), PageError> {
+    require_topic(state, viewer, topic)?;
+    if !viewer.may_read(topic) {
+        http_audit::note_denial();
+        return Err(PageError::Forbidden("Read"));
+    }
+    http_audit::note_topic_access(Operation::Read, topic);
+    Ok(())
+}
+
+impl RecordSource {
+    pub(crate) fn new(
+        state: &ConsoleState,
+        viewer: &Viewer,
+        topic: &str,
+        query: RecordQuery,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            topic: topic.to_owned(),
+            query,
+            state: state.clone(),
+            viewer: viewer.clone(),
+            registry: OnceCell::new(),
+            undecoded: AtomicUsize::new(0),
+        })
+    }
+
+    /// Waits for one of the broker's reader slots, then reads for up to `time`.
+    pub(crate) async fn read(
+        self: &Arc<Self>,
+        request: &PageRequest,
+        time: Duration,
+    ) -> Result<Page, PageError> {
+        let budget = Budget {
+            time,
+            fetched_bytes: usize::MAX,
+            first_offsets: match self.query.is_search() {
+                true => 4000,
+                false => request.count * 2,
+            },
+        };
+        let slot = self.state.readers.acquire().await;
+        let page = self.read_within(request, budget).await?;
+        drop(slot);
+        if !page.throttle.is_zero() {
+            sleep(page.throttle).await;
+        }
+        Ok(page)
+    }
+
+    /// Checks the user's permission on every call. The caller limits concurrency.
+    pub(crate) async fn read_within(
+        self: &Arc<Self>,
+        request: &PageRequest,
+        budget: Budget,
+    ) -> Result<Page, PageError> {
+        require_read(&self.state, &self.viewer, &self.topic)?;
+        let client = self.state.client()?;
+        let mut page = Page::default();
+        let logs = self.logs(&client, &mut page).await?;
+        // Finding the last N records reads them all.
+        let after = self.lower_bound(&client, request, &logs);
+        let after = timeout(budget.time + FIRST_WINDOW_TIMEOUT, after).await;
+        let after = after.map_err(|_| ClientError::Other(START_TIMED_OUT.to_owned()))??;
+        let spans = spans(&logs, after.as_ref(), request.before.as_ref());
+        if self.query.is_search() {
+            self.open_registry().await;
+        }
+        let width = (budget.first_offsets / spans.len().max(1)).max(4);
+        let width = i64::try_from(width).unwrap_or(i64::MAX);
+        let mut pager = Pager::new(request.direction, request.count, width, &spans);
+        let fetched_bytes = self.fill(&client, &mut pager, &logs, budget).await?;
+        if self.query.is_search() {
+            page.throttle = quota::charge_search(&self.state, &self.viewer, fetched_bytes);
+        }
+        page.is_interrupted = !pager.windows().is_empty();
+        page.undecoded = self.undecoded.swap(0, Ordering::Relaxed);
+        let (records, covered) = pager.finish();
+        // A skipped partition keeps its position.
+        let origin = match request.direction {
+            Direction::Older => request.before.clone(),
+            Direction::Newer => after,
+        };
+        page.older = origin.unwrap_or_default();
+        page.newer = page.older.clone();
+        if request.direction == Direction::Older && request.before.is_none() {
+            // Its position is the unknown end of its log, so older pages list all of its records.
+            let ends = page.unavailable.iter().map(|index| (*index, i64::MAX));
+            page.older.0.extend(ends);
+        }
+        for (partition, range) in covered {
+            if let (Some(log), Some(span)) = (logs.get(&partition), spans.get(&partition)) {
+                page.older.0.insert(partition, range.start);
+                page.newer.0.insert(partition, range.end);
+                page.end.0.insert(partition, log.end);
+                page.has_older |= range.start > log.start;
+                page.has_newer |= range.end < log.end;
+                page.covered += range.end - range.start;
+                page.remaining += (range.start - span.start) + (span.end - range.end);
+            }
+        }
+        page.records = self.decode(records).await?;
+        Ok(page)
+    }
+
+    fn partition(&self, index: i32) -> TopicPartition {
+        TopicPartition::new(self.topic.as_str(), index)
+    }
+
+    /// The leader of each selected partition, or -1.
+    fn leaders(&self) -> Result<BTreeMap<TopicPartition, i32>, PageError> {
+        let image = self.state.node()?.metadata();
+        let topic = image.topic(&self.topic);
+        let mut leaders = BTreeMap::new();
+        for (index, state) in topic.into_iter().flat_map(|topic| topic.partitions()) {
+            if self.query.partition.is_none_or(|wanted| wanted == index.0) {
+                let leader = if image.is_active(state.leader) {
+                    state.leader.0
+                } else {
+                    -1
+                };
+                leaders.insert(self.partition(index.0), leader);
+            }
+        }
+        match self.query.partition {
+            Some(wanted) if leaders.is_empty() => Err(PageError::BadRequest(format!(
+                "{} has no partition {wanted}",
+                self.topic
+            ))),
+            _ => Ok(leaders),
+        }
+    }
+
+    /// Fails only if no partition is available.
+    async fn logs(
+        &self,
+        client: &Client,
+        page: &mut Page,
+    ) -> Result<BTreeMap<i32, Log>, PageError> {
+        let leaders = self.leaders()?;
+        let lookup = log_offsets::look_up(client, &leaders).await;
+        let mut logs = BTreeMap::new();
+        for (partition, leader) in leaders {
+            let index = partition.partition.0;
+            let Some(LogOffsets {
+                start,
+                last_stable,
+                mut end,
+            }) = lookup.offsets.get(&partition).copied()
+            else {
+                page.unavailable.push(index);
+                continue;
+            };
+            if self.query.is_read_committed {
+                page.held_back += end - last_stable;
+                end = last_stable;
+            }
+            logs.insert(
+                index,
+                Log {
+                    leader,
+                    start,
+                    last_stable,
+                    end,
+                },
+            );
+        }
+        if let (true, Some(error)) = (logs.is_empty(), lookup.error) {
+            return Err(PageError::Cluster(error));
+        }
+        match page.unavailable.first() {
+            Some(index) if logs.is_empty() => Err(PageError::Cluster(ClientError::Other(format!(
+                "{}: the leader is not available; run `dohle explain` to find the cause",
+                self.partition(*index)
+            )))),
+            _ => Ok(logs),
+        }
+    }
+
+    async fn lower_bound(
+        &self,
+        client: &Client,
+        request: &PageRequest,
+        logs: &BTreeMap<i32, Log>,
+    ) -> Result<Option<Cursor>, PageError> {
+        let needs_from = request.direction == Direction::Newer && request.after.is_none();
+        let (true, Some(from)) = (needs_from, request.from) else {
+            return Ok(request.after.clone());
+        };
+        let range = dohle_client::Range {
+            from,
+            to: Some(Moment::End),
+            partitions: logs.keys().copied().collect(),
+            committed: self.query.is_read_committed,
+        };
+        let topics = [self.topic.as_str()];
+        let mut cursor = Cursor::default();
+        for (partition, position) in client.exact_positions(&topics, &range).await? {
+            cursor.0.insert(partition.partition.0, position.next);
+        }
+        Ok(Some(cursor))
+    }
+
+    fn reader<'a>(
+        &self,
+        client: &'a Client,
+        windows: &BTreeMap<i32, Window>,
+        logs: &BTreeMap<i32, Log>,
+    ) -> MarkingReader<'a> {
+        let positions = windows.iter().filter_map(|(index, window)| {
+            let log = logs.get(index)?;
+            let position = Position {
+                leader: log.leader,
+                next: window.range.start,
+                until: window.range.end,
+            };
+            Some((self.partition(*index), (position, log.last_stable)))
+        });
+        let max_bytes = match self.query.is_search() {
+            true => SEARCH_FETCH_BYTES,
+            false => LISTING_FETCH_BYTES,
+        };
+        MarkingReader::new(client, positions.collect(), max_bytes)
+    }
+
+    /// Reads windows until the page is complete or the budget is used up. Returns the number of bytes fetched.
+    async fn fill(
+        self: &Arc<Self>,
+        client: &Client,
+        pager: &mut Pager,
+        logs: &BTreeMap<i32, Log>,
+        budget: Budget,
+    ) -> Result<usize, PageError> {
+        let soft_deadline = Instant::now() + budget.time;
+        let (mut fetched_bytes, mut has_progressed) = (0_usize, false);
+        loop {
+            let mut windows = pager.windows();
+            if windows.is_empty() {
+                return Ok(fetched_bytes);
+            }
+            let mut reader = self.reader(client, &windows, logs);
+            while !reader.is_done() {
+                let deadline = match has_progressed {
+                    true => soft_deadline,
+                    false => soft_deadline + FIRST_WINDOW_TIMEOUT,
+                };
+                let is_spent = has_progressed && fetched_bytes >= budget.fetched_bytes;
+                let response = match is_spent || Instant::now() >= deadline {
+                    true => None,
+                    false => timeout_at(deadline, reader.fetch()).await.ok(),
+                };
+                let Some(reads) = response else {
+                    pager.add(windows);
+                    return Ok(fetched_bytes);
+                };
+                let mut work = Vec::new();
+                for read in reads? {
+                    match read {
+                        Read::Records(fetched) => {
+                            fetched_bytes += fetched.records.len();
+                            let window = windows.remove(&fetched.partition.partition.0);
+                            work.extend(window.map(|window| (fetched, window)));
+                        }
+                        Read::Gone {
+                            partition, begins, ..
+                        } => {
+                            if let Some(window) = windows.get_mut(&partition.partition.0) {
+                                window.next = window.next.max(begins);
+                            }
+                        }
+                    }
+                }
+                for (fetched, window) in self.scan_all(work).await? {
+                    has_progressed |= window.is_finished();
+                    let next = if window.is_finished() {
+                        i64::MAX
+                    } else {
+                        window.next
+                    };
+                    reader.seen(&fetched.partition, next);
+                    windows.insert(fetched.partition.partition.0, window);
+                }
+            }
+            pager.add(windows);
+        }
+    }
+
+    async fn scan_all(
+        self: &Arc<Self>,
+        mut work: Vec<(Fetched, Window)>,
+    ) -> Result<Vec<(Fetched, Window)>, PageError> {
+        let source = Arc::clone(self);
+        let scanned = tokio::task::spawn_blocking(move || {
+            for (fetched, window) in &mut work {
+                source.scan(fetched, window)?;
+            }
+            Ok::<_, ClientError>(work)
+        });
+        Ok(scanned.await.map_err(|_| PageError::Internal)??)
+    }
+
+    fn scan(&self, fetched: &Fetched, window: &mut Window) -> Result<(), ClientError> {
+        let next = each_marked_record(fetched, |record, outcome| {
+            window.observe(record.timestamp.0);
+            if self.query.is_read_committed && outcome != Outcome::Committed {
+                return ControlFlow::Continue(());
+            }
+            let record = StoredRecord::new(fetched.partition.partition.0, record, outcome);
+            match !self.query.is_search() || self.matches(&record) {
+                true => window.keep(record),
+                false => ControlFlow::Continue(()),
+            }
+        });
+        let next =
+            next.map_err(|error| ClientError::Other(format!("{}: {error}", fetched.partition)))?;
+        window.next = window.next.max(next);
+        window.fetched_bytes += fetched.records.len();
+        Ok(())
+    }
+
+    fn matches(&self, record: &StoredRecord) -> bool {
+        let shown = self.show(record);
+        if shown.error().is_some() {
+            self.undecoded.fetch_add(1, Ordering::Relaxed);
+        }
+        self.query.matches(record, &shown)
+    }
+
+    fn show(&self, record: &StoredRecord) -> ShownFields {
+        match self.registry.get() {
+            Some(registry) => registry.show(&self.topic, record, self.query.formats),
+            None => ShownFields::plain(record, self.query.formats),
+        }
+    }
+
+    /// Opening the built-in registry can take a request, so listings do it only for records with schema ids.
+    async fn open_registry(&self) {
+        let open = || Registry::open(&self.state, &self.viewer);
+        self.registry.get_or_init(open).await;
+    }
+
+    async fn decode(
+        self: &Arc<Self>,
+        records: Vec<StoredRecord>,
+    ) -> Result<Vec<ListedRecord>, PageError> {
+        if records.iter().any(decoding::has_schema_id) {
+            self.open_registry().await;
+        }
+        let source = Arc::clone(self);
+        let decoded = tokio::task::spawn_blocking(move || {
+            let (registry, formats) = (source.registry.get(), source.query.formats);
+            decoding::show_page(registry, &source.topic, records, formats)
+        });
+        decoded.await.map_err(|_| PageError::Internal)
+    }
+}
+
+/// The offsets between two cursors that each log contains.
+fn spans(
+    logs: &BTreeMap<i32, Log>,
+    after: Option<&Cursor>,
+    before: Option<&Cursor>,
+) -> BTreeMap<i32, Range<i64>> {
+    let spans = logs.iter().map(|(partition, log)| {
+        let start = after.map_or(log.start, |cursor| cursor.offset(*partition));
+        let start = start.clamp(log.start, log.end);
+        let end = before.map_or(log.end, |cursor| cursor.offset(*partition));
+        (*partition, start..end.clamp(start, log.end))
+    });
+    spans.collect()
+}

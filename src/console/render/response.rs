@@ -1,0 +1,105 @@
+//! Turns a handler's result into an HTML or JSON response.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::extract::Query;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use maud::{Markup, html};
+
+use crate::admission::viewer::Viewer;
+use crate::render::layout::{self, Section};
+use dohle_base::error::ErrorCode;
+use dohle_client::ClientError;
+
+/// The parameters of a request's query string.
+pub(crate) type Params = Query<BTreeMap<String, String>>;
+
+/// The reason that a request failed.
+pub(crate) enum PageError {
+    /// This node is not serving clients yet.
+    NotReady,
+    /// The named resource does not exist, or the user may not describe it.
+    NotFound(String),
+    /// The user lacks the named permission.
+    Forbidden(&'static str),
+    /// The action is disabled for the given reason, whatever the ACLs allow.
+    Disabled(String),
+    BadRequest(String),
+    /// The state of the cluster does not allow the change.
+    Conflict(String),
+    Cluster(ClientError),
+    /// A bug.
+    Internal,
+}
+
+impl PageError {
+    pub(crate) fn status_and_message(self) -> (StatusCode, String) {
+        match self {
+            Self::NotReady => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "this node is not serving clients yet".to_owned(),
+            ),
+            Self::NotFound(what) => (
+                StatusCode::NOT_FOUND,
+                format!("{what} does not exist, or you are not authorized to see it"),
+            ),
+            Self::Forbidden(operation) => (
+                StatusCode::FORBIDDEN,
+                format!("permission denied: you need {operation}"),
+            ),
+            Self::BadRequest(error) => (StatusCode::BAD_REQUEST, error),
+            Self::Disabled(reason) => (StatusCode::FORBIDDEN, reason),
+            Self::Conflict(reason) => (StatusCode::CONFLICT, reason),
+            Self::Cluster(error) => (StatusCode::BAD_GATEWAY, error.to_string()),
+            Self::Internal => (
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "internal error; see the broker's log for details".to_owned(),
+            ),
+        }
+    }
+}
+
+impl From<ClientError> for PageError {
+    fn from(error: ClientError) -> Self {
+        match error {
+            ClientError::Refused { what, refusal }
+                if refusal.code == ErrorCode::GroupIdNotFound =>
+            {
+                Self::NotFound(what)
+            }
+            error => Self::Cluster(error),
+        }
+    }
+}
+
+/// The page, or an error page.
+pub(crate) fn html_response(
+    viewer: &Viewer,
+    here: Section,
+    result: Result<Markup, PageError>,
+) -> Response {
+    match result {
+        Ok(page) => page.into_response(),
+        Err(error) => {
+            let (status, message) = error.status_and_message();
+            let body = html! { p.problem { (message) } };
+            (
+                status,
+                layout::page(viewer, here, "Cannot show this page", body),
+            )
+                .into_response()
+        }
+    }
+}
+
+pub(crate) fn json_response<T: serde::Serialize>(result: Result<T, PageError>) -> Response {
+    match result {
+        Ok(shown) => Json(shown).into_response(),
+        Err(error) => {
+            let (status, message) = error.status_and_message();
+            (status, Json(serde_json::json!({"error": message}))).into_response()
+        }
+    }
+}

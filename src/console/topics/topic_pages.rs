@@ -1,0 +1,112 @@
+//! The tabs of one topic, and its partitions and options.
+
+use maud::{Markup, html};
+
+use crate::actions;
+use crate::admission::viewer::Viewer;
+use crate::cluster::configs::Opt;
+use crate::cluster::findings;
+use crate::render::layout::{Section, Tone, badge, grouped, or_dash, page, segment, tile};
+use crate::topics::tiers;
+use crate::topics::{Partition, Topic};
+
+pub(crate) fn path(topic: &str, tab: &str) -> String {
+    format!("/console/topics/{}{tab}", segment(topic))
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tab {
+    Messages,
+    Partitions,
+    Activity,
+    Options,
+    Produce,
+}
+
+const TABS: [(Tab, &str, &str); 5] = [
+    (Tab::Messages, "Records", ""),
+    (Tab::Partitions, "Partitions", "/partitions"),
+    (Tab::Activity, "Producers and groups", "/activity"),
+    (Tab::Options, "Options", "/options"),
+    (Tab::Produce, "Write a record", "/produce"),
+];
+
+pub(crate) fn of_topic(viewer: &Viewer, topic: &str, here: Tab, body: Markup) -> Markup {
+    let body = html! {
+        (actions::topic_buttons(viewer, topic))
+        nav.tabs aria-label="About this topic" {
+            @for (tab, name, end) in TABS {
+                @if tab != Tab::Produce || (viewer.may_write(topic) && crate::admission::read_only::offers_changes(viewer)) {
+                    a href=(path(topic, end)) aria-current=[(tab == here).then_some("page")] { (name) }
+                }
+            }
+            a href={ "/console/schemas?find=" (segment(topic)) "-" } { "Schemas" }
+        }
+        (body)
+    };
+    page(viewer, Section::Topics, topic, body)
+}
+
+pub(crate) fn ids(nodes: &[i32]) -> String {
+    let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+    nodes.join(", ")
+}
+
+/// The number of offsets in the topic; `None` if a leader did not respond.
+fn records(partitions: &[Partition]) -> Option<i64> {
+    partitions
+        .iter()
+        .map(|one| Some(one.end? - one.start?))
+        .sum()
+}
+
+pub(crate) fn partitions(viewer: &Viewer, described: &Topic) -> Markup {
+    let all = &described.partitions;
+    let behind = all
+        .iter()
+        .filter(|one| one.in_sync.len() < one.replicas.len())
+        .count();
+    let leaderless = all.iter().filter(|one| one.leader.is_none()).count();
+    let has_tiers = all.iter().any(|one| one.tiers.is_some());
+    let live = format!("/topics/{}", segment(&described.topic));
+    let topic = described.topic.as_str();
+    let body = html! {
+        (findings::part(&["partition", topic], "Check these partitions for problems", &[]))
+        dl.tiles {
+            (tile("partitions", &grouped(all.len()), Tone::Plain, ""))
+            (tile("records (upper bound)", &or_dash(records(all)), Tone::Plain, ""))
+            (tile("under-replicated", &grouped(behind), Tone::of_problems(behind), ""))
+            (tile("without a leader", &grouped(leaderless), Tone::of_problems(leaderless), ""))
+        }
+        div.wide { table {
+            thead { tr {
+                th.number { "Partition" } th.number { "Leader" } th { "Replicas" } th { "In sync" }
+                th.number { "First offset" } th.number { "Next offset" }
+                @if has_tiers { th.number { "First local offset" } (tiers::headings()) }
+            } }
+            tbody data-live=(live) { @for (at, row) in all.iter().enumerate() { tr {
+                td.number { (row.partition) }
+                td.number { @match row.leader { Some(id) => { (id) } None => { (badge(Tone::Bad, "none")) } } }
+                td { (ids(&row.replicas)) }
+                td { @if row.in_sync.len() < row.replicas.len() { strong.bad { (ids(&row.in_sync)) } } @else { (ids(&row.in_sync)) } }
+                td.number data-field={ "partitions." (at) ".start" } { (or_dash(row.start)) }
+                td.number data-field={ "partitions." (at) ".end" } { (or_dash(row.end)) }
+                @if has_tiers { td.number { (or_dash(row.tiers.and_then(|usage| usage.local_start))) } (tiers::cells(row.tiers)) }
+            } } }
+        } }
+        p {
+            a href={ "/console/explain/retention/" (segment(topic)) } { "Explain retention" }
+            @if viewer.may_describe_cluster() { " · " a href={ "/console/clients?topic=" (segment(topic)) } { "Show this topic's clients" } }
+        }
+        p.quiet { "Topic id " code { (described.id) } }
+    };
+    of_topic(viewer, &described.topic, Tab::Partitions, body)
+}
+
+pub(crate) fn options(viewer: &Viewer, topic: &str, options: &[Opt]) -> Markup {
+    let body = crate::cluster::configs::tables(
+        options,
+        "On the command line: dohle configs set topic/NAME OPTION=VALUE",
+    );
+    of_topic(viewer, topic, Tab::Options, body)
+}

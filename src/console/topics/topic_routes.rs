@@ -1,0 +1,99 @@
+//! The routes for one topic's partitions and options.
+
+use axum::extract::{Path, State};
+use axum::response::Response;
+use axum::routing::get;
+use axum::{Extension, Router};
+
+use crate::admission::viewer::Viewer;
+use crate::cluster::configs;
+use crate::render::layout::Section;
+use crate::render::response::{PageError, html_response, json_response};
+use crate::state::ConsoleState;
+use crate::topics;
+use crate::topics::{tiers, topic_pages};
+use dohle_client::To;
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route("/console/topics/{topic}/partitions", get(partitions_page))
+        .route("/topics/{topic}", get(one_topic_json))
+        .route("/console/topics/{topic}/options", get(options_page))
+        .route("/topics/{topic}/options", get(options_json))
+}
+
+/// Fails unless the topic exists and the viewer may describe it.
+pub(crate) fn require_topic(
+    state: &ConsoleState,
+    viewer: &Viewer,
+    topic: &str,
+) -> Result<(), PageError> {
+    let is_there = state.node()?.metadata().topic(topic).is_some();
+    match is_there && viewer.may_describe(topic) {
+        true => Ok(()),
+        false => Err(PageError::NotFound(format!("topic {topic}"))),
+    }
+}
+
+async fn describe(
+    state: &ConsoleState,
+    viewer: &Viewer,
+    topic: &str,
+) -> Result<topics::Topic, PageError> {
+    require_topic(state, viewer, topic)?;
+    let image = state.node()?.metadata();
+    let found = image.topic(topic);
+    let found = found.ok_or_else(|| PageError::NotFound(format!("topic {topic}")))?;
+    let mut described = topics::describe(&*state.client()?, found).await;
+    tiers::add_to_topic(state, viewer, &mut described).await?;
+    Ok(described)
+}
+
+async fn partitions_page(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+) -> Response {
+    let described = describe(&state, &viewer, &topic).await;
+    let made = described.map(|described| topic_pages::partitions(&viewer, &described));
+    html_response(&viewer, Section::Topics, made)
+}
+
+async fn one_topic_json(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+) -> Response {
+    json_response(describe(&state, &viewer, &topic).await)
+}
+
+async fn options(
+    state: &ConsoleState,
+    viewer: &Viewer,
+    topic: &str,
+) -> Result<Vec<configs::Opt>, PageError> {
+    require_topic(state, viewer, topic)?;
+    if !viewer.may_describe_configs(topic) {
+        return Err(PageError::Forbidden("DescribeConfigs"));
+    }
+    let client = state.client()?;
+    Ok(configs::of(&client, (configs::TOPIC, topic), To::Any).await?)
+}
+
+async fn options_page(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+) -> Response {
+    let found = options(&state, &viewer, &topic).await;
+    let made = found.map(|options| topic_pages::options(&viewer, &topic, &options));
+    html_response(&viewer, Section::Topics, made)
+}
+
+async fn options_json(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+) -> Response {
+    json_response(options(&state, &viewer, &topic).await)
+}

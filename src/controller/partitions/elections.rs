@@ -1,0 +1,227 @@
+//! Updates the affected partitions when a broker joins or leaves, or when an option that governs elections changes.
+//! The rules for each partition are in `partition_change`.
+
+use crate::decide::Settings;
+use crate::image::MetadataImage;
+use crate::image::node_list::NodeList;
+use crate::image::topic_image::{PartitionState, TopicImage};
+use crate::partitions::durability::{self, PreviousIncarnation};
+use crate::partitions::elect_leaders;
+use crate::partitions::partition_change::{PartitionChange, Rules};
+use crate::partitions::replay_on_scratch;
+use crate::records::{ConfigRecord, DirectoryId, PartitionChangeRecord, Record};
+use dohle_base::types::{NodeId, PartitionId};
+
+const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
+const UNCLEAN: &str = "unclean.leader.election.enable";
+
+/// What happened to a broker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Event<'a> {
+    /// The broker is fenced, shutting down or unregistered. The listed brokers are considered to have failed at the same time.
+    Left(NodeId, &'a [NodeId]),
+    /// Like `Left`, but only for the replicas in these directories.
+    DirectoriesFailed(NodeId, &'a [DirectoryId]),
+    /// A new process of the broker is serving. The previous one may have lost its latest writes.
+    Restarted(NodeId, PreviousIncarnation),
+    /// Like `Restarted`, but with none of the previous directories. The broker's data is gone, or cannot be located.
+    Emptied(NodeId),
+    /// The broker is serving again, with all its data.
+    Returned(NodeId),
+}
+
+/// Returns the changes to all partitions that the event affects. `image` must already have the broker's new state.
+pub(crate) fn on_event(
+    image: &MetadataImage,
+    event: Event<'_>,
+    settings: &Settings,
+) -> Vec<Record> {
+    let mut records = Vec::new();
+    for topic in image.topics() {
+        let mut of_topic = None;
+        for (index, state) in topic.partitions() {
+            if !concerns(event, state) {
+                continue;
+            }
+            let of_topic =
+                *of_topic.get_or_insert_with(|| TopicContext::new(image, event, settings, topic));
+            let change = decide(image, (topic, index, state), event, of_topic);
+            records.extend(change.map(Record::PartitionChange));
+        }
+    }
+    records
+}
+
+/// Inputs that all partitions of a topic share.
+#[derive(Debug, Clone, Copy)]
+struct TopicContext {
+    rules: Rules,
+    /// Whether everything that the broker's previous process acknowledged is on disk.
+    kept_its_word: bool,
+}
+
+impl TopicContext {
+    fn new(
+        image: &MetadataImage,
+        event: Event<'_>,
+        settings: &Settings,
+        topic: &TopicImage,
+    ) -> Self {
+        Self {
+            rules: Rules::of(image, settings, topic),
+            kept_its_word: match event {
+                Event::Restarted(broker, past) => {
+                    past.kept_its_word(image, settings, (topic, broker))
+                }
+                _ => false,
+            },
+        }
+    }
+}
+
+fn concerns(event: Event<'_>, state: &PartitionState) -> bool {
+    match event {
+        Event::Left(broker, _) => state.isr.contains(&broker),
+        Event::DirectoriesFailed(broker, failed) => {
+            state.isr.contains(&broker) && failed.contains(&state.directory(broker))
+        }
+        Event::Emptied(broker) => state.replicas.contains(&broker),
+        Event::Restarted(broker, _) => {
+            state.leader == NodeId::NONE && state.replicas.contains(&broker)
+                || state.isr.contains(&broker)
+                || state.elr().contains(&broker)
+        }
+        Event::Returned(broker) => state.leader == NodeId::NONE && state.replicas.contains(&broker),
+    }
+}
+
+/// Like `on_event`, for one partition.
+pub(crate) fn on_partition(
+    image: &MetadataImage,
+    partition: (&TopicImage, PartitionId, &PartitionState),
+    event: Event<'_>,
+    settings: &Settings,
+) -> Option<PartitionChangeRecord> {
+    let (topic, _, state) = partition;
+    let of_topic = concerns(event, state).then(|| TopicContext::new(image, event, settings, topic));
+    decide(image, partition, event, of_topic?)
+}
+
+/// Returns the partition changes that follow from these config changes.
+pub(crate) fn on_configs(
+    image: &MetadataImage,
+    changes: &[Record],
+    settings: &Settings,
+) -> Vec<Record> {
+    let is_changed = |is_concerned: &dyn Fn(&ConfigRecord) -> bool| {
+        let is_concerned =
+            |record: &Record| matches!(record, Record::Config(config) if is_concerned(config));
+        changes.iter().any(is_concerned)
+    };
+    let is_least = is_changed(&|config| config.key.as_str() == MIN_INSYNC_REPLICAS);
+    let is_promise = is_changed(&durability::is_concerned);
+    let is_unclean = is_changed(&|config| config.key.as_str() == UNCLEAN);
+    if !is_least && !is_promise && !is_unclean {
+        return Vec::new();
+    }
+    let mut after = image.clone();
+    replay_on_scratch(&mut after, changes);
+    let mut records = Vec::new();
+    let mut add = |after: &mut MetadataImage, new: Vec<Record>| {
+        replay_on_scratch(after, &new);
+        records.extend(new);
+    };
+    if is_least {
+        let new = without_eligible(&after, settings);
+        add(&mut after, new);
+    }
+    if is_promise {
+        let new = durability::on_configs(image, &after, settings);
+        add(&mut after, new);
+    }
+    if is_unclean {
+        let new = elect_leaders::elect_uncleanly(&after, settings);
+        add(&mut after, new);
+    }
+    records
+}
+
+/// Clears the ELR of partitions whose ISR is now large enough, because their leaders commit without the ELR members.
+fn without_eligible(after: &MetadataImage, settings: &Settings) -> Vec<Record> {
+    let mut records = Vec::new();
+    for topic in after.topics() {
+        let mut rules = None;
+        for (index, state) in topic.partitions() {
+            if state.elr().is_empty() {
+                continue;
+            }
+            let rules = rules.get_or_insert_with(|| Rules::of(after, settings, topic));
+            if state.isr.len() >= rules.min_isr {
+                let mut change = PartitionChangeRecord::new(topic.id, index);
+                change.elr = Some(NodeList::EMPTY);
+                records.push(Record::PartitionChange(change));
+            }
+        }
+    }
+    records
+}
+
+/// Whether a broker has restarted without the replica's directory, or without a directory that may have held the replica, while another replica
+/// has all records. ELR members count as having all records, and lead only when the ISR is empty. If only this replica has all records, the
+/// partition waits for it.
+fn is_lost(
+    image: &MetadataImage,
+    state: &PartitionState,
+    (broker, past): (NodeId, PreviousIncarnation),
+) -> bool {
+    let may_be_gone = past.lost_directory && state.directory(broker).is_reserved();
+    let mut have_everything = state.isr.iter().chain(state.elr().iter());
+    (may_be_gone || !image.is_in_online_dir(state, broker))
+        && have_everything.any(|node| *node != broker)
+}
+
+fn decide(
+    image: &MetadataImage,
+    (topic, partition, state): (&TopicImage, PartitionId, &PartitionState),
+    event: Event<'_>,
+    of_topic: TopicContext,
+) -> Option<PartitionChangeRecord> {
+    let mut change = PartitionChange::new(state, of_topic.rules).with_disk_health(image);
+    let is_gone = |node: NodeId| match event {
+        Event::Left(broker, others) => node == broker || others.contains(&node),
+        Event::DirectoriesFailed(broker, _) => node == broker,
+        _ => false,
+    };
+    let leaves = match event {
+        // The whole ISR fails at once. No leader has committed without any member, so all members have all records.
+        Event::Left(..) if state.isr.iter().all(|node| is_gone(*node)) => {
+            change.isr.clear();
+            None
+        }
+        Event::Left(broker, _) | Event::DirectoriesFailed(broker, _) => Some(broker),
+        Event::Restarted(broker, past) => {
+            change.restarted = Some(broker);
+            let is_lost = is_lost(image, state, (broker, past));
+            change.emptied = is_lost.then_some(broker);
+            let is_whole = past.ended_cleanly || of_topic.kept_its_word && !state.volatile;
+            change.lossy = (!is_whole).then_some(broker);
+            // Otherwise the replica stays in the ISR. The other members may be down too, as after a cluster-wide power failure.
+            (is_lost || !is_whole).then_some(broker)
+        }
+        Event::Emptied(broker) => {
+            change.restarted = Some(broker);
+            let directory = state.directory(broker);
+            let is_there = !directory.is_reserved() && image.is_in_online_dir(state, broker);
+            // If there is no other replica, starting with an empty log loses nothing more.
+            change.emptied = (state.replicas.len() > 1 && !is_there).then_some(broker);
+            Some(broker)
+        }
+        Event::Returned(_) => None,
+    };
+    change.isr.retain(|node| leaves != Some(*node));
+    let serves = |node| !is_gone(node) && image.may_lead(state, node);
+    change.decide(topic.id, partition, &serves)
+}
+
+#[cfg(test)]
+mod tests;

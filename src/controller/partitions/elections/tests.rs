@@ -1,0 +1,267 @@
+//! The state of a partition after each kind of event.
+
+use super::*;
+use crate::testing::{SETTINGS, cluster_of, commit, fence, lies_in, partition_of};
+
+type Ids = &'static [i32];
+
+/// Replicas, ISR and leader; the event; the expected ISR, ELR and leader, or `None` if nothing changes.
+type Row<'a> = ((Ids, Ids, i32), Event<'a>, Option<(Ids, Ids, i32)>);
+
+#[test]
+fn events_move_leadership_among_those_who_have_everything() {
+    use Event::{DirectoriesFailed, Emptied, Returned};
+    let n = NodeId;
+    let left = |id| Event::Left(n(id), &[]);
+    let restarted = |id| Event::Restarted(n(id), PreviousIncarnation::default());
+    let lost_its_end = |id| {
+        let past = PreviousIncarnation {
+            durable_acks: Some(false),
+            ..PreviousIncarnation::default()
+        };
+        Event::Restarted(n(id), past)
+    };
+    let lost_a_directory = |id| {
+        let past = PreviousIncarnation {
+            lost_directory: true,
+            ..PreviousIncarnation::default()
+        };
+        Event::Restarted(n(id), past)
+    };
+    let both = [n(1), n(2)];
+    let failed = [DirectoryId(uuid::Uuid::from_u128(1001))];
+    // Brokers 1, 2, 3 are active; 4 is fenced.
+    let table: &[Row] = &[
+        // Followers leave the ISR, leaders hand over to the first in-sync replica.
+        (
+            (&[1, 2, 3], &[1, 2, 3], 1),
+            left(2),
+            Some((&[1, 3], &[], 1)),
+        ),
+        (
+            (&[1, 2, 3], &[1, 2, 3], 1),
+            left(1),
+            Some((&[2, 3], &[], 2)),
+        ),
+        ((&[1, 2, 3], &[3, 1], 1), left(1), Some((&[3], &[], 3))),
+        ((&[1, 2, 3], &[1, 3], 1), left(2), None),
+        // The last in-sync replica stays eligible, but does not lead.
+        ((&[1, 2], &[1], 1), left(1), Some((&[], &[1], -1))),
+        // The only remaining ISR member is fenced.
+        ((&[1, 4], &[1, 4], 1), left(1), Some((&[4], &[], -1))),
+        // A broker that fails at the same time does not take over, and all of the failed brokers stay eligible.
+        (
+            (&[1, 2, 3], &[1, 2, 3], 1),
+            Event::Left(n(1), &both),
+            Some((&[2, 3], &[], 3)),
+        ),
+        (
+            (&[1, 2, 3], &[1, 2], 1),
+            Event::Left(n(1), &both),
+            Some((&[], &[1, 2], -1)),
+        ),
+        // A restarted broker with all its records on disk stays in the ISR. If it was the leader, it leads in a new epoch.
+        ((&[1], &[1], 1), restarted(1), Some((&[1], &[], 1))),
+        ((&[1], &[1], -1), restarted(1), Some((&[1], &[], 1))),
+        ((&[1, 2], &[1, 2], 1), restarted(1), Some((&[1, 2], &[], 1))),
+        ((&[1, 2], &[1, 2], 1), restarted(2), None),
+        ((&[1, 4], &[1, 4], 4), restarted(1), Some((&[1, 4], &[], 1))),
+        // Unflushed records are lost.
+        ((&[1], &[1], 1), lost_its_end(1), Some((&[1], &[], 1))),
+        ((&[1, 2], &[1, 2], 1), lost_its_end(1), Some((&[2], &[], 2))),
+        ((&[1, 2], &[1, 2], 1), lost_its_end(2), Some((&[1], &[], 1))),
+        // A broker with an empty disk does not lead if other replicas may have more records.
+        ((&[1], &[1], 1), Emptied(n(1)), Some((&[1], &[], 1))),
+        ((&[1, 2], &[1], 1), Emptied(n(1)), Some((&[], &[], -1))),
+        ((&[1, 2], &[1, 2], 1), Emptied(n(1)), Some((&[2], &[], 2))),
+        // A returning broker affects only leaderless partitions.
+        ((&[2, 1], &[1], -1), Returned(n(1)), Some((&[1], &[], 1))),
+        ((&[1, 2], &[1, 2], 2), Returned(n(1)), None),
+        ((&[1, 4], &[4], -1), Returned(n(1)), None),
+        // Broker 1's replica is in directory 1001. The directories of the other replicas are unknown.
+        (
+            (&[1, 2], &[1, 2], 1),
+            DirectoriesFailed(n(1), &failed),
+            Some((&[2], &[], 2)),
+        ),
+        (
+            (&[1, 2], &[1, 2], 2),
+            DirectoriesFailed(n(1), &failed),
+            Some((&[2], &[], 2)),
+        ),
+        (
+            (&[1], &[1], 1),
+            DirectoriesFailed(n(1), &failed),
+            Some((&[], &[1], -1)),
+        ),
+        ((&[1], &[1], 1), DirectoriesFailed(n(1), &[]), None),
+        ((&[2, 1], &[2], 2), DirectoriesFailed(n(1), &failed), None),
+        ((&[2], &[2], 2), DirectoriesFailed(n(2), &failed), None),
+        // The broker restarts without one of its directories, which may have held the replica.
+        ((&[1, 2], &[1, 2], 2), lost_a_directory(1), None),
+        (
+            (&[1, 2], &[1, 2], 2),
+            lost_a_directory(2),
+            Some((&[1], &[], 1)),
+        ),
+        ((&[2], &[2], 2), lost_a_directory(2), Some((&[2], &[], 2))),
+    ];
+    for (index, ((replicas, isr, leader), event, expected)) in table.iter().enumerate() {
+        let mut image = cluster_of(&[(1, None), (2, None), (3, None), (4, None)]);
+        fence(&mut image, 4);
+        partition_of(&mut image, replicas, isr, *leader);
+        let at = replicas.iter().position(|id| *id == 1);
+        if let Some(at) = at.filter(|_| !matches!(event, Emptied(_))) {
+            lies_in(&mut image, at, failed[0]);
+        }
+        let records = on_event(&image, *event, &SETTINGS);
+        assert_eq!(
+            records.len(),
+            usize::from(expected.is_some()),
+            "row {index}"
+        );
+        commit(&mut image, &records);
+        if let Some((isr, elr, leader)) = expected {
+            let state = image.partition("t", PartitionId(0)).unwrap();
+            let ids = |list: &[NodeId]| list.iter().map(|node| node.0).collect::<Vec<_>>();
+            let after = (ids(&state.isr), ids(state.elr()), state.leader.0);
+            assert_eq!(after, (isr.to_vec(), elr.to_vec(), *leader), "row {index}");
+        }
+    }
+}
+
+#[test]
+fn who_is_in_sync_in_a_directory_that_is_gone_does_not_take_over() {
+    for (directory, leader) in [(DirectoryId::UNASSIGNED, 1), (DirectoryId::LOST, -1)] {
+        let mut image = cluster_of(&[(1, None), (2, None)]);
+        partition_of(&mut image, &[1, 2], &[1, 2], 2);
+        lies_in(&mut image, 0, directory);
+        let records = on_event(&image, Event::Left(NodeId(2), &[]), &SETTINGS);
+        commit(&mut image, &records);
+        let state = image.partition("t", PartitionId(0)).unwrap();
+        assert_eq!(
+            (state.leader, &*state.isr),
+            (NodeId(leader), &[NodeId(1)][..])
+        );
+    }
+}
+
+#[test]
+fn who_is_eligible_leads_where_the_directory_of_another_is_gone() {
+    use crate::records::ConfigResourceType::Topic;
+    use crate::testing::restarted;
+
+    let directory = |id| DirectoryId(uuid::Uuid::from_u128(id));
+    // Columns: the brokers fenced, in order, before 1 returns without its log; the expected ELR; the expected leader once 2 returns.
+    let table: &[(Ids, Ids, i32)] = &[(&[2], &[2], 2), (&[2, 1], &[2], 2), (&[1], &[], 2)];
+    for (fenced, eligible, leader) in table {
+        let mut image = cluster_of(&[(1, None), (2, None)]);
+        restarted(&mut image, 1, vec![directory(111), directory(112)]);
+        partition_of(&mut image, &[1, 2], &[1, 2], 1);
+        lies_in(&mut image, 0, directory(111));
+        let minimum = ConfigRecord {
+            resource_type: Topic,
+            resource_name: "t".into(),
+            key: MIN_INSYNC_REPLICAS.into(),
+            value: Some("2".into()),
+        };
+        commit(&mut image, &[Record::Config(minimum)]);
+        fenced.iter().for_each(|id| fence(&mut image, *id));
+        restarted(&mut image, 1, vec![directory(112), directory(113)]);
+        let state = |image: &MetadataImage| image.partition("t", PartitionId(0)).unwrap().clone();
+        let ids = |list: &[NodeId]| list.iter().map(|node| node.0).collect::<Vec<_>>();
+        assert_eq!(ids(state(&image).elr()), *eligible, "{fenced:?}");
+        assert_eq!(ids(state(&image).emptied()), [1], "{fenced:?}");
+        restarted(&mut image, 2, vec![directory(1002)]);
+        assert_eq!(state(&image).leader.0, *leader, "{fenced:?}");
+    }
+}
+
+#[test]
+fn who_was_eligible_is_not_once_less_is_enough() {
+    use crate::command::{
+        AlterConfigOp, AlterResourceConfigs, Command, IncrementalAlterConfigs, OpType, Reply,
+    };
+    use crate::image::delta::ConfigResource;
+    use crate::records::ConfigResourceType::{Broker, Topic};
+    use crate::testing::{restarted, run};
+
+    // Columns: the resource; whether the leader also fails before the minimum is lowered; the expected leader once 2 returns.
+    for (kind, name, is_gone, leader) in [
+        (Topic, "t", false, -1),
+        (Broker, "", false, -1),
+        (Topic, "t", true, 2),
+    ] {
+        let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
+        partition_of(&mut image, &[1, 2, 3], &[1, 2, 3], 1);
+        let set = |image: &mut MetadataImage, value: &str| {
+            let op = AlterConfigOp {
+                name: MIN_INSYNC_REPLICAS.into(),
+                op: OpType::Set,
+                value: Some(value.into()),
+            };
+            let command = IncrementalAlterConfigs {
+                resources: vec![AlterResourceConfigs {
+                    resource: ConfigResource::new(kind, name),
+                    ops: vec![op],
+                }],
+                validate_only: false,
+            };
+            let reply = run(image, Command::IncrementalAlterConfigs(command));
+            assert_eq!(reply, Reply::AlterConfigs(vec![Ok(())]));
+        };
+        set(&mut image, "2");
+        fence(&mut image, 3);
+        fence(&mut image, 2);
+        let state = |image: &MetadataImage| image.partition("t", PartitionId(0)).unwrap().clone();
+        assert_eq!(**state(&image).elr(), [NodeId(2)]);
+        if is_gone {
+            fence(&mut image, 1);
+        }
+        // From here on the leader acknowledges alone.
+        set(&mut image, "1");
+        if !is_gone {
+            assert!(state(&image).elr().is_empty());
+            fence(&mut image, 1);
+        }
+        let directory = DirectoryId(uuid::Uuid::from_u128(1002));
+        restarted(&mut image, 2, vec![directory]);
+        let state = state(&image);
+        assert_eq!(state.leader, NodeId(leader), "{kind:?} {is_gone}");
+        let eligible: &[NodeId] = if is_gone { &[] } else { &[NodeId(1)] };
+        assert_eq!(**state.elr(), *eligible, "{kind:?} {is_gone}");
+    }
+}
+
+#[test]
+fn an_unclean_leader_comes_as_soon_as_it_is_allowed() {
+    use crate::command::{
+        AlterConfigOp, AlterResourceConfigs, Command, IncrementalAlterConfigs, OpType,
+    };
+    use crate::image::delta::ConfigResource;
+    use crate::records::ConfigResourceType::{Broker, Topic};
+    use crate::testing::run;
+
+    for (kind, name) in [(Topic, "t"), (Broker, "")] {
+        let mut image = cluster_of(&[(1, None), (2, None)]);
+        partition_of(&mut image, &[1, 2], &[1], 1);
+        fence(&mut image, 1);
+        for (value, leader) in [("false", -1), ("true", 2)] {
+            let op = AlterConfigOp {
+                name: UNCLEAN.into(),
+                op: OpType::Set,
+                value: Some(value.into()),
+            };
+            let command = IncrementalAlterConfigs {
+                resources: vec![AlterResourceConfigs {
+                    resource: ConfigResource::new(kind, name),
+                    ops: vec![op],
+                }],
+                validate_only: false,
+            };
+            run(&mut image, Command::IncrementalAlterConfigs(command));
+            let state = image.partition("t", PartitionId(0)).unwrap();
+            assert_eq!(state.leader, NodeId(leader), "{kind:?} {value}");
+        }
+    }
+}

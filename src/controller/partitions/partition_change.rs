@@ -1,0 +1,315 @@
+//! Computes a partition's new state when its ISR, its replicas or their brokers change: the leader, the ISR, the ELR (KIP-966), and whether
+//! a reassignment is complete (KIP-455). Every partition change goes through this module. The rules follow Kafka's `PartitionChangeBuilder`.
+//!
+//! A replica that leaves an ISR smaller than `min.insync.replicas` stays eligible: nothing is committed in that state, so the replica has
+//! every committed record. A restarted broker keeps its ISR or ELR membership only if everything it acknowledged is still on its disk
+//! (`durability.rs`). If no replica is eligible, the last known leader may be elected uncleanly.
+
+use crate::brokers::disk_health::{self, DiskHealth};
+use crate::cluster::features::ELIGIBLE_LEADER_REPLICAS;
+use crate::decide::Settings;
+use crate::image::MetadataImage;
+use crate::image::node_list::NodeList;
+use crate::image::topic_image::{PartitionState, TopicImage};
+use crate::partitions::reassignment;
+use crate::records::{ConfigResourceType, DirectoryId, PartitionChangeRecord};
+use dohle_base::types::{NodeId, PartitionId, TopicId};
+
+/// The settings that apply to the partitions of one topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Rules {
+    /// Capped at the topic's replication factor.
+    pub min_isr: usize,
+    /// Whether the ELR is enabled (`eligible.leader.replicas.version`).
+    pub elr: bool,
+    pub unclean: bool,
+}
+
+impl Rules {
+    pub fn of(image: &MetadataImage, settings: &Settings, topic: &TopicImage) -> Self {
+        let value = |topic_key: &str, broker_key: &str| {
+            let of_topic = image.configs(ConfigResourceType::Topic, &topic.name);
+            let of_broker = image.configs(ConfigResourceType::Broker, &settings.node.to_string());
+            let of_all = image.configs(ConfigResourceType::Broker, "");
+            let own = of_topic.get(topic_key);
+            let set = own.or_else(|| of_broker.get(broker_key).or_else(|| of_all.get(broker_key)));
+            set.map(|value| value.as_str())
+        };
+        let min_isr = value("min.insync.replicas", "min.insync.replicas");
+        let min_isr = min_isr.and_then(|value| value.trim().parse().ok());
+        let min_isr = usize::try_from(min_isr.unwrap_or(settings.min_insync_replicas));
+        let unclean = "unclean.leader.election.enable";
+        Self {
+            min_isr: min_isr.unwrap_or(1).min(topic.replication_factor()),
+            elr: image.feature(ELIGIBLE_LEADER_REPLICAS) > 0,
+            unclean: match value(unclean, unclean) {
+                Some(value) => value.trim().eq_ignore_ascii_case("true"),
+                None => settings.unclean_leader_election,
+            },
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Election {
+    /// Elects only if the current leader cannot continue, and only among replicas that have all committed records.
+    Online,
+    /// Elects the first replica if it may lead. Otherwise like `Online`.
+    Preferred,
+    /// Like `Online`, but prefers a leader that lacks records to no leader. Unlike in Kafka, a possibly empty replica is chosen last.
+    Unclean,
+}
+
+/// A builder for a partition change. Each field starts with the partition's current value.
+#[derive(Debug, Clone)]
+pub(crate) struct PartitionChange<'a> {
+    state: &'a PartitionState,
+    rules: Rules,
+    pub election: Election,
+    pub isr: Vec<NodeId>,
+    pub replicas: Vec<NodeId>,
+    pub adding: Vec<NodeId>,
+    pub removing: Vec<NodeId>,
+    pub throttled: bool,
+    pub recovering: bool,
+    /// A broker that has restarted. If it was the leader, its leadership term ends, although it may be elected again.
+    pub restarted: Option<NodeId>,
+    /// The restarted broker, if it may have lost its latest acknowledged records.
+    pub lossy: Option<NodeId>,
+    /// The restarted broker, if its disk no longer has the replica.
+    pub emptied: Option<NodeId>,
+    pub elr: Vec<NodeId>,
+    pub volatile: bool,
+    /// The replicas whose disks are not healthy.
+    disks: Vec<(NodeId, DiskHealth)>,
+}
+
+/// The elected leader, if any, and whether it may lack committed records.
+struct Elected {
+    leader: NodeId,
+    unclean: bool,
+}
+
+impl<'a> PartitionChange<'a> {
+    pub fn new(state: &'a PartitionState, rules: Rules) -> Self {
+        Self {
+            state,
+            rules,
+            election: if rules.unclean {
+                Election::Unclean
+            } else {
+                Election::Online
+            },
+            isr: state.isr.to_vec(),
+            replicas: state.replicas.to_vec(),
+            adding: state.adding_replicas().to_vec(),
+            removing: state.removing_replicas().to_vec(),
+            throttled: state.is_throttled(),
+            recovering: state.recovering,
+            restarted: None,
+            lossy: None,
+            emptied: None,
+            elr: state.elr().to_vec(),
+            volatile: state.volatile,
+            disks: Vec::new(),
+        }
+    }
+
+    /// An election then avoids a slow or full disk if another candidate has a better one.
+    pub fn with_disk_health(mut self, image: &MetadataImage) -> Self {
+        self.disks = disk_health::of_replicas(image, self.state);
+        self
+    }
+
+    fn disk(&self, node: NodeId) -> DiskHealth {
+        let found = self.disks.iter().find(|(id, _)| *id == node);
+        found.map(|(_, health)| *health).unwrap_or_default()
+    }
+
+    /// Returns the record, or `None` if nothing changes. `serves` tells whether a broker is available to lead, regardless of its records.
+    pub fn decide(
+        mut self,
+        topic: TopicId,
+        partition: PartitionId,
+        serves: &dyn Fn(NodeId) -> bool,
+    ) -> Option<PartitionChangeRecord> {
+        let mut record = PartitionChangeRecord::new(topic, partition);
+        self.complete_reassignment();
+        // Without the ELR, the last in-sync replica stays in the ISR, because only it is known to have all records.
+        if self.isr.is_empty() && !self.rules.elr {
+            self.isr = self.state.isr.to_vec();
+            self.isr.retain(|node| self.emptied != Some(*node));
+        }
+        self.find_eligible();
+        let unclean = self.elect(&mut record, serves);
+        let state = self.state;
+        let left = |node: &NodeId| !self.replicas.contains(node);
+        if record.leader.is_none() && state.replicas.iter().any(left) {
+            // A new leader epoch tells the removed replicas to stop.
+            record.begin_epoch(state.leader);
+        }
+        if unclean || !self.rules.elr {
+            self.elr.clear();
+        }
+        record.isr = changed(&self.isr, &state.isr);
+        record.elr = changed(&self.elr, state.elr());
+        record.last_known_elr = self.last_known_leader(record.leader);
+        record.replicas = changed(&self.replicas, &state.replicas);
+        record.adding_replicas = changed(&self.adding, state.adding_replicas());
+        record.removing_replicas = changed(&self.removing, state.removing_replicas());
+        record.emptied = changed(&self.without_records(), state.emptied());
+        record.throttled = (self.throttled != state.is_throttled()).then_some(self.throttled);
+        record.directories = self.directories();
+        // It is not known what an absent ELR member has on disk.
+        let volatile = self.volatile || state.volatile && !self.elr.is_empty();
+        record.volatile = (volatile != state.volatile).then_some(volatile);
+        let recovering = unclean || self.recovering;
+        record.recovering = (recovering != state.recovering).then_some(recovering);
+        (record != PartitionChangeRecord::new(topic, partition)).then_some(record)
+    }
+
+    fn complete_reassignment(&mut self) {
+        let done = reassignment::completed(&self.replicas, &self.adding, &self.removing, &self.isr);
+        if let Some((replicas, isr)) = done {
+            self.replicas = replicas;
+            self.isr = isr;
+            self.adding.clear();
+            self.removing.clear();
+            self.throttled = false;
+        }
+    }
+
+    fn find_eligible(&mut self) {
+        if !self.rules.elr || self.isr.len() >= self.rules.min_isr {
+            self.elr.clear();
+            return;
+        }
+        self.elr.extend(self.state.isr.iter());
+        self.elr.sort_unstable();
+        self.elr.dedup();
+        let lost = self.emptied.or(self.lossy);
+        self.elr.retain(|node| {
+            self.replicas.contains(node) && !self.isr.contains(node) && lost != Some(*node)
+        });
+    }
+
+    /// Returns whether the election was unclean.
+    fn elect(
+        &mut self,
+        record: &mut PartitionChangeRecord,
+        serves: &dyn Fn(NodeId) -> bool,
+    ) -> bool {
+        let elected = self.choose(serves);
+        let leader = elected.leader;
+        if self.elr.contains(&leader) || elected.unclean {
+            self.isr = vec![leader];
+            self.elr.retain(|node| *node != leader);
+            if self.isr.len() >= self.rules.min_isr {
+                // The new leader commits without the ELR members from now on.
+                self.elr.clear();
+            }
+        }
+        let led_before_restart = self.restarted == Some(self.state.leader);
+        if leader != self.state.leader || led_before_restart && leader != NodeId::NONE {
+            record.leader = Some(leader);
+        }
+        elected.unclean
+    }
+
+    fn choose(&self, serves: &dyn Fn(NodeId) -> bool) -> Elected {
+        let is_valid = |node: &NodeId| {
+            let in_sync = self.isr.contains(node);
+            (in_sync || self.isr.is_empty() && self.elr.contains(node)) && serves(*node)
+        };
+        let clean = |leader: &NodeId| Elected {
+            leader: *leader,
+            unclean: false,
+        };
+        let candidates = || self.replicas.iter().filter(|node| is_valid(node));
+        let is_fit = |node: &&NodeId| {
+            let is_better = |other: &NodeId| self.disk(**node).is_worse_than(self.disk(*other));
+            is_valid(node) && (self.disks.is_empty() || !candidates().any(is_better))
+        };
+        let preferred = self.replicas.first().filter(is_fit);
+        if let (Election::Preferred, Some(preferred)) = (self.election, preferred) {
+            return clean(preferred);
+        }
+        let valid = Some(&self.state.leader).filter(|leader| is_valid(leader));
+        let next = || candidates().find(is_fit).or_else(|| candidates().next());
+        if let Some(leader) = valid.or_else(next) {
+            return clean(leader);
+        }
+        let any = || {
+            let allowed = self.election == Election::Unclean;
+            let served = self
+                .replicas
+                .iter()
+                .filter(|node| allowed && serves(**node));
+            // A replica that is being added, or that lost its disk, may still be empty.
+            let emptied = self.without_records();
+            served
+                .min_by_key(|node| self.adding.contains(node) || emptied.contains(node))
+                .copied()
+        };
+        let lacking = self.led_last().filter(|node| serves(*node)).or_else(any);
+        Elected {
+            leader: lacking.unwrap_or(NodeId::NONE),
+            unclean: lacking.is_some(),
+        }
+    }
+
+    /// Replicas that lost their data and have not been in sync since.
+    fn without_records(&self) -> Vec<NodeId> {
+        let before = self.state.emptied().iter().copied();
+        let new = self
+            .emptied
+            .filter(|new| !self.state.emptied().contains(new));
+        let is_still = |node: &NodeId| self.replicas.contains(node) && !self.isr.contains(node);
+        before.chain(new).filter(is_still).collect()
+    }
+
+    /// The last known leader, if no remaining replica is known to have all records.
+    fn led_last(&self) -> Option<NodeId> {
+        if !self.rules.elr || !self.elr.is_empty() || !self.isr.is_empty() {
+            return None;
+        }
+        let last = match **self.state.last_known_elr() {
+            [] => self.restarted.filter(|node| *node == self.state.leader),
+            [last] => Some(last),
+            _ => None,
+        };
+        last.filter(|last| self.emptied != Some(*last))
+    }
+
+    fn last_known_leader(&self, leader: Option<NodeId>) -> Option<NodeList> {
+        let known = self.state.last_known_elr();
+        let is_empty = |node: &NodeId| self.emptied == Some(*node);
+        if known.iter().any(is_empty) || is_empty(&self.state.leader) {
+            return (!known.is_empty()).then_some(NodeList::EMPTY);
+        }
+        match leader {
+            Some(NodeId::NONE) if self.rules.elr && known.is_empty() => {
+                Some([self.state.leader].into_iter().collect())
+            }
+            Some(leader) if leader != NodeId::NONE && !known.is_empty() => Some(NodeList::EMPTY),
+            _ => None,
+        }
+    }
+
+    /// The directory of each new replica, if the replicas change and any directory is known.
+    fn directories(&self) -> Option<Vec<DirectoryId>> {
+        let before = self.state.directories();
+        if before.is_empty() || *self.replicas == *self.state.replicas {
+            return None;
+        }
+        let after = self.replicas.iter().map(|node| self.state.directory(*node));
+        Some(after.collect())
+    }
+}
+
+fn changed(new: &[NodeId], old: &NodeList) -> Option<NodeList> {
+    (*new != **old).then(|| NodeList::from(new))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,6 @@
+//! Builds metadata from something other than the ZAB log: a Kafka cluster, a restored disk or a damaged history.
+
+pub mod kraft;
+pub mod restore;
+#[doc(hidden)]
+pub mod salvage;

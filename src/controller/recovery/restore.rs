@@ -1,0 +1,154 @@
+//! The records that `dohle standalone` appends to a disk that may have been restored from a backup.
+//!
+//! Clients remember the highest leader epoch that they have seen and ignore metadata with a lower one. Consumers also need a new epoch
+//! to detect that a log was truncated. Every partition therefore continues with an epoch far above the one in the backup.
+
+use crate::image::MetadataImage;
+use crate::records::{ConfigRecord, ConfigResourceType, PartitionChangeRecord, Record};
+use crate::tiers::{TierHead, TierKey};
+use dohle_base::config::retention_hold;
+use dohle_base::types::LeaderEpoch;
+
+/// More leader changes than a partition sees between two backups.
+const SKIPPED_LEADER_EPOCHS: i32 = 1 << 16;
+
+/// `chance` keeps two restores of the same backup apart. Mirrored partitions keep the epochs of their source.
+pub fn skip_leader_epochs(image: &MetadataImage, chance: u16) -> Vec<Record> {
+    let skipped = SKIPPED_LEADER_EPOCHS + i32::from(chance);
+    let mut records = Vec::new();
+    for topic in image.topics() {
+        for (index, state) in topic.partitions().filter(|(_, state)| !state.is_mirrored()) {
+            let mut change = PartitionChangeRecord::new(topic.id, index);
+            change.begin_epoch(state.leader);
+            let epoch = state.leader_epoch.0.checked_add(skipped);
+            change.epoch_at_least = epoch.filter(|epoch| *epoch < i32::MAX / 2).map(LeaderEpoch);
+            records.push(Record::PartitionChange(change));
+        }
+    }
+    records
+}
+
+/// Raises a partition's leader epoch above those of the bucket's former owner, if `head` has records with a higher epoch than the metadata.
+#[doc(hidden)]
+pub fn skip_tiered_epochs(image: &MetadataImage, key: TierKey, head: &TierHead) -> Option<Record> {
+    let state = image.topic_by_id(key.0)?.partition(key.1)?;
+    let last = Some(head.list?.last_epoch).filter(|last| *last > state.leader_epoch)?;
+    let mut change = PartitionChangeRecord::new(key.0, key.1);
+    change.begin_epoch(state.leader);
+    change.epoch_at_least = Some(LeaderEpoch(last.0.checked_add(SKIPPED_LEADER_EPOCHS)?));
+    Some(Record::PartitionChange(change))
+}
+
+/// Suspends retention until `dohle retention resume`.
+pub fn hold_retention() -> Record {
+    Record::Config(ConfigRecord {
+        resource_type: ConfigResourceType::Broker,
+        resource_name: String::new(),
+        key: retention_hold::OPTION.into(),
+        value: Some("true".into()),
+    })
+}
+
+impl MetadataImage {
+    #[doc(hidden)]
+    pub fn is_retention_held(&self) -> bool {
+        retention_hold::is_set(self.configs(ConfigResourceType::Broker, ""))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Command, CreateTopics, ReplaceConfigs, ReplaceResourceConfigs};
+    use crate::image::delta::{ConfigResource, MetadataDelta};
+    use crate::testing::{cluster_of, commit, run, topic};
+    use dohle_base::types::{PartitionId, Zxid};
+
+    #[test]
+    fn replacing_all_options_does_not_end_the_hold() {
+        let mut image = cluster_of(&[(1, None)]);
+        commit(&mut image, &[hold_retention()]);
+        let resource = ConfigResource::new(ConfigResourceType::Broker, "");
+        let configs = ["min.insync.replicas", "log.cleaner.threads"].map(|name| {
+            let (name, value) = (name.into(), Some("1".into()));
+            crate::command::ConfigEntry { name, value }
+        });
+        let configs = configs.into();
+        let replace = ReplaceConfigs {
+            resources: vec![ReplaceResourceConfigs { resource, configs }],
+            validate_only: false,
+        };
+        let (records, results) =
+            crate::configs::replace(&image, &replace, &crate::configs::schema::OptionsTables);
+        assert_eq!(results, [Ok(())]);
+        commit(&mut image, &records);
+        assert!(image.is_retention_held());
+    }
+
+    #[test]
+    fn a_new_owner_gets_the_start_and_passes_the_epochs_of_an_unknown_list() {
+        use crate::tiers::{ListSummary, ObjectId, TierChange, TierCommand};
+        use dohle_base::types::{Offset, TimestampMs};
+        let mut image = cluster_of(&[(1, None)]);
+        let create = CreateTopics {
+            topics: vec![topic("t", 1, 1)],
+            validate_only: false,
+        };
+        run(&mut image, Command::CreateTopics(create));
+        let key = (image.topic("t").unwrap().id, PartitionId(0));
+        let list = Some(ListSummary {
+            id: ObjectId {
+                revision: 8,
+                random: 1,
+            },
+            start: Offset(0),
+            end: Offset(100),
+            bytes: 1,
+            segments: 1,
+            first_epoch: LeaderEpoch(0),
+            last_epoch: LeaderEpoch(200_000),
+            max_timestamp: TimestampMs(1),
+        });
+        let succeed = TierChange::Succeed {
+            revision: 0,
+            next_revision: 9,
+            start: Offset(0),
+            list,
+        };
+        for change in [TierChange::Begin(Offset(100)), succeed] {
+            let leader_epoch = LeaderEpoch(0);
+            run(
+                &mut image,
+                TierCommand {
+                    key,
+                    leader_epoch,
+                    change,
+                }
+                .to_command(),
+            );
+        }
+        assert_eq!(image.tier(key).unwrap().start, Offset(0));
+        let state = image.partition("t", key.1).unwrap();
+        assert_eq!((state.leader.0, state.leader_epoch.0), (1, 265_536));
+    }
+
+    #[test]
+    fn leader_epochs_rise_and_leaders_stay() {
+        let mut image = cluster_of(&[(1, None), (2, None)]);
+        let create = CreateTopics {
+            topics: vec![topic("t", 2, 2)],
+            validate_only: false,
+        };
+        run(&mut image, Command::CreateTopics(create));
+        let before = image.clone();
+        let (zxid, records) = (Zxid(image.applied().0 + 1), skip_leader_epochs(&image, 7));
+        image
+            .replay_all(zxid, &records, &mut MetadataDelta::default())
+            .unwrap();
+        for index in [0, 1].map(PartitionId) {
+            let [old, new] = [&before, &image].map(|image| image.partition("t", index).unwrap());
+            assert_eq!(new.leader_epoch.0, old.leader_epoch.0 + 65_543);
+            assert_eq!((new.leader, &new.isr), (old.leader, &old.isr));
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! Topic creation and deletion: CreateTopics, auto-creation, internal topics and DeleteTopics.
+//!
+//! Error codes, messages and the order of checks follow Kafka's `ReplicationControlManager`. One check is stricter: two colliding names
+//! in the same request are rejected, like a name that collides with an existing topic.
+
+#[doc(hidden)]
+pub mod declared_topics;
+pub mod placement;
+pub(crate) mod topic_policy;
+
+use std::collections::BTreeMap;
+
+use crate::command::{ApiError, CreatableTopic, CreateTopics, CreatedTopic, ReplicaAssignment};
+use crate::configs;
+use crate::decide::Environment;
+use crate::image::MetadataImage;
+use crate::image::delta::ConfigResource;
+use crate::image::node_list::NodeList;
+use crate::partitions::{
+    self, EvenlyError, MAX_PARTITIONS_PER_REQUEST, ReplicasAndIsr, check_manual_assignment,
+    no_active_replica, place_evenly, replay_on_scratch, with_isr,
+};
+use crate::records::{ConfigRecord, ConfigResourceType, Record, RemoveTopicRecord, TopicRecord};
+use crate::topics::topic_policy::Policy;
+use dohle_base::config::ConfigOverrides;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicId;
+
+pub use dohle_base::internal_topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
+
+pub const MAX_NAME_LENGTH: usize = 249;
+
+/// Whether the topic belongs to a coordinator rather than to users.
+pub fn is_internal(name: &str) -> bool {
+    dohle_base::internal_topics::of_coordinator(name).is_some()
+}
+
+/// Errors have Kafka's messages.
+pub fn validate_name(name: &str) -> Result<(), ApiError> {
+    let reason = if name.is_empty() {
+        "the empty string is not allowed".to_owned()
+    } else if name == "." || name == ".." {
+        format!("'{name}' is not allowed")
+    } else if name.encode_utf16().count() > MAX_NAME_LENGTH {
+        format!("the length of '{name}' is longer than the max allowed length {MAX_NAME_LENGTH}")
+    } else if !name
+        .bytes()
+        .all(|c| c.is_ascii_alphanumeric() || matches!(c, b'.' | b'_' | b'-'))
+    {
+        format!(
+            "'{name}' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new(
+        ErrorCode::InvalidTopicException,
+        format!("Topic name is invalid: {reason}"),
+    ))
+}
+
+/// Results are in the order of the command.
+pub fn create(
+    image: &MetadataImage,
+    command: &CreateTopics,
+    env: &mut Environment<'_>,
+) -> (Vec<Record>, Vec<Result<CreatedTopic, ApiError>>) {
+    if total_partitions(command, env.settings.num_partitions) > MAX_PARTITIONS_PER_REQUEST {
+        let refused = ApiError::new(
+            ErrorCode::PolicyViolation,
+            "Excessively large number of partitions per request.",
+        );
+        return (Vec::new(), vec![Err(refused); command.topics.len()]);
+    }
+    let policy = Policy::of(env.schema);
+    // The placement of each topic takes the earlier topics into account.
+    let mut image = image.clone();
+    let mut records = Vec::new();
+    let results = command
+        .topics
+        .iter()
+        .map(|topic| {
+            check_collision(&image, &topic.name)?;
+            let (new, created) = create_one(&image, topic, &policy, env)?;
+            replay_on_scratch(&mut image, &new);
+            records.extend(new);
+            Ok(created)
+        })
+        .collect();
+    if command.validate_only {
+        records.clear();
+    }
+    (records, results)
+}
+
+fn total_partitions(command: &CreateTopics, default: i32) -> i64 {
+    let partitions = command.topics.iter().map(|topic| {
+        if !topic.assignments.is_empty() {
+            topic.assignments.len() as i64
+        } else if topic.num_partitions == -1 {
+            i64::from(default)
+        } else {
+            i64::from(topic.num_partitions.max(0))
+        }
+    });
+    partitions.sum()
+}
+
+/// Rejects a new name that differs from an existing one only in `.` and `_`. Imports omit this check, because Kafka can have both topics.
+pub(crate) fn check_collision(image: &MetadataImage, name: &str) -> Result<(), ApiError> {
+    match image.colliding_topic(name) {
+        Some(other) if image.topic_id(name).is_none() => Err(ApiError::new(
+            ErrorCode::InvalidTopicException,
+            format!("Topic '{name}' collides with existing topic: {other}"),
+        )),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn create_one(
+    image: &MetadataImage,
+    topic: &CreatableTopic,
+    policy: &Policy,
+    env: &mut Environment<'_>,
+) -> Result<(Vec<Record>, CreatedTopic), ApiError> {
+    let name = topic.name.as_str();
+    if image.topic_id(name).is_some() {
+        return Err(ApiError::new(
+            ErrorCode::TopicAlreadyExists,
+            format!("Topic '{name}' already exists."),
+        ));
+    }
+    validate_name(name)?;
+    let overrides = overrides(topic)?;
+    let resource = ConfigResource::new(ConfigResourceType::Topic, name);
+    if !overrides.is_empty() {
+        configs::check_value_sizes(&overrides)?;
+        env.schema.validate(&resource, &overrides)?;
+        configs::check_tiering(image, &ConfigOverrides::new(), &overrides)?;
+    }
+
+    let id = TopicId((env.new_id)());
+    let placed = if topic.assignments.is_empty() {
+        place_new(image, topic, id, env)?
+    } else {
+        place_by_hand(image, topic)?
+    };
+    let factor = placed.first().map_or(0, |(replicas, _)| replicas.len());
+    policy.check_new_topic(name, placed.len(), factor, &overrides)?;
+    env.mutations.charge(image, placed.len())?;
+    let created = CreatedTopic {
+        id,
+        num_partitions: placed.len() as i32,
+        replication_factor: factor as i16,
+    };
+
+    let mut records = Vec::with_capacity(1 + overrides.len() + placed.len());
+    records.push(Record::Topic(TopicRecord {
+        name: name.to_owned(),
+        id,
+    }));
+    records.extend(overrides.into_iter().map(|(key, value)| {
+        Record::Config(ConfigRecord {
+            resource_type: ConfigResourceType::Topic,
+            resource_name: name.to_owned(),
+            key,
+            value: Some(value),
+        })
+    }));
+    records.extend(partitions::records(id, 0, placed));
+    Ok((records, created))
+}
+
+fn overrides(topic: &CreatableTopic) -> Result<ConfigOverrides, ApiError> {
+    let mut overrides = ConfigOverrides::new();
+    let mut nulls = Vec::new();
+    for config in &topic.configs {
+        match &config.value {
+            Some(value) => {
+                overrides.insert(&config.name, value.clone());
+            }
+            None => nulls.push(config.name.as_str()),
+        }
+    }
+    if nulls.is_empty() {
+        return Ok(overrides);
+    }
+    Err(ApiError::new(
+        ErrorCode::InvalidConfig,
+        format!(
+            "Null value not supported for topic configs: {}",
+            nulls.join(",")
+        ),
+    ))
+}
+
+fn place_new(
+    image: &MetadataImage,
+    topic: &CreatableTopic,
+    id: TopicId,
+    env: &Environment<'_>,
+) -> Result<Vec<ReplicasAndIsr>, ApiError> {
+    let factor = match topic.replication_factor {
+        -1 => env.settings.default_replication_factor,
+        factor if factor <= 0 => {
+            return Err(ApiError::new(
+                ErrorCode::InvalidReplicationFactor,
+                "Replication factor must be larger than 0, or -1 to use the default value.",
+            ));
+        }
+        factor => factor,
+    };
+    let count = match topic.num_partitions {
+        -1 => env.settings.num_partitions,
+        count if count <= 0 => {
+            return Err(ApiError::new(
+                ErrorCode::InvalidPartitions,
+                "Number of partitions was set to an invalid non-positive value.",
+            ));
+        }
+        count => count,
+    };
+    place_evenly(image, None, count.max(1) as usize, factor, id).map_err(|error| match error {
+        EvenlyError::Placement(error) => ApiError::new(
+            ErrorCode::InvalidReplicationFactor,
+            format!("Unable to replicate the partition {factor} time(s): {error}"),
+        ),
+        EvenlyError::NoActiveBroker(error) => error,
+    })
+}
+
+fn place_by_hand(
+    image: &MetadataImage,
+    topic: &CreatableTopic,
+) -> Result<Vec<ReplicasAndIsr>, ApiError> {
+    let invalid = |reason: &str| Err(ApiError::new(ErrorCode::InvalidRequest, reason));
+    if topic.replication_factor != -1 {
+        return invalid(
+            "A manual partition assignment was specified, but replication factor was not set to -1.",
+        );
+    }
+    if topic.num_partitions != -1 {
+        return invalid(
+            "A manual partition assignment was specified, but numPartitions was not set to -1.",
+        );
+    }
+    let mut placed: BTreeMap<i32, ReplicasAndIsr> = BTreeMap::new();
+    let mut replication_factor = None;
+    for ReplicaAssignment { partition, brokers } in &topic.assignments {
+        if placed.contains_key(partition) {
+            return Err(ApiError::new(
+                ErrorCode::InvalidReplicaAssignment,
+                format!("Found multiple manual partition assignments for partition {partition}"),
+            ));
+        }
+        check_manual_assignment(image, brokers, replication_factor)?;
+        replication_factor = Some(brokers.len());
+        let replicas = NodeList::from(brokers.as_slice());
+        let placement = with_isr(image, replicas, || no_active_replica(*partition))?;
+        placed.insert(*partition, placement);
+    }
+    if !placed.keys().copied().eq(0..placed.len() as i32) {
+        return Err(ApiError::new(
+            ErrorCode::InvalidReplicaAssignment,
+            "partitions should be a consecutive 0-based integer sequence",
+        ));
+    }
+    Ok(placed.into_values().collect())
+}
+
+/// Results are in the order of the ids. The caller has already resolved and authorized the names.
+pub fn delete(
+    image: &MetadataImage,
+    ids: &[TopicId],
+    env: &mut Environment<'_>,
+) -> (Vec<Record>, Vec<Result<(), ApiError>>) {
+    let mut records: Vec<Record> = Vec::with_capacity(ids.len());
+    let mut deleted = std::collections::BTreeSet::new();
+    let results = ids
+        .iter()
+        .map(|id| {
+            let topic = image.topic_by_id(*id).filter(|_| deleted.insert(*id));
+            let topic = topic.ok_or(ErrorCode::UnknownTopicId)?;
+            env.mutations.charge(image, topic.partition_count())?;
+            records.push(Record::RemoveTopic(RemoveTopicRecord { topic_id: *id }));
+            records.extend(crate::links::deleted(image, &topic.name));
+            Ok(())
+        })
+        .collect();
+    (records, results)
+}
+
+#[cfg(test)]
+mod tests;
