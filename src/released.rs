@@ -19,7 +19,6 @@ pub use dohle_broker as broker;
 #[doc(hidden)]
 pub use dohle_client::facts;
 pub use dohle_log as log;
-pub use dohle_net as net;
 pub use dohle_security as security;
 pub use dohle_txn as txn;
 pub use dohle_zab as zab;
@@ -48,6 +47,11 @@ pub mod explain {
 pub mod group {
     pub use dohle_group::*;
     pub use dohle_protocol::record_bytes;
+}
+
+pub mod net {
+    pub use dohle_net::*;
+    pub use dohle_tls::server_certificates;
 }
 
 pub mod protocol {

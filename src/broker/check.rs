@@ -73,7 +73,7 @@ pub fn examine(config: &BrokerConfig) -> Findings {
         keys(config, PAGES, None, &mut found.warnings);
     }
     found.warnings.extend(links(config).ok().flatten());
-    if let Err(error) = dohle_net::http_client::check_urls(&config.schema_registry_url) {
+    if let Err(error) = dohle_http_client::check_urls(&config.schema_registry_url) {
         add(&mut found.faults, format!("schema.registry.url: {error}"));
     }
     match crate::temporary_dirs::check(config) {

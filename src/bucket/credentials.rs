@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dohle_base::config::{BrokerConfig, Password, ServiceOptions};
-use dohle_net::http_client::{ClientTls, TransferClient};
+use dohle_http_client::{ClientPool, ClientTls};
 use object_store::RetryConfig;
 use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
@@ -51,7 +51,7 @@ pub(crate) fn connect(
     let timeout =
         Duration::from_millis(options.remote_log_storage_request_timeout_ms.unsigned_abs());
     let transport = Transport {
-        client: Arc::new(TransferClient::new(tls, timeout)),
+        client: Arc::new(ClientPool::new(tls, timeout)),
         secrets: secrets(options, environment),
     };
     let inputs = Inputs {

@@ -1,6 +1,6 @@
 //! Classifies failed requests by their status and the store's error code.
 
-use dohle_net::http_client::TransferError;
+use dohle_http_client::HttpError;
 
 use crate::ErrorKind::{self, Denied, Misconfigured, NotFound, Truncated, Unavailable};
 
@@ -82,7 +82,7 @@ pub(crate) enum Failure {
     Rejected(Rejection),
     Transfer {
         server: String,
-        error: TransferError,
+        error: HttpError,
     },
     /// A request for temporary credentials failed.
     Credentials {
@@ -128,19 +128,19 @@ pub(crate) fn classify(failure: &Failure, operation: Operation) -> (ErrorKind, S
             ),
         ),
         Failure::Transfer { server, error } => match error {
-            TransferError::Unreachable(cause) => (
+            HttpError::Unreachable(cause) => (
                 Unavailable,
                 format!(
                     "{server} is unreachable: {cause}; check remote.log.storage.endpoint and the network"
                 ),
             ),
-            TransferError::Tls(cause) => (
+            HttpError::Tls(cause) => (
                 Misconfigured,
                 format!(
                     "TLS with {server} failed: {cause}; if the certificate is untrusted, set remote.log.storage.truststore.location"
                 ),
             ),
-            TransferError::TooLarge(_) => (
+            HttpError::TooLarge(_) => (
                 Misconfigured,
                 format!("{error}; check that dohle wrote this object"),
             ),

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use dohle_net::http_client::TransferClient;
+use dohle_http_client::ClientPool;
 use http::{Method, Request, Response};
 use http_body::Body as _;
 use object_store::ClientOptions;
@@ -45,7 +45,7 @@ pub(crate) fn is_at_most_missing_object() -> bool {
 
 #[derive(Clone)]
 pub(crate) struct Transport {
-    pub(crate) client: Arc<TransferClient>,
+    pub(crate) client: Arc<ClientPool>,
     /// The configured credentials, which are removed from the store's messages.
     pub(crate) secrets: Arc<[String]>,
 }

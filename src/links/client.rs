@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use dohle_base::config;
 use dohle_client::{Client, ClientOptions, servers};
 use dohle_controller::links::Link;
-use dohle_net::server_certificates;
+use dohle_tls::server_certificates;
 
 const CHECK_FILES_EVERY: Duration = Duration::from_secs(1);
 

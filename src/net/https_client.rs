@@ -8,12 +8,12 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CipherSuite, ClientConnection, StreamOwned};
 
-use crate::server_certificates::{Authorities, ServerTrust, TrustVerifier};
-use crate::server_key::ServerKeys;
-use crate::tls::{TlsError, explained};
 use dohle_base::config::{BrokerConfig, PAGES};
 use dohle_runtime::peers::broker_connection::client_tls;
 use dohle_security::certificate;
+use dohle_tls::server_certificates::{Authorities, ServerTrust, TrustVerifier};
+use dohle_tls::server_key::ServerKeys;
+use dohle_tls::{TlsError, explained};
 
 /// Connects to the configured HTTP listener for a confidential request, so the node must present a trusted certificate. If it requests a client
 /// certificate, this presents the one in the node's own key store, if any.

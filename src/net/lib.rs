@@ -1,6 +1,5 @@
-//! Sockets: the Kafka listeners, the HTTP endpoint and the HTTP client.
+//! Sockets: the Kafka listeners and the HTTP endpoint.
 
-mod client_certificates;
 mod connection;
 mod failed_login;
 pub mod http;
@@ -9,8 +8,6 @@ pub mod http_access;
 pub mod http_audit;
 #[doc(hidden)]
 pub mod http_caller;
-#[doc(hidden)]
-pub mod http_client;
 mod http_limit;
 mod http_logs;
 mod http_metrics;
@@ -21,7 +18,6 @@ mod https_client;
 pub mod in_process;
 mod kerberos;
 mod kernel_tls;
-pub(crate) mod keystore;
 pub mod listener;
 pub mod listener_security;
 mod login;
@@ -35,8 +31,6 @@ mod outbox;
 mod pipeline;
 pub mod same_site;
 mod sasl_exchange;
-pub mod server_certificates;
-mod server_key;
 #[doc(hidden)]
 pub mod single_sign_on;
 mod throttle;

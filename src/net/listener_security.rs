@@ -19,19 +19,21 @@ use super::failed_login::{self};
 use super::tls::{self};
 use crate::connection::Closed;
 use crate::failed_login::FailedLogin;
-use crate::http_client::{ClientTls, has_scheme};
 use crate::kerberos::Kerberos;
 use crate::oauth_keys::Authority;
 use crate::sasl_exchange::SaslMechanism;
-use crate::tls::{HandshakeThread, ListenerUsers, Tls, TlsError, authorities};
+use crate::tls::{HandshakeThread, ListenerUsers, Tls};
 use dohle_base::config::{
     BrokerConfig, BrokerOptions, ClientAuth, PAGES, Password, SecurityProtocol,
 };
+use dohle_http_client::{ClientTls, has_scheme};
 use dohle_security::jaas::PlainUsers;
 use dohle_security::principal_mapping::PrincipalMapping;
 use dohle_security::sasl::Mechanism;
 use dohle_security::user_groups::GroupClaim;
 use dohle_security::{Principal, certificate, subject};
+use dohle_tls::TlsError;
+use dohle_tls::options::authorities;
 
 const RULES: &str = "ssl.principal.mapping.rules";
 const JAAS: &str = "sasl.jaas.config";

@@ -14,9 +14,9 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 
-use crate::http_client::{ClientTls, HttpClient, is_http_url};
 use dohle_base::config::{BrokerOptions, TokenJudge};
 use dohle_base::url_credentials;
+use dohle_http_client::{ClientTls, HttpClient, is_http_url};
 use dohle_runtime::{monotonic_clock, wall_clock};
 use dohle_security::jwt::{Bearer, KeySet, Refused, Rules, Token};
 use dohle_security::key_schedule::KeySchedule;
@@ -25,7 +25,7 @@ use dohle_security::oidc::{LoginError, Verifier, is_console_token};
 use dohle_security::user_groups::{GroupClaim, UserGroups};
 
 #[doc(hidden)]
-pub use crate::http_client::ClientTls as Roots;
+pub use dohle_http_client::ClientTls as Roots;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a key file is checked for changes.

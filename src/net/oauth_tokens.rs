@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::http_client::{ClientTls, HttpClient, has_scheme, is_http_url};
 use dohle_base::config::{BrokerOptions, LoginModule};
 use dohle_client::connection::Connection;
 use dohle_client::{ClientOptions, Enter, Entering, InvalidOption, Login, LoginError};
+use dohle_http_client::{ClientTls, HttpClient, has_scheme, is_http_url};
 use dohle_security::http_login;
 
 const URL: &str = "sasl.oauthbearer.token.endpoint.url";
@@ -201,7 +201,7 @@ impl Enter for TokenLogin {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http_client::tests::serve;
+    use dohle_http_client::testing::serve;
 
     const MODULE: &str = "sasl.jaas.config=a.OAuthBearerLoginModule required";
 

@@ -15,11 +15,11 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::http_access::Access;
-use crate::http_client::{HttpClient, HttpError, is_http_url};
 use crate::listener_security::ListenerSecurityError;
 use crate::oauth_keys::Authority;
 use dohle_base::config::{BrokerConfig, Password, TokenJudge};
 use dohle_base::url_credentials;
+use dohle_http_client::{HttpClient, HttpError, is_http_url};
 use dohle_runtime::wall_clock;
 use dohle_security::Principal;
 use dohle_security::oidc::{

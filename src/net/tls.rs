@@ -4,46 +4,29 @@
 
 use std::cell::Cell;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use rustls::crypto::CryptoProvider;
+use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::sign::SingleCertAndKey;
-use rustls::{InvalidMessage, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::failed_login;
-use super::keystore::{self};
-use crate::client_certificates::ClientCertificates;
 use crate::kernel_tls::Offer;
-use crate::keystore::{Contents, Passwords};
-use crate::server_key::ServerKeys;
-use dohle_base::config::{BrokerOptions, ClientAuth, Password};
+use dohle_base::config::{BrokerOptions, ClientAuth};
 use dohle_security::certification_path::CertificateRejection;
 use dohle_security::{certificate, subject};
-
-/// A TLS configuration error: the option, and a one-line reason.
-#[derive(Debug, thiserror::Error)]
-#[error("{option}: {why}")]
-pub struct TlsError {
-    pub option: &'static str,
-    pub why: String,
-}
-
-pub(crate) fn error(option: &'static str, reason: impl ToString) -> TlsError {
-    TlsError {
-        option,
-        why: reason.to_string(),
-    }
-}
+use dohle_tls::client_certificates::ClientCertificates;
+use dohle_tls::options::{TRUST_STORE, authorities, provider, versions};
+use dohle_tls::server_key::ServerKeys;
+use dohle_tls::{TlsError, error, explained};
 
 /// A file's modification time and size, to detect changes.
 type Stamp = Option<(SystemTime, u64)>;
@@ -209,7 +192,7 @@ tokio::task_local! {
 }
 
 /// Records that the current handshake has rejected the client's certificate.
-pub(crate) fn note_refused(shown: &CertificateDer<'_>, reason: CertificateRejection) {
+fn note_refused(shown: &CertificateDer<'_>, reason: CertificateRejection) {
     let shown = certificate::parse(shown);
     let told = |name: Option<String>| failed_login::shown(name.as_deref().unwrap_or("unnamed"));
     let issuer = shown.as_ref().map(|shown| shown.issuer().as_raw());
@@ -228,19 +211,6 @@ pub(crate) fn note_refused(shown: &CertificateDer<'_>, reason: CertificateReject
         .try_with(|refused| refused.set(Some(format!("rejected certificate ({name}): {reason}"))));
 }
 
-/// Rewrites a handshake error in plain words, if it is a known one.
-pub(crate) fn explained(error: io::Error) -> io::Error {
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    let reason = match cause {
-        Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
-            "the remote end is not using TLS".to_owned()
-        }
-        Some(rustls::Error::Other(reason)) => reason.to_string(),
-        _ => return error,
-    };
-    io::Error::new(error.kind(), reason)
-}
-
 fn stamps(options: &BrokerOptions) -> [Stamp; 2] {
     let files = [
         &options.ssl_keystore_location,
@@ -252,44 +222,7 @@ fn stamps(options: &BrokerOptions) -> [Stamp; 2] {
     })
 }
 
-/// The text of an option that is set and not empty.
-pub(crate) fn text(password: &Option<Password>) -> Option<&str> {
-    let text = password.as_ref().map(Password::text);
-    text.filter(|text| !text.is_empty())
-}
-
-pub(crate) fn read(
-    option: &'static str,
-    path: &PathBuf,
-    passwords: Passwords<'_>,
-) -> Result<Contents, TlsError> {
-    let of_file =
-        |reason: &dyn std::fmt::Display| error(option, format!("{}: {reason}", path.display()));
-    let bytes = std::fs::read(path).map_err(|error| of_file(&error))?;
-    keystore::read(&bytes, passwords).map_err(|reason| of_file(&reason))
-}
-
 const KEY_STORE: &str = "ssl.keystore.location";
-pub(crate) const TRUST_STORE: &str = "ssl.truststore.location";
-
-/// The CAs in the trust store, if there is one.
-pub(crate) fn authorities(
-    options: &BrokerOptions,
-) -> Result<Option<Vec<CertificateDer<'static>>>, TlsError> {
-    let store = text(&options.ssl_truststore_password);
-    let key = store.unwrap_or("");
-    let contents = match &options.ssl_truststore_location {
-        Some(path) => read(TRUST_STORE, path, Passwords { store, key })?,
-        None => {
-            let Some(inline) = text(&options.ssl_truststore_certificates) else {
-                return Ok(None);
-            };
-            keystore::read_pem(inline.as_bytes(), "")
-                .map_err(|reason| error("ssl.truststore.certificates", reason))?
-        }
-    };
-    Ok(Some(contents.trusted))
-}
 
 /// Trusts the CAs in the trust store, plus `more`.
 fn client_certificates(
@@ -314,59 +247,8 @@ fn client_certificates(
         options.ssl_client_auth == ClientAuth::Required && visitors != ListenerUsers::Probes;
     let takes_weak = options.ssl_weak_certificates_allowed;
     let known = ClientCertificates::new(&trusted, is_mandatory, takes_weak);
-    known.map_err(|reason| error(TRUST_STORE, reason))
-}
-
-/// Versions that Java knows but disables by default. Config files list them alongside newer ones.
-const OLD_VERSIONS: [&str; 4] = ["SSLv2Hello", "SSLv3", "TLSv1", "TLSv1.1"];
-
-pub(crate) fn versions(
-    options: &BrokerOptions,
-) -> Result<Vec<&'static SupportedProtocolVersion>, TlsError> {
-    let refused = |names: &str| {
-        let reason = format!("{names} is not supported; use TLSv1.2 or TLSv1.3");
-        error("ssl.enabled.protocols", reason)
-    };
-    let mut versions = Vec::new();
-    for name in &options.ssl_enabled_protocols {
-        match name.as_str() {
-            "TLSv1.2" => versions.push(&rustls::version::TLS12),
-            "TLSv1.3" => versions.push(&rustls::version::TLS13),
-            old if OLD_VERSIONS.contains(&old) => {}
-            other => return Err(refused(other)),
-        }
-    }
-    match versions.is_empty() {
-        true => Err(refused(&options.ssl_enabled_protocols.join(","))),
-        false => Ok(versions),
-    }
-}
-
-/// A provider with the configured cipher suites.
-pub(crate) fn provider(options: &BrokerOptions) -> Result<CryptoProvider, TlsError> {
-    let mut provider = rustls::crypto::ring::default_provider();
-    let wanted = &options.ssl_cipher_suites;
-    // Java's names for TLS 1.3 suites have no special prefix.
-    let name =
-        |suite: &SupportedCipherSuite| format!("{:?}", suite.suite()).replace("TLS13_", "TLS_");
-    let known = provider
-        .cipher_suites
-        .iter()
-        .map(name)
-        .collect::<Vec<_>>()
-        .join(", ");
-    provider
-        .cipher_suites
-        .retain(|suite| wanted.is_empty() || wanted.contains(&name(suite)));
-    match provider.cipher_suites.is_empty() {
-        true => Err(error(
-            "ssl.cipher.suites",
-            format!(
-                "none of the listed cipher suites is supported; the supported suites are {known}"
-            ),
-        )),
-        false => Ok(provider),
-    }
+    let known = known.map_err(|reason| error(TRUST_STORE, reason))?;
+    Ok(known.reporting_to(note_refused))
 }
 
 /// The kinds of peers that use a listener. Brokers present the key of their own listener of the same name.

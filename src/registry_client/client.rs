@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use dohle_base::url_credentials;
-use dohle_net::http_client::{ClientTls, HttpClient, HttpResponse, split_urls};
+use dohle_http_client::{ClientTls, HttpClient, HttpResponse, split_urls};
 use dohle_schema::wire::SchemaId;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

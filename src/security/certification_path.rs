@@ -1,5 +1,5 @@
 //! Validates the path from a client certificate to the trust store (RFC 5280, section 6) by the rules of Java's trust manager, so
-//! that a client accepted by Apache Kafka is also accepted by dohle. `net/client_certificates/tests.rs` compares the results with
+//! that a client accepted by Apache Kafka is also accepted by dohle. `tls/client_certificates/tests.rs` compares the results with
 //! Kafka's recorded behavior.
 //!
 //! As in Kafka, revocation is not checked. The path is built from the certificates that the client presents, in any order, with a

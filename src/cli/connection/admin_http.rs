@@ -1,27 +1,20 @@
 //! Requests to a node's admin endpoints: credentials, TLS trust and error messages.
 
-mod transport;
-
 use std::io::ErrorKind;
 use std::net::{IpAddr, TcpStream};
 use std::sync::{Once, OnceLock};
 use std::time::Duration;
 
 use dohle_base::config::{BrokerConfig, ClientAuth, PAGES};
+pub(crate) use dohle_http_client::HttpResponse;
+use dohle_http_client::open_connection::{self, Stream};
 use dohle_net::http_access::path_of_owners_token;
-use dohle_net::http_caller::HIDDEN_NAME;
+use dohle_net::http_caller::{AUTHENTICATED_READS_HEADER, HIDDEN_NAME};
 use dohle_net::https;
 use dohle_security::http_login;
 use serde::de::DeserializeOwned;
 
-use transport::Stream;
-
 const WITHIN: Duration = Duration::from_secs(5);
-
-pub(crate) struct HttpResponse {
-    pub(crate) status: u16,
-    pub(crate) body: String,
-}
 
 /// Fetches a page over plain HTTP. Errors name the option that sets the address.
 pub(crate) fn get(address: &str, path: &str) -> Result<HttpResponse, String> {
@@ -255,9 +248,10 @@ fn ask<S: Stream>(
     let stream = connect(address)?;
     stream.set_read_timeout(Some(WITHIN)).map_err(failed)?;
     let stream = Box::new(open(stream).map_err(failed)?);
-    let (status, body) =
-        transport::send(stream, address, request, authorization).map_err(failed)?;
-    Ok(HttpResponse { status, body })
+    // A header, because release 0.1 rejects a promotion with an unknown query parameter.
+    let mut headers = vec![(AUTHENTICATED_READS_HEADER, "true")];
+    headers.extend(authorization.map(|value| ("authorization", value)));
+    open_connection::send(stream, address, request, &headers).map_err(failed)
 }
 
 #[cfg(test)]

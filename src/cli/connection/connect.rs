@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use dohle_client::{Client, ClientError, servers};
-use dohle_net::server_certificates;
+use dohle_tls::server_certificates;
 
 use crate::selection::Cluster;
 

@@ -10,7 +10,7 @@ use clap::Args;
 use dohle_base::config::{BrokerConfig, LoginModule, Origin, broker};
 use dohle_client::configs::BROKER;
 use dohle_client::{Client, To};
-use dohle_net::http_client::{ClientTls, HttpClient, check_urls};
+use dohle_http_client::{ClientTls, HttpClient, check_urls};
 use dohle_net::node_identity;
 use dohle_registry_client::RegistryClient;
 use dohle_security::http_login;

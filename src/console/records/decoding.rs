@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use dohle_base::config::BrokerConfig;
 use dohle_client::record_format::Format;
-use dohle_net::http_client::ClientTls;
+use dohle_http_client::ClientTls;
 use dohle_registry::View;
 use dohle_registry_client::{DecodeError, Decoder, Field, RegistryClient, RegistryError, decode};
 use dohle_schema::Schema;

@@ -8,6 +8,7 @@ use rcgen::{
 
 use super::*;
 use dohle_base::config::{BrokerConfig, Origin};
+use dohle_tls::keystore;
 
 /// A CA certificate, and a server certificate with its key, in PEM.
 fn pem() -> (String, String, String) {

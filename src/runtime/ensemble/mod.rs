@@ -3,7 +3,6 @@
 pub mod balancer;
 pub mod cluster_events;
 pub mod metadata_repair;
-pub mod signing_key;
 pub mod standalone;
 pub(crate) mod wakeup_relay;
 pub mod zab_link;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
-use dohle_net::http_client::check_urls;
+use dohle_http_client::check_urls;
 use dohle_registry_client::{RegistryClient, RegistryError, encode};
 use dohle_security::http_login;
 use serde_json::{Map, Value, json};

@@ -18,8 +18,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::connection::{Stream, stream};
 use super::trust::Trust;
-use crate::ensemble::signing_key::signing_key;
 use dohle_security::{certificate, names};
+use dohle_tls::signing_key::signing_key;
 
 const NO_CERTIFICATE: &str = "the file contains no PEM certificate; only PEM is supported";
 const NO_KEY: &str = "the file contains no unencrypted PEM key; convert the key with openssl pkey or openssl pkcs12 -nodes";

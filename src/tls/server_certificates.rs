@@ -14,8 +14,9 @@ use rustls::{
 };
 
 use crate::keystore::read_pem;
+use crate::options::{TRUST_STORE, authorities, provider, text, versions};
 use crate::server_key::ServerKeys;
-use crate::tls::{TRUST_STORE, TlsError, authorities, error, provider, text, versions};
+use crate::{TlsError, error};
 use dohle_base::config::BrokerOptions;
 use dohle_security::certificate;
 use dohle_security::certification_path::{CertificateRejection, Trusted};
@@ -44,17 +45,17 @@ fn system_authorities() -> Result<Vec<CertificateDer<'static>>, String> {
 
 /// The CAs that a client trusts.
 #[derive(Debug)]
-pub(crate) struct Authorities {
+pub struct Authorities {
     /// An error is reported in each handshake.
     trusted: Result<Trusted, String>,
     has_store: bool,
     /// The option or flag that errors name as the source of trusted CAs.
-    pub(crate) option: &'static str,
+    pub option: &'static str,
 }
 
 impl Authorities {
     /// Like `load`, but an unreadable trust store fails the handshakes instead of this call.
-    pub(crate) fn of(options: &BrokerOptions) -> Self {
+    pub fn of(options: &BrokerOptions) -> Self {
         Self::load(options, false).unwrap_or_else(|error| Self {
             trusted: Err(error.to_string()),
             has_store: true,
@@ -63,7 +64,7 @@ impl Authorities {
     }
 
     /// The trust store, or the system's CAs if there is none. With `adds_system`, both.
-    pub(crate) fn load(options: &BrokerOptions, adds_system: bool) -> Result<Self, TlsError> {
+    pub fn load(options: &BrokerOptions, adds_system: bool) -> Result<Self, TlsError> {
         let store = authorities(options)?;
         let has_store = store.is_some();
         let all = match store {
@@ -82,7 +83,7 @@ impl Authorities {
     }
 
     /// Checks that the certificate chains to a trusted CA and, if `host` is given, that it is valid for that host.
-    pub(crate) fn check(
+    pub fn check(
         &self,
         shown: &CertificateDer<'_>,
         above: &[CertificateDer<'_>],
@@ -114,7 +115,7 @@ impl Authorities {
 }
 
 /// Decides whether a server's certificate is trusted.
-pub(crate) trait ServerTrust: Debug + Send + Sync {
+pub trait ServerTrust: Debug + Send + Sync {
     fn judge(
         &self,
         shown: &CertificateDer<'_>,
@@ -126,7 +127,7 @@ pub(crate) trait ServerTrust: Debug + Send + Sync {
 
 /// Adapts a `ServerTrust` to rustls.
 #[derive(Debug)]
-pub(crate) struct TrustVerifier<J>(pub(crate) J);
+pub struct TrustVerifier<J>(pub J);
 
 impl<J: ServerTrust> ServerCertVerifier for TrustVerifier<J> {
     fn verify_server_cert(
@@ -191,7 +192,7 @@ impl ServerTrust for ByAuthorities {
 }
 
 /// Applies the TLS versions, the cipher suites and the trust rules. The caller adds the client certificate.
-pub(crate) fn config_builder(
+pub fn config_builder(
     options: &BrokerOptions,
     authorities: Authorities,
     checks_host: bool,
@@ -207,7 +208,7 @@ pub(crate) fn config_builder(
     Ok(builder.with_custom_certificate_verifier(Arc::new(TrustVerifier(trust))))
 }
 
-pub(crate) fn has_key_store(options: &BrokerOptions) -> bool {
+pub fn has_key_store(options: &BrokerOptions) -> bool {
     options.ssl_keystore_location.is_some() || text(&options.ssl_keystore_key).is_some()
 }
 

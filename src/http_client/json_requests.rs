@@ -50,7 +50,7 @@ impl HttpClient {
         if let Some(authorization) = authorization {
             request = request.header(header::AUTHORIZATION, authorization);
         }
-        let invalid = |_| HttpError("invalid URL or credentials".to_owned());
+        let invalid = |_| HttpError::Unreachable("invalid URL or credentials".to_owned());
         let response = match body {
             Some(body) => {
                 let request = request.header(header::CONTENT_TYPE, "application/json");

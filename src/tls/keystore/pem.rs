@@ -14,7 +14,7 @@ use super::{Chain, Contents, KeyEntry, pkcs8_key};
 use dohle_security::der::Reader;
 
 /// The certificates serve both as the chain of the key, if there is one, and as trusted certificates.
-pub(crate) fn read(bytes: &[u8], password: &str) -> Result<Contents, String> {
+pub fn read(bytes: &[u8], password: &str) -> Result<Contents, String> {
     let sections = sections(&String::from_utf8_lossy(bytes))?;
     let pem = sections.concat();
     let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Chain, _>>();

@@ -6,20 +6,20 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::tls;
 use dohle_security::certificate;
 use dohle_security::certification_path::{CertificateRejection, Trusted};
 
 #[derive(Debug)]
-pub(crate) struct ClientCertificates {
+pub struct ClientCertificates {
     trusted: Trusted,
     /// The CA names from which clients choose their certificate.
     names: Vec<DistinguishedName>,
     is_mandatory: bool,
+    on_rejection: fn(&CertificateDer<'_>, CertificateRejection),
 }
 
 impl ClientCertificates {
-    pub(crate) fn new(
+    pub fn new(
         trusted: &[CertificateDer<'static>],
         is_mandatory: bool,
         takes_weak: bool,
@@ -34,11 +34,19 @@ impl ClientCertificates {
             names: names.collect::<Result<_, &str>>()?,
             trusted: Trusted::new(trusted, takes_weak),
             is_mandatory,
+            on_rejection: |_, _| {},
         })
     }
 
+    /// Calls `report` when a handshake rejects a certificate, because the handshake's error does not include the reason.
+    #[must_use]
+    pub fn reporting_to(mut self, report: fn(&CertificateDer<'_>, CertificateRejection)) -> Self {
+        self.on_rejection = report;
+        self
+    }
+
     /// Validates a client's certificate `own`, with the rest of its chain in `above`.
-    pub(crate) fn check(
+    pub fn check(
         &self,
         own: &CertificateDer<'_>,
         above: &[CertificateDer<'_>],
@@ -68,7 +76,7 @@ impl ClientCertVerifier for ClientCertificates {
         checked
             .map(|()| ClientCertVerified::assertion())
             .map_err(|reason| {
-                tls::note_refused(shown, reason);
+                (self.on_rejection)(shown, reason);
                 reason.into()
             })
     }

@@ -1,6 +1,6 @@
 //! Sends one HTTP request with `ureq` over a connection that the caller has opened.
 //!
-//! `ureq`'s own connector cannot apply the trust rules of `dohle_net::https`, which need a custom certificate verifier and the socket's
+//! The command line uses this for a node's admin endpoints, whose trust rules (`net/https_client.rs`) depend on the socket's
 //! addresses. Proxies and redirects are disabled, so credentials reach only the peer that the caller has verified.
 
 use std::fmt::Debug;
@@ -15,33 +15,31 @@ use ureq::unversioned::transport::{
 };
 use ureq::{Agent, Error};
 
-use dohle_net::http_caller::AUTHENTICATED_READS_HEADER;
+use crate::HttpResponse;
 
 /// The content type and major version at the start of a TLS alert.
 const TLS_ALERT: &[u8] = &[21, 3];
 
-pub(super) trait Stream: Read + Write + Debug + Send + Sync + 'static {}
+pub trait Stream: Read + Write + Debug + Send + Sync + 'static {}
 
 impl<S: Read + Write + Debug + Send + Sync + 'static> Stream for S {}
 
-/// Returns the status and body of the response. `request` is a method and a path. Only the stream's own timeouts apply.
-pub(super) fn send(
+/// `request` is a method and a path. Only the stream's own timeouts apply.
+pub fn send(
     stream: Box<dyn Stream>,
     host: &str,
     request: &str,
-    authorization: Option<&str>,
-) -> io::Result<(u16, String)> {
+    headers: &[(&str, &str)],
+) -> io::Result<HttpResponse> {
     let (method, path) = request.split_once(' ').unwrap_or(("GET", request));
     // The URI's host is unused, and `host` may be only a port, which a URI does not allow.
     let mut request = Request::builder()
         .method(method)
         .uri(format!("http://localhost{path}"))
         .header(header::HOST, host)
-        // A header, because release 0.1 rejects a promotion with an unknown query parameter.
-        .header(AUTHENTICATED_READS_HEADER, "true")
         .header(header::CONNECTION, "close");
-    if let Some(authorization) = authorization {
-        request = request.header(header::AUTHORIZATION, authorization.trim_end());
+    for &(name, value) in headers {
+        request = request.header(name, value.trim_end());
     }
     let config = Agent::config_builder()
         .proxy(None)
@@ -62,7 +60,8 @@ pub(super) fn send(
     let mut body = Vec::new();
     response.body_mut().as_reader().read_to_end(&mut body)?;
     let body = String::from_utf8(body).map_err(|_| not_http())?;
-    Ok((response.status().as_u16(), body))
+    let status = response.status().as_u16();
+    Ok(HttpResponse { status, body })
 }
 
 fn not_http() -> io::Error {
@@ -161,7 +160,12 @@ mod tests {
                 stream.get_mut().write_all(response).unwrap();
                 head.to_lowercase()
             });
-            let result = send(Box::new(stream), ":8080", request, Some("Bearer secret\n"));
+            let headers = [
+                ("dohle-authenticated-reads", "true"),
+                ("authorization", "Bearer secret\n"),
+            ];
+            let result = send(Box::new(stream), ":8080", request, &headers);
+            let result = result.map(|response| (response.status, response.body));
             (server.join().unwrap(), result)
         })
     }
@@ -228,7 +232,9 @@ mod tests {
         stream
             .set_read_timeout(Some(Duration::from_millis(20)))
             .unwrap();
-        let error = send(Box::new(stream), "localhost", "GET /", None).unwrap_err();
+        let error = send(Box::new(stream), "localhost", "GET /", &[])
+            .err()
+            .unwrap();
         assert_eq!(error.kind(), ErrorKind::WouldBlock);
     }
 }

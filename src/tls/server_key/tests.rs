@@ -16,7 +16,7 @@ use rustls::{
 };
 
 use super::*;
-use crate::tls::authorities;
+use crate::options::authorities;
 use dohle_base::config::{BrokerConfig, Origin};
 
 static RECORDED: &[u8] = include_bytes!("../../../conformance/golden/key-stores-4.4.0.tsv.gz");

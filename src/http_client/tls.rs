@@ -17,11 +17,12 @@ use ureq::unversioned::transport::{
     TransportAdapter,
 };
 
-use crate::server_certificates::{Authorities, config_builder, has_key_store};
-use crate::server_key::ServerKeys;
-use crate::tls::{TRUST_STORE, TlsError, explained, text};
 use dohle_base::config::{BrokerConfig, BrokerOptions, LoginModule, Origin, Password, broker};
 use dohle_security::certificate;
+use dohle_tls::options::{TRUST_STORE, text};
+use dohle_tls::server_certificates::{Authorities, config_builder, has_key_store};
+use dohle_tls::server_key::ServerKeys;
+use dohle_tls::{TlsError, explained};
 
 /// The CAs that an HTTPS client trusts, and the certificate that it presents.
 #[derive(Debug, Clone)]
@@ -70,7 +71,7 @@ impl ClientTls {
 
     /// For an identity provider. As in Kafka, its `ssl.*` options are in the JAAS configuration. If they name no trust store, the one in
     /// `shared` and the system's CAs apply.
-    pub(crate) fn of_provider(jaas: Option<&str>, shared: &BrokerOptions) -> Result<Self, String> {
+    pub fn of_provider(jaas: Option<&str>, shared: &BrokerOptions) -> Result<Self, String> {
         let module = jaas.map(LoginModule::parse).transpose()?;
         let module = module.filter(|module| module.class.ends_with("OAuthBearerLoginModule"));
         let mut own = BrokerConfig::default();
@@ -114,7 +115,6 @@ impl ClientTls {
     }
 
     /// Makes errors name `flag` instead of `ssl.truststore.location`.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_trust_flag(mut self, flag: &'static str) -> Self {
         self.trust_option = flag;
@@ -122,12 +122,12 @@ impl ClientTls {
     }
 
     /// Whether the value of this option comes from the JAAS configuration.
-    pub(crate) fn is_from_jaas(&self, option: &str) -> bool {
+    pub fn is_from_jaas(&self, option: &str) -> bool {
         !(self.is_trust_store_shared && option.starts_with("ssl.truststore."))
     }
 
     /// Reads the stores.
-    pub(crate) fn load(&self) -> Result<Arc<ClientConfig>, TlsError> {
+    pub fn load(&self) -> Result<Arc<ClientConfig>, TlsError> {
         let options = &*self.options;
         let loaded = Authorities::load(options, self.is_trust_store_shared);
         let mut authorities = loaded.map_err(|mut error| {

@@ -5,19 +5,18 @@
 
 use std::sync::Arc;
 
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CipherSuite, SignatureAlgorithm, SignatureScheme};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::x509::X509Name;
 
-use super::keystore::{self};
-use crate::keystore::{Contents, KeyEntry, Passwords};
-use crate::tls::{TlsError, error, read, text};
+use crate::keystore::{self, Contents, KeyEntry, Passwords};
+use crate::options::{read, text};
+use crate::signing_key::signing_key;
+use crate::{TlsError, error};
 use dohle_base::config::BrokerOptions;
-use dohle_runtime::ensemble::signing_key::signing_key;
-use dohle_runtime::wall_clock;
 use dohle_security::{certificate, names};
 
 const STORE: &str = "ssl.keystore.location";
@@ -35,11 +34,11 @@ struct ServerKey {
 
 /// The keys that are presented, one per key type. `first` is for clients without a preference.
 #[derive(Debug)]
-pub(crate) struct ServerKeys {
+pub struct ServerKeys {
     first: ServerKey,
     others: Vec<ServerKey>,
     /// Notes for the operator on how the keys were chosen.
-    pub(crate) notes: Vec<String>,
+    pub notes: Vec<String>,
 }
 
 fn contents(options: &BrokerOptions) -> Result<Contents, TlsError> {
@@ -108,7 +107,7 @@ impl ServerKey {
 }
 
 impl ServerKeys {
-    pub(crate) fn of(options: &BrokerOptions) -> Result<Self, TlsError> {
+    pub fn of(options: &BrokerOptions) -> Result<Self, TlsError> {
         let mut entries = contents(options)?.into_keys();
         if entries.is_empty() {
             return Err(error(STORE, "the key store contains no private key"));
@@ -159,7 +158,7 @@ impl ServerKeys {
             ));
         }
         for key in &shown {
-            if key.ends_with.is_some() && key.valid.1 < wall_clock().0 / 1000 {
+            if key.ends_with.is_some() && key.valid.1 < UnixTime::now().as_secs().cast_signed() {
                 notes.push(key.ended());
             }
             let others = all.iter().filter(|other| other.kind() == key.kind());
@@ -180,17 +179,17 @@ impl ServerKeys {
     }
 
     /// The default key, for when the peer's preference is unknown.
-    pub(crate) fn first(&self) -> Arc<CertifiedKey> {
+    pub fn first(&self) -> Arc<CertifiedKey> {
         Arc::clone(&self.first.key)
     }
 
     /// The default key, for use as a client certificate.
-    pub(crate) fn as_client(&self) -> Arc<SingleCertAndKey> {
+    pub fn as_client(&self) -> Arc<SingleCertAndKey> {
         Arc::new(SingleCertAndKey::from(self.first()))
     }
 
     /// The key of the type that the client lists first.
-    pub(crate) fn shown_to(
+    pub fn shown_to(
         &self,
         schemes: &[SignatureScheme],
         suites: &[CipherSuite],
@@ -210,18 +209,18 @@ impl ServerKeys {
         std::iter::once(&self.first).chain(&self.others)
     }
 
-    pub(crate) fn certified_keys(&self) -> Vec<Arc<CertifiedKey>> {
+    pub fn certified_keys(&self) -> Vec<Arc<CertifiedKey>> {
         self.all().map(|key| Arc::clone(&key.key)).collect()
     }
 
     /// The leaf certificate of each key.
-    pub(crate) fn certificates(&self) -> Vec<CertificateDer<'static>> {
+    pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
         let own = self.all().filter_map(|key| key.key.cert.first().cloned());
         own.collect()
     }
 
     /// Checks that these keys can replace `before`. Names are not compared if clients already reject the old keys.
-    pub(crate) fn check_after(
+    pub fn check_after(
         &self,
         before: &Self,
         options: &BrokerOptions,
@@ -303,13 +302,13 @@ impl ServerKeys {
     }
 
     /// When all certificates become valid, in seconds since the Unix epoch.
-    pub(crate) fn begins(&self) -> i64 {
+    pub fn begins(&self) -> i64 {
         let begins = self.all().map(|key| key.valid.0);
         begins.max().unwrap_or(i64::MIN)
     }
 
     /// The earliest certificate expiry, in seconds since the Unix epoch.
-    pub(crate) fn expires(&self) -> i64 {
+    pub fn expires(&self) -> i64 {
         let ends = self.all().map(|key| key.valid.1);
         ends.min().unwrap_or(i64::MAX)
     }

@@ -10,17 +10,17 @@ use p12_keystore::{Certificate, CertificateBag, Pkcs12Archive, PrivateKeyBag};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use dohle_security::der::{Reader, element};
-pub(crate) use pem::read as read_pem;
+pub use pem::read as read_pem;
 
 type Chain = Vec<CertificateDer<'static>>;
 
 /// The contents of a key store or trust store.
 #[derive(Debug, Default)]
-pub(crate) struct Contents {
+pub struct Contents {
     /// In the order in which Java returns them.
     keys: Vec<KeyEntry>,
     /// The trusted certificates. As in Java, they include the first certificate of each key.
-    pub(crate) trusted: Chain,
+    pub trusted: Chain,
 }
 
 #[derive(Debug)]
