@@ -245,7 +245,7 @@ fn run_on_node(command: Command, config: &BrokerConfig) -> Result<(), String> {
         }
         Command::Drain {
             node, cancel, user, ..
-        } => balance::drain(config, (node, cancel), user.as_deref()),
+        } => balance::drain(config, node, cancel, user.as_deref()),
         Command::Link(link) => link::run(config, link),
         Command::Bucket(args) => bucket::run(config, args),
         Command::Client(ClientCommand::Log(log)) => {

@@ -408,7 +408,7 @@ impl Client {
         let patience = RetryDeadline::default();
         loop {
             match self
-                .commit_as(group, (StrBytes::default(), -1), offsets)
+                .commit_as(group, StrBytes::default(), -1, offsets)
                 .await
             {
                 Err(error) if patience.outlasts(&error) => {}
@@ -422,7 +422,8 @@ impl Client {
     pub(crate) fn commit_as<'a>(
         &'a self,
         group: &'a str,
-        (member_id, generation): (StrBytes, i32),
+        member_id: StrBytes,
+        generation: i32,
         offsets: &'a BTreeMap<TopicPartition, Committed>,
     ) -> BoxFuture<'a, Result<(), ClientError>> {
         Box::pin(async move {

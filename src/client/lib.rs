@@ -242,7 +242,7 @@ impl Client {
         let link = self.link(to).await?;
         let version = link.version::<R>()?;
         let within = self.options.answer_within + longer;
-        self.ask_within(link, (request, version), within).await
+        self.ask_within(link, request, version, within).await
     }
 
     fn ask_over<R: Request>(
@@ -251,13 +251,14 @@ impl Client {
         request: &R,
         version: i16,
     ) -> impl Future<Output = Result<R::Response, ClientError>> {
-        self.ask_within(link, (request, version), self.options.answer_within)
+        self.ask_within(link, request, version, self.options.answer_within)
     }
 
     async fn ask_within<R: Request>(
         &self,
         mut link: Link,
-        (request, version): (&R, i16),
+        request: &R,
+        version: i16,
         within: Duration,
     ) -> Result<R::Response, ClientError> {
         let request = link.connection.encode(request, version);

@@ -231,10 +231,14 @@ impl<'a> Member<'a> {
         &self,
         offsets: &BTreeMap<TopicPartition, Committed>,
     ) -> Result<bool, ClientError> {
-        let member = (self.id.clone(), self.generation);
         match self
             .client
-            .commit_as(self.group.as_str(), member, offsets)
+            .commit_as(
+                self.group.as_str(),
+                self.id.clone(),
+                self.generation,
+                offsets,
+            )
             .await
         {
             Ok(()) => Ok(true),

@@ -51,7 +51,8 @@ const TOOL: BrokerId = BrokerId(-2);
 fn list_offsets_request(
     partitions: &[&TopicPartition],
     when: When,
-    (replica_id, committed): (BrokerId, bool),
+    replica_id: BrokerId,
+    committed: bool,
 ) -> ListOffsetsRequest {
     let mut topics: Vec<ListOffsetsTopic> = Vec::new();
     for TopicPartition { topic, partition } in partitions {
@@ -110,7 +111,7 @@ impl Client {
         when: When,
         committed: bool,
     ) -> Result<FoundOffsets, ClientError> {
-        self.offsets_for(leaders, when, (CONSUMER, committed)).await
+        self.offsets_for(leaders, when, CONSUMER, committed).await
     }
 
     /// The log end offsets, including records that consumers cannot see yet. A broker that is no longer the leader also answers this.
@@ -118,14 +119,15 @@ impl Client {
         &self,
         leaders: &BTreeMap<TopicPartition, i32>,
     ) -> Result<FoundOffsets, ClientError> {
-        self.offsets_for(leaders, When::End, (TOOL, false)).await
+        self.offsets_for(leaders, When::End, TOOL, false).await
     }
 
     fn offsets_for<'a>(
         &'a self,
         leaders: &'a BTreeMap<TopicPartition, i32>,
         when: When,
-        asker: (BrokerId, bool),
+        replica_id: BrokerId,
+        committed: bool,
     ) -> BoxFuture<'a, Result<FoundOffsets, ClientError>> {
         Box::pin(async move {
             let mut found = FoundOffsets::new();
@@ -143,7 +145,7 @@ impl Client {
                 }
             }
             let requests = by_leader.into_iter().map(|(leader, partitions)| {
-                let request = list_offsets_request(&partitions, when, asker);
+                let request = list_offsets_request(&partitions, when, replica_id, committed);
                 async move { (partitions, self.ask(To::Broker(leader), &request).await) }
             });
             for (partitions, response) in join_all(requests).await {

@@ -35,7 +35,8 @@ pub(crate) struct Transactions {
 async fn settled<R: kafka_protocol::protocol::Request>(
     client: &Client,
     id: &str,
-    (request, version): (&R, i16),
+    request: &R,
+    version: i16,
     code: fn(&R::Response) -> i16,
 ) -> Result<R::Response, ClientError> {
     let deadline = Instant::now() + GIVE_UP_AFTER;
@@ -63,7 +64,7 @@ impl Transactions {
         let request = InitProducerIdRequest::default()
             .with_transactional_id(Some(id.clone()))
             .with_transaction_timeout_ms(TIMEOUT_MS);
-        let response = settled(client, name, (&request, i16::MAX), |response| {
+        let response = settled(client, name, &request, i16::MAX, |response| {
             response.error_code
         })
         .await?;
@@ -100,7 +101,8 @@ impl Transactions {
         settled(
             client,
             self.id.as_str(),
-            (&request, ADD_VERSION),
+            &request,
+            ADD_VERSION,
             |response| {
                 let topics = response.results_by_topic_v3_and_below.iter();
                 let mut codes = topics
@@ -127,7 +129,8 @@ impl Transactions {
         let ended = settled(
             client,
             self.id.as_str(),
-            (&request, END_VERSION),
+            &request,
+            END_VERSION,
             |response| response.error_code,
         );
         ended.await.map(drop)

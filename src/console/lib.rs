@@ -42,8 +42,12 @@ pub struct Console;
 
 impl Service for Console {
     fn routes(&self, http: &HttpState) -> Routes {
-        let ensemble = (Arc::clone(&http.ensemble), http.spreads);
-        let state = ConsoleState::new(Arc::clone(&http.access), Arc::clone(&http.node), ensemble);
+        let state = ConsoleState::new(
+            Arc::clone(&http.access),
+            Arc::clone(&http.node),
+            Arc::clone(&http.ensemble),
+            http.spreads,
+        );
         // `viewer` authenticates every request. The handlers filter pages and authorize changes by the ACLs.
         Routes::filtered(router(state))
             .authorize("/console/", Authorization::Handler)

@@ -294,7 +294,7 @@ fn find_problems(
     };
     let (source, level) = (BuiltIn(view), view.compatibility(subject));
     let parsed = schema.parse(&source, Strictness::New);
-    let found = parsed.and_then(|new| problems(&source, (subject, versions), level, &new));
+    let found = parsed.and_then(|new| problems(&source, subject, versions, level, &new));
     found.map_err(|error| error.to_string())
 }
 

@@ -54,7 +54,8 @@ impl ConsoleState {
     pub(crate) fn new(
         access: Arc<Access>,
         node: Arc<OnceLock<Arc<Node>>>,
-        (ensemble, spreads): (Arc<OnceLock<MetadataHandle>>, bool),
+        ensemble: Arc<OnceLock<MetadataHandle>>,
+        spreads: bool,
     ) -> Self {
         Self {
             access,

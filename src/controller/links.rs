@@ -268,7 +268,8 @@ fn reverse(image: &MetadataImage, reverse: &Reverse) -> Result<Vec<Record>, ApiE
 /// Creates the topic as usual, but with the id and configs that it has in the other cluster.
 fn make(
     image: &MetadataImage,
-    (wanted, replication_factor): (&MirrorTopic, i16),
+    wanted: &MirrorTopic,
+    replication_factor: i16,
     env: &mut Environment<'_>,
 ) -> Result<Vec<Record>, ApiError> {
     let has_id = wanted.source_id != TopicId::ZERO;
@@ -316,7 +317,7 @@ fn import(
     wanted: &MirrorTopic,
     env: &mut Environment<'_>,
 ) -> Result<Vec<Record>, ApiError> {
-    let mut records = make(image, (wanted, 1), env)?;
+    let mut records = make(image, wanted, 1, env)?;
     set_epochs(&mut records, &wanted.epochs, |partition| {
         partition.leader_epoch.0 += 1;
     });
@@ -344,7 +345,7 @@ fn mirror(
     let brokers = i16::try_from(brokers.count()).unwrap_or(i16::MAX);
     let factor = wanted.replicas.min(brokers);
     let factor = factor.max(env.settings.default_replication_factor);
-    let mut records = make(image, (wanted, factor), env)?;
+    let mut records = make(image, wanted, factor, env)?;
     mark_mirrored(&mut records, &wanted.epochs);
     records.push(Record::Link(LinkRecord::Topic(LinkedTopic {
         name: wanted.name.clone(),

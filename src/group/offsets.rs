@@ -158,7 +158,7 @@ fn fetch_topic(
             .get(group, &topic.name, *partition)
             .filter(|known| may_be_same_topic(known.value.topic_id, topic.topic_id))
             .filter(|known| !cluster.has_lost(&topic.name, known.value.topic_id));
-        fetched(hard, request, (&topic.name, *partition), known)
+        fetched(hard, request, &topic.name, *partition, known)
     });
     OffsetFetchTopicReply {
         name: topic.name.clone(),
@@ -182,7 +182,7 @@ fn fetch_all(
             name: topic.clone(),
             topic_id: TopicId::ZERO,
             partitions: here
-                .map(|(partition, known)| fetched(hard, request, (topic, partition), Some(known)))
+                .map(|(partition, known)| fetched(hard, request, topic, partition, Some(known)))
                 .collect(),
         }
     });
@@ -194,7 +194,8 @@ fn fetch_all(
 fn fetched(
     hard: &GroupCoordinatorState,
     request: &OffsetFetch,
-    (topic, partition): (&str, i32),
+    topic: &str,
+    partition: i32,
     known: Option<OffsetAndMetadata>,
 ) -> FetchedOffset {
     let unstable =

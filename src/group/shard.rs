@@ -186,19 +186,19 @@ impl GroupCoordinatorShard {
             Request::Streams(request) => return self.streams_request(hard, token, request, now),
             // These two requests send their own replies, because they may have to wait.
             Request::JoinGroup(join) => {
-                self.join(hard, token, join, (&mut out, now));
+                self.join(hard, token, join, &mut out, now);
                 return out;
             }
             Request::SyncGroup(sync) => {
                 match consumer::nonempty_consumer_group(hard, &sync.group_id) {
-                    Some(_) => self.sync_consumer_group(hard, token, &sync, (&mut out, now)),
+                    Some(_) => self.sync_consumer_group(hard, token, &sync, &mut out, now),
                     None => self.sync(token, sync, &mut out, now),
                 }
                 return out;
             }
             Request::Heartbeat(heartbeat) => {
                 let error = match consumer::nonempty_consumer_group(hard, &heartbeat.group_id) {
-                    Some(_) => self.heartbeat_to_consumer_group(hard, &heartbeat, (&mut out, now)),
+                    Some(_) => self.heartbeat_to_consumer_group(hard, &heartbeat, &mut out, now),
                     None => self.heartbeat(&heartbeat, &mut out, now),
                 };
                 (Reply::Heartbeat(error), Release::AtOnce)
@@ -214,19 +214,19 @@ impl GroupCoordinatorShard {
                 let reply = match hard.consumer_group(&leave.group_id) {
                     Some(_) => LeaveGroupReply {
                         error: ErrorCode::None,
-                        members: self.leave_consumer_group(hard, &leave, (&mut out, now)),
+                        members: self.leave_consumer_group(hard, &leave, &mut out, now),
                     },
                     None => self.leave(leave, &mut out, now),
                 };
                 (Reply::LeaveGroup(reply), Release::WhenCommitted)
             }
             Request::OffsetCommit(commit) => {
-                let reply = self.commit(hard, (&commit, InTransaction::Not), &mut out, now);
+                let reply = self.commit(hard, &commit, InTransaction::Not, &mut out, now);
                 (reply, Release::WhenCommitted)
             }
             Request::TxnOffsetCommit(txn) => {
                 let transaction = InTransaction::Of(txn.producer_id, txn.epoch);
-                let reply = self.commit(hard, (&txn.commit, transaction), &mut out, now);
+                let reply = self.commit(hard, &txn.commit, transaction, &mut out, now);
                 (reply, Release::WhenCommitted)
             }
             Request::EndTransaction(end) => {
@@ -267,13 +267,13 @@ impl GroupCoordinatorShard {
         hard: &GroupCoordinatorState,
         token: ReplyToken,
         join: JoinGroup,
-        (out, now): (&mut GroupDecision, Now),
+        out: &mut GroupDecision,
+        now: Now,
     ) {
         let group_id = join.group_id.clone();
         let before = hard.consumer_group(&group_id);
-        if before.is_some_and(|group| !group.is_empty()) && !self.make_way(hard, &join, (out, now))
-        {
-            return self.join_consumer_group(hard, token, &join, (out, now));
+        if before.is_some_and(|group| !group.is_empty()) && !self.make_way(hard, &join, out, now) {
+            return self.join_consumer_group(hard, token, &join, out, now);
         }
         let is_new_group = !self.groups.contains_key(&group_id);
         if is_new_group {
@@ -352,7 +352,8 @@ impl GroupCoordinatorShard {
     fn commit(
         &mut self,
         hard: &GroupCoordinatorState,
-        (request, transaction): (&OffsetCommit, InTransaction),
+        request: &OffsetCommit,
+        transaction: InTransaction,
         out: &mut GroupDecision,
         now: Now,
     ) -> Reply {
@@ -589,7 +590,7 @@ impl GroupCoordinatorShard {
                 self.consumer_timer(hard, (timer, group_id, member_id), &mut out, now);
             }
             TimerKey::Share(group_id, member_id) => {
-                self.share_timer(hard, (&group_id, &member_id), &mut out, now);
+                self.share_timer(hard, &group_id, &member_id, &mut out, now);
             }
             TimerKey::Streams(timer, group_id, member_id) => {
                 self.streams_timer(hard, (timer, group_id, member_id), &mut out, now);

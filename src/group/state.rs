@@ -273,7 +273,7 @@ impl GroupCoordinatorState {
                 if producer == ProducerId::NONE {
                     self.put_offset(group, topic, *partition, entry);
                 } else {
-                    self.replay_pending((group, topic, *partition), producer, entry);
+                    self.replay_pending(group, topic, *partition, producer, entry);
                 }
             }
             Record::OffsetCommit {
@@ -309,7 +309,9 @@ impl GroupCoordinatorState {
 
     fn replay_pending(
         &mut self,
-        (group, topic, partition): (&Arc<str>, &Arc<str>, i32),
+        group: &Arc<str>,
+        topic: &Arc<str>,
+        partition: i32,
         producer: ProducerId,
         entry: OffsetAndMetadata,
     ) {
@@ -343,7 +345,7 @@ impl GroupCoordinatorState {
             return;
         };
         for (group, topic, partition, entry) in pending.iter() {
-            self.close_transaction((group, topic, partition), producer);
+            self.close_transaction(group, topic, partition, producer);
             if !committed {
                 continue;
             }
@@ -359,7 +361,9 @@ impl GroupCoordinatorState {
 
     fn close_transaction(
         &mut self,
-        (group, topic, partition): (&Arc<str>, &Arc<str>, i32),
+        group: &Arc<str>,
+        topic: &Arc<str>,
+        partition: i32,
         producer: ProducerId,
     ) {
         let Some(mut producers) = self.open_transactions.remove(group, topic, partition) else {

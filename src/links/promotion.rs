@@ -32,7 +32,7 @@ pub async fn check(node: &Node, promote: &Promote) -> Result<(), String> {
         consumed.insert(name.clone(), topics.collect());
     }
     let image = node.metadata();
-    preconditions::check_promotion(&image, (link, promote), &source.topics(), &consumed)
+    preconditions::check_promotion(&image, link, promote, &source.topics(), &consumed)
 }
 
 /// Fails if the source has deleted or recreated the topic.

@@ -120,7 +120,8 @@ impl ConnectionCounts {
         self: &Arc<Self>,
         ip: IpAddr,
         config: &BrokerConfig,
-        (listener, open): (&str, &Arc<AtomicUsize>),
+        listener: &str,
+        open: &Arc<AtomicUsize>,
     ) -> Result<Admission, Exceeded> {
         let exceeded = |limit, at_most| Err(Exceeded { limit, at_most });
         let limit = usize::try_from(config.max_connections).unwrap_or(0);
@@ -303,8 +304,10 @@ impl Listener {
             }
             return;
         }
-        let here = (&*self.name, &self.own.open);
-        let admission = match self.counts.admit(peer.ip(), &config, here) {
+        let admission = match self
+            .counts
+            .admit(peer.ip(), &config, &*self.name, &self.own.open)
+        {
             Ok(admission) => admission,
             Err(Exceeded { limit, at_most }) => {
                 self.node.metrics.connection_refused(limit);
@@ -351,7 +354,8 @@ impl Listener {
             };
             report(
                 &node,
-                (&*listener, peer),
+                &*listener,
+                peer,
                 &closed,
                 &admission.counts.bad_input,
             );
@@ -388,7 +392,8 @@ async fn enter(
 
 pub(crate) fn report(
     node: &Node,
-    (listener, peer): (&str, SocketAddr),
+    listener: &str,
+    peer: SocketAddr,
     closed: &Closed,
     limit: &Repeated,
 ) {

@@ -58,7 +58,8 @@ pub struct Problem {
 /// Checks `new` against the subject's `versions`, which are in ascending order, under the compatibility `level`.
 pub fn problems(
     source: &dyn Source,
-    (subject, versions): (&str, &[i32]),
+    subject: &str,
+    versions: &[i32],
     level: &str,
     new: &Schema,
 ) -> Result<Vec<Problem>, RegistryError> {

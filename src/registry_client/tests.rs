@@ -105,7 +105,7 @@ fn the_level_selects_versions_and_directions() {
         ("FULL_TRANSITIVE", &[2, 1, 1]),
     ];
     for (level, expected) in table {
-        let found = problems(&source, ("number", &[1, 2][..]), level, &new).unwrap();
+        let found = problems(&source, "number", &[1, 2][..], level, &new).unwrap();
         let versions: Vec<i32> = found.iter().map(|problem| problem.version).collect();
         assert_eq!(versions, expected, "{level}");
     }

@@ -91,7 +91,8 @@ impl Watch {
         &mut self,
         source: &[SourceEnd],
         here: &[i64],
-        (asked_at, now): (Tick, Tick),
+        asked_at: Tick,
+        now: Tick,
     ) -> Progress {
         self.started.get_or_insert(now);
         let delay_ms = now.0.saturating_sub(asked_at.0);

@@ -372,7 +372,8 @@ impl AclSet {
     /// The decision of the ACLs that match `name`, apply to the request, and have a name that starts with `namespace`. `None` if there are none.
     pub(crate) fn decide_within(
         &self,
-        (request, groups): (&Asked<'_>, &UserGroups),
+        request: &Asked<'_>,
+        groups: &UserGroups,
         resource: ResourceType,
         namespace: &str,
         name: &str,

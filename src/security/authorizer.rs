@@ -201,13 +201,25 @@ impl Authorizer {
             .or_else(|| subject.strip_suffix("-key"));
         let topic = topic.filter(|topic| !topic.contains(':'));
         self.judge(requester, operation, |request, _| {
-            let user = (request, requester.principal.groups());
-            let denies =
-                |name: &str| acls.decide_within(user, ResourceType::Topic, "", name) == Some(false);
+            let denies = |name: &str| {
+                acls.decide_within(
+                    request,
+                    requester.principal.groups(),
+                    ResourceType::Topic,
+                    "",
+                    name,
+                ) == Some(false)
+            };
             if denies("*") || topic.is_some_and(denies) {
                 return false;
             }
-            let decision = acls.decide_within(user, ResourceType::Topic, NAMESPACE, &own);
+            let decision = acls.decide_within(
+                request,
+                requester.principal.groups(),
+                ResourceType::Topic,
+                NAMESPACE,
+                &own,
+            );
             decision.unwrap_or_else(|| {
                 self.allows(
                     acls,

@@ -166,7 +166,7 @@ pub struct End<'a> {
 }
 
 impl End<'_> {
-    fn transcript(&self, who: &[u8], (client, server): (&Nonce, &Nonce), node: NodeId) -> Vec<u8> {
+    fn transcript(&self, who: &[u8], client: &Nonce, server: &Nonce, node: NodeId) -> Vec<u8> {
         let signed = transcript(who, client, server, node);
         [&b"dohle server "[..], &signed, self.binding].concat()
     }
@@ -193,12 +193,11 @@ impl End<'_> {
         if key_of(node).is_none_or(|known| known != key) {
             return Some((Vec::new(), None));
         }
-        let nonces = (&theirs, nonce);
-        let signature = self.sign(&self.transcript(b"server", nonces, node));
+        let signature = self.sign(&self.transcript(b"server", &theirs, nonce, node));
         let awaited = AwaitedSignature {
             node,
             key: key.to_vec(),
-            transcript: self.transcript(b"client", nonces, node),
+            transcript: self.transcript(b"client", &theirs, nonce, node),
         };
         Some(([&nonce[..], &signature].concat(), Some(awaited)))
     }
@@ -206,11 +205,10 @@ impl End<'_> {
     /// The third message, or `None` if the response is not signed by `key`, the key of the intended server.
     pub fn prove(&self, me: NodeId, nonce: &Nonce, answer: &[u8], key: &[u8]) -> Option<Vec<u8>> {
         let (theirs, signature): (&Nonce, _) = answer.split_first_chunk()?;
-        let nonces = (nonce, theirs);
-        let signed = self.transcript(b"server", nonces, me);
+        let signed = self.transcript(b"server", nonce, theirs, me);
         let checked = UnparsedPublicKey::new(&ED25519, key).verify(&signed, signature);
         checked.ok()?;
-        Some(self.sign(&self.transcript(b"client", nonces, me)))
+        Some(self.sign(&self.transcript(b"client", nonce, theirs, me)))
     }
 }
 

@@ -287,7 +287,8 @@ pub(crate) fn register(
 fn require_importable(
     state: &State,
     cache: &SchemaCache,
-    (context, id): (&str, i32),
+    context: &str,
+    id: i32,
     content: &Content,
 ) -> Result<(), Error> {
     let is_same = |one: &Version| {
@@ -335,7 +336,7 @@ fn choose_id_and_version(
     });
     match (state.mode(subject) == Mode::Import, requested(submission)) {
         (true, (Some(id), version)) => {
-            require_importable(state, cache, (context, id), &candidate.content)?;
+            require_importable(state, cache, context, id, &candidate.content)?;
             Ok((id, version.map_or(next, Ok)?))
         }
         (true, (None, _)) => Err(Error::not_permitted(format!(

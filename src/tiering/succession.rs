@@ -68,7 +68,8 @@ pub async fn load_root_or_newer(
 /// The first of `versions` that reaches `end`. One whose segments all exist is preferred, because the others were never published.
 async fn newest_list(
     store: &impl Objects,
-    (directory, keys): (&str, &[String]),
+    directory: &str,
+    keys: &[String],
     versions: &[Version],
     end: Offset,
 ) -> Result<Option<WholeList>, TierError> {
@@ -115,10 +116,11 @@ impl Lists {
             return Ok(Self::default());
         }
         let keys = list_after(store, directory, directory.to_owned()).await?;
-        let listing = (directory, keys.as_slice());
-        let newest = newest_list(store, listing, &roots, Offset::ZERO).await?;
+        let newest = newest_list(store, directory, keys.as_slice(), &roots, Offset::ZERO).await?;
         let base = match &newest {
-            Some(newest) if newest.end() < end => newest_list(store, listing, &roots, end).await?,
+            Some(newest) if newest.end() < end => {
+                newest_list(store, directory, keys.as_slice(), &roots, end).await?
+            }
             newest => newest.clone(),
         };
         let Some(own) = own.filter(|own| base.as_ref().is_none_or(|base| base.era() > own.era()))
@@ -127,7 +129,10 @@ impl Lists {
         };
         history.retain(|version| is_same_history(version, own));
         let last = end.plus(-1);
-        let base = match (base, newest_list(store, listing, &history, end).await?) {
+        let base = match (
+            base,
+            newest_list(store, directory, keys.as_slice(), &history, end).await?,
+        ) {
             (Some(later), Some(own)) => {
                 let found = later.segment_at(last);
                 let has_diverged = found.is_some() && found != own.segment_at(last);

@@ -21,9 +21,23 @@ pub(crate) struct FilterCodes<'a> {
     pub(crate) permission: i8,
 }
 
-/// Kafka's error message for an invalid filter.
-pub(crate) const UNKNOWN_PATTERN: &str = "Unknown patternFilter.";
-const UNKNOWN_ENTRY: &str = "Unknown entryFilter.";
+/// The part of a filter that has an unknown code.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum InvalidFilter {
+    Pattern,
+    Entry,
+}
+
+impl From<InvalidFilter> for ApiError {
+    fn from(invalid: InvalidFilter) -> Self {
+        // The messages are Kafka's.
+        let message = match invalid {
+            InvalidFilter::Pattern => "Unknown patternFilter.",
+            InvalidFilter::Entry => "Unknown entryFilter.",
+        };
+        Self::new(ErrorCode::InvalidRequest, message)
+    }
+}
 
 /// Returns `None` for an unknown code.
 fn choice<T>(code: i8, known: impl Fn(i8) -> Option<T>) -> Option<Option<T>> {
@@ -34,20 +48,20 @@ fn choice<T>(code: i8, known: impl Fn(i8) -> Option<T>) -> Option<Option<T>> {
 }
 
 impl FilterCodes<'_> {
-    pub(crate) fn filter(&self) -> Result<AclFilter, &'static str> {
+    pub(crate) fn filter(&self) -> Result<AclFilter, InvalidFilter> {
         let text = |text: &Option<StrBytes>| text.as_ref().map(ToString::to_string);
         let resource = choice(self.resource, ResourceType::from_code);
         let pattern = PatternFilter::from_code(self.pattern);
         let operation = choice(self.operation, Operation::from_code);
         let permission = choice(self.permission, Permission::from_code);
         Ok(AclFilter {
-            resource: resource.ok_or(UNKNOWN_PATTERN)?,
-            pattern: pattern.ok_or(UNKNOWN_PATTERN)?,
+            resource: resource.ok_or(InvalidFilter::Pattern)?,
+            pattern: pattern.ok_or(InvalidFilter::Pattern)?,
             name: text(self.name),
             principal: text(self.principal),
             host: text(self.host),
-            operation: operation.ok_or(UNKNOWN_ENTRY)?,
-            permission: permission.ok_or(UNKNOWN_ENTRY)?,
+            operation: operation.ok_or(InvalidFilter::Entry)?,
+            permission: permission.ok_or(InvalidFilter::Entry)?,
         })
     }
 }

@@ -69,8 +69,7 @@ fn filter(requested: &DeleteAclsFilter) -> Result<AclFilter, ApiError> {
         operation: requested.operation,
         permission: requested.permission_type,
     };
-    let unknown = |reason: &str| ApiError::new(ErrorCode::InvalidRequest, reason);
-    codes.filter().map_err(unknown)
+    Ok(codes.filter()?)
 }
 
 fn matching(acl: Acl) -> DeleteAclsMatchingAcl {

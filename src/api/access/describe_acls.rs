@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 use kafka_protocol::messages::describe_acls_response::{AclDescription, DescribeAclsResource};
 use kafka_protocol::messages::{DescribeAclsRequest, DescribeAclsResponse};
 
-use super::acl_codes::{FilterCodes, UNKNOWN_PATTERN, check};
+use super::acl_codes::{FilterCodes, InvalidFilter, check};
 use crate::RequestContext;
 use crate::submit::message;
-use dohle_base::error::ErrorCode;
 use dohle_controller::command::ApiError;
 use dohle_protocol::messages::StrBytes;
 use dohle_security::Operation;
@@ -22,22 +21,28 @@ pub(crate) async fn handle(
 ) -> DescribeAclsResponse {
     let response = DescribeAclsResponse::default();
     let without = "No Authorizer is configured on the broker";
-    let filter = check(&ctx, Operation::Describe, without).and_then(|()| filter(&request));
-    match filter {
+    if let Err(error) = check(&ctx, Operation::Describe, without) {
+        return failed(error);
+    }
+    match filter(&request) {
         Ok(filter) => {
             let image = ctx.node.metadata();
             let acls = image.security().acls().matching(&filter);
             response.with_resources(by_resource(acls.into_iter()))
         }
         // An unknown pattern type matches no ACL.
-        Err(error) if error.message.as_deref() == Some(UNKNOWN_PATTERN) => response,
-        Err(error) => response
-            .with_error_code(error.error.code())
-            .with_error_message(message(error)),
+        Err(InvalidFilter::Pattern) => response,
+        Err(invalid) => failed(invalid.into()),
     }
 }
 
-fn filter(request: &DescribeAclsRequest) -> Result<AclFilter, ApiError> {
+fn failed(error: ApiError) -> DescribeAclsResponse {
+    DescribeAclsResponse::default()
+        .with_error_code(error.error.code())
+        .with_error_message(message(error))
+}
+
+fn filter(request: &DescribeAclsRequest) -> Result<AclFilter, InvalidFilter> {
     let codes = FilterCodes {
         resource: request.resource_type_filter,
         pattern: request.pattern_type_filter,
@@ -47,8 +52,7 @@ fn filter(request: &DescribeAclsRequest) -> Result<AclFilter, ApiError> {
         operation: request.operation,
         permission: request.permission_type,
     };
-    let unknown = |reason: &str| ApiError::new(ErrorCode::InvalidRequest, reason);
-    codes.filter().map_err(unknown)
+    codes.filter()
 }
 
 fn by_resource<'a>(acls: impl Iterator<Item = &'a Acl>) -> Vec<DescribeAclsResource> {

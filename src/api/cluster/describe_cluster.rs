@@ -40,7 +40,6 @@ pub(crate) async fn handle(
             .with_error_message(crate::submit::message(denied));
     }
     let image = ctx.node.metadata();
-    let reached = (&*ctx.listener, &ctx.broker_hosts);
     let (controller, brokers) = match ctx.node.ensemble_status().filter(|_| at_controller) {
         Some(status) => {
             let placed = placed(&status.voters, &ctx.node.config(), &ctx.broker_hosts);
@@ -48,7 +47,12 @@ pub(crate) async fn handle(
         }
         None => (
             controller(&ctx, &image),
-            brokers(&image, reached, request.include_fenced_brokers),
+            brokers(
+                &image,
+                &ctx.listener,
+                &ctx.broker_hosts,
+                request.include_fenced_brokers,
+            ),
         ),
     };
     let mut response = DescribeClusterResponse::default()
@@ -131,7 +135,8 @@ fn voters(voters: &Voters, wanted: [NodeId; 2]) -> (BrokerId, Vec<DescribeCluste
 
 fn brokers(
     image: &MetadataImage,
-    (listener, hosts): (&str, &BrokerHosts),
+    listener: &str,
+    hosts: &BrokerHosts,
     fenced: bool,
 ) -> Vec<DescribeClusterBroker> {
     let shown = shown(image, listener, fenced).map(|(broker, endpoint)| {
@@ -196,7 +201,7 @@ mod tests {
         let mut image = cluster_of(&[(1, Some("r")), (2, None)]);
         fence(&mut image, 2);
         let ids = |listener, fenced| {
-            let shown = brokers(&image, (listener, &BrokerHosts::default()), fenced);
+            let shown = brokers(&image, listener, &BrokerHosts::default(), fenced);
             shown
                 .iter()
                 .map(|b| (b.broker_id.0, b.is_fenced))
@@ -205,7 +210,7 @@ mod tests {
         assert_eq!(ids("PLAINTEXT", false), [(1, false)]);
         assert_eq!(ids("PLAINTEXT", true), [(1, false), (2, true)]);
         assert_eq!(ids("SSL", true), []);
-        let shown = brokers(&image, ("PLAINTEXT", &BrokerHosts::default()), false);
+        let shown = brokers(&image, "PLAINTEXT", &BrokerHosts::default(), false);
         assert_eq!(shown[0].rack.as_deref(), Some("r"));
     }
 }

@@ -151,7 +151,7 @@ pub(crate) fn check_broker(
     if is_other && controller_port::is_reached_by(ctx) {
         let image = ctx.node.metadata();
         let before = image.configs(ConfigResourceType::Broker, name);
-        return check_for_other(&ctx.node.config(), name, (before, overrides));
+        return check_for_other(&ctx.node.config(), name, before, overrides);
     }
     check_options(ctx.node.id, &ctx.node.config(), name, overrides)?;
     if name.is_empty() {
@@ -166,7 +166,8 @@ pub(crate) fn check_broker(
 fn check_for_other(
     config: &BrokerConfig,
     name: &str,
-    (before, after): (&ConfigOverrides, &ConfigOverrides),
+    before: &ConfigOverrides,
+    after: &ConfigOverrides,
 ) -> Result<(), ApiError> {
     let invalid = |reason: String| ApiError::new(ErrorCode::InvalidRequest, reason);
     let set = after
@@ -281,7 +282,7 @@ mod tests {
             (&[], Some("--bootstrap-server")),
         ] {
             let told =
-                check_for_other(&BrokerConfig::default(), "4", (&of(&[kept]), &of(after))).err();
+                check_for_other(&BrokerConfig::default(), "4", &of(&[kept]), &of(after)).err();
             let told = told.map(|error| error.to_string());
             assert_eq!(told.is_some(), refusal.is_some(), "{after:?}: {told:?}");
             assert!(

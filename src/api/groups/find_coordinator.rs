@@ -33,6 +33,27 @@ struct CoordinatorAddress {
 /// Kafka's message for a malformed request.
 const MALFORMED: &str = "This most likely occurs because of a request being malformed by the client library or the message was sent to an incompatible broker. See the broker logs for more details.";
 
+enum FindError {
+    /// An invalid share key, or a key type that the request's version does not have.
+    Malformed,
+    Other(ApiError),
+}
+
+impl<E: Into<ApiError>> From<E> for FindError {
+    fn from(error: E) -> Self {
+        Self::Other(error.into())
+    }
+}
+
+impl FindError {
+    fn into_api_error(self) -> ApiError {
+        match self {
+            Self::Malformed => ApiError::new(ErrorCode::InvalidRequest, MALFORMED),
+            Self::Other(error) => error,
+        }
+    }
+}
+
 pub(crate) async fn handle(
     ctx: RequestContext,
     request: FindCoordinatorRequest,
@@ -50,25 +71,22 @@ pub(crate) async fn handle(
         _ => request.key_type,
     };
     let found = find(&ctx, key_type, &request.key).await;
-    answer_one(found, ctx.version)
+    answer_one(found.map_err(FindError::into_api_error), ctx.version)
 }
 
 async fn find(
     ctx: &RequestContext,
     key_type: i8,
     key: &str,
-) -> Result<CoordinatorAddress, ApiError> {
+) -> Result<CoordinatorAddress, FindError> {
     match key_type {
         GROUP if !ctx.authorize(Operation::Describe, ResourceType::Group, key) => {
             let code = ErrorCode::GroupAuthorizationFailed;
-            Err(ApiError::new(code, "Group authorization failed."))
+            Err(ApiError::new(code, "Group authorization failed.").into())
         }
         TRANSACTION if !ctx.authorize(Operation::Describe, ResourceType::TransactionalId, key) => {
             let code = ErrorCode::TransactionalIdAuthorizationFailed;
-            Err(ApiError::new(
-                code,
-                "Transactional Id authorization failed.",
-            ))
+            Err(ApiError::new(code, "Transactional Id authorization failed.").into())
         }
         GROUP => {
             // Only group clients get the error for a full disk. Transactional producers would treat it as fatal.
@@ -83,9 +101,7 @@ async fn find(
             Ok(find_leader(ctx, TRANSACTION_STATE, index)?)
         }
         // Older versions do not have this key type.
-        SHARE if ctx.version < 6 || !is_share_key(key) => {
-            Err(ApiError::new(ErrorCode::InvalidRequest, MALFORMED))
-        }
+        SHARE if ctx.version < 6 || !is_share_key(key) => Err(FindError::Malformed),
         SHARE => {
             ctx.authorize_cluster(Operation::ClusterAction)?;
             ctx.node.make_internal_topic(SHARE_GROUP_STATE).await?;
@@ -95,7 +111,8 @@ async fn find(
         _ => Err(ApiError::new(
             ErrorCode::InvalidRequest,
             format!("Unknown coordinator key type {key_type}."),
-        )),
+        )
+        .into()),
     }
 }
 
@@ -128,7 +145,7 @@ fn find_leader(
     })
 }
 
-fn answer_key(key: &str, found: Result<CoordinatorAddress, ApiError>) -> Coordinator {
+fn answer_key(key: &str, found: Result<CoordinatorAddress, FindError>) -> Coordinator {
     let coordinator = Coordinator::default().with_key(wire(key));
     match found {
         Ok(found) => coordinator
@@ -136,6 +153,8 @@ fn answer_key(key: &str, found: Result<CoordinatorAddress, ApiError>) -> Coordin
             .with_host(wire(&found.host))
             .with_port(found.port),
         Err(error) => {
+            let is_malformed = matches!(error, FindError::Malformed);
+            let error = error.into_api_error();
             let coordinator = coordinator
                 .with_node_id(BrokerId(-1))
                 .with_port(-1)
@@ -144,7 +163,7 @@ fn answer_key(key: &str, found: Result<CoordinatorAddress, ApiError>) -> Coordin
                 // Kafka returns only the error code here.
                 ErrorCode::GroupAuthorizationFailed
                 | ErrorCode::TransactionalIdAuthorizationFailed => coordinator,
-                _ if error.message.as_deref() == Some(MALFORMED) => coordinator,
+                _ if is_malformed => coordinator,
                 _ => coordinator.with_error_message(error.message.as_deref().map(wire)),
             }
         }

@@ -96,7 +96,7 @@ fn answer_all(
                     {
                         Err(ErrorCode::InvalidRequest)
                     } else {
-                        find(ctx, &topic.name, requested, (bound, certain))
+                        find(ctx, &topic.name, requested, bound, certain)
                     };
                     answer(requested, found, ctx.version)
                 })
@@ -176,7 +176,8 @@ fn find(
     ctx: &RequestContext,
     topic: &str,
     requested: &ListOffsetsPartition,
-    (bound, certain): (Bound, &Certain),
+    bound: Bound,
+    certain: &Certain,
 ) -> Result<OffsetResult, ErrorCode> {
     if !is_understood(requested.timestamp, ctx.version) {
         return Err(ErrorCode::UnsupportedVersion);
@@ -186,7 +187,7 @@ fn find(
         .partition_by_name(topic, PartitionId(requested.partition_index))?;
     let certain = certain.epoch_of(topic, partition.index);
     if is_searched_for(requested.timestamp) {
-        return search(&partition, requested, (bound, certain));
+        return search(&partition, requested, bound, certain);
     }
     let epoch = LeaderEpoch(requested.current_leader_epoch);
     let certain = match bound.for_consumer && is_beginning(requested.timestamp) {
@@ -250,7 +251,8 @@ impl Readable {
 fn search(
     partition: &Partition,
     requested: &ListOffsetsPartition,
-    (bound, certain): (Bound, Option<LeaderEpoch>),
+    bound: Bound,
+    certain: Option<LeaderEpoch>,
 ) -> Result<OffsetResult, ErrorCode> {
     let epoch = LeaderEpoch(requested.current_leader_epoch);
     let mut from = Offset::ZERO;

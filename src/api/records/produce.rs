@@ -65,6 +65,14 @@ struct Waiting {
     commit: Uncommitted,
 }
 
+/// The fields of a request that apply to all of its partitions.
+#[derive(Clone, Copy)]
+struct RequestOptions<'a> {
+    /// Empty outside transactions.
+    transactional_id: &'a str,
+    acks: i16,
+}
+
 /// Records that are appended, but not yet committed as `acks=all` requires.
 struct Uncommitted {
     partition: Arc<Partition>,
@@ -115,7 +123,11 @@ pub(crate) async fn handle(
     if let Some(id) = transactional_id.filter(|_| !pending.postponed.is_empty()) {
         let postponed = std::mem::take(&mut pending.postponed);
         let waiting = &mut pending.committing;
-        append_postponed(&ctx, (&id, acks), postponed, &mut response, waiting).await;
+        let options = RequestOptions {
+            transactional_id: &id,
+            acks,
+        };
+        append_postponed(&ctx, options, postponed, &mut response, waiting).await;
     }
     let rest_ms = ctx.used(QuotaKey::ProducerByteRate, len as f64);
     response.throttle_time_ms = i32::try_from(rest_ms).unwrap_or(i32::MAX);
@@ -166,7 +178,11 @@ fn append_all(
 ) -> ProduceResponse {
     let refusal = refuse_whole(ctx, &request);
     let transactional_id = request.transactional_id.as_deref().unwrap_or_default();
-    let (options, now) = ((transactional_id, request.acks), ctx.node.now());
+    let options = RequestOptions {
+        transactional_id,
+        acks: request.acks,
+    };
+    let now = ctx.node.now();
     let numbered = request.topics.into_iter().enumerate();
     let topics = numbered
         .map(|(at, topic)| {
@@ -356,7 +372,10 @@ fn append(
     ctx: &RequestContext,
     topic: &str,
     (produced, summary): (ProducePartition, Option<&RecordSummary>),
-    (transactional_id, acks): (&str, i16),
+    RequestOptions {
+        transactional_id,
+        acks,
+    }: RequestOptions<'_>,
     now: TimestampMs,
 ) -> Result<Appending, ProducePartitionResponse> {
     let index = produced.index;
@@ -390,7 +409,10 @@ fn append(
 /// Verifies the postponed partitions with the transaction coordinator, and appends to those that pass.
 async fn append_postponed(
     ctx: &RequestContext,
-    (transactional_id, acks): (&str, i16),
+    RequestOptions {
+        transactional_id,
+        acks,
+    }: RequestOptions<'_>,
     postponed: Vec<DeferredBatch>,
     response: &mut ProduceResponse,
     committing: &mut Vec<Waiting>,
@@ -572,7 +594,7 @@ impl RequestContext {
             image.topic_by_id(id)
         };
         let (id, state) = (topic?.id, topic?.partition(index)?);
-        let leader = serving_leader(self, &image, ((id, index), state), true);
+        let leader = serving_leader(self, &image, (id, index), state, true);
         let broker = image.broker(leader.ok()?)?;
         let endpoint = broker.endpoint(&self.listener)?;
         Some((

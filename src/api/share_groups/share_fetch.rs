@@ -111,7 +111,7 @@ async fn serve(
     let key = SessionKey { group, member };
     let fields = session_fields(&mut request);
     let epoch = request.share_session_epoch;
-    begin(ctx, &key, (epoch, request.max_wait_ms), &fields).await?;
+    begin(ctx, &key, epoch, request.max_wait_ms, &fields).await?;
     let speaker = AckSender {
         group: &key.group,
         member: &key.member,
@@ -134,10 +134,11 @@ async fn serve(
 async fn begin(
     ctx: &RequestContext,
     key: &SessionKey,
-    (epoch, max_wait_ms): (i32, i32),
+    epoch: i32,
+    max_wait_ms: i32,
     fields: &SessionFields,
 ) -> Result<(), ErrorCode> {
-    open_or_continue(ctx, key, (epoch, max_wait_ms), fields).await?;
+    open_or_continue(ctx, key, epoch, max_wait_ms, fields).await?;
     let (shares, partitions) = (&ctx.node.shares, ctx.node.metadata().partition_count());
     let limited = shares.sessions.lock().limit(key, partitions);
     limited.inspect_err(|_| shares.close(&ctx.node, key))
@@ -146,7 +147,8 @@ async fn begin(
 async fn open_or_continue(
     ctx: &RequestContext,
     key: &SessionKey,
-    (epoch, max_wait_ms): (i32, i32),
+    epoch: i32,
+    max_wait_ms: i32,
     fields: &SessionFields,
 ) -> Result<(), ErrorCode> {
     let shares = &ctx.node.shares;
@@ -275,7 +277,7 @@ fn respond(
         if !tells && words.is_none() {
             continue;
         }
-        let partition = partition(ctx, place, (fetched, words), &mut response.node_endpoints);
+        let partition = partition(ctx, place, fetched, words, &mut response.node_endpoints);
         let (topic, _) = place;
         match response.responses.last_mut() {
             Some(last) if last.topic_id == topic.0 => last.partitions.push(partition),
@@ -292,7 +294,8 @@ fn respond(
 fn partition(
     ctx: &RequestContext,
     (topic, index): Place,
-    (fetched, words): (Option<Result<Fetched, ErrorCode>>, Option<Acknowledged>),
+    fetched: Option<Result<Fetched, ErrorCode>>,
+    words: Option<Acknowledged>,
     endpoints: &mut Vec<NodeEndpoint>,
 ) -> PartitionData {
     let mut partition = PartitionData {

@@ -160,7 +160,7 @@ fn describe(
         .partitions()
         .skip(from)
         .take(limit)
-        .map(|(index, state)| describe_partition(ctx, image, (topic.id, index), state))
+        .map(|(index, state)| describe_partition(ctx, image, topic.id, index, state))
         .collect();
     DescribeTopicPartitionsResponseTopic::default()
         .with_name(Some(topic_name(&topic.name)))
@@ -175,10 +175,11 @@ fn describe(
 fn describe_partition(
     ctx: &RequestContext,
     image: &MetadataImage,
-    (topic, index): (TopicId, PartitionId),
+    topic: TopicId,
+    index: PartitionId,
     state: &PartitionState,
 ) -> DescribeTopicPartitionsResponsePartition {
-    let leader = serving_leader(ctx, image, ((topic, index), state), false);
+    let leader = serving_leader(ctx, image, (topic, index), state, false);
     let leader_id = leader.map_or(-1, |leader| leader.0);
     DescribeTopicPartitionsResponsePartition::default()
         .with_partition_index(index.0)

@@ -73,7 +73,7 @@ pub(crate) async fn handle(
         RequestedTopics::Names(names) => names.iter().map(|name| size(image.topic(name))).sum(),
         RequestedTopics::Ids(ids) => ids.iter().map(|id| size(image.topic_by_id(*id))).sum(),
     };
-    let response = move || info.reply(&describe_wanted(&ctx, &request, (wanted, refused), &image));
+    let response = move || info.reply(&describe_wanted(&ctx, &request, wanted, refused, &image));
     if count < MANY_PARTITIONS {
         return response();
     }
@@ -109,7 +109,8 @@ async fn prepare(
 fn describe_wanted(
     ctx: &RequestContext,
     request: &MetadataRequest,
-    (wanted, mut refused): (RequestedTopics, Refusals),
+    wanted: RequestedTopics,
+    mut refused: Refusals,
     image: &MetadataImage,
 ) -> MetadataResponse {
     let mut topics: Vec<MetadataResponseTopic> = match wanted {
@@ -154,7 +155,7 @@ fn redirect(ctx: &RequestContext, image: &MetadataImage, response: &mut Metadata
             continue;
         };
         for (shown, (index, state)) in topic.partitions.iter_mut().zip(known.partitions()) {
-            match serving_leader(ctx, image, ((known.id, index), state), is_producer) {
+            match serving_leader(ctx, image, (known.id, index), state, is_producer) {
                 _ if state.leader != me => {}
                 Err(ErrorCode::LeaderNotAvailable) => {
                     hides_any = true;
@@ -383,7 +384,7 @@ pub(crate) fn describe(
 ) -> MetadataResponseTopic {
     let partitions = topic
         .partitions()
-        .map(|(index, state)| describe_partition(ctx, image, (topic.id, index), state))
+        .map(|(index, state)| describe_partition(ctx, image, topic.id, index, state))
         .collect();
     MetadataResponseTopic::default()
         .with_name(Some(topic_name(topic.name.to_string())))
@@ -396,10 +397,11 @@ pub(crate) fn describe(
 fn describe_partition(
     ctx: &RequestContext,
     image: &MetadataImage,
-    (topic, index): (TopicId, PartitionId),
+    topic: TopicId,
+    index: PartitionId,
     state: &PartitionState,
 ) -> MetadataResponsePartition {
-    let (leader_id, error) = match serving_leader(ctx, image, ((topic, index), state), false) {
+    let (leader_id, error) = match serving_leader(ctx, image, (topic, index), state, false) {
         Ok(leader) => (leader.0, ErrorCode::None),
         Err(ErrorCode::ListenerNotFound) if ctx.version < 6 => (-1, ErrorCode::LeaderNotAvailable),
         Err(code) => (-1, code),

@@ -60,7 +60,8 @@ pub(crate) fn leader(
 pub(crate) fn serving_leader(
     ctx: &RequestContext,
     image: &MetadataImage,
-    (id, state): ((TopicId, PartitionId), &PartitionState),
+    id: (TopicId, PartitionId),
+    state: &PartitionState,
     is_producer: bool,
 ) -> Result<NodeId, ErrorCode> {
     let leader = leader(ctx, image, state)?;

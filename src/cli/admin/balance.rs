@@ -33,7 +33,8 @@ pub(crate) fn balance(
 /// earlier release, which accepts every drain.
 pub(crate) fn drain(
     config: &BrokerConfig,
-    (node, cancel): (i32, bool),
+    node: i32,
+    cancel: bool,
     user: Option<&str>,
 ) -> Result<(), String> {
     let path = format!("/balance/draining/{node}");

@@ -95,7 +95,7 @@ pub fn run(groups: Groups, cluster: &Cluster) -> Result<(), String> {
                 partitions: partition,
                 to,
             };
-            cluster.run(async |client| reset(client, &group, &what, (yes, output)).await)
+            cluster.run(async |client| reset(client, &group, &what, yes, output).await)
         }
         Action::Delete { groups } => cluster.run(async |client| {
             let mut failed = Vec::new();
@@ -270,7 +270,8 @@ async fn reset(
     client: &Client,
     name: &str,
     what: &What,
-    (yes, output): (bool, OutputArgs),
+    yes: bool,
+    output: OutputArgs,
 ) -> Result<(), Failure> {
     // Committing offsets creates a group that does not exist yet.
     let (committed, reads) = match client.any_group(name).await {

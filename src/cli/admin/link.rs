@@ -185,7 +185,7 @@ pub(crate) fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
         Action::Promote { name, what, .. } => promote(config, &name, &what, user),
         Action::Reverse {
             name, finish, stop, ..
-        } => reverse(config, &name, (finish, stop), user),
+        } => reverse(config, &name, finish, stop, user),
         Action::Access { name, apply, .. } => access(config, &name, apply, user),
         Action::Delete { name, .. } => {
             let last = status_of(config, &name);
@@ -425,7 +425,7 @@ fn promote(
         return Ok(());
     }
     let link = wait(config, name, |link| waiting(link, what))?;
-    print_text(&promoted((&before, &link), what));
+    print_text(&promoted(&before, &link, what));
     Ok(())
 }
 
@@ -515,7 +515,7 @@ fn is_complete(link: &LinkStatus, what: &Promotion) -> Result<(), String> {
     }
 }
 
-fn promoted((before, link): (&LinkStatus, &LinkStatus), what: &Promotion) -> String {
+fn promoted(before: &LinkStatus, link: &LinkStatus, what: &Promotion) -> String {
     let mut text = String::new();
     for topic in link.topics.iter().filter(|topic| what.means(&topic.name)) {
         // The topics are sorted by name.
@@ -544,7 +544,8 @@ fn promoted((before, link): (&LinkStatus, &LinkStatus), what: &Promotion) -> Str
 fn reverse(
     config: &BrokerConfig,
     name: &str,
-    (finish, stop): (bool, bool),
+    finish: bool,
+    stop: bool,
     user: Option<&str>,
 ) -> Result<(), String> {
     let (on, done) = match (finish, stop) {

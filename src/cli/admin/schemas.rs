@@ -367,7 +367,7 @@ fn reasons(registry: &RegistryClient, subject: &str, mut schema: StoredSchema) -
         let versions = snapshot::versions(registry, subject, false)?;
         let new = schema.parse(registry, Strictness::New)?;
         let level = level.unwrap_or("BACKWARD");
-        problems(registry, (subject, versions.as_slice()), level, &new)
+        problems(registry, subject, versions.as_slice(), level, &new)
     };
     let found = find().unwrap_or_default().into_iter();
     found

@@ -138,9 +138,8 @@ pub fn run(topics: Topics, cluster: &Cluster) -> Result<(), String> {
                 .with_num_partitions(partitions.unwrap_or(-1))
                 .with_replication_factor(replicas.unwrap_or(-1))
                 .with_configs(creatable(&config)?);
-            cluster.run(async |client| {
-                create(client, &topics, requested, (if_not_exists, output)).await
-            })
+            cluster
+                .run(async |client| create(client, &topics, requested, if_not_exists, output).await)
         }
         Action::Delete { topics, if_exists } => {
             cluster.run(async |client| delete(client, &topics, if_exists).await)
@@ -356,7 +355,8 @@ async fn create(
     client: &Client,
     topics: &[String],
     requested: CreatableTopic,
-    (if_not_exists, output): (bool, OutputArgs),
+    if_not_exists: bool,
+    output: OutputArgs,
 ) -> Result<(), Failure> {
     let topics = topics
         .iter()

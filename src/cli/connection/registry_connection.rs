@@ -169,9 +169,9 @@ impl Locator<'_> {
         let metadata = metadata.map_err(|error| error.to_string())?;
         let mut outcome = Ok(None);
         for broker in metadata.brokers.iter().take(MAX_PROBES) {
-            let broker = (broker.node_id.0, broker.host.as_str());
+            let (id, host) = (broker.node_id.0, broker.host.as_str());
             let cluster_id = metadata.cluster_id.as_deref();
-            outcome = self.discover_on(client, broker, cluster_id).await;
+            outcome = self.discover_on(client, id, host, cluster_id).await;
             if outcome.is_ok() {
                 break;
             }
@@ -182,7 +182,8 @@ impl Locator<'_> {
     async fn discover_on(
         &self,
         client: &Client,
-        (id, host): (i32, &str),
+        id: i32,
+        host: &str,
         cluster_id: Option<&str>,
     ) -> Result<Option<RegistryClient>, String> {
         let name = id.to_string();

@@ -68,7 +68,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
             _ => list(&client, args).await,
         }
     });
-    done.map_err(|ended| match ended.is_usage || ended.told.is_empty() {
+    done.map_err(|ended| match ended.is_usage() || ended.is_reported() {
         true => ended,
         // Print to standard output, as Kafka's tool does.
         false => {

@@ -256,7 +256,7 @@ async fn show(
         for fetched in read? {
             let mut written = Ok(());
             let seen = each_record(&fetched, |batch, record| {
-                written = format.write(&mut out, fetched.partition.partition.0, (batch, record));
+                written = format.write(&mut out, fetched.partition.partition.0, batch, record);
                 *count += 1;
                 match written.is_err() || *count >= options.most {
                     true => ControlFlow::Break(()),
@@ -401,17 +401,20 @@ impl Format {
         &self,
         out: &mut impl io::Write,
         partition: i32,
-        record: (&BatchHeader, &Record<'_>),
+        batch: &BatchHeader,
+        record: &Record<'_>,
     ) -> io::Result<()> {
-        self.write_delivery(out, (partition, None), record)
+        self.write_delivery(out, partition, None, batch, record)
     }
 
     /// Only a share group has a delivery count.
     pub fn write_delivery(
         &self,
         out: &mut impl io::Write,
-        (partition, delivery_count): (i32, Option<i16>),
-        (batch, record): (&BatchHeader, &Record<'_>),
+        partition: i32,
+        delivery_count: Option<i16>,
+        batch: &BatchHeader,
+        record: &Record<'_>,
     ) -> io::Result<()> {
         let or_null = |kind: Type, bytes: Option<&[u8]>| match bytes {
             Some(bytes) => kind.show(bytes),
@@ -488,7 +491,7 @@ mod tests {
         let record = records.iter().next().unwrap().unwrap();
         let mut out = Vec::new();
         format
-            .write(&mut out, 0, (records.header(), &record))
+            .write(&mut out, 0, records.header(), &record)
             .unwrap();
         String::from_utf8(out).unwrap()
     }

@@ -195,10 +195,13 @@ impl Printer<'_> {
             let mut ranges = acquired.iter();
             let range = ranges.find(|one| (one.first_offset..=one.last_offset).contains(&offset));
             if let Some(range) = range {
-                let delivery = (index, Some(range.delivery_count));
-                written = self
-                    .format
-                    .write_delivery(&mut out, delivery, (batch, record));
+                written = self.format.write_delivery(
+                    &mut out,
+                    index,
+                    Some(range.delivery_count),
+                    batch,
+                    record,
+                );
                 printed.insert(offset);
                 self.count += 1;
             }

@@ -104,7 +104,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
         }
     });
     match done {
-        Err(ended) if !ended.is_usage && !ended.told.is_empty() => {
+        Err(ended) if ended.kind == super::ExitKind::Failed => {
             let message = ended.told;
             println_line(&format!(
                 "\nError: Executing consumer group command failed due to {message}"

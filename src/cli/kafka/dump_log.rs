@@ -193,7 +193,7 @@ fn dump_log(path: &Path, options: &DumpOptions, faults: &mut Faults) -> DumpResu
                     faults.add("Non-consecutive offsets in ", path, message);
                 }
                 last = offset;
-                text += &record_line(&header, &batch, &record, (options, decoder));
+                text += &record_line(&header, &batch, &record, options, decoder);
             }
         }
         print_text(&text);
@@ -248,7 +248,8 @@ fn record_line(
     header: &BatchHeader,
     batch: &[u8],
     record: &Record<'_>,
-    (options, decoder): (&DumpOptions, Decoder),
+    options: &DumpOptions,
+    decoder: Decoder,
 ) -> String {
     let mut line = String::new();
     let size =

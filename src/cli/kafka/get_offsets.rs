@@ -21,7 +21,7 @@ pub const FLAGS: &[(&str, Arity)] = &[
 ];
 
 pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
-    let failed = |ended: ToolExit| match ended.is_usage {
+    let failed = |ended: ToolExit| match ended.is_usage() {
         true => ended,
         false => ToolExit::failed(format!("Error occurred: {}", ended.told)),
     };

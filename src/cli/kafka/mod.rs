@@ -55,12 +55,22 @@ use flags::{Arity, ToolArgs};
 /// A tool's unsuccessful exit.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ToolExit {
-    /// The message for standard error. Empty if the error was already printed.
+    /// The message for standard error.
     pub told: String,
     /// A broker's error message, without the exception class that `told` starts with.
     broker_message: Option<String>,
-    is_usage: bool,
-    status: u8,
+    kind: ExitKind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ExitKind {
+    /// The tool's options are printed after the message.
+    Usage,
+    Failed,
+    /// The error has already been printed, and there is no message.
+    Reported {
+        status: u8,
+    },
 }
 
 impl ToolExit {
@@ -69,15 +79,29 @@ impl ToolExit {
         Self {
             told: message.into(),
             broker_message: None,
-            is_usage: true,
-            status: 1,
+            kind: ExitKind::Usage,
         }
     }
 
     pub fn failed(message: impl Into<String>) -> Self {
         Self {
-            is_usage: false,
+            kind: ExitKind::Failed,
             ..Self::usage(message)
+        }
+    }
+
+    fn is_usage(&self) -> bool {
+        self.kind == ExitKind::Usage
+    }
+
+    fn is_reported(&self) -> bool {
+        matches!(self.kind, ExitKind::Reported { .. })
+    }
+
+    fn status(&self) -> u8 {
+        match self.kind {
+            ExitKind::Reported { status } => status,
+            ExitKind::Usage | ExitKind::Failed => 1,
         }
     }
 
@@ -92,8 +116,7 @@ impl ToolExit {
         Self {
             told: String::new(),
             broker_message: None,
-            is_usage: false,
-            status,
+            kind: ExitKind::Reported { status },
         }
     }
 }
@@ -185,7 +208,7 @@ pub fn run(mut words: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     if !ended.told.is_empty() {
         print_plain_error(&ended.told);
     }
-    if ended.is_usage {
+    if ended.is_usage() {
         let options = tool.flags.iter().map(|(name, takes)| match takes {
             Arity::Nothing => format!("--{name}"),
             Arity::Value => format!("--{name} VALUE"),
@@ -195,7 +218,7 @@ pub fn run(mut words: impl Iterator<Item = OsString>) -> Option<ExitCode> {
         let options: Vec<String> = options.collect();
         print_plain_error(&format!("{}: {}", tool.name, options.join("  ")));
     }
-    Some(ExitCode::from(ended.status))
+    Some(ExitCode::from(ended.status()))
 }
 
 /// Prints to standard error without the program's name, because scripts match Kafka's exact messages.

@@ -138,7 +138,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
             }
         })
     });
-    done.map_err(|ended| match ended.told.is_empty() {
+    done.map_err(|ended| match ended.is_reported() {
         true => ended,
         false => {
             println_line(&format!("Error: {}", ended.told));

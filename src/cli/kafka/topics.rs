@@ -85,7 +85,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
             _ => describe(&client, args).await,
         }
     });
-    done.map_err(|ended| match ended.told.is_empty() {
+    done.map_err(|ended| match ended.is_reported() {
         true => ended,
         // Print to standard output, as Kafka's tool does.
         false => {

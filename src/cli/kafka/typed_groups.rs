@@ -154,7 +154,7 @@ impl GroupType {
     /// Prints a failure on standard output, as Kafka's group tools do, and exits with `status`.
     pub fn report(&self, outcome: Result<(), ToolExit>, status: u8) -> Result<(), ToolExit> {
         match outcome {
-            Err(ended) if !ended.is_usage && !ended.told.is_empty() => {
+            Err(ended) if ended.kind == super::ExitKind::Failed => {
                 let (kind, cause) = (self.name, ended.told);
                 println_line(&format!(
                     "\nError: Executing {kind} group command failed due to {cause}"

@@ -104,7 +104,8 @@ async fn watch(client: &Client, top: &Top, servers: &str) -> Result<(), Failure>
     let (mut header, mut tables) = (vec![title], Vec::new());
     let mut measurement = Box::pin(measure(client, started, Duration::ZERO));
     loop {
-        screen.draw(&dashboard.render(&header, &mut tables, screen.size()));
+        let (width, height) = screen.size();
+        screen.draw(&dashboard.render(&header, &mut tables, width, height));
         tokio::select! {
             event = screen.event() => match event? {
                 Event::Input(bytes) if !dashboard.on_input(&bytes) => return Ok(()),

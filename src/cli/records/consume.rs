@@ -230,7 +230,7 @@ impl<'a> Renderer<'a> {
                     return ControlFlow::Break(());
                 }
                 let decoded = self.decoding.decode(&partition.topic, record);
-                let entry = Entry::new(self.options, partition, (record, outcome), decoded);
+                let entry = Entry::new(self.options, partition, record, outcome, decoded);
                 if !entry.matches(self.options) {
                     return ControlFlow::Continue(());
                 }

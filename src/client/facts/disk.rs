@@ -21,7 +21,7 @@ async fn dirs(client: &Client, sizes: bool) -> Result<Vec<DirFacts>, ClientError
     let brokers = client.live_brokers().await?;
     let requests = brokers.into_iter().map(|broker| async move {
         let (id, host) = (broker.node_id.0, broker.host.to_string());
-        soon(dirs_of(client, (id, host), sizes)).await
+        soon(dirs_of(client, id, host, sizes)).await
     });
     let (mut dirs, mut failed) = (Vec::new(), None);
     for response in join_all(requests).await {
@@ -35,7 +35,8 @@ async fn dirs(client: &Client, sizes: bool) -> Result<Vec<DirFacts>, ClientError
 
 async fn dirs_of(
     client: &Client,
-    (broker, host): (i32, String),
+    broker: i32,
+    host: String,
     sizes: bool,
 ) -> Result<Vec<DirFacts>, ClientError> {
     let found = match sizes {

@@ -244,7 +244,7 @@ async fn reset_preview(form: Form<'_>, group: &GroupState) -> Result<Markup, Pag
         };
         let (start, end) = ranges.get(&partition).copied().ok_or_else(unavailable)?;
         let position = old.map(|old| old.position);
-        let new = target.resolve(position, (start, end), offset_in(&by_time, &partition));
+        let new = target.resolve(position, start, end, offset_in(&by_time, &partition));
         let new = new.ok_or_else(unavailable)?;
         rows.push(Row {
             partition,

@@ -39,7 +39,8 @@ impl Target {
     pub(super) fn resolve(
         self,
         current: Option<i64>,
-        (start, end): (i64, i64),
+        start: i64,
+        end: i64,
         by_time: Option<i64>,
     ) -> Option<i64> {
         let offset = match self {
@@ -164,7 +165,7 @@ mod tests {
             (Target::Time(0), None, None, None),
         ] {
             assert_eq!(
-                target.resolve(current, (10, 20), by_time),
+                target.resolve(current, 10, 20, by_time),
                 expected,
                 "{target:?}"
             );

@@ -123,7 +123,7 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
     let client = form.client()?;
     let values = effective(&client, form.name()).await?;
     let preview = match form.wants_preview() {
-        true => preview_or_error(preview(form, (&current, &values), &version).await),
+        true => preview_or_error(preview(form, &current, &values, &version).await),
         false => html! {},
     };
     let mut names: Vec<&str> = COMMON.to_vec();
@@ -169,7 +169,8 @@ fn may_delete_records(option: &str, old: Option<&str>, new: Option<&str>) -> boo
 
 async fn preview(
     form: Form<'_>,
-    (current, values): (&Options, &Options),
+    current: &Options,
+    values: &Options,
     version: &str,
 ) -> Result<Markup, PageError> {
     let changes = edits(form.fields, current)?;

@@ -30,13 +30,13 @@ pub(crate) async fn meter(
         return next.run(request).await;
     };
     if !request.method().is_safe() {
-        let written = |body| slowed(body, (node, user), QuotaKey::ProducerByteRate);
+        let written = |body| slowed(body, node, user, QuotaKey::ProducerByteRate);
         return next.run(request.map(written)).await;
     }
     let has_messages = has_messages(request.uri().path());
     let response = next.run(request).await;
     match has_messages {
-        true => response.map(|body| slowed(body, (node, user), QuotaKey::ConsumerByteRate)),
+        true => response.map(|body| slowed(body, node, user, QuotaKey::ConsumerByteRate)),
         false => response,
     }
 }
@@ -70,7 +70,7 @@ fn has_messages(path: &str) -> bool {
 }
 
 /// Throttles a body by forwarding each chunk only when the quota allows it.
-fn slowed(body: Body, (node, user): (&Arc<Node>, &Principal), key: QuotaKey) -> Body {
+fn slowed(body: Body, node: &Arc<Node>, user: &Principal, key: QuotaKey) -> Body {
     let (node, user) = (Arc::clone(node), user.clone());
     Body::from_stream(body.into_data_stream().then(move |piece| {
         let used = Used {

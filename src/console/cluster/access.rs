@@ -155,11 +155,11 @@ async fn show(
     let words = params.get("find").map_or("", |find| find.trim());
     let is_on = state.node().is_ok_and(|node| node.authorizer.is_on());
     let made = find(&state, &viewer, &params);
-    let made = made.map(|found| template(&viewer, &found, (words, is_on)));
+    let made = made.map(|found| template(&viewer, &found, words, is_on));
     html_response(&viewer, Section::Access, made)
 }
 
-fn template(viewer: &Viewer, found: &Rights, (words, is_on): (&str, bool)) -> Markup {
+fn template(viewer: &Viewer, found: &Rights, words: &str, is_on: bool) -> Markup {
     let body = html! {
         (actions::access_buttons(viewer))
         @if !is_on { p.problem { "Authorization is disabled: authorizer.class.name is not set, so ACLs have no effect and all operations are allowed." } }

@@ -145,7 +145,7 @@ async fn show_all(
     let ensemble = view::of(&metadata).await.unwrap_or_default();
     let spread = tokio::task::spawn_blocking(move || balance_status::of(&metadata, by_file)).await;
     let spread = spread.map_err(|_| PageError::Internal)?;
-    Ok(template(viewer, &found, (&ensemble, &spread)))
+    Ok(template(viewer, &found, &ensemble, &spread))
 }
 
 /// The JSON field stays `draining` for an empty broker, because scripts compare it.
@@ -170,7 +170,7 @@ fn disk(disk: &Disk) -> Markup {
     html! { div { code { (disk.dir) } " " small { (shown(disk.free_bytes)) " free of " (shown(disk.total_bytes)) } } }
 }
 
-fn template(viewer: &Viewer, found: &[Broker], (ensemble, spread): (&Value, &Spread)) -> Markup {
+fn template(viewer: &Viewer, found: &[Broker], ensemble: &Value, spread: &Spread) -> Markup {
     let body = html! {
         div.wide { table {
             thead { tr {
@@ -295,7 +295,7 @@ async fn find_options(
         return Err(PageError::NotFound(format!("active broker {id}")));
     }
     let client = state.client()?;
-    Ok(configs::of(&client, (configs::BROKER, &id.to_string()), To::Broker(id)).await?)
+    Ok(configs::of(&client, configs::BROKER, &id.to_string(), To::Broker(id)).await?)
 }
 
 #[cfg(test)]

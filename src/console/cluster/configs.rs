@@ -36,7 +36,8 @@ pub(crate) struct Opt {
 /// Fetches the options, sorted with explicitly set ones first.
 pub(crate) async fn of(
     client: &Client,
-    (kind, name): (i8, &str),
+    kind: i8,
+    name: &str,
     to: To,
 ) -> Result<Vec<Opt>, ClientError> {
     let resource = DescribeConfigsResource::default()

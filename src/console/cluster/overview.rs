@@ -41,7 +41,8 @@ struct Overview {
 /// Without a quorum no broker is fenced, so `unreachable` is used instead.
 fn overview(
     image: &MetadataImage,
-    (leader, unreachable): (Option<NodeId>, &[NodeId]),
+    leader: Option<NodeId>,
+    unreachable: &[NodeId],
     viewer: &Viewer,
 ) -> Overview {
     let mut shown = Overview {
@@ -80,7 +81,7 @@ async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Overview, PageErr
     let (viewer, unreachable) = (viewer.clone(), state.node()?.unreachable());
     // This is slow with 100,000 partitions.
     let found =
-        tokio::task::spawn_blocking(move || overview(&image, (leader, &unreachable), &viewer));
+        tokio::task::spawn_blocking(move || overview(&image, leader, &unreachable, &viewer));
     found.await.map_err(|_| PageError::Internal)
 }
 

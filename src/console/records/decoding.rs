@@ -104,7 +104,8 @@ impl Registry {
     pub(crate) fn encode_like(
         &self,
         topic: &str,
-        (original, field): (&StoredRecord, Field),
+        original: &StoredRecord,
+        field: Field,
         json: &str,
     ) -> Result<Vec<u8>, String> {
         let (Some(bytes), Some(framed)) = (bytes_of(original, field), frame(original, field))

@@ -139,7 +139,7 @@ async fn show_form(
         (Ok(()), "") => Ok(Form::new()),
         (Ok(()), position) => {
             let formats = record_query::formats(&params);
-            let record = read_one(&state, &viewer, (&topic, position), formats).await;
+            let record = read_one(&state, &viewer, &topic, position, formats).await;
             record.map(|record| write_form::copy_of(&record))
         }
     };
@@ -160,13 +160,13 @@ async fn record_of_form(
     let mut original = None;
     if write_form::uses_schema(form) {
         let (position, formats) = (param(form, "copy"), (Format::Auto, Format::Auto));
-        let record = read_one(state, viewer, (topic, position), formats).await?;
+        let record = read_one(state, viewer, topic, position, formats).await?;
         original = Some((record.stored, Registry::open(state, viewer).await));
     }
     let (topic, form) = (topic.to_owned(), form.clone());
     let parsed = tokio::task::spawn_blocking(move || {
         write_form::parse(&form, |field, json| match &original {
-            Some((record, registry)) => registry.encode_like(&topic, (record, field), json),
+            Some((record, registry)) => registry.encode_like(&topic, record, field, json),
             None => Err("there is no original record to take the schema from".to_owned()),
         })
     });

@@ -104,7 +104,7 @@ impl RecordQuery {
     }
 
     /// Selects the record at one position.
-    pub(crate) fn single((partition, offset): (i32, i64), formats: (Format, Format)) -> Self {
+    pub(crate) fn single(partition: i32, offset: i64, formats: (Format, Format)) -> Self {
         let at = |offset: i64| Some(Cursor(BTreeMap::from([(partition, offset)])));
         Self {
             partition: Some(partition),

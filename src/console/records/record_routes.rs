@@ -81,7 +81,8 @@ async fn read(
 pub(crate) async fn read_one(
     state: &ConsoleState,
     viewer: &Viewer,
-    (topic, position): (&str, &str),
+    topic: &str,
+    position: &str,
     formats: (Format, Format),
 ) -> Result<ListedRecord, PageError> {
     require_read(state, viewer, topic)?;
@@ -89,7 +90,7 @@ pub(crate) async fn read_one(
         let message = format!("invalid record position {position}: expected PARTITION-OFFSET");
         return Err(PageError::BadRequest(message));
     };
-    let query = RecordQuery::single((partition, offset), formats);
+    let query = RecordQuery::single(partition, offset, formats);
     let source = RecordSource::new(state, viewer, topic, query);
     let (_, mut page) = read(Ok(source), PAGE_TIME).await?;
     let record = format!("the record at offset {offset} of {topic}-{partition}");
@@ -127,7 +128,7 @@ async fn record_page(
     params: Params,
 ) -> Response {
     let formats = record_query::formats(&params);
-    let record = read_one(&state, &viewer, (&topic, &position), formats).await;
+    let record = read_one(&state, &viewer, &topic, &position, formats).await;
     let page = record.map(|record| record_detail::page(&viewer, &topic, &params, &record));
     html_response(&viewer, Section::Topics, page)
 }

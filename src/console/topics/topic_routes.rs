@@ -77,7 +77,7 @@ async fn options(
         return Err(PageError::Forbidden("DescribeConfigs"));
     }
     let client = state.client()?;
-    Ok(configs::of(&client, (configs::TOPIC, topic), To::Any).await?)
+    Ok(configs::of(&client, configs::TOPIC, topic, To::Any).await?)
 }
 
 async fn options_page(

@@ -252,7 +252,7 @@ pub fn reroute(image: &MetadataImage, settings: &Settings) -> Vec<Record> {
                 continue;
             }
             let rules = *rules.get_or_insert_with(|| Rules::of(image, settings, topic));
-            let change = reroute_partition(image, (topic, index, state), rules);
+            let change = reroute_partition(image, topic, index, state, rules);
             records.extend(change.map(Record::PartitionChange));
         }
     }
@@ -261,7 +261,9 @@ pub fn reroute(image: &MetadataImage, settings: &Settings) -> Vec<Record> {
 
 fn reroute_partition(
     image: &MetadataImage,
-    (topic, index, state): (&TopicImage, PartitionId, &PartitionState),
+    topic: &TopicImage,
+    index: PartitionId,
+    state: &PartitionState,
     rules: Rules,
 ) -> Option<PartitionChangeRecord> {
     let health = |node: NodeId| DiskHealth::of_replica(image, state, node);

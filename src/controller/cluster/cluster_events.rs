@@ -85,7 +85,7 @@ impl Changes {
             };
             for ((index, was), (_, is)) in old.partitions().zip(topic.partitions()) {
                 if was != is {
-                    changes.see((&topic.name, index), was, is);
+                    changes.see(&topic.name, index, was, is);
                 }
             }
         }
@@ -94,7 +94,8 @@ impl Changes {
 
     fn see(
         &mut self,
-        (topic, index): (&Arc<str>, PartitionId),
+        topic: &Arc<str>,
+        index: PartitionId,
         was: &PartitionState,
         is: &PartitionState,
     ) {

@@ -27,7 +27,7 @@ impl LinkedTopic {
     }
 }
 
-fn is_wanted(image: &MetadataImage, (link, wanted): (&Link, &TopicPattern), topic: &str) -> bool {
+fn is_wanted(image: &MetadataImage, link: &Link, wanted: &TopicPattern, topic: &str) -> bool {
     // Kafka does not flag its tiered storage metadata as internal.
     let is_internal =
         !dohle_base::internal_topics::may_be_mirrored(topic) || topic == "__remote_log_metadata";
@@ -42,7 +42,7 @@ pub fn news(image: &MetadataImage, link: &Link, source: &[SourceTopic]) -> Vec<L
     };
     let news = source.iter().filter_map(|topic| {
         let Some(here) = image.topic(&topic.name) else {
-            return is_wanted(image, (link, &pattern), &topic.name).then(|| {
+            return is_wanted(image, link, &pattern, &topic.name).then(|| {
                 LinkCommand::MirrorTopic(MirrorTopic {
                     link: link.name.clone(),
                     name: topic.name.clone(),
@@ -96,7 +96,7 @@ pub fn absent(image: &MetadataImage, link: &Link, source: &[SourceTopic]) -> Abs
     let Ok(pattern) = TopicPattern::new(&link.topics) else {
         return absent;
     };
-    let is_meant = |topic: &&SourceTopic| is_wanted(image, (link, &pattern), &topic.name);
+    let is_meant = |topic: &&SourceTopic| is_wanted(image, link, &pattern, &topic.name);
     for topic in source.iter().filter(is_meant) {
         let linked = image.links().topic(&topic.name);
         match image.topic(&topic.name) {

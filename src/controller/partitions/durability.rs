@@ -45,19 +45,16 @@ impl PreviousIncarnation {
         self,
         image: &MetadataImage,
         settings: &Settings,
-        (topic, broker): (&TopicImage, NodeId),
+        topic: &TopicImage,
+        broker: NodeId,
     ) -> bool {
         let by_file = self.durable_acks.unwrap_or(settings.durable_acks);
-        self.ended_cleanly || is_durable(image, topic, (broker, by_file))
+        self.ended_cleanly || is_durable(image, topic, broker, by_file)
     }
 }
 
 /// Whether a broker acknowledges a topic's records only after they are flushed.
-fn is_durable(
-    image: &MetadataImage,
-    topic: &TopicImage,
-    (broker, by_file): (NodeId, bool),
-) -> bool {
+fn is_durable(image: &MetadataImage, topic: &TopicImage, broker: NodeId, by_file: bool) -> bool {
     let of_broker = image.configs(ConfigResourceType::Broker, &broker.to_string());
     let of_all = image.configs(ConfigResourceType::Broker, "");
     let of_topic = image.configs(ConfigResourceType::Topic, &topic.name);
@@ -81,8 +78,8 @@ pub(crate) fn on_configs(
         let is_switched_on = |broker: NodeId| {
             let registered = after.broker(broker);
             let by_file = registered.and_then(|registered| registered.durable_acks);
-            let known = (broker, by_file.unwrap_or(settings.durable_acks));
-            is_durable(after, topic, known) && !is_durable(before, topic, known)
+            let by_file = by_file.unwrap_or(settings.durable_acks);
+            is_durable(after, topic, broker, by_file) && !is_durable(before, topic, broker, by_file)
         };
         let switched: Vec<NodeId> = after
             .brokers()

@@ -44,7 +44,8 @@ pub fn elect(
             for topic in image.topics() {
                 for (partition, state) in topic.partitions() {
                     let elected = elections.one(topic, partition, state);
-                    if elected != Err(not_needed()) {
+                    if !matches!(&elected, Err(error) if error.error == ErrorCode::ElectionNotNeeded)
+                    {
                         results.push(result(&topic.name, partition, elected));
                     }
                 }
@@ -103,7 +104,7 @@ impl Elections<'_> {
         let rules = Rules::of(self.image, self.settings, topic);
         let mut record = decide(self.image, (topic, partition, state), rules, election);
         if record.is_none() && self.are_named && self.kind == ElectionType::Unclean {
-            record = restart_empty(self.image, (topic, partition, state), rules);
+            record = restart_empty(self.image, topic, partition, state, rules);
         }
         let record = record.ok_or_else(|| ApiError::new(code, reason))?;
         self.decided.insert((topic.id, partition), record);
@@ -131,7 +132,9 @@ fn decide(
 /// broker does so only if none of its directories is offline. Otherwise it reports the log as lost.
 fn restart_empty(
     image: &MetadataImage,
-    (topic, partition, state): (&TopicImage, PartitionId, &PartitionState),
+    topic: &TopicImage,
+    partition: PartitionId,
+    state: &PartitionState,
     rules: Rules,
 ) -> Option<PartitionChangeRecord> {
     if !state.replicas.iter().all(|node| image.is_active(*node)) {

@@ -71,7 +71,7 @@ impl TopicContext {
             rules: Rules::of(image, settings, topic),
             kept_its_word: match event {
                 Event::Restarted(broker, past) => {
-                    past.kept_its_word(image, settings, (topic, broker))
+                    past.kept_its_word(image, settings, topic, broker)
                 }
                 _ => false,
             },
@@ -172,7 +172,8 @@ fn without_eligible(after: &MetadataImage, settings: &Settings) -> Vec<Record> {
 fn is_lost(
     image: &MetadataImage,
     state: &PartitionState,
-    (broker, past): (NodeId, PreviousIncarnation),
+    broker: NodeId,
+    past: PreviousIncarnation,
 ) -> bool {
     let may_be_gone = past.lost_directory && state.directory(broker).is_reserved();
     let mut have_everything = state.isr.iter().chain(state.elr().iter());
@@ -201,7 +202,7 @@ fn decide(
         Event::Left(broker, _) | Event::DirectoriesFailed(broker, _) => Some(broker),
         Event::Restarted(broker, past) => {
             change.restarted = Some(broker);
-            let is_lost = is_lost(image, state, (broker, past));
+            let is_lost = is_lost(image, state, broker, past);
             change.emptied = is_lost.then_some(broker);
             let is_whole = past.ended_cleanly || of_topic.kept_its_word && !state.volatile;
             change.lossy = (!is_whole).then_some(broker);

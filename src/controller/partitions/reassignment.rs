@@ -34,16 +34,8 @@ pub(crate) fn alter_within(
     // A partition that is listed twice sees the result of its first entry.
     let mut image = image.clone();
     let mut records = Vec::new();
-    let change_factor = command.allow_replication_factor_change;
-    let throttled = command.throttled.unwrap_or(false);
     let results = command.partitions.iter().map(|requested| {
-        let record = alter_one(
-            &image,
-            requested,
-            (change_factor, throttled),
-            settings,
-            policy,
-        )?;
+        let record = alter_one(&image, requested, command, settings, policy)?;
         replay_on_scratch(&mut image, record.as_slice());
         records.extend(record);
         Ok(())
@@ -55,7 +47,7 @@ pub(crate) fn alter_within(
 fn alter_one(
     image: &MetadataImage,
     requested: &Reassignment,
-    (allow_replication_factor_change, throttled): (bool, bool),
+    command: &AlterReassignments,
     settings: &Settings,
     policy: &Policy,
 ) -> Result<Option<Record>, ApiError> {
@@ -71,12 +63,12 @@ fn alter_one(
     match &requested.replicas {
         Some(replicas) => {
             check_manual_assignment(image, replicas, None)?;
-            if !allow_replication_factor_change {
+            if !command.allow_replication_factor_change {
                 check_factor(state, replicas.len())?;
             }
             policy.check_reassignment(name, state, replicas.len())?;
             change.election = Election::Online;
-            change.throttled = throttled;
+            change.throttled = command.throttled.unwrap_or(false);
             begin(&mut change, replicas);
         }
         None if !state.is_reassigned() => return Err(ErrorCode::NoReassignmentInProgress.into()),

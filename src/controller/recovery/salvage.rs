@@ -151,7 +151,7 @@ impl Draft {
                     change.epoch_at_least = Some(leader_epoch);
                     Record::PartitionChange(change)
                 }
-                None => sole_replica((topic_id, partition), node, leader_epoch),
+                None => sole_replica(topic_id, partition, node, leader_epoch),
             };
             self.add([record]);
         }
@@ -257,7 +257,8 @@ fn topic_option(topic: &str, key: &str, value: Option<&str>) -> Record {
 }
 
 fn sole_replica(
-    (topic_id, partition): (TopicId, PartitionId),
+    topic_id: TopicId,
+    partition: PartitionId,
     node: NodeId,
     leader_epoch: LeaderEpoch,
 ) -> Record {

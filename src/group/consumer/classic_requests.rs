@@ -31,7 +31,8 @@ impl GroupCoordinatorShard {
         &mut self,
         hard: &GroupCoordinatorState,
         request: &JoinGroup,
-        (out, now): (&mut GroupDecision, Now),
+        out: &mut GroupDecision,
+        now: Now,
     ) -> bool {
         let draft = self.draft(hard, &request.group_id, now);
         let Some(before) = migration::replaced_static_member(&draft, request) else {
@@ -49,7 +50,8 @@ impl GroupCoordinatorShard {
         hard: &GroupCoordinatorState,
         token: ReplyToken,
         request: &JoinGroup,
-        (out, now): (&mut GroupDecision, Now),
+        out: &mut GroupDecision,
+        now: Now,
     ) {
         let mut draft = self.draft(hard, &request.group_id, now);
         let (reply, release) = match classic_member::join(&mut draft, request) {
@@ -73,7 +75,8 @@ impl GroupCoordinatorShard {
         hard: &GroupCoordinatorState,
         token: ReplyToken,
         request: &SyncGroup,
-        (out, now): (&mut GroupDecision, Now),
+        out: &mut GroupDecision,
+        now: Now,
     ) {
         let mut draft = self.draft(hard, &request.group_id, now);
         let reply = classic_member::sync(&mut draft, request);
@@ -86,7 +89,8 @@ impl GroupCoordinatorShard {
         &mut self,
         hard: &GroupCoordinatorState,
         request: &Heartbeat,
-        (out, now): (&mut GroupDecision, Now),
+        out: &mut GroupDecision,
+        now: Now,
     ) -> ErrorCode {
         let mut draft = self.draft(hard, &request.group_id, now);
         let answer = classic_member::heartbeat(&mut draft, request);
@@ -100,7 +104,8 @@ impl GroupCoordinatorShard {
         &mut self,
         hard: &GroupCoordinatorState,
         request: &LeaveGroup,
-        (out, now): (&mut GroupDecision, Now),
+        out: &mut GroupDecision,
+        now: Now,
     ) -> Vec<LeftMember> {
         let draft = self.draft(hard, &request.group_id, now);
         let mut gone: Vec<Arc<Member>> = Vec::new();
@@ -184,7 +189,8 @@ impl GroupCoordinatorShard {
     pub(crate) fn retire_classic(
         &mut self,
         group_id: &Arc<str>,
-        (out, now): (&mut GroupDecision, Now),
+        out: &mut GroupDecision,
+        now: Now,
     ) {
         if let (Some(group), mut turn) = self.parts(group_id, out, now) {
             classic::fail_all_waiters(group, &mut turn, ErrorCode::RebalanceInProgress);

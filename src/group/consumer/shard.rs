@@ -35,12 +35,7 @@ impl GroupCoordinatorShard {
     ) -> Draft {
         let seen = self.seen.get(group_id).copied().unwrap_or_default();
         let settings = self.group_settings(group_id);
-        self.new_draft(
-            group_id,
-            hard.consumer_group(group_id),
-            (seen, settings),
-            now,
-        )
+        self.new_draft(group_id, hard.consumer_group(group_id), seen, settings, now)
     }
 
     /// Adopts the draft and remembers the cause of a new group epoch.
@@ -115,7 +110,7 @@ impl GroupCoordinatorShard {
         let reply = heartbeat::heartbeat(&mut draft, request)?;
         self.adopt(draft, out);
         if is_classic {
-            self.retire_classic(group_id, (out, now));
+            self.retire_classic(group_id, out, now);
         }
         Ok(reply)
     }

@@ -42,7 +42,8 @@ impl GroupCoordinatorShard {
         &self,
         group_id: &Arc<str>,
         group: Option<&G>,
-        (seen, settings): (G::Seen, G::Settings),
+        seen: G::Seen,
+        settings: G::Settings,
         now: Now,
     ) -> Draft<G> {
         Draft {

@@ -32,7 +32,7 @@ impl GroupCoordinatorShard {
         let brokers = image.configs(ConfigResourceType::Broker, "");
         let settings = self.config.share.settings(overrides, brokers);
         let seen = self.share_seen.get(group_id).copied().unwrap_or_default();
-        self.new_draft(group_id, hard.share_group(group_id), (seen, settings), now)
+        self.new_draft(group_id, hard.share_group(group_id), seen, settings, now)
     }
 
     fn adopt_share(&mut self, draft: Draft, out: &mut GroupDecision) {
@@ -167,7 +167,8 @@ impl GroupCoordinatorShard {
     pub(crate) fn share_timer(
         &mut self,
         hard: &GroupCoordinatorState,
-        (group_id, member_id): (&Arc<str>, &Arc<str>),
+        group_id: &Arc<str>,
+        member_id: &Arc<str>,
         out: &mut GroupDecision,
         now: Now,
     ) {

@@ -49,7 +49,7 @@ pub(super) fn heartbeat(
     update_progress(draft, &topology, request);
     let member_id = &request.member_id;
     let is_warm = target::observe_warmups(draft, member_id);
-    update_epoch(draft, (&topology, &plan), member_changed || is_warm);
+    update_epoch(draft, &topology, &plan, member_changed || is_warm);
     let delayed = target::update(draft, &topology, &plan);
     let member = draft.member(member_id)?;
     reconcile::reconcile(draft, &member, request.owned.as_ref());
@@ -312,7 +312,7 @@ fn update_progress(draft: &mut Draft, topology: &Topology, request: &StreamsHear
     draft.seen.progress.insert(member_id, progress);
 }
 
-fn update_epoch(draft: &mut Draft, (topology, plan): (&Topology, &Plan), must: bool) {
+fn update_epoch(draft: &mut Draft, topology: &Topology, plan: &Plan, must: bool) {
     let value = GroupValue {
         epoch: draft.group.epoch(),
         metadata_hash: plan.metadata_hash,

@@ -38,7 +38,7 @@ impl GroupCoordinatorShard {
         let seen = group.and_then(|_| self.streams_seen.get(group_id));
         let seen = seen.cloned().unwrap_or_default();
         let settings = self.config.streams.settings(overrides, brokers);
-        self.new_draft(group_id, group, (seen, settings), now)
+        self.new_draft(group_id, group, seen, settings, now)
     }
 
     fn adopt_streams(&mut self, draft: Draft, out: &mut GroupDecision) {
@@ -107,7 +107,7 @@ impl GroupCoordinatorShard {
         draft.update_timers(member_id, epoch_before != Some(reply.member_epoch));
         self.adopt_streams(draft, out);
         if is_classic {
-            self.retire_classic(group_id, (out, now));
+            self.retire_classic(group_id, out, now);
         }
         Ok(reply)
     }

@@ -251,7 +251,8 @@ impl Finishing {
                 false => written.here.min(here.end),
             });
         }
-        match self.watch.observe(&ends, &copied, self.observed) {
+        let (asked_at, observed_at) = self.observed;
+        match self.watch.observe(&ends, &copied, asked_at, observed_at) {
             Progress::Complete { .. } => return self.stalls.values().all(|it| it.has_diverged),
             _ if self.watch.is_written(context.now) => context.blockers.push(Blocker::LocalWrites),
             Progress::Open(_) => context.blockers.push(Blocker::LocalUncommitted),

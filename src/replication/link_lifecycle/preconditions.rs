@@ -29,7 +29,8 @@ pub fn check_on_source(linked: &LinkedTopic, source_id: Option<TopicId>) -> Resu
 /// `consumed` has the topics in which each group of the request has offsets on the source.
 pub fn check_promotion(
     image: &MetadataImage,
-    (link, promote): (&Link, &Promote),
+    link: &Link,
+    promote: &Promote,
     source: &[SourceTopic],
     consumed: &BTreeMap<String, BTreeSet<String>>,
 ) -> Result<(), String> {

@@ -84,7 +84,8 @@ pub fn is_final(own_from: i64, high_watermark: i64) -> bool {
 /// Whether an open transaction was copied from the source cluster. `first` is its first offset and the leader epoch of that offset,
 /// which is unknown once the record has been deleted.
 pub fn is_copied(
-    (first, epoch): (i64, Option<LeaderEpoch>),
+    first: i64,
+    epoch: Option<LeaderEpoch>,
     last_epoch: LeaderEpoch,
     own_from: Option<i64>,
 ) -> bool {

@@ -113,7 +113,7 @@ impl TopicPromotion {
             let mut blocker = None;
             for (partition, source) in &group.source {
                 let topic = self.pending.get_mut(&*partition.topic);
-                if topic.is_some_and(|topic| topic.awaits((name, group), partition, owner)) {
+                if topic.is_some_and(|topic| topic.awaits(name, group, partition, owner)) {
                     blocked.push(&partition.topic);
                     blocker = Some(offsets_blocker(name, *source, owner));
                 }
@@ -160,8 +160,10 @@ impl Pending {
         let (Some(source), Some(here)) = (&ends.source, &ends.here) else {
             return Err(Blocker::NoLeader(topic));
         };
-        let period = (context.asked_at, context.now);
-        match self.watch.observe(source, here, period) {
+        match self
+            .watch
+            .observe(source, here, context.asked_at, context.now)
+        {
             Progress::Complete { ends, closed_ms } => Ok(Some(Promoted {
                 topic,
                 ends,
@@ -179,7 +181,8 @@ impl Pending {
     /// Whether a complete topic must still wait for a group's offset in `partition`.
     fn awaits(
         &mut self,
-        (name, group): (&str, &GroupOffsets),
+        name: &str,
+        group: &GroupOffsets,
         partition: &TopicPartition,
         owner: Owner,
     ) -> bool {

@@ -115,10 +115,8 @@ impl<'a> Checker<'a> {
             (Shape::Object(read), Shape::Object(written)) => self.objects(read, written),
             (Shape::Not(read), Shape::Not(written)) => self.negations(*read, *written),
             (Shape::Combined(criterion, parts), Shape::Combined(written_criterion, written)) => {
-                self.criteria(
-                    (*criterion, parts.len()),
-                    (*written_criterion, written.len()),
-                ) && self.parts(*criterion, parts, written)
+                self.criteria(*criterion, parts.len(), *written_criterion, written.len())
+                    && self.parts(*criterion, parts, written)
             }
             (read, written) => self.type_changed("TYPE_CHANGED", describe(read), describe(written)),
         }
@@ -155,8 +153,10 @@ impl<'a> Checker<'a> {
     /// Compares the keywords and the numbers of subschemas of two combinations.
     fn criteria(
         &mut self,
-        (read, count): (Criterion, usize),
-        (written, written_count): (Criterion, usize),
+        read: Criterion,
+        count: usize,
+        written: Criterion,
+        written_count: usize,
     ) -> bool {
         let is_widened = read == written
             || read == Criterion::Any

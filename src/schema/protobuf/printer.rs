@@ -341,7 +341,7 @@ impl Printer<'_> {
                 self.option(only);
                 self.put("]");
             }
-            several => self.list((" [\n", "]"), several, Self::option),
+            several => self.list(" [\n", "]", several, Self::option),
         }
     }
 
@@ -361,15 +361,15 @@ impl Printer<'_> {
         match value {
             Constant::Text(text) => self.put(&quote(text)),
             Constant::Word(word) => self.put(word),
-            Constant::List(items) => self.list(("[\n", "]"), items, Self::constant),
-            Constant::Map(entries) => self.list(("{\n", "}"), entries, |this, (key, value)| {
+            Constant::List(items) => self.list("[\n", "]", items, Self::constant),
+            Constant::Map(entries) => self.list("{\n", "}", entries, |this, (key, value)| {
                 this.put(&format!("{key}: "));
                 this.constant(value);
             }),
         }
     }
 
-    fn list<T>(&mut self, (open, close): (&str, &str), items: &[T], print: fn(&mut Self, &T)) {
+    fn list<T>(&mut self, open: &str, close: &str, items: &[T], print: fn(&mut Self, &T)) {
         self.put(open);
         self.indent += 1;
         for (index, item) in items.iter().enumerate() {

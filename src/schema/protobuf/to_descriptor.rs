@@ -74,7 +74,7 @@ impl<'a> Encoder<'a> {
         let mut imports: Vec<_> = file.imports.iter().filter(|_| !self.is_for_codec).collect();
         imports.sort_by_key(|(kind, _)| *kind);
         imports.iter().for_each(|(_, path)| out.text(3, path));
-        self.nested_types(&mut out, (4, 5), scope, &file.body);
+        self.nested_types(&mut out, 4, 5, scope, &file.body);
         for service in file.services.iter().filter(|_| !self.is_for_codec) {
             out.message(6, &self.service(service));
         }
@@ -99,7 +99,8 @@ impl<'a> Encoder<'a> {
     fn nested_types(
         &mut self,
         out: &mut Buffer,
-        (messages, enums): (u32, u32),
+        messages: u32,
+        enums: u32,
         scope: &str,
         parent: &Message,
     ) {
@@ -147,7 +148,7 @@ impl<'a> Encoder<'a> {
             }
             out.message(2, &self.field(&scope, field, None, oneof));
         }
-        self.nested_types(&mut out, (3, 4), &scope, message);
+        self.nested_types(&mut out, 3, 4, &scope, message);
         ranges(&mut out, 5, &message.extension_ranges, false);
         self.extensions(&mut out, 6, &scope, message);
         // prost-reflect panics on a malformed map entry, so the option is written only for a well-formed one.

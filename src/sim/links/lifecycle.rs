@@ -63,7 +63,7 @@ impl World {
             open.retain(|_, first| {
                 let epoch = LeaderEpoch(log.records[*first as usize].epoch);
                 let epoch = (*first >= log.start).then_some(epoch);
-                sealing::is_copied((*first, epoch), seal.last_epoch, seal.own_from)
+                sealing::is_copied(*first, epoch, seal.last_epoch, seal.own_from)
             });
             for producer in open.into_keys() {
                 let commits = false;

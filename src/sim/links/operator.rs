@@ -163,7 +163,7 @@ impl World {
                 let names = keys.map(|key| key.1.topic.to_string());
                 consumed.insert(name.clone(), names.collect());
             }
-            check_promotion(&self.image, (link, &promote), &topics, &consumed)?;
+            check_promotion(&self.image, link, &promote, &topics, &consumed)?;
         }
         self.submit(LinkCommand::Promote(promote))?;
         for name in self.pending_promotions() {

@@ -67,7 +67,7 @@ pub async fn delete_expired(
             if end > below {
                 continue;
             }
-            match shrink(store, (directory, key.as_str()), partition, below).await {
+            match shrink(store, directory, key.as_str(), partition, below).await {
                 Ok(count) => deleted += count,
                 // Another broker has replaced the inventory.
                 Err(error) if error.kind == ErrorKind::Missing => {}
@@ -85,7 +85,8 @@ pub async fn delete_expired(
 
 async fn shrink(
     store: &impl Objects,
-    (directory, key): (&str, &str),
+    directory: &str,
+    key: &str,
     partition: TierKey,
     below: Offset,
 ) -> Result<usize, TierError> {

@@ -290,7 +290,8 @@ pub async fn store(
     store: &impl Objects,
     cluster: &str,
     saved: &SavedMetadata,
-    (applied, now): (u64, TimestampMs),
+    applied: u64,
+    now: TimestampMs,
 ) -> Result<(), TierError> {
     let is_current = match load(store, cluster).await {
         Ok(loaded) => loaded.skipped.is_empty() && loaded.saved == *saved,

@@ -106,7 +106,7 @@ impl<'a, S: Source> Packer<'a, S> {
         let (key, view) = (update.key, update.view);
         self.reads = 0;
         for copy in &mut update.segments {
-            self.rewrite((key, view), copy, rewritten).await;
+            self.rewrite(key, view, copy, rewritten).await;
         }
         self.reads = 0;
         for copy in &mut update.segments {
@@ -121,7 +121,8 @@ impl<'a, S: Source> Packer<'a, S> {
     /// Pieces that cannot be read again stay where they are, so damage on the local disk neither stops nor spoils the backup.
     async fn rewrite(
         &mut self,
-        (key, view): (TierKey, &BackupView),
+        key: TierKey,
+        view: &BackupView,
         copy: &mut SegmentCopy,
         rewritten: &BTreeSet<PackId>,
     ) {

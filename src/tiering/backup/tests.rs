@@ -631,14 +631,15 @@ fn the_metadata_has_no_secrets_and_a_stale_broker_cannot_replace_it() {
         (saved.records.as_slice(), saved.omitted.len()),
         (&records[..1], 3)
     );
-    ready(metadata::store(&broker, "c/", &saved, (9, TimestampMs(1)))).unwrap();
+    ready(metadata::store(&broker, "c/", &saved, 9, TimestampMs(1))).unwrap();
     for applied in 1..4 {
         assert!(
             ready(metadata::store(
                 &broker,
                 "c/",
                 &stale,
-                (applied, TimestampMs(2))
+                applied,
+                TimestampMs(2)
             ))
             .is_err()
         );

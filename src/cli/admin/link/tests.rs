@@ -78,7 +78,7 @@ fn a_promotion_says_what_it_waits_for() {
     ];
     for (before, now, expected) in table {
         let (before, now) = (link(&[before], None), link(&[now], None));
-        assert_eq!(promoted((&before, &now), &everything), expected);
+        assert_eq!(promoted(&before, &now, &everything), expected);
     }
 }
 

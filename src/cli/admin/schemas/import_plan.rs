@@ -90,7 +90,7 @@ fn conflicts(source: &Snapshot, target: &Snapshot) -> Vec<String> {
                 "it has id {id} in the source, but id {} in the target",
                 existing.id.unwrap_or_default()
             )),
-            _ if !is_same((schema, source), (held, snapshot)) => Some(format!(
+            _ if !is_same(schema, source, held, snapshot) => Some(format!(
                 "id {id} already belongs to a different schema (subject {}, version {})",
                 holder.0, holder.1
             )),
@@ -109,8 +109,10 @@ fn conflicts(source: &Snapshot, target: &Snapshot) -> Vec<String> {
 
 /// Registries print the same schema differently.
 fn is_same(
-    (left, left_source): (&StoredSchema, &Snapshot),
-    (right, right_source): (&StoredSchema, &Snapshot),
+    left: &StoredSchema,
+    left_source: &Snapshot,
+    right: &StoredSchema,
+    right_source: &Snapshot,
 ) -> bool {
     let canonical = |schema: &StoredSchema, source: &Snapshot| {
         let parsed = schema.parse(source, Strictness::Stored);

@@ -69,7 +69,8 @@ impl Dashboard {
         &mut self,
         header: &[String],
         tables: &mut [Table],
-        (width, height): (usize, usize),
+        width: usize,
+        height: usize,
     ) -> Vec<String> {
         let mut lines: Vec<String> = header.iter().map(|line| plain(line)).collect();
         let is_shown = |table: &&mut Table| self.view.is_none_or(|view| view == table.view);
@@ -141,14 +142,14 @@ mod tests {
         let mut tables = [example(View::Topics), example(View::Groups)];
         let header = ["title\n".to_owned()];
         for height in 1..20 {
-            let lines = Dashboard::default().render(&header, &mut tables, (30, height));
+            let lines = Dashboard::default().render(&header, &mut tables, 30, height);
             assert_eq!(lines.len(), height);
             let fits = |line: &String| line.chars().count() <= 30 && !line.contains('\n');
             assert!(lines.iter().all(fits), "{lines:?}");
         }
         let mut dashboard = Dashboard::new(Some(View::Topics), None);
         dashboard.on_input(b"jjjjjjjj");
-        let lines = dashboard.render(&header, &mut tables, (80, 6));
+        let lines = dashboard.render(&header, &mut tables, 80, 6);
         assert!(lines[3].starts_with("idle"), "{lines:?}");
         assert_eq!(lines[4], "(3 more)");
     }

@@ -127,7 +127,8 @@ impl<'a> Entry<'a> {
     pub fn new(
         options: &Consume,
         partition: &'a TopicPartition,
-        (record, outcome): (&'a Record<'a>, Outcome),
+        record: &'a Record<'a>,
+        outcome: Outcome,
         decoded: Decoded,
     ) -> Self {
         Self {
@@ -318,7 +319,7 @@ mod tests {
         let records = Records::new(&batch, usize::MAX).unwrap();
         let record = records.iter().next().unwrap().unwrap();
         let partition = TopicPartition::new("t", 0);
-        let entry = Entry::new(&options, &partition, (&record, outcome), Decoded::default());
+        let entry = Entry::new(&options, &partition, &record, outcome, Decoded::default());
         let mut out = Vec::new();
         Layout::new(&options, &plan).render(&entry, &mut out);
         let out = String::from_utf8(out).unwrap();

@@ -16,7 +16,7 @@ fn created(name: &str, number: u128) -> [Record; 2] {
     };
     [
         Record::Topic(topic),
-        sole_replica((id(number), PartitionId(0)), NodeId(1), LeaderEpoch(0)),
+        sole_replica(id(number), PartitionId(0), NodeId(1), LeaderEpoch(0)),
     ]
 }
 

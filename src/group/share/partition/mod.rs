@@ -286,7 +286,7 @@ impl SharePartition {
                     _ => first + i64::try_from(alike.len()).unwrap_or(0) - 1,
                 };
                 if let Some(kind) = alike.first() {
-                    self.settle((first.max(self.start), last), *kind, limits, now);
+                    self.settle(first.max(self.start), last, *kind, limits, now);
                 }
                 first = last + 1;
             }
@@ -358,13 +358,7 @@ impl SharePartition {
         Ok(())
     }
 
-    fn settle(
-        &mut self,
-        (first, last): (i64, i64),
-        kind: AcknowledgeType,
-        limits: &Limits,
-        now: Tick,
-    ) {
+    fn settle(&mut self, first: i64, last: i64, kind: AcknowledgeType, limits: &Limits, now: Tick) {
         let (write, unsent, tally) = (self.next_write, &mut self.unsent, &mut self.tally);
         self.runs.change(first, last, |first, last, record| {
             let RecordState::Acquired(lock) = &mut record.state else {

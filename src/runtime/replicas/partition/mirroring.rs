@@ -198,7 +198,7 @@ impl Partition {
             let mut epochs = log.leader_epochs().entries().iter();
             let own = epochs.find(|(epoch, _)| *epoch > last_epoch);
             let is_copied = |first: Offset| {
-                sealing::is_copied((first.0, log.epoch_of(first)), last_epoch, recorded)
+                sealing::is_copied(first.0, log.epoch_of(first), last_epoch, recorded)
             };
             let mut markers = Vec::new();
             if log.producers().first_undecided_offset().is_some() {
