@@ -16,7 +16,6 @@ pub mod recovery;
 pub mod security;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod testing;
-#[doc(hidden)]
 pub mod tiers;
 pub mod topics;
 

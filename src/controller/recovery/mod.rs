@@ -2,5 +2,4 @@
 
 pub mod kraft;
 pub mod restore;
-#[doc(hidden)]
 pub mod salvage;

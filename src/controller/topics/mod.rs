@@ -3,7 +3,6 @@
 //! Error codes, messages and the order of checks follow Kafka's `ReplicationControlManager`. One check is stricter: two colliding names
 //! in the same request are rejected, like a name that collides with an existing topic.
 
-#[doc(hidden)]
 pub mod declared_topics;
 pub mod placement;
 pub(crate) mod topic_policy;
