@@ -19,8 +19,6 @@ mod state;
 mod topics;
 mod traffic;
 
-use std::sync::Arc;
-
 use axum::Router;
 use axum::extract::Request;
 use axum::http::{HeaderValue, header};
@@ -30,24 +28,25 @@ use axum::routing::get;
 
 use admission::{login, quota, read_only, viewer};
 use cluster::{access, brokers, clients, findings, overview};
+use dohle_links::ClusterLinks;
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::{Authorization, Routes};
+use dohle_registry::SchemaRegistry;
 use dohle_service::Service;
 use records::{produce, record_routes};
 pub(crate) use state::ConsoleState;
 use topics::{topic_activity, topic_list, topic_routes};
 
-/// The web console service.
-pub struct Console;
+/// The web console service, with the other services that its pages show.
+#[derive(Clone)]
+pub struct Console {
+    pub links: ClusterLinks,
+    pub registry: SchemaRegistry,
+}
 
 impl Service for Console {
     fn routes(&self, http: &HttpState) -> Routes {
-        let state = ConsoleState::new(
-            Arc::clone(&http.access),
-            Arc::clone(&http.node),
-            Arc::clone(&http.ensemble),
-            http.spreads,
-        );
+        let state = ConsoleState::new(http, self.clone());
         // `viewer` authenticates every request. The handlers filter pages and authorize changes by the ACLs.
         Routes::filtered(router(state))
             .authorize("/console/", Authorization::Handler)

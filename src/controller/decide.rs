@@ -10,10 +10,9 @@ use crate::command::{ApiError, Command, PaidReply, Reply};
 use crate::image::MetadataImage;
 use crate::image::delta::ConfigResource;
 use crate::partitions::{alter_partition, elect_leaders, elections, reassignment};
+use crate::records::services::ServiceCommand;
 use crate::records::{ConfigResourceType, Record};
 use crate::security::security_changes;
-use crate::tiers::ownership::OwnershipCommand;
-use crate::tiers::{self, TierCommand};
 use crate::topics::topic_policy::Policy;
 use crate::{brokers, configs, links, partitions, topics};
 use dohle_base::config::{BrokerConfig, ConfigOverrides};
@@ -117,11 +116,8 @@ pub struct Decision {
 }
 
 pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_>) -> Decision {
-    if let Some(command) = OwnershipCommand::from_command(command) {
+    if let Some(command) = ServiceCommand::of(command) {
         return one(command.decide(image), Reply::Done);
-    }
-    if let Some(command) = TierCommand::from_command(command) {
-        return one(tiers::decide(image, &command), Reply::Done);
     }
     match command {
         Command::FormatCluster(command) => {

@@ -18,6 +18,7 @@ use uuid::Uuid;
 use crate::image::delta::ConfigResource;
 use crate::image::topic_image::{PartitionState, TopicImage};
 use crate::links::LinksImage;
+use crate::records::services::OpaqueRecords;
 use crate::records::{BrokerEndpoint, ConfigResourceType, DirectoryId, SupportedFeature};
 use crate::security::security_image::SecurityImage;
 use crate::tiers::Tiers;
@@ -51,6 +52,7 @@ pub struct MetadataImage {
     pub links: LinksImage,
     pub(crate) tiers: Tiers,
     pub(crate) ownership: Arc<Ownership>,
+    pub(crate) opaque_records: OpaqueRecords,
 }
 
 /// A registered broker, which may or may not be running.
