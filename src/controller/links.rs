@@ -292,7 +292,7 @@ fn make(
         settings: env.settings,
         mutations: Mutations::new(env.mutations.buckets, env.mutations.now),
     };
-    let policy = crate::topics::topic_policy::Policy::unrestricted();
+    let policy = topics::topic_policy::Policy::unrestricted();
     let (mut records, _) = topics::create_one(image, &topic, &policy, &mut env)?;
     records.extend((id == wanted.source_id).then_some(Record::Link(LinkRecord::IdTaken(id))));
     Ok(records)

@@ -12,7 +12,6 @@ use kafka_protocol::messages::{DeleteAclsRequest, DeleteAclsResponse};
 use super::acl_codes::{FilterCodes, check};
 use crate::RequestContext;
 use crate::submit::{message, submit, unexpected};
-use dohle_base::error::ErrorCode;
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::security_changes::{SecurityCommand, SecurityReply};
 use dohle_protocol::messages::StrBytes;

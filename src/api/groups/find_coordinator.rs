@@ -237,7 +237,7 @@ mod tests {
                 let response = match version {
                     ..=3 => answer_one(answer, version),
                     _ => FindCoordinatorResponse::default()
-                        .with_coordinators(vec![answer_key("g", answer)]),
+                        .with_coordinators(vec![answer_key("g", answer.map_err(FindError::Other))]),
                 };
                 let mut bytes = BytesMut::new();
                 response.encode(&mut bytes, version).unwrap();
