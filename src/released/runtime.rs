@@ -61,9 +61,24 @@ pub mod coordinator {
 }
 
 pub mod directory_assignments {
-    pub use dohle_runtime::storage::directory_assignments::{
-        DirectoryAssignments, NotAssigned, assign, run,
-    };
+    pub use dohle_runtime::storage::directory_assignments::{DirectoryAssignments, NotAssigned};
+
+    use dohle_controller::command::DirectoryAssignment;
+    use dohle_runtime::storage::directory_reports;
+
+    pub async fn assign(
+        node: &super::Node,
+        assignments: Vec<DirectoryAssignment>,
+    ) -> Result<(), NotAssigned> {
+        directory_reports::assign(&node.replicas, assignments).await
+    }
+
+    pub async fn run(
+        node: std::sync::Arc<super::Node>,
+        shutdown: tokio::sync::watch::Receiver<bool>,
+    ) {
+        directory_reports::run(node.replicas.clone(), shutdown).await;
+    }
 }
 
 pub mod fetch {
@@ -85,7 +100,15 @@ pub mod group_coordinator {
 }
 
 pub mod group_lag {
-    pub use dohle_runtime::coordinators::group_lag::{GroupLag, run};
+    pub use dohle_runtime::coordinators::group_lag::GroupLag;
+
+    pub async fn run(
+        node: std::sync::Arc<super::Node>,
+        shutdown: tokio::sync::watch::Receiver<bool>,
+    ) {
+        dohle_runtime::coordinators::group_lag::run(&node.group_lag, &node.share_context, shutdown)
+            .await;
+    }
 }
 
 pub mod heirs {
@@ -97,7 +120,14 @@ pub mod internal_topics {
 }
 
 pub mod isr_changes {
-    pub use dohle_runtime::replicas::isr_changes::{IsrChanges, run};
+    pub use dohle_runtime::replicas::isr_changes::IsrChanges;
+
+    pub async fn run(
+        node: std::sync::Arc<super::Node>,
+        shutdown: tokio::sync::watch::Receiver<bool>,
+    ) {
+        dohle_runtime::replicas::isr_sender::run(node.replicas.clone(), shutdown).await;
+    }
 }
 
 pub mod lease {
@@ -155,7 +185,9 @@ pub mod log_cleaner {
 }
 
 pub mod log_dirs {
-    pub use dohle_runtime::storage::log_dirs::{LogDirs, Place, handle_failures};
+    pub use dohle_runtime::storage::log_dirs::{LogDirs, Place};
+
+    pub use dohle_runtime::storage::directory_failures::handle_failures;
 }
 
 pub mod log_maker {
@@ -163,7 +195,11 @@ pub mod log_maker {
 }
 
 pub mod maintenance {
-    pub use dohle_runtime::storage::maintenance::{MaintenanceStop, run};
+    pub use dohle_runtime::storage::maintenance::MaintenanceStop;
+
+    pub fn run(node: &std::sync::Arc<super::Node>, stop: &MaintenanceStop) {
+        dohle_runtime::storage::maintenance::run(&node.replicas, &node.metrics, stop);
+    }
 }
 
 pub mod networks {
@@ -231,8 +267,18 @@ pub mod share_groups {
 
 pub mod share_partitions {
     pub use dohle_runtime::coordinators::share_partitions::{
-        Fetched, LedShare, ShareConnection, ShareFetch, ShareOptions, SharePartitions, share_fetch,
+        Fetched, LedShare, ShareConnection, ShareFetch, ShareOptions, SharePartitions,
     };
+
+    use crate::error::ErrorCode;
+    use dohle_group::share::session::Place;
+
+    pub async fn share_fetch(
+        node: &std::sync::Arc<super::Node>,
+        fetch: ShareFetch,
+    ) -> Vec<(Place, Result<Fetched, ErrorCode>)> {
+        dohle_runtime::coordinators::share_partitions::share_fetch(&node.share_context, fetch).await
+    }
 }
 
 pub mod share_progress {
@@ -240,7 +286,11 @@ pub mod share_progress {
 }
 
 pub mod space_watch {
-    pub use dohle_runtime::storage::space_watch::{Looked, look, relieve, run};
+    pub use dohle_runtime::storage::space_watch::{Looked, look, relieve};
+
+    pub fn run(node: &std::sync::Arc<super::Node>, stop: &super::maintenance::MaintenanceStop) {
+        dohle_runtime::storage::space_watch::run(&node.replicas, stop);
+    }
 }
 
 pub mod standalone {
@@ -260,7 +310,27 @@ pub mod txn_coordinator {
 }
 
 pub mod txn_markers {
-    pub use dohle_runtime::coordinators::txn_markers::{run, write};
+    use std::collections::BTreeSet;
+
+    use crate::error::ErrorCode;
+    use crate::state_machine::TransactionEnd;
+    use crate::types::TopicPartition;
+    use dohle_runtime::coordinators::txn_markers;
+
+    pub async fn run(
+        node: std::sync::Arc<super::Node>,
+        shutdown: tokio::sync::watch::Receiver<bool>,
+    ) {
+        txn_markers::run(node.txn_context.clone(), shutdown).await;
+    }
+
+    pub async fn write(
+        node: &super::Node,
+        end: TransactionEnd,
+        partitions: &BTreeSet<TopicPartition>,
+    ) -> Vec<(TopicPartition, ErrorCode)> {
+        txn_markers::write(&node.txn_context, end, partitions).await
+    }
 }
 
 pub mod txn_partitions {

@@ -1,0 +1,398 @@
+//! Writes a share group's undeliverable records to its dead letter queue (KIP-1191), each with its origin and the reason.
+//!
+//! The records are archived afterward. An unreachable queue is retried; a queue that does not exist or rejects a record does not block the
+//! group. Interrupted writes are repeated, so the queue may contain duplicates.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::ShareOptions;
+use super::dead_letter_records::{self, Copies, Copy};
+use super::share_partition::LedShare;
+use crate::ShareContext;
+use crate::internal_topics::{creatable_topic, make_topic};
+use dohle_base::config::topic;
+use dohle_base::error::ErrorCode;
+use dohle_client::{Client, ClientError, NewRecord, Producer, ProducerOptions};
+use dohle_controller::command::{ApiError, ConfigEntry};
+use dohle_controller::records::ConfigResourceType;
+use dohle_protocol::record::Header;
+
+/// After this timeout, the write restarts with the current group config and brokers.
+const WITHIN: Duration = Duration::from_secs(30);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// The approximate limits on the size and record count of a batch of dead letters.
+const BATCH_BYTES: usize = 128 << 10;
+const BATCH_LETTERS: i64 = 1_000;
+/// The topic config that a dead letter queue must enable.
+const IS_QUEUE: &str = "errors.deadletterqueue.group.enable";
+
+/// A range of records with the same delivery count: first offset, last offset and that count.
+pub(super) type Dead = (i64, i64, i16);
+
+#[derive(Debug, thiserror::Error)]
+enum DeadLetterError {
+    #[error("invalid dead letter queue {0}: the name must not start with __")]
+    Internal(String),
+    #[error(
+        "invalid dead letter queue {0}: the name must start with {1} (errors.deadletterqueue.topic.name.prefix)"
+    )]
+    Prefix(String, String),
+    #[error(
+        "dead letter queue {0} does not exist, and automatic creation is disabled (errors.deadletterqueue.auto.create.topics.enable)"
+    )]
+    Missing(String),
+    #[error("topic {0} is not a dead letter queue: {IS_QUEUE} is not set")]
+    NoQueue(String),
+    #[error("cannot create dead letter queue {0}: {1}")]
+    CreateFailed(String, ApiError),
+    #[error("cannot connect to the other brokers: {0}")]
+    NoWay(String),
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("cannot read the original records: {0}")]
+    Unread(ErrorCode),
+    #[error("timed out")]
+    TooLong,
+}
+
+impl DeadLetterError {
+    /// Whether a retry can succeed without operator action.
+    fn is_passing(&self) -> bool {
+        match self {
+            Self::Internal(_) | Self::Prefix(..) | Self::Missing(_) | Self::NoQueue(_) => false,
+            Self::NoWay(_) => false,
+            Self::CreateFailed(_, refusal) => refusal.error.is_retriable(),
+            // A broker that has just restarted has a new key.
+            Self::Client(ClientError::Connection { .. } | ClientError::Login { .. }) => true,
+            Self::Client(error) => error.is_retriable(),
+            Self::Unread(_) | Self::TooLong => true,
+        }
+    }
+}
+
+/// The outcome for a record that was bound for the dead-letter queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum DeadLetterOutcome {
+    Written,
+    /// The dead letter only has the record's location, because the record is gone or too large to copy.
+    WithoutRecord,
+    Lost,
+}
+
+impl DeadLetterOutcome {
+    pub(super) const ALL: [Self; 3] = [Self::Written, Self::WithoutRecord, Self::Lost];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Written => "written",
+            Self::WithoutRecord => "without_record",
+            Self::Lost => "lost",
+        }
+    }
+}
+
+/// The dead letter for one record.
+struct DeadLetter {
+    offset: i64,
+    context: [(&'static str, String); 6],
+    copy: Option<Copy>,
+    /// A copy of the record was wanted, but is unavailable.
+    lacks_copy: bool,
+}
+
+/// A partition of the dead letter queue.
+struct Queue<'a> {
+    producer: Producer<'a>,
+    partition: i32,
+    /// The largest batch that the topic accepts.
+    max_bytes: usize,
+}
+
+impl Queue<'_> {
+    /// Sends the letters as one batch.
+    async fn send(&mut self, letters: &[DeadLetter], has_copies: bool) -> Result<(), ClientError> {
+        for letter in letters {
+            let copy = letter.copy.as_ref().filter(|_| has_copies);
+            let own = copy.into_iter().flat_map(|copy| &copy.headers);
+            let own = own.map(|(key, value)| Header {
+                key,
+                value: value.as_deref(),
+            });
+            let ours = letter.context.iter().map(|(key, value)| Header {
+                key: key.as_bytes(),
+                value: Some(value.as_bytes()),
+            });
+            let headers: Vec<Header<'_>> = own.chain(ours).collect();
+            self.producer.add(&NewRecord {
+                key: copy.and_then(|copy| copy.key.as_deref()),
+                value: copy.and_then(|copy| copy.value.as_deref()),
+                headers: &headers,
+                timestamp: None,
+                partition: Some(self.partition),
+            })?;
+        }
+        self.producer.flush(&mut Vec::new()).await
+    }
+
+    /// Returns `None` if the letters must be split up, so that one rejected letter does not fail the others.
+    async fn take(
+        &mut self,
+        letters: &[DeadLetter],
+    ) -> Result<Option<DeadLetterOutcome>, ClientError> {
+        let copies = letters.iter().filter_map(|letter| letter.copy.as_ref());
+        let bytes: usize = copies.map(Copy::bytes).sum();
+        let are_several = letters.len() > 1;
+        if bytes <= self.max_bytes && !(are_several && bytes > BATCH_BYTES) {
+            let Err(error) = self.send(letters, true).await else {
+                return Ok(Some(DeadLetterOutcome::Written));
+            };
+            match error.code() {
+                Some(ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge) => {}
+                // A compacted topic rejects records without a key.
+                Some(ErrorCode::InvalidRecord) => {}
+                _ => return Err(error),
+            }
+        }
+        if are_several {
+            return Ok(None);
+        }
+        match self.send(letters, false).await {
+            Ok(()) => Ok(Some(DeadLetterOutcome::WithoutRecord)),
+            Err(error) if error.code().is_some_and(|code| !code.is_retriable()) => {
+                Ok(Some(DeadLetterOutcome::Lost))
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+impl LedShare {
+    /// Writes dead letters for the records. Any that remain are retried on the next call.
+    pub(super) async fn write_dead_letters(&self, context: &Arc<ShareContext>, dead: Vec<Dead>) {
+        let options = context.share_options(&self.key.group);
+        // The group's dead letter queue was unset after the records were marked for it.
+        if options.config.errors_deadletterqueue_topic_name.is_empty() {
+            for (first, last, _) in dead {
+                self.archive(first, last);
+            }
+            return;
+        }
+        let written = tokio::time::timeout(WITHIN, self.write_letters(context, &options, &dead));
+        let group = &*self.key.group;
+        match written.await.unwrap_or(Err(DeadLetterError::TooLong)) {
+            Ok(()) => {}
+            Err(error) if error.is_passing() => {
+                if let Some(unlogged) = context.shares.unburied.admit(std::time::Instant::now()) {
+                    dohle_base::warn!(group, partition = %self.partition, %error, unlogged, "cannot write undeliverable records to the share \
+                     group's dead letter queue; retrying");
+                }
+                context.shares.carrier.lock().take();
+                tokio::time::sleep(RETRY_AFTER).await;
+                // The group may have been deleted meanwhile.
+                self.end_if_stale(context).await;
+            }
+            Err(error) => {
+                dohle_base::warn!(group, partition = %self.partition, %error, "archiving undeliverable records without writing them to the \
+                 share group's dead letter queue");
+                for (first, last, _) in dead {
+                    self.buried(context, (first, last), DeadLetterOutcome::Lost);
+                }
+            }
+        }
+    }
+
+    /// Returns how many of the records were still waiting to be archived. If the partition has moved, its new leader writes their dead letters.
+    fn archive(&self, first: i64, last: i64) -> u64 {
+        let count = self.with(|machine| {
+            let waiting = machine.to_bury();
+            let waiting = waiting.map(|(from, to, _)| to.min(last) - from.max(first) + 1);
+            let count = waiting.filter_map(|count| u64::try_from(count).ok()).sum();
+            machine.buried(first, last);
+            count
+        });
+        self.look_again();
+        count.ok().flatten().unwrap_or(0)
+    }
+
+    fn buried(&self, context: &ShareContext, (first, last): (i64, i64), how: DeadLetterOutcome) {
+        let count = self.archive(first, last);
+        *context.shares.letters.lock().entry(how).or_default() += count;
+    }
+
+    async fn write_letters(
+        &self,
+        context: &Arc<ShareContext>,
+        options: &ShareOptions,
+        dead: &[Dead],
+    ) -> Result<(), DeadLetterError> {
+        let name = queue(context, &options.config.errors_deadletterqueue_topic_name).await?;
+        let image = context.cluster.metadata();
+        let partitions = image.topic(&name).map_or(1, |one| one.partition_count());
+        let own = image.configs(ConfigResourceType::Topic, &name);
+        let max_bytes = topic::resolve(&context.cluster.config(), own).max_message_bytes;
+        let client = carrier(context)?;
+        let mut queue = Queue {
+            producer: Producer::without_id(&client, &name, ProducerOptions::default()).await?,
+            partition: self.key.partition % i32::try_from(partitions).unwrap_or(1).max(1),
+            max_bytes: usize::try_from(max_bytes).unwrap_or(0),
+        };
+        let wants_copies = options.config.errors_deadletterqueue_copy_record_enable;
+        let (mut letters, mut bytes) = (Vec::new(), 0);
+        for (first, last, deliveries) in dead.iter().copied() {
+            let reason = match self.with(|machine| machine.is_rejected(first, &options.limits)) {
+                Ok(Some(true)) => "Offset rejected by client.",
+                Ok(Some(false)) => "Offset delivery count exceeded the threshold.",
+                // The share partition's new owner writes the dead letters.
+                Ok(None) | Err(_) => return Ok(()),
+            };
+            let mut next = first;
+            while next <= last {
+                let last = last.min(next + BATCH_LETTERS - 1);
+                let mut records = match wants_copies {
+                    true => {
+                        let read = dead_letter_records::read(
+                            &self.partition,
+                            (next, last),
+                            queue.max_bytes,
+                        );
+                        read.await.map_err(DeadLetterError::Unread)?
+                    }
+                    false => Copies::default(),
+                };
+                bytes += records.copies.values().map(Copy::bytes).sum::<usize>();
+                let until = records.until.unwrap_or(last + 1);
+                letters.extend((next..until).map(|offset| DeadLetter {
+                    offset,
+                    context: self.context(offset, deliveries, reason),
+                    lacks_copy: wants_copies && !records.copies.contains_key(&offset),
+                    copy: records.copies.remove(&offset),
+                }));
+                if bytes >= BATCH_BYTES || letters.len() as i64 >= BATCH_LETTERS {
+                    self.post(context, &mut queue, &letters).await?;
+                    (letters, bytes) = (Vec::new(), 0);
+                }
+                next = until;
+            }
+        }
+        Ok(self.post(context, &mut queue, &letters).await?)
+    }
+
+    /// Sends the letters in order, and archives each record as soon as its letter is written.
+    async fn post(
+        &self,
+        context: &ShareContext,
+        queue: &mut Queue<'_>,
+        letters: &[DeadLetter],
+    ) -> Result<(), ClientError> {
+        let (mut parts, mut lost) = (Vec::new(), 0);
+        parts.extend(Some(letters).filter(|letters| !letters.is_empty()));
+        while let Some(part) = parts.pop() {
+            let Some(how) = queue.take(part).await? else {
+                let (front, back) = part.split_at(part.len() / 2);
+                parts.extend([back, front]);
+                continue;
+            };
+            lost += usize::from(how == DeadLetterOutcome::Lost);
+            for row in
+                part.chunk_by(|a, b| a.offset + 1 == b.offset && a.lacks_copy == b.lacks_copy)
+            {
+                if let (Some(first), Some(last)) = (row.first(), row.last()) {
+                    let how = match how {
+                        DeadLetterOutcome::Written if first.lacks_copy => {
+                            DeadLetterOutcome::WithoutRecord
+                        }
+                        how => how,
+                    };
+                    self.buried(context, (first.offset, last.offset), how);
+                }
+            }
+        }
+        if lost > 0 {
+            let group = &*self.key.group;
+            dohle_base::warn!(group, partition = %self.partition, lost, "the dead letter queue rejected records, which are archived anyway; \
+             check its cleanup.policy and max.message.bytes");
+        }
+        Ok(())
+    }
+
+    fn context(&self, offset: i64, deliveries: i16, reason: &str) -> [(&'static str, String); 6] {
+        [
+            ("__dlq.errors.topic", self.partition.topic.to_string()),
+            ("__dlq.errors.partition", self.key.partition.to_string()),
+            ("__dlq.errors.offset", offset.to_string()),
+            ("__dlq.errors.group", self.key.group.to_string()),
+            ("__dlq.errors.delivery.count", deliveries.to_string()),
+            ("__dlq.errors.message", reason.to_owned()),
+        ]
+    }
+}
+
+fn carrier(context: &ShareContext) -> Result<Arc<Client>, DeadLetterError> {
+    let mut kept = context.shares.carrier.lock();
+    if let Some(client) = &*kept {
+        return Ok(Arc::clone(client));
+    }
+    let client = context.cluster.client();
+    let client = client.map_err(|error| DeadLetterError::NoWay(error.to_string()))?;
+    Ok(Arc::clone(kept.insert(Arc::new(client))))
+}
+
+/// Validates the dead letter topic, and creates it if that is allowed.
+async fn queue(context: &ShareContext, name: &str) -> Result<String, DeadLetterError> {
+    let name = name.to_owned();
+    let config = context.cluster.config();
+    if name.starts_with("__") {
+        return Err(DeadLetterError::Internal(name));
+    }
+    let prefix = &config.errors_deadletterqueue_topic_name_prefix;
+    if !name.starts_with(prefix.as_str()) {
+        return Err(DeadLetterError::Prefix(name, prefix.clone()));
+    }
+    let image = context.cluster.metadata();
+    if image.topic(&name).is_some() {
+        let own = image.configs(ConfigResourceType::Topic, &name);
+        return match topic::resolve(&config, own).errors_deadletterqueue_group_enable {
+            true => Ok(name),
+            false => Err(DeadLetterError::NoQueue(name)),
+        };
+    }
+    if !config.errors_deadletterqueue_auto_create_topics_enable {
+        return Err(DeadLetterError::Missing(name));
+    }
+    let mut topic = creatable_topic(&context.cluster, &name);
+    topic.configs.push(ConfigEntry {
+        name: IS_QUEUE.into(),
+        value: Some("true".into()),
+    });
+    let made = make_topic(&context.replicas, topic).await;
+    made.map_err(|error| DeadLetterError::CreateFailed(name.clone(), error))?;
+    Ok(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_queue_is_waited_for_unless_somebody_has_to_set_it_right() {
+        let not_made =
+            |code| DeadLetterError::CreateFailed("dlq.t".into(), ApiError::new(code, ""));
+        let restarted = ClientError::Connection {
+            address: "broker-2:9092".into(),
+            error: dohle_client::connection::ConnectionError::message("it is another server"),
+        };
+        let table = [
+            (restarted.into(), true),
+            (DeadLetterError::TooLong, true),
+            (ClientError::NoBroker(2).into(), true),
+            (not_made(ErrorCode::RequestTimedOut), true),
+            (not_made(ErrorCode::InvalidTopicException), false),
+            (DeadLetterError::Missing("dlq.t".into()), false),
+            (DeadLetterError::NoQueue("dlq.t".into()), false),
+        ];
+        for (error, is_passing) in table {
+            assert_eq!(error.is_passing(), is_passing, "{error}");
+        }
+    }
+}
