@@ -21,8 +21,7 @@ pub(crate) struct Queues {
 
 impl Queues {
     pub(crate) fn new(config: &BrokerConfig) -> Self {
-        let options = config.services();
-        let window_ms = options.audit_log_summary_interval_ms.unsigned_abs();
+        let window_ms = config.audit_log_summary_interval_ms.unsigned_abs();
         let queue = || {
             let queue = Queue::new(config.node_id, window_ms, wall_clock());
             Arc::new(Mutex::new(queue))
@@ -30,8 +29,8 @@ impl Queues {
         // A controller that is not a broker protects the topic, but cannot produce to it.
         let is_broker = config.process_roles != ["controller"];
         Self {
-            file: options.audit_log_file.is_some().then(queue),
-            topic: (options.audit_log_topic_enable && is_broker).then(queue),
+            file: config.audit_log_file.is_some().then(queue),
+            topic: (config.audit_log_topic_enable && is_broker).then(queue),
         }
     }
 

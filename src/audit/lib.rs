@@ -41,12 +41,11 @@ impl AuditLog {
     pub fn open(config: &BrokerConfig) -> io::Result<Self> {
         let queues = Arc::new(Queues::new(config));
         queues.on_event(&Event::lifecycle("started"));
-        let options = config.services();
-        let file_writer = match (&options.audit_log_file, &queues.file) {
+        let file_writer = match (&config.audit_log_file, &queues.file) {
             (Some(path), Some(queue)) => {
                 let limits = file::Limits {
-                    max_bytes: u64::try_from(options.audit_log_file_max_bytes).ok(),
-                    max_backups: options.audit_log_file_max_backups.unsigned_abs(),
+                    max_bytes: u64::try_from(config.audit_log_file_max_bytes).ok(),
+                    max_backups: config.audit_log_file_max_backups.unsigned_abs(),
                 };
                 Some(FileWriter::start(
                     path,
@@ -68,7 +67,7 @@ impl Service for AuditLog {
         if self.queues.has_destination() {
             hooks.on_event(Arc::<Queues>::clone(&self.queues));
         }
-        if config.services().audit_log_topic_enable {
+        if config.audit_log_topic_enable {
             hooks.on_access(Arc::new(TopicProtection));
         }
     }

@@ -34,4 +34,4 @@ pub use image::{delta, node_list, snapshot, topic_image};
 pub use partitions::{alter_partition, balance, elect_leaders, handover, reassignment};
 pub use recovery::{kraft, restore, salvage};
 pub use security::{client_quotas, delegation_tokens, security_changes, security_image};
-pub use topics::{declared_topics, placement};
+pub use topics::{declared_topics, placement, topic_policy};

@@ -13,7 +13,6 @@ use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TimestampMs, TopicPartition};
-use dohle_controller::command::CreatableTopic;
 use dohle_controller::delta::{MetadataDelta, TopicDelta};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
@@ -444,15 +443,6 @@ fn concerns_groups(delta: &MetadataDelta) -> bool {
                 ConfigResourceType::Group | ConfigResourceType::Broker
             )
         })
-}
-
-/// The definition of `__consumer_offsets`, which is created on the first coordinator lookup for a group.
-pub fn offsets_topic(config: &BrokerConfig, live_brokers: usize) -> CreatableTopic {
-    dohle_controller::topics::creatable_internal(
-        &dohle_base::internal_topics::OFFSETS_TOPIC,
-        config,
-        live_brokers,
-    )
 }
 
 #[cfg(test)]

@@ -110,7 +110,7 @@ async fn send(context: &TxnContext, leader: NodeId, markers: Vec<Marker>) -> Vec
         .iter()
         .map(|one| (end_of(one), &one.partitions))
         .collect();
-    let results = write_batch(context, &ends).await;
+    let results = write(context, &ends).await;
     let written = markers.into_iter().zip(results);
     let written = written.map(|(marker, partitions)| WrittenMarker {
         coordinator_epoch: marker.coordinator_epoch,
@@ -206,18 +206,8 @@ fn end_of(marker: &Marker) -> TransactionEnd {
     }
 }
 
-/// Ends a transaction in partitions that this broker leads. Returns when the markers are committed.
+/// Ends transactions in partitions that this broker leads, and returns when the markers are committed. The results are in the order of `ends`.
 pub async fn write(
-    context: &TxnContext,
-    end: TransactionEnd,
-    partitions: &BTreeSet<TopicPartition>,
-) -> Vec<(TopicPartition, ErrorCode)> {
-    let mut results = write_batch(context, &[(end, partitions)]).await;
-    results.pop().unwrap_or_default()
-}
-
-/// Like [`write`], for several transactions. The results are in the order of `ends`.
-pub async fn write_batch(
     context: &TxnContext,
     ends: &[(TransactionEnd, &BTreeSet<TopicPartition>)],
 ) -> Vec<Vec<(TopicPartition, ErrorCode)>> {

@@ -83,8 +83,18 @@ pub mod directory_assignments {
 
 pub mod fetch {
     pub use dohle_runtime::replicas::fetch::{
-        FetchParams, FetchResult, FetchTarget, FetchingReplica, fetch,
+        FetchParams, FetchResult, FetchTarget, FetchingReplica,
     };
+
+    use super::cold_reads::ColdReads;
+
+    pub async fn fetch(
+        cold: &ColdReads,
+        targets: &[FetchTarget],
+        params: FetchParams<'_>,
+    ) -> Vec<FetchResult> {
+        dohle_runtime::replicas::fetch::fetch(cold, targets, params, None).await
+    }
 }
 
 pub mod file_shares {
@@ -96,7 +106,16 @@ pub mod flusher {
 }
 
 pub mod group_coordinator {
-    pub use dohle_runtime::coordinators::group_coordinator::{GroupCoordinators, offsets_topic};
+    pub use dohle_runtime::coordinators::group_coordinator::GroupCoordinators;
+
+    use dohle_base::internal_topics::OFFSETS_TOPIC;
+
+    use crate::config::BrokerConfig;
+    use crate::controller::command::CreatableTopic;
+
+    pub fn offsets_topic(config: &BrokerConfig, live_brokers: usize) -> CreatableTopic {
+        dohle_controller::topics::creatable_internal(&OFFSETS_TOPIC, config, live_brokers)
+    }
 }
 
 pub mod group_lag {
@@ -329,7 +348,8 @@ pub mod txn_markers {
         end: TransactionEnd,
         partitions: &BTreeSet<TopicPartition>,
     ) -> Vec<(TopicPartition, ErrorCode)> {
-        txn_markers::write(&node.txn_context, end, partitions).await
+        let mut results = txn_markers::write(&node.txn_context, &[(end, partitions)]).await;
+        results.pop().unwrap_or_default()
     }
 }
 

@@ -70,10 +70,7 @@ fn handoffs(node: &Arc<Node>, sets: Vec<BTreeSet<TopicPartition>>) -> usize {
             .iter()
             .map(|set| set.iter().map(result).collect())
             .collect();
-        assert_eq!(
-            txn_markers::write_batch(&node.txn_context, &ends).await,
-            expected
-        );
+        assert_eq!(txn_markers::write(&node.txn_context, &ends).await, expected);
     });
     runtime.block_on(task).unwrap();
     drop(runtime);

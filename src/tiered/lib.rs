@@ -89,7 +89,7 @@ impl TieredStorage {
 }
 
 fn is_import(config: &BrokerConfig) -> bool {
-    config.services().remote_log_storage_url.as_deref() == Some(IMPORT_URL)
+    config.remote_log_storage_url.as_deref() == Some(IMPORT_URL)
 }
 
 impl Service for TieredStorage {
@@ -120,12 +120,7 @@ impl Service for TieredStorage {
             tokio::spawn(supervisor.run());
             return Ok(Stop::default());
         };
-        let cache_dir = context
-            .node
-            .config()
-            .services()
-            .remote_log_cache_dir
-            .clone();
+        let cache_dir = context.node.config().remote_log_cache_dir.clone();
         cache_dir
             .iter()
             .try_for_each(|dir| chunks::prepare_directory(dir))?;
@@ -167,7 +162,7 @@ impl Service for TieredStorage {
         };
         self.statuses.collect(samples);
         self.backup.collect(node.now(), samples);
-        let interval_ms = node.config().services().remote_log_backup_interval_ms;
+        let interval_ms = node.config().remote_log_backup_interval_ms;
         if interval_ms >= 0 {
             samples.push(
                 table::REMOTE_BACKUP_INTERVAL,

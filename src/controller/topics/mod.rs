@@ -5,7 +5,7 @@
 
 pub mod declared_topics;
 pub mod placement;
-pub(crate) mod topic_policy;
+pub mod topic_policy;
 
 use std::collections::BTreeMap;
 

@@ -126,7 +126,7 @@ impl RemoteLog for EmptyTier {
     fn watch(&self, _: TierKey, _: Offset, _: &Arc<FetchWaiter>) {}
 
     fn max_wait(&self) -> Duration {
-        let wait_ms = self.0.load().services().remote_fetch_max_wait_ms;
+        let wait_ms = self.0.load().remote_fetch_max_wait_ms;
         Duration::from_millis(wait_ms.unsigned_abs().into())
     }
 
