@@ -18,10 +18,10 @@ use dohle_schema::{Format, Strictness};
 use maud::{Markup, html};
 
 use crate::ConsoleState;
-use crate::formats::visible;
-use crate::layout::{Section, Tone, badge, empty, finder, grouped, more, page, segment};
-use crate::response::{PageError, html_response};
-use crate::viewer::Viewer;
+use crate::admission::viewer::Viewer;
+use crate::render::formats::visible;
+use crate::render::layout::{Section, Tone, badge, empty, finder, grouped, more, page, segment};
+use crate::render::response::{PageError, html_response};
 
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()
@@ -294,7 +294,7 @@ fn find_problems(
     };
     let (source, level) = (BuiltIn(view), view.compatibility(subject));
     let parsed = schema.parse(&source, Strictness::New);
-    let found = parsed.and_then(|new| problems(&source, (subject, versions), level, &new));
+    let found = parsed.and_then(|new| problems(&source, subject, versions, level, &new));
     found.map_err(|error| error.to_string())
 }
 

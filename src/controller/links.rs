@@ -22,12 +22,13 @@ pub use self::image::{
     Notes, PartitionTrouble, Returns, Trouble,
 };
 pub use self::promotion::{GroupNews, OwnFrom, Promote, Promoted};
+use crate::cluster::producer_ids;
 use crate::command::{ApiError, ConfigEntry, CreatableTopic, CreatePartitionsTopic};
 use crate::decide::{Environment, Mutations};
 use crate::image::MetadataImage;
+use crate::image::topic_image::TopicImage;
 use crate::records::{PartitionChangeRecord, PartitionRecord, Record};
-use crate::topic_image::TopicImage;
-use crate::{partitions, producer_ids, topics};
+use crate::{partitions, topics};
 use dohle_base::config::TopicPattern;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, ProducerId, TopicId};
@@ -267,7 +268,8 @@ fn reverse(image: &MetadataImage, reverse: &Reverse) -> Result<Vec<Record>, ApiE
 /// Creates the topic as usual, but with the id and configs that it has in the other cluster.
 fn make(
     image: &MetadataImage,
-    (wanted, replication_factor): (&MirrorTopic, i16),
+    wanted: &MirrorTopic,
+    replication_factor: i16,
     env: &mut Environment<'_>,
 ) -> Result<Vec<Record>, ApiError> {
     let has_id = wanted.source_id != TopicId::ZERO;
@@ -290,7 +292,7 @@ fn make(
         settings: env.settings,
         mutations: Mutations::new(env.mutations.buckets, env.mutations.now),
     };
-    let policy = crate::topic_policy::Policy::unrestricted();
+    let policy = topics::topic_policy::Policy::unrestricted();
     let (mut records, _) = topics::create_one(image, &topic, &policy, &mut env)?;
     records.extend((id == wanted.source_id).then_some(Record::Link(LinkRecord::IdTaken(id))));
     Ok(records)
@@ -314,7 +316,7 @@ fn import(
     wanted: &MirrorTopic,
     env: &mut Environment<'_>,
 ) -> Result<Vec<Record>, ApiError> {
-    let mut records = make(image, (wanted, 1), env)?;
+    let mut records = make(image, wanted, 1, env)?;
     set_epochs(&mut records, &wanted.epochs, |partition| {
         partition.leader_epoch.0 += 1;
     });
@@ -342,7 +344,7 @@ fn mirror(
     let brokers = i16::try_from(brokers.count()).unwrap_or(i16::MAX);
     let factor = wanted.replicas.min(brokers);
     let factor = factor.max(env.settings.default_replication_factor);
-    let mut records = make(image, (wanted, factor), env)?;
+    let mut records = make(image, wanted, factor, env)?;
     mark_mirrored(&mut records, &wanted.epochs);
     records.push(Record::Link(LinkRecord::Topic(LinkedTopic {
         name: wanted.name.clone(),

@@ -8,7 +8,6 @@ pub mod metadata_repair;
 pub mod peers;
 mod quorum_wait;
 mod released;
-pub mod signing_key;
 pub mod standalone;
 mod wakeup_relay;
 pub mod zab_link;

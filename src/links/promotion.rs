@@ -35,7 +35,7 @@ pub(super) async fn check(
         consumed.insert(name.clone(), topics.collect());
     }
     let image = node.metadata();
-    preconditions::check_promotion(&image, (link, promote), &source.topics(), &consumed)
+    preconditions::check_promotion(&image, link, promote, &source.topics(), &consumed)
 }
 
 /// Fails if the source has deleted or recreated the topic.

@@ -1,13 +1,11 @@
-//! Sockets: the Kafka listeners, the HTTP endpoint and the HTTP client.
+//! Sockets: the Kafka listeners and the HTTP endpoint.
 
-mod client_certificates;
 mod connection;
 mod failed_login;
 pub mod http;
 pub mod http_access;
 pub mod http_audit;
 pub mod http_caller;
-pub mod http_client;
 mod http_limit;
 mod http_logs;
 mod http_metrics;
@@ -17,7 +15,6 @@ mod https_client;
 pub mod in_process;
 mod kerberos;
 mod kernel_tls;
-pub(crate) mod keystore;
 pub mod listener;
 pub mod listener_security;
 mod login;
@@ -29,8 +26,6 @@ mod outbox;
 mod pipeline;
 pub mod same_site;
 mod sasl_exchange;
-pub mod server_certificates;
-mod server_key;
 pub mod single_sign_on;
 mod throttle;
 pub mod tls;

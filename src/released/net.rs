@@ -9,5 +9,5 @@ pub mod https {
 }
 
 pub mod server_certificates {
-    pub use dohle_net::server_certificates::client_config;
+    pub use dohle_tls::server_certificates::client_config;
 }

@@ -47,6 +47,8 @@ const MOVED: &[(&str, &str)] = &[
     ("dohle_api::records", "dohle::api"),
     ("dohle_api::topics", "dohle::api"),
     ("dohle_broker::startup", "dohle::broker"),
+    ("dohle_cli::launch", "dohle::cli"),
+    ("dohle_console::admission", "dohle::console"),
     ("dohle_coordinators", "dohle::runtime"),
     ("dohle_ensemble", "dohle::runtime"),
     ("dohle_host", "dohle::runtime"),

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
 
+use crate::cluster::producer_ids;
 use crate::command::ApiError;
 use crate::image::MetadataImage;
-use crate::producer_ids;
 use crate::records::Record;
 use crate::records::services::ServiceRecord;
 use dohle_base::error::ErrorCode;

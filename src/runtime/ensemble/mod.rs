@@ -3,6 +3,4 @@
 pub mod balancer;
 pub mod cluster_events;
 
-pub use dohle_ensemble::{
-    metadata_repair, signing_key, standalone, zab_link, zab_peer, zab_settings,
-};
+pub use dohle_ensemble::{metadata_repair, standalone, zab_link, zab_peer, zab_settings};

@@ -1,0 +1,225 @@
+//! Verifies server certificates for dohle's own clients. The certificate must match the host and chain to the trust store, or to
+//! the system's CAs if no trust store is configured.
+
+use std::error::Error as StdError;
+use std::fmt::Debug;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use rustls::client::WantsClientCert;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{
+    ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, OtherError, SignatureScheme,
+};
+
+use crate::keystore::read_pem;
+use crate::options::{TRUST_STORE, authorities, provider, text, versions};
+use crate::server_key::ServerKeys;
+use crate::{TlsError, error};
+use dohle_base::config::BrokerOptions;
+use dohle_security::certificate;
+use dohle_security::certification_path::{CertificateRejection, Trusted};
+use dohle_security::names::is_of_host;
+
+/// The system's CA bundle on Debian and Alpine, Red Hat, SUSE, and other systems. `SSL_CERT_FILE` takes precedence.
+const SYSTEM_BUNDLES: [&str; 4] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+
+fn system_authorities() -> Result<Vec<CertificateDer<'static>>, String> {
+    let named = std::env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty());
+    let mut usual = SYSTEM_BUNDLES.iter().map(PathBuf::from);
+    let path = named.map(PathBuf::from);
+    let path = path.or_else(|| usual.find(|path| path.exists())).ok_or(
+        "no system CA certificates were found: install the package ca-certificates, or set SSL_CERT_FILE or ssl.truststore.location",
+    )?;
+    let read = std::fs::read(&path).map_err(|error| error.to_string());
+    let read = read.and_then(|pem| read_pem(&pem, ""));
+    let read = read.map_err(|reason| format!("{}: {reason}", path.display()))?;
+    Ok(read.trusted)
+}
+
+/// The CAs that a client trusts.
+#[derive(Debug)]
+pub struct Authorities {
+    /// An error is reported in each handshake.
+    trusted: Result<Trusted, String>,
+    has_store: bool,
+    /// The option or flag that errors name as the source of trusted CAs.
+    pub option: &'static str,
+}
+
+impl Authorities {
+    /// Like `load`, but an unreadable trust store fails the handshakes instead of this call.
+    pub fn of(options: &BrokerOptions) -> Self {
+        Self::load(options, false).unwrap_or_else(|error| Self {
+            trusted: Err(error.to_string()),
+            has_store: true,
+            option: TRUST_STORE,
+        })
+    }
+
+    /// The trust store, or the system's CAs if there is none. With `adds_system`, both.
+    pub fn load(options: &BrokerOptions, adds_system: bool) -> Result<Self, TlsError> {
+        let store = authorities(options)?;
+        let has_store = store.is_some();
+        let all = match store {
+            Some(mut store) if adds_system => {
+                store.extend(system_authorities().unwrap_or_default());
+                Ok(store)
+            }
+            Some(store) => Ok(store),
+            None => system_authorities(),
+        };
+        Ok(Self {
+            trusted: all.map(|all| Trusted::new(&all, options.ssl_weak_certificates_allowed)),
+            has_store,
+            option: TRUST_STORE,
+        })
+    }
+
+    /// Checks that the certificate chains to a trusted CA and, if `host` is given, that it is valid for that host.
+    pub fn check(
+        &self,
+        shown: &CertificateDer<'_>,
+        above: &[CertificateDer<'_>],
+        host: Option<&str>,
+        now: UnixTime,
+    ) -> Result<(), String> {
+        let trusted = self.trusted.as_ref().map_err(Clone::clone)?;
+        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+        let checked = trusted.check_server(shown, above, now);
+        let option = self.option;
+        checked.map_err(|reason| match reason {
+            CertificateRejection::Unknown if !self.has_store => {
+                format!("the certificate is not signed by any of the system's CAs: set {option} to trust another CA")
+            }
+            CertificateRejection::Unknown => {
+                format!("the certificate is not signed by any CA in {option}")
+            }
+            reason => reason.to_string(),
+        })?;
+        let Some(host) = host else {
+            return Ok(());
+        };
+        let parsed = certificate::parse(shown);
+        match parsed.is_some_and(|shown| is_of_host(&shown, host)) {
+            true => Ok(()),
+            false => Err(format!("the certificate is not valid for host {host}")),
+        }
+    }
+}
+
+/// Decides whether a server's certificate is trusted.
+pub trait ServerTrust: Debug + Send + Sync {
+    fn judge(
+        &self,
+        shown: &CertificateDer<'_>,
+        above: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), String>;
+}
+
+/// Adapts a `ServerTrust` to rustls.
+#[derive(Debug)]
+pub struct TrustVerifier<J>(pub J);
+
+impl<J: ServerTrust> ServerCertVerifier for TrustVerifier<J> {
+    fn verify_server_cert(
+        &self,
+        shown: &CertificateDer<'_>,
+        above: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let judged = self.0.judge(shown, above, name, now);
+        judged
+            .map(|()| ServerCertVerified::assertion())
+            .map_err(|reason| {
+                let reason = format!("server certificate rejected: {reason}");
+                let reason: Box<dyn StdError + Send + Sync> = reason.into();
+                Error::Other(OtherError(reason.into()))
+            })
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        certificate::verify_tls12(message, shown, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        certificate::verify_tls13(message, shown, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        certificate::schemes()
+    }
+}
+
+#[derive(Debug)]
+struct ByAuthorities {
+    authorities: Authorities,
+    checks_host: bool,
+}
+
+impl ServerTrust for ByAuthorities {
+    fn judge(
+        &self,
+        shown: &CertificateDer<'_>,
+        above: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), String> {
+        let host = name.to_str();
+        let host = self.checks_host.then_some(&*host);
+        self.authorities.check(shown, above, host, now)
+    }
+}
+
+/// Applies the TLS versions, the cipher suites and the trust rules. The caller adds the client certificate.
+pub fn config_builder(
+    options: &BrokerOptions,
+    authorities: Authorities,
+    checks_host: bool,
+) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TlsError> {
+    let trust = ByAuthorities {
+        authorities,
+        checks_host,
+    };
+    let builder = ClientConfig::builder_with_provider(Arc::new(provider(options)?))
+        .with_protocol_versions(&versions(options)?)
+        .map_err(|reason| error("ssl.enabled.protocols", reason))?
+        .dangerous();
+    Ok(builder.with_custom_certificate_verifier(Arc::new(TrustVerifier(trust))))
+}
+
+pub fn has_key_store(options: &BrokerOptions) -> bool {
+    options.ssl_keystore_location.is_some() || text(&options.ssl_keystore_key).is_some()
+}
+
+/// The TLS configuration of a Kafka client. With `checks_host`, the broker's certificate must be valid for its host name.
+pub fn client_config(
+    options: &BrokerOptions,
+    checks_host: bool,
+) -> Result<Arc<ClientConfig>, TlsError> {
+    let builder = config_builder(options, Authorities::load(options, false)?, checks_host)?;
+    Ok(Arc::new(match has_key_store(options) {
+        true => builder.with_client_cert_resolver(ServerKeys::of(options)?.as_client()),
+        false => builder.with_no_client_auth(),
+    }))
+}
