@@ -14,11 +14,11 @@
 use std::hint::black_box;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use dohle::config::TopicConfig;
-use dohle::log::{AppendOrigin, LogConfig, validate};
-use dohle::protocol::compression::{CodecLevel, Compression, decompress};
-use dohle::protocol::record_batch::{BatchBuilder, HEADER_BYTES, ensure_crc};
-use dohle::types::{Offset, TimestampMs};
+use dohle_base::config::TopicConfig;
+use dohle_base::types::{AppendOrigin, Offset, TimestampMs};
+use dohle_log::{LogConfig, validate};
+use dohle_protocol::compression::{CodecLevel, Compression, decompress};
+use dohle_protocol::record_batch::{BatchBuilder, HEADER_BYTES, ensure_crc};
 
 const NOW: TimestampMs = TimestampMs(1_700_000_000_000);
 const BATCH_BYTES: usize = 1 << 20;
@@ -73,7 +73,14 @@ fn benches(criterion: &mut Criterion) {
             let plain = config(None);
             group.bench_function(format!("validate {name}"), |b| {
                 b.iter(|| {
-                    validate(black_box(&bytes), &"t-0", &plain, AppendOrigin::Client, NOW).unwrap()
+                    validate(
+                        black_box(&bytes),
+                        &"t-0",
+                        &plain,
+                        AppendOrigin::Client.into(),
+                        NOW,
+                    )
+                    .unwrap()
                 });
             });
             if codec == Compression::None {
@@ -89,7 +96,14 @@ fn benches(criterion: &mut Criterion) {
             let anew = config(Some((*codec).into()));
             group.bench_function(format!("none to {}", codec.name()), |b| {
                 b.iter(|| {
-                    validate(black_box(&bytes), &"t-0", &anew, AppendOrigin::Client, NOW).unwrap()
+                    validate(
+                        black_box(&bytes),
+                        &"t-0",
+                        &anew,
+                        AppendOrigin::Client.into(),
+                        NOW,
+                    )
+                    .unwrap()
                 });
             });
         }

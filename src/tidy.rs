@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::config::{BROKER_OPTIONS, TOPIC_OPTIONS};
+use dohle_base::config::{BROKER_OPTIONS, TOPIC_OPTIONS};
 
 /// The maximum length of a file, not counting its inline test modules.
 const MAX_FILE_LINES: usize = 700;
@@ -41,6 +41,15 @@ const FORBIDDEN_IN_MACHINES: &[&str] = &[
     "HashMap",
     "HashSet",
 ];
+
+/// The crates that hold a node's tasks and threads.
+const NODE_CRATES: [&str; 5] = ["host", "ensemble", "replicas", "coordinators", "runtime"];
+
+/// Folders in `NODE_CRATES` that only group modules. Any other folder is one module.
+const GROUPING_FOLDERS: [&str; 5] = ["clients", "ensemble", "monitoring", "peers", "storage"];
+
+/// The most modules of `NODE_CRATES` that may import each other, directly or indirectly.
+const MAX_CYCLE_MODULES: usize = 6;
 
 const LEVELS: [&str; 5] = ["trace", "debug", "info", "warn", "error"];
 
@@ -182,12 +191,12 @@ fn log_lines_have_stable_logger_names() {
     );
 }
 
-/// `cli/terminal.rs`, the log and the audit log escape control characters. Clippy's `print_stdout` and `print_stderr` cover the macros.
+/// `cli/terminal/mod.rs`, the log and the audit log escape control characters. Clippy's `print_stdout` and `print_stderr` cover the macros.
 #[test]
 fn only_the_terminal_module_and_the_log_write_to_the_terminal() {
     const WRITERS: [&str; 4] = [
         "audit/stream.rs",
-        "cli/terminal.rs",
+        "cli/terminal/mod.rs",
         "base/logging.rs",
         "tidy.rs",
     ];
@@ -211,7 +220,7 @@ fn only_the_terminal_module_and_the_log_write_to_the_terminal() {
             }
         }
     }
-    report("print with the functions of `cli/terminal.rs`", broken);
+    report("print with the functions of `cli/terminal/mod.rs`", broken);
 }
 
 /// Cargo enables the features of dev-dependencies only when it builds tests.
@@ -244,6 +253,29 @@ fn only_tests_enable_test_hooks() {
     }
     assert!(uses > 10, "the manifests were not found");
     report("only dev-dependencies may enable `test-hooks`", broken);
+}
+
+/// The facade names each item that it exports, so a new public item of a crate does not become part of the library.
+#[test]
+fn the_facade_lists_its_items() {
+    let mut broken = Vec::new();
+    for source in sources() {
+        let module = source.module();
+        for (line, text) in source.code_lines() {
+            let exported = text.trim_start().strip_prefix("pub use dohle_");
+            let is_wholesale = module == "released"
+                && exported.is_some_and(|path| !path.contains("::") || path.contains('*'));
+            let is_hidden =
+                text.trim() == "#[doc(hidden)]" && module != "lib" && module != "embedded";
+            if is_wholesale || is_hidden {
+                broken.push(format!("src/{}:{line}", source.path.display()));
+            }
+        }
+    }
+    report(
+        "the facade exports items by name, and the crates hide nothing",
+        broken,
+    );
 }
 
 #[test]
@@ -354,6 +386,105 @@ fn module_name(line: &str) -> Option<String> {
     let line = without_visibility(line);
     let name = line.strip_prefix("mod ")?.strip_suffix(';')?;
     Some(name.trim_start_matches("r#").to_owned())
+}
+
+/// The paths at the start of `text`, with the braces of an import expanded, and the remaining text.
+fn leading_paths(text: &str) -> (Vec<Vec<&str>>, &str) {
+    let text = text.trim_start();
+    if let Some(mut rest) = text.strip_prefix('{') {
+        let mut all = Vec::new();
+        loop {
+            let (paths, after) = leading_paths(rest);
+            all.extend(paths);
+            let end = after.find([',', '}']).unwrap();
+            rest = &after[end + 1..];
+            if after[end..].starts_with('}') {
+                return (all, rest);
+            }
+        }
+    }
+    let end = text.find(|c: char| !c.is_alphanumeric() && c != '_');
+    let (name, rest) = text.split_at(end.unwrap_or(text.len()));
+    let (mut paths, rest) = rest
+        .strip_prefix("::")
+        .map_or((vec![Vec::new()], rest), leading_paths);
+    paths.iter_mut().for_each(|path| path.insert(0, name));
+    (paths, rest)
+}
+
+/// The modules of a crate that each of its modules imports. A submodule counts as its parent.
+fn imports(sources: &[Source], name: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let own = || {
+        sources
+            .iter()
+            .filter(|it| it.module() == name && !it.is_test())
+    };
+    let root = own().find(|it| it.path.ends_with("lib.rs")).unwrap().code();
+    let exports = root.split("pub use ").skip(1);
+    let exports: Vec<_> = exports.flat_map(|text| leading_paths(text).0).collect();
+    let module_of = |path: &[&str]| {
+        let first = *path.iter().find(|it| !GROUPING_FOLDERS.contains(it))?;
+        let export = exports.iter().find(|it| it.last() == Some(&first));
+        Some(export.map_or(first, |it| it[0]).to_owned())
+    };
+    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for source in own() {
+        let (file, code) = (source.path.with_extension(""), source.code());
+        let here = file.iter().skip(1).map(|it| it.to_str().unwrap());
+        let here: Vec<_> = here.filter(|it| !["lib", "mod"].contains(it)).collect();
+        let Some(module) = module_of(&here) else {
+            continue;
+        };
+        let starts = code
+            .match_indices("crate::")
+            .chain(code.match_indices("super::"));
+        let starts = starts.filter(|(at, _)| !code[..*at].ends_with(':'));
+        for path in starts.flat_map(|(at, _)| leading_paths(&code[at..]).0) {
+            let mut full = here.clone();
+            for segment in path {
+                match segment {
+                    "crate" => full.clear(),
+                    "super" => full.truncate(full.len().saturating_sub(1)),
+                    _ => full.push(segment),
+                }
+            }
+            imports
+                .entry(module.clone())
+                .or_default()
+                .extend(module_of(&full));
+        }
+    }
+    imports
+}
+
+#[test]
+fn import_cycles_are_small() {
+    let (sources, mut cycles) = (sources(), BTreeSet::new());
+    for name in NODE_CRATES {
+        let mut reached = imports(&sources, name);
+        // Warshall's algorithm.
+        for via in reached.clone().keys() {
+            let further = reached[via].clone();
+            for set in reached.values_mut().filter(|set| set.contains(via)) {
+                set.extend(further.iter().cloned());
+            }
+        }
+        for (module, set) in &reached {
+            let leads_back =
+                |other: &&String| reached.get(*other).is_some_and(|it| it.contains(module));
+            let cycle: Vec<_> = set.iter().filter(leads_back).cloned().collect();
+            cycles.insert((name, cycle));
+        }
+    }
+    assert!(
+        cycles.iter().any(|(_, cycle)| cycle.len() > 1),
+        "the imports were not found"
+    );
+    let broken = cycles
+        .iter()
+        .filter(|(_, cycle)| cycle.len() > MAX_CYCLE_MODULES);
+    let broken = broken.map(|(name, cycle)| format!("src/{name}: {}", cycle.join(", ")));
+    report("too many modules import each other", broken.collect());
 }
 
 /// Whether any code outside the option tables reads this field of an options struct.

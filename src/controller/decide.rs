@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
+use crate::brokers::directories;
+use crate::cluster::{features, producer_ids};
 use crate::command::{ApiError, Command, PaidReply, Reply};
-use crate::delta::ConfigResource;
 use crate::image::MetadataImage;
+use crate::image::delta::ConfigResource;
+use crate::partitions::{alter_partition, elect_leaders, elections, reassignment};
+use crate::records::services::ServiceCommand;
 use crate::records::{ConfigResourceType, Record};
-use crate::tiers::ownership::OwnershipCommand;
-use crate::tiers::{self, TierCommand};
-use crate::topic_policy::Policy;
-use crate::{
-    alter_partition, brokers, configs, directories, elect_leaders, elections, features, links,
-    partitions, producer_ids, reassignment, security_changes, topics,
-};
+use crate::security::security_changes;
+use crate::topics::topic_policy::Policy;
+use crate::{brokers, configs, links, partitions, topics};
 use dohle_base::config::{BrokerConfig, ConfigOverrides};
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
@@ -103,7 +103,6 @@ pub trait ConfigSchema {
     }
 
     /// The node's current options, which contain the topic policy. Without them, no policy applies.
-    #[doc(hidden)]
     fn broker_config(&self) -> Option<Arc<BrokerConfig>> {
         None
     }
@@ -117,11 +116,8 @@ pub struct Decision {
 }
 
 pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_>) -> Decision {
-    if let Some(command) = OwnershipCommand::from_command(command) {
+    if let Some(command) = ServiceCommand::of(command) {
         return one(command.decide(image), Reply::Done);
-    }
-    if let Some(command) = TierCommand::from_command(command) {
-        return one(tiers::decide(image, &command), Reply::Done);
     }
     match command {
         Command::FormatCluster(command) => {
@@ -205,8 +201,7 @@ pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_
         }
         Command::AlterReassignments(command) => {
             let policy = Policy::of(env.schema);
-            let (records, results) =
-                reassignment::alter_within(image, command, env.settings, &policy);
+            let (records, results) = reassignment::alter(image, command, env.settings, &policy);
             Decision {
                 records,
                 reply: Reply::AlterReassignments(results),

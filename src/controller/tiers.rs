@@ -3,7 +3,6 @@
 //! Only the partition's current leader can change a head. Replacing the list is a compare-and-swap on the head's revision, so the bucket needs no
 //! conditional writes. A head outlives its topic until the topic's objects have been deleted.
 
-mod encoding;
 pub mod ownership;
 
 use std::fmt;
@@ -13,9 +12,10 @@ use imbl::OrdMap;
 use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
-pub use self::encoding::record;
+use crate::MetadataDelta;
 use crate::command::ApiError;
 use crate::image::MetadataImage;
+use crate::records::services::ServiceRecord;
 use crate::records::{ConfigResourceType, Record};
 use dohle_base::config::tiered_topic;
 use dohle_base::error::ErrorCode;
@@ -101,6 +101,16 @@ pub struct TierHead {
     pub is_retired: bool,
 }
 
+impl ServiceRecord for TierHead {
+    const NAME: &'static str = "remote.tier";
+    type Key = TierKey;
+}
+
+/// The record that sets or removes a head.
+pub fn record(key: TierKey, head: Option<&TierHead>) -> Record {
+    TierHead::to_record(&key, head)
+}
+
 impl TierHead {
     /// The last takeover of the bucket that this head has been reconciled with.
     pub fn era(&self) -> u32 {
@@ -119,7 +129,6 @@ impl TierHead {
 
     /// The log start offset with a former owner's list that starts at `start`. A head that has never had a list began at the *local* start, which
     /// does not prove that the earlier records were deleted.
-    #[doc(hidden)]
     pub fn start_with(&self, start: Offset) -> Offset {
         match self.revision {
             0 => start,
@@ -192,6 +201,13 @@ impl MetadataImage {
     }
 }
 
+impl MetadataDelta {
+    /// The partitions whose heads have changed. `MetadataDelta::whole` lists none.
+    pub fn tiers(&self) -> impl Iterator<Item = TierKey> {
+        self.service_records::<TierHead>()
+    }
+}
+
 /// The prefix of all objects of a cluster. It includes the cluster mark, so clusters with the same id can share a bucket.
 pub fn cluster_directory(image: &MetadataImage) -> String {
     let is_safe = |letter: &char| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_');
@@ -236,7 +252,9 @@ pub(crate) fn decide(
     let is_changed = current != Some(&changed);
     let mut records = Vec::from_iter(is_changed.then(|| record(key, Some(&changed))));
     if matches!(command.change, TierChange::Succeed { .. }) {
-        records.extend(crate::restore::skip_tiered_epochs(image, key, &changed));
+        records.extend(crate::recovery::restore::skip_tiered_epochs(
+            image, key, &changed,
+        ));
     }
     Ok(records)
 }

@@ -10,6 +10,7 @@ pub mod fuzz;
 pub mod integrity;
 mod partition;
 mod producers;
+mod released;
 mod segment;
 mod startup;
 #[cfg(any(test, feature = "test-hooks"))]
@@ -21,14 +22,12 @@ pub use directory::claim::Admitted;
 pub use directory::journal::{Journal, JournalError};
 pub use directory::journal_preparation::Urgency;
 pub use directory::log_manager::{LogManager, OpenError, ZAB_DIR};
-#[doc(hidden)]
 pub use directory::replica_store::inventory::LogFolder;
 pub use directory::replica_store::{
     CheckpointDraft, CheckpointKind, CutLog, FoundLog, ReplicaStore,
 };
-#[doc(hidden)]
 pub use integrity::offline::verify_stopped;
-pub use partition::append::{AppendError, AppendInfo, RecordProblem};
+pub use partition::append::{AppendError, AppendInfo, AppendSource, RecordProblem};
 pub use partition::flush::{FlushPoint, FlushWork, JournalPart};
 pub use partition::flush::{MANY_LOGS, flushed_together};
 pub use partition::future_log::{CopyBounds, can_be_moved};
@@ -37,21 +36,14 @@ pub use partition::log_config::{CompactionConfig, LogConfig};
 pub use partition::log_validator::{Validated, validate};
 pub use partition::partition_log::{FetchedSlice, PartitionLog, ReadError, TimestampOffset};
 pub use partition::read::TimeSearch;
-#[doc(hidden)]
 pub use partition::read::search_batches;
-pub use partition::retention::{DoomedFiles, FilesToDelete};
+pub use partition::retention::FilesToDelete;
 pub use producers::producer_state_manager::{Checked, ProducerEntry, ProducerStateManager};
 pub use producers::verification::{NewTransaction, VerificationGuard};
 pub use segment::segment_reader::{NotCached, Reads};
 pub use segment::transaction_index::AbortedTxn;
 pub use startup::recovery::{OpenLog, open};
 pub use startup::recovery_progress::RecoveryProgress;
-
-pub use dohle_base::disk::{
-    FreeSpace, LogDir, LogDirFailureChannel, LogDirOffline, MinFree, Refused, block_writer,
-    is_disk_full, is_process_limit, memory, storage,
-};
-pub use dohle_base::types::AppendOrigin;
 
 #[cfg(test)]
 mod tests;

@@ -35,8 +35,8 @@ use dohle_base::disk::private;
 use dohle_controller::records;
 use dohle_log::ZAB_DIR;
 use dohle_runtime::authorizer;
-use dohle_runtime::clients::audit::Audit;
 use dohle_runtime::ensemble::zab_peer::MetadataHandle;
+use dohle_runtime::hooks::Hooks;
 use dohle_runtime::monitoring::log_limit::Repeated;
 use dohle_security::acl::{AclSet, PatternType};
 use dohle_security::authorizer::{CLUSTER, Requester};
@@ -78,7 +78,6 @@ pub trait Users: Send + Sync {
         kind == ResourceType::Topic && self.allow_topic(requester, operation, name)
     }
     /// Like `allow_on`, but ignores `allow.everyone.if.no.acl.found`.
-    #[doc(hidden)]
     fn allow_explicitly(&self, _: Requester<'_>, _: Operation, _: (ResourceType, &str)) -> bool {
         false
     }
@@ -91,7 +90,6 @@ pub trait Users: Send + Sync {
         true
     }
     /// The listeners whose identity providers the HTTP port trusts.
-    #[doc(hidden)]
     fn listeners(&self) -> Option<Arc<Secured>> {
         None
     }
@@ -115,9 +113,8 @@ struct KnownCredentials {
 pub struct Access {
     /// Limits log messages about rejected requests.
     pub refusals: Repeated,
-    /// The node's audit log. It starts here because HTTP is served before the `Node` exists.
-    #[doc(hidden)]
-    pub audit: Audit,
+    /// The same as `Node::hooks`. HTTP needs them before the `Node` exists.
+    pub hooks: Arc<Hooks>,
     /// `http.metrics.login.required`
     pub(crate) metrics_require_login: bool,
     /// The options by which a command recognizes this node.
@@ -161,8 +158,8 @@ impl Access {
     pub fn new(config: &BrokerConfig) -> Self {
         Self {
             refusals: Repeated::default(),
-            audit: Audit::new(config),
-            metrics_require_login: config.services().http_metrics_login_required,
+            hooks: Arc::default(),
+            metrics_require_login: config.http_metrics_login_required,
             identity: crate::node_identity::of(config),
             registration: Registration::new(config),
             token: config.http_token.clone(),
@@ -283,7 +280,7 @@ impl Access {
         resource: (ResourceType, &str),
     ) -> bool {
         let known = self.known.get();
-        known.is_some_and(|known| match self.audit.requires_acl(operation, resource) {
+        known.is_some_and(|known| match self.hooks.requires_acl(operation, resource) {
             true => known.users.allow_explicitly(requester, operation, resource),
             false => known.users.allow_on(requester, operation, resource),
         })
@@ -382,7 +379,6 @@ impl Access {
     }
 
     /// Whether `authorize` accepts only a token, even from a user who may open the console.
-    #[doc(hidden)]
     pub fn settings_need_token(&self) -> bool {
         self.token.is_some() && !self.is_guarded
     }

@@ -19,19 +19,21 @@ use super::failed_login::{self};
 use super::tls::{self};
 use crate::connection::Closed;
 use crate::failed_login::FailedLogin;
-use crate::http_client::{ClientTls, has_scheme};
 use crate::kerberos::Kerberos;
 use crate::oauth_keys::Authority;
 use crate::sasl_exchange::SaslMechanism;
-use crate::tls::{HandshakeThread, ListenerUsers, Tls, TlsError, authorities};
+use crate::tls::{HandshakeThread, ListenerUsers, Tls};
 use dohle_base::config::{
     BrokerConfig, BrokerOptions, ClientAuth, PAGES, Password, SecurityProtocol,
 };
+use dohle_http_client::{ClientTls, has_scheme};
 use dohle_security::jaas::PlainUsers;
 use dohle_security::principal_mapping::PrincipalMapping;
 use dohle_security::sasl::Mechanism;
 use dohle_security::user_groups::GroupClaim;
 use dohle_security::{Principal, certificate, subject};
+use dohle_tls::TlsError;
+use dohle_tls::options::authorities;
 
 const RULES: &str = "ssl.principal.mapping.rules";
 const JAAS: &str = "sasl.jaas.config";
@@ -291,7 +293,6 @@ impl ListenerSecurity {
     }
 
     /// Reloads the keytab and the Kerberos options if they have changed. After an error, the previous ones stay in use.
-    #[doc(hidden)]
     pub fn refresh_keytab(
         &self,
         config: &BrokerConfig,
@@ -404,10 +405,10 @@ fn authority(of: ListenerScope<'_>) -> Result<Authority, ListenerSecurityError> 
                 false => of.tls_fault(error),
             })?;
     }
-    let services = of.config.services();
+    // The groups claim is the same for all listeners.
     let group_claim = GroupClaim::new(
-        services.sasl_oauthbearer_groups_claim_name.as_deref(),
-        &services.sasl_oauthbearer_groups_claim_delimiter,
+        of.config.sasl_oauthbearer_groups_claim_name.as_deref(),
+        &of.config.sasl_oauthbearer_groups_claim_delimiter,
     );
     Authority::new(&options, Some(tls))
         .map(|authority| authority.with_group_claim(group_claim))

@@ -26,7 +26,6 @@ pub struct FollowerFetch {
 }
 
 /// How much of its log a follower has flushed, according to one fetch or to a flush report for that fetch.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Durable {
     pub fetch: FetchId,
@@ -204,12 +203,8 @@ impl Replicas {
     }
 
     /// Handles a follower's fetch. `leader_end` is the leader's current log end. Returns true if the follower's log start has changed.
-    pub fn on_fetch(&mut self, fetch: FollowerFetch, leader_end: Offset, now: Tick) -> bool {
-        self.on_pipelined_fetch(fetch, None, leader_end, now)
-    }
-
-    /// Like `on_fetch`, for a follower that may not have flushed everything below its fetch offset.
-    #[doc(hidden)]
+    ///
+    /// `durable` is present if the follower may not have flushed everything below its fetch offset.
     pub fn on_pipelined_fetch(
         &mut self,
         fetch: FollowerFetch,
@@ -224,7 +219,6 @@ impl Replicas {
         follower.fetched(fetch, durable, leader_end, now)
     }
 
-    #[doc(hidden)]
     pub fn on_flush_report(&mut self, node: NodeId, durable: Durable) {
         if let Some(follower) = self.followers.iter_mut().find(|f| f.node == node) {
             follower.flushed(durable);

@@ -1,27 +1,24 @@
-//! The tokio runtime layer: the tasks, threads and locks that own the pure state machines and the logs.
+//! The node: it connects the ensemble, the replicas and the coordinators, and re-exports their modules.
 //!
 //! Every request gets the same `Node` handle. Decisions belong in the state machines, where they can be tested without sockets or clocks.
 
 pub mod clients;
-pub mod clock;
-pub mod coordinators;
 pub mod ensemble;
+pub mod hooks;
 pub mod links;
-pub mod long_work;
 pub mod monitoring;
 mod node;
-pub mod peers;
-mod quorum_wait;
-pub mod replicas;
-#[doc(hidden)]
-pub mod schema_hook;
-pub mod storage;
+pub mod peer_requests;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod testing;
 pub mod topic_lists;
 
-pub use clock::{monotonic_clock, wall_clock};
-pub use node::{CheckListeners, Node, NodeParts, authorizer};
+pub use dohle_coordinators as coordinators;
+pub use dohle_ensemble::peers;
+pub use dohle_host::{clock, long_work, monotonic_clock, wall_clock};
+pub use dohle_replicas::{self as replicas, storage};
+pub use dohle_security::authorizer::configured as authorizer;
+pub use node::{CheckListeners, Node, NodeParts};
 
 /// Builds the main async runtime: work stealing across `worker.threads` threads, by default one per processor. This is the only place that
 /// configures it.

@@ -338,10 +338,6 @@ impl AclSet {
     }
 
     /// A deny ACL overrides all allow ACLs.
-    pub fn verdict(&self, request: &Asked<'_>, resource: ResourceType, name: &str) -> Verdict {
-        self.verdict_with_groups(request, &UserGroups::default(), resource, name)
-    }
-
     pub(crate) fn verdict_with_groups(
         &self,
         request: &Asked<'_>,
@@ -372,7 +368,8 @@ impl AclSet {
     /// The decision of the ACLs that match `name`, apply to the request, and have a name that starts with `namespace`. `None` if there are none.
     pub(crate) fn decide_within(
         &self,
-        (request, groups): (&Asked<'_>, &UserGroups),
+        request: &Asked<'_>,
+        groups: &UserGroups,
         resource: ResourceType,
         namespace: &str,
         name: &str,
@@ -389,10 +386,6 @@ impl AclSet {
     }
 
     /// Whether the operation is allowed on at least one resource of this type, whatever its name.
-    pub fn allows_any(&self, request: &Asked<'_>, resource: ResourceType) -> bool {
-        self.allows_any_with_groups(request, &UserGroups::default(), resource)
-    }
-
     pub(crate) fn allows_any_with_groups(
         &self,
         request: &Asked<'_>,

@@ -10,6 +10,7 @@ use minicbor::{Decode, Encode};
 
 use super::Principal;
 use crate::acl::{AclSet, Asked, Verdict};
+use dohle_base::config::{AuthorizerClass, BrokerConfig};
 
 macro_rules! codes {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $code:literal $text:literal),* $(,)? }) => {
@@ -121,14 +122,21 @@ pub enum Authorizer {
     },
 }
 
-#[doc(hidden)]
-pub use self::Requester as Asker;
-
 /// The client whose request is being authorized.
 #[derive(Debug, Clone, Copy)]
 pub struct Requester<'a> {
     pub principal: &'a Principal,
     pub host: IpAddr,
+}
+
+/// The configured authorizer.
+pub fn configured(config: &BrokerConfig) -> Authorizer {
+    match config.authorizer_class_name {
+        AuthorizerClass::None => Authorizer::AllowAll,
+        AuthorizerClass::Standard => {
+            Authorizer::standard(&config.super_users, config.allow_everyone_if_no_acl_found)
+        }
+    }
 }
 
 impl Authorizer {
@@ -186,7 +194,6 @@ impl Authorizer {
 
     /// Authorizes a schema registry subject. The ACLs of the topic resource `subject:NAME` apply, and for `T-key` and `T-value` also those of the topic `T`.
     /// A denial on either resource wins.
-    #[doc(hidden)]
     pub fn allows_subject(
         &self,
         acls: &AclSet,
@@ -201,13 +208,25 @@ impl Authorizer {
             .or_else(|| subject.strip_suffix("-key"));
         let topic = topic.filter(|topic| !topic.contains(':'));
         self.judge(requester, operation, |request, _| {
-            let user = (request, requester.principal.groups());
-            let denies =
-                |name: &str| acls.decide_within(user, ResourceType::Topic, "", name) == Some(false);
+            let denies = |name: &str| {
+                acls.decide_within(
+                    request,
+                    requester.principal.groups(),
+                    ResourceType::Topic,
+                    "",
+                    name,
+                ) == Some(false)
+            };
             if denies("*") || topic.is_some_and(denies) {
                 return false;
             }
-            let decision = acls.decide_within(user, ResourceType::Topic, NAMESPACE, &own);
+            let decision = acls.decide_within(
+                request,
+                requester.principal.groups(),
+                ResourceType::Topic,
+                NAMESPACE,
+                &own,
+            );
             decision.unwrap_or_else(|| {
                 self.allows(
                     acls,

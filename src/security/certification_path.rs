@@ -1,5 +1,5 @@
 //! Validates the path from a client certificate to the trust store (RFC 5280, section 6) by the rules of Java's trust manager, so
-//! that a client accepted by Apache Kafka is also accepted by dohle. `net/client_certificates/tests.rs` compares the results with
+//! that a client accepted by Apache Kafka is also accepted by dohle. `tls/client_certificates/tests.rs` compares the results with
 //! Kafka's recorded behavior.
 //!
 //! As in Kafka, revocation is not checked. The path is built from the certificates that the client presents, in any order, with a
@@ -19,9 +19,6 @@ use super::signature::{self};
 use crate::certificate::{is_authority, is_for_servers, parse};
 use crate::names::{Folded, may_name};
 use crate::signature::Signed;
-
-#[doc(hidden)]
-pub use self::CertificateRejection as Unbelieved;
 
 /// Why a certificate is not trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -13,7 +13,6 @@ pub trait Bearers {
     }
 
     /// The groups in a token that `check` has accepted.
-    #[doc(hidden)]
     fn groups(&self, _token: &str) -> Result<UserGroups, Refused> {
         Ok(UserGroups::default())
     }
@@ -29,8 +28,6 @@ pub struct ClientResponse<'a> {
 
 /// Kafka's response to an invalid token. The client then ends the login with `␁`.
 pub const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
-/// That end.
-pub const GIVES_UP: &[u8] = b"\x01";
 
 impl<'a> ClientResponse<'a> {
     pub fn parse(message: &'a [u8]) -> Option<Self> {

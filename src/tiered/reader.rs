@@ -18,10 +18,11 @@ use crate::catalog::{Catalog, Lookup};
 use crate::chunks::{CachedChunk, ChunkLocation, Chunks};
 use crate::monitor::ReadErrors;
 use crate::store::{Store, blocking};
+use dohle_base::disk::LogDir;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, TimestampMs};
-use dohle_log::{AbortedTxn, FetchedSlice, LogDir, TimestampOffset};
+use dohle_log::{AbortedTxn, FetchedSlice, TimestampOffset};
 use dohle_runtime::monitoring::log_limit::Repeated;
 use dohle_runtime::replicas::fetch_waiter::FetchWaiter;
 use dohle_runtime::replicas::partition::{Isolation, ReadRequest};
@@ -431,7 +432,7 @@ impl RemoteLog for Reader {
     }
 
     fn max_wait(&self) -> Duration {
-        let wait_ms = self.store.config.load().services().remote_fetch_max_wait_ms;
+        let wait_ms = self.store.config.load().remote_fetch_max_wait_ms;
         Duration::from_millis(u64::from(wait_ms.unsigned_abs()))
     }
 

@@ -14,7 +14,6 @@ use dohle_base::types::{LeaderEpoch, Offset, TopicPartition};
 use dohle_bucket::{PART_BYTES, Upload};
 use dohle_log::{FetchedSlice, Reads};
 use dohle_runtime::replicas::partition::{Isolation, NotRead, Partition, ReadRequest};
-use dohle_runtime::replicas::remote_log::change_tier;
 use dohle_runtime::storage::maintenance::delete_old_segments_of;
 use dohle_runtime::{Node, monotonic_clock};
 use dohle_tiering::builder::{SegmentBuilder, SegmentFacts};
@@ -63,7 +62,8 @@ pub(crate) async fn commit(
     change: TierChange,
 ) -> Result<Arc<TierHead>, TierError> {
     let key = partition.tier_key();
-    change_tier(node, key, leader_epoch, change)
+    node.replicas
+        .change_tier(key, leader_epoch, change)
         .await
         .map_err(|refused| {
             let kind = match refused.error {
@@ -182,7 +182,7 @@ impl Uploader {
             (
                 aborted,
                 log.epoch_of(local.end.plus(-1)),
-                (Arc::clone(&log.storage), path),
+                (Arc::clone(log.storage()), path),
             )
         });
         let deleted = || TierError::new(ErrorKind::NotCommitted, "the records were deleted");
@@ -275,7 +275,7 @@ impl Environment for Uploader {
 
     fn list_grace_ms(&self) -> i64 {
         let config = self.node.config();
-        let interval_ms = config.services().remote_log_manager_task_interval_ms;
+        let interval_ms = config.remote_log_manager_task_interval_ms;
         interval_ms.saturating_mul(LIST_GRACE_INTERVALS)
     }
 
@@ -344,7 +344,7 @@ impl Environment for Uploader {
 
     fn replicas_skip_uploads(&self) -> bool {
         let config = self.node.config();
-        config.services().follower_fetch_last_tiered_offset_enable
+        config.follower_fetch_last_tiered_offset_enable
     }
 
     async fn commit(&self, change: TierChange) -> Result<Arc<TierHead>, TierError> {

@@ -12,7 +12,6 @@ use kafka_protocol::messages::{DeleteAclsRequest, DeleteAclsResponse};
 use super::acl_codes::{FilterCodes, check};
 use crate::RequestContext;
 use crate::submit::{message, submit, unexpected};
-use dohle_base::error::ErrorCode;
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::security_changes::{SecurityCommand, SecurityReply};
 use dohle_protocol::messages::StrBytes;
@@ -69,8 +68,7 @@ fn filter(requested: &DeleteAclsFilter) -> Result<AclFilter, ApiError> {
         operation: requested.operation,
         permission: requested.permission_type,
     };
-    let unknown = |reason: &str| ApiError::new(ErrorCode::InvalidRequest, reason);
-    codes.filter().map_err(unknown)
+    Ok(codes.filter()?)
 }
 
 fn matching(acl: Acl) -> DeleteAclsMatchingAcl {

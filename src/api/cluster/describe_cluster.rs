@@ -2,8 +2,8 @@
 //!
 //! v1 can ask for either brokers or controllers (KIP-919). Unlike in Kafka, every broker accepts controller requests, so tools can use
 //! a broker as `--bootstrap-controller`. The ensemble port lists the voters. v2 can include fenced brokers (KIP-1073). A tagged
-//! field that is specific to dohle requests diagnostics (`diagnostics`), and another carries schema registry requests between
-//! brokers. Otherwise matches Apache Kafka 4.4.0.
+//! field that is specific to dohle requests diagnostics (`diagnostics`), and others carry the requests of services between
+//! brokers (`peer_requests`). Otherwise matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::{BrokerId, DescribeClusterRequest, DescribeClusterResponse};
@@ -16,7 +16,7 @@ use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::image::MetadataImage;
-use dohle_runtime::schema_hook;
+use dohle_runtime::peer_requests;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 use dohle_zab::{Voter, Voters};
@@ -40,7 +40,6 @@ pub(crate) async fn handle(
             .with_error_message(crate::submit::message(denied));
     }
     let image = ctx.node.metadata();
-    let reached = (&*ctx.listener, &ctx.broker_hosts);
     let (controller, brokers) = match ctx.node.ensemble_status().filter(|_| at_controller) {
         Some(status) => {
             let placed = placed(&status.voters, &ctx.node.config(), &ctx.broker_hosts);
@@ -48,7 +47,12 @@ pub(crate) async fn handle(
         }
         None => (
             controller(&ctx, &image),
-            brokers(&image, reached, request.include_fenced_brokers),
+            brokers(
+                &image,
+                &ctx.listener,
+                &ctx.broker_hosts,
+                request.include_fenced_brokers,
+            ),
         ),
     };
     let mut response = DescribeClusterResponse::default()
@@ -57,15 +61,9 @@ pub(crate) async fn handle(
         .with_controller_id(controller)
         .with_brokers(brokers)
         .with_unknown_tagged_fields(diagnostics::answer(&ctx, &request.unknown_tagged_fields));
-    if let Some(forwarded) = request.unknown_tagged_fields.get(&schema_hook::TAG)
-        && ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER)
-        && let Some(service) = ctx.node.schemas.get()
-    {
-        let served = service.serve_peer(std::sync::Arc::clone(&ctx.node), forwarded.clone());
-        response
-            .unknown_tagged_fields
-            .insert(schema_hook::TAG, served.await);
-    }
+    let is_peer = || ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER);
+    let served = peer_requests::serve(&ctx.node, &request.unknown_tagged_fields, is_peer).await;
+    response.unknown_tagged_fields.extend(served);
     if request.include_cluster_authorized_operations {
         response.cluster_authorized_operations =
             if ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER) {
@@ -131,7 +129,8 @@ fn voters(voters: &Voters, wanted: [NodeId; 2]) -> (BrokerId, Vec<DescribeCluste
 
 fn brokers(
     image: &MetadataImage,
-    (listener, hosts): (&str, &BrokerHosts),
+    listener: &str,
+    hosts: &BrokerHosts,
     fenced: bool,
 ) -> Vec<DescribeClusterBroker> {
     let shown = shown(image, listener, fenced).map(|(broker, endpoint)| {
@@ -196,7 +195,7 @@ mod tests {
         let mut image = cluster_of(&[(1, Some("r")), (2, None)]);
         fence(&mut image, 2);
         let ids = |listener, fenced| {
-            let shown = brokers(&image, (listener, &BrokerHosts::default()), fenced);
+            let shown = brokers(&image, listener, &BrokerHosts::default(), fenced);
             shown
                 .iter()
                 .map(|b| (b.broker_id.0, b.is_fenced))
@@ -205,7 +204,7 @@ mod tests {
         assert_eq!(ids("PLAINTEXT", false), [(1, false)]);
         assert_eq!(ids("PLAINTEXT", true), [(1, false), (2, true)]);
         assert_eq!(ids("SSL", true), []);
-        let shown = brokers(&image, ("PLAINTEXT", &BrokerHosts::default()), false);
+        let shown = brokers(&image, "PLAINTEXT", &BrokerHosts::default(), false);
         assert_eq!(shown[0].rack.as_deref(), Some("r"));
     }
 }

@@ -33,19 +33,19 @@ pub fn answer(ctx: &RequestContext, asked: &BTreeMap<i32, Bytes>) -> BTreeMap<i3
     if asked.contains_key(&stalled_disk::TAG)
         && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
     {
-        let disks = json(disk_monitor::stalled_disks(&ctx.node));
+        let disks = json(disk_monitor::stalled_disks(&ctx.node.replicas));
         fields.extend(disks.map(|disks| (stalled_disk::TAG, disks.into())));
     }
     if asked.contains_key(&low_space::TAG)
         && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
     {
-        let dirs = json(disk_monitor::low_space(&ctx.node));
+        let dirs = json(disk_monitor::low_space(&ctx.node.replicas));
         fields.extend(dirs.map(|dirs| (low_space::TAG, dirs.into())));
     }
     if asked.contains_key(&internal_topics::TAG)
         && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
     {
-        let topics = json(missing_replicas(&ctx.node));
+        let topics = json(missing_replicas(&ctx.node.cluster));
         fields.extend(topics.map(|topics| (internal_topics::TAG, topics.into())));
     }
     if asked.contains_key(&damage::TAG) {
@@ -76,9 +76,9 @@ fn tiered(ctx: &RequestContext, query: &[u8]) -> Option<Vec<u8>> {
     let may = |resource, name: &str| ctx.authorize(Operation::Describe, resource, name);
     let mut usages = match query.subject {
         Subject::Metadata => remote_usages(&ctx.node.metadata(), &query),
-        Subject::Leader => ctx.node.tier_monitor.get()?.usages(&query),
+        Subject::Leader => ctx.node.hooks.tier_monitor()?.usages(&query),
         Subject::Problems => {
-            let mut problems = ctx.node.tier_monitor.get()?.problems(&ctx.node, &query);
+            let mut problems = ctx.node.hooks.tier_monitor()?.problems(&ctx.node, &query);
             if problems.is_empty() || !may(ResourceType::Cluster, CLUSTER) {
                 return None;
             }
@@ -89,7 +89,7 @@ fn tiered(ctx: &RequestContext, query: &[u8]) -> Option<Vec<u8>> {
         }
     };
     // Without a response, the client would not ask for problems, although the backup has one.
-    let monitor = ctx.node.tier_monitor.get();
+    let monitor = ctx.node.hooks.tier_monitor();
     let has_problem = || monitor.is_some_and(|one| !one.problems(&ctx.node, &query).is_empty());
     if usages.is_empty() && !has_problem() || !may(ResourceType::Cluster, CLUSTER) {
         return None;
@@ -102,7 +102,8 @@ fn damaged(ctx: &RequestContext) -> Option<Vec<u8>> {
     const MAX_REPLICAS: usize = 1000;
     const MAX_FILES: usize = 100;
     let may = |resource, name: &str| ctx.authorize(Operation::Describe, resource, name);
-    let mut replicas = may(ResourceType::Cluster, CLUSTER).then(|| damaged_replicas(&ctx.node))?;
+    let mut replicas =
+        may(ResourceType::Cluster, CLUSTER).then(|| damaged_replicas(&ctx.node.replicas))?;
     replicas.retain(|replica| may(ResourceType::Topic, &replica.topic));
     replicas.truncate(MAX_REPLICAS);
     for replica in &mut replicas {

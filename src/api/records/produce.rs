@@ -16,15 +16,15 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::append_hooks::{self, Verdicts};
 use super::copied_producers;
 use super::refused_batches::{Sequenced, Target};
-use super::schema_validation::{self, Verdicts};
 use super::transactional_produce::{self, DeferredBatch, is_of_several, new_transaction};
 use crate::topics::partition_view::serving_leader;
 use crate::{RequestContext, RequestError, Response};
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{Offset, TimestampMs};
-use dohle_log::AppendOrigin;
+use dohle_base::types::{AppendOrigin, Offset, TimestampMs};
+use dohle_log::AppendSource;
 use dohle_protocol::current_leader::{CurrentLeader, NodeEndpoint};
 use dohle_protocol::frame::encode_response;
 use dohle_protocol::messages::StrBytes;
@@ -65,6 +65,14 @@ struct Waiting {
     commit: Uncommitted,
 }
 
+/// The fields of a request that apply to all of its partitions.
+#[derive(Clone, Copy)]
+struct RequestOptions<'a> {
+    /// Empty outside transactions.
+    transactional_id: &'a str,
+    acks: i16,
+}
+
 /// Records that are appended, but not yet committed as `acks=all` requires.
 struct Uncommitted {
     partition: Arc<Partition>,
@@ -100,9 +108,9 @@ pub(crate) async fn handle(
     let deadline = Instant::now() + timeout;
     let transactional_id = request.transactional_id.clone();
     let mut pending = Pending::default();
-    let validated = schema_validation::select(&ctx, &request);
-    if !validated.is_empty() {
-        pending.verdicts = Box::pin(schema_validation::check(&ctx, validated)).await;
+    let checked = append_hooks::select(&ctx, &request);
+    if !checked.is_empty() {
+        pending.verdicts = Box::pin(append_hooks::check(&ctx, checked)).await;
     }
     // Each partition may have to create or open its files.
     let partitions = request
@@ -115,7 +123,11 @@ pub(crate) async fn handle(
     if let Some(id) = transactional_id.filter(|_| !pending.postponed.is_empty()) {
         let postponed = std::mem::take(&mut pending.postponed);
         let waiting = &mut pending.committing;
-        append_postponed(&ctx, (&id, acks), postponed, &mut response, waiting).await;
+        let options = RequestOptions {
+            transactional_id: &id,
+            acks,
+        };
+        append_postponed(&ctx, options, postponed, &mut response, waiting).await;
     }
     let rest_ms = ctx.used(QuotaKey::ProducerByteRate, len as f64);
     response.throttle_time_ms = i32::try_from(rest_ms).unwrap_or(i32::MAX);
@@ -166,7 +178,11 @@ fn append_all(
 ) -> ProduceResponse {
     let refusal = refuse_whole(ctx, &request);
     let transactional_id = request.transactional_id.as_deref().unwrap_or_default();
-    let (options, now) = ((transactional_id, request.acks), ctx.node.now());
+    let options = RequestOptions {
+        transactional_id,
+        acks: request.acks,
+    };
+    let now = ctx.node.now();
     let numbered = request.topics.into_iter().enumerate();
     let topics = numbered
         .map(|(at, topic)| {
@@ -356,7 +372,10 @@ fn append(
     ctx: &RequestContext,
     topic: &str,
     (produced, summary): (ProducePartition, Option<&RecordSummary>),
-    (transactional_id, acks): (&str, i16),
+    RequestOptions {
+        transactional_id,
+        acks,
+    }: RequestOptions<'_>,
     now: TimestampMs,
 ) -> Result<Appending, ProducePartitionResponse> {
     let index = produced.index;
@@ -390,7 +409,10 @@ fn append(
 /// Verifies the postponed partitions with the transaction coordinator, and appends to those that pass.
 async fn append_postponed(
     ctx: &RequestContext,
-    (transactional_id, acks): (&str, i16),
+    RequestOptions {
+        transactional_id,
+        acks,
+    }: RequestOptions<'_>,
     postponed: Vec<DeferredBatch>,
     response: &mut ProduceResponse,
     committing: &mut Vec<Waiting>,
@@ -440,12 +462,18 @@ fn append_verified(
 
 fn append_now(
     partition: &Arc<Partition>,
-    records: (&[u8], Option<&RecordSummary>),
+    (records, summary): (&[u8], Option<&RecordSummary>),
     acks: i16,
     now: TimestampMs,
 ) -> Result<AppendedPartition, ProducePartitionResponse> {
     let index = partition.index;
-    match partition.append_summarized(records, AppendOrigin::Client, acks == ACKS_ALL, now) {
+    let origin = AppendOrigin::Client;
+    match partition.append(
+        records,
+        AppendSource { origin, summary },
+        acks == ACKS_ALL,
+        now,
+    ) {
         Ok(appended) => Ok((
             ProducePartitionResponse {
                 base_offset: appended.info.first_offset,
@@ -518,7 +546,7 @@ async fn redirect(ctx: &RequestContext, response: &mut ProduceResponse, deadline
             false => node.partitions.by_id(topic.topic_id, it.index).ok(),
         }));
     }
-    if !refused.is_empty() && node.isolated.any() {
+    if !refused.is_empty() && node.replicas.isolated.any() {
         ctx.activity.set_refused();
     }
     for partition in refused {
@@ -572,7 +600,7 @@ impl RequestContext {
             image.topic_by_id(id)
         };
         let (id, state) = (topic?.id, topic?.partition(index)?);
-        let leader = serving_leader(self, &image, ((id, index), state), true);
+        let leader = serving_leader(self, &image, (id, index), state, true);
         let broker = image.broker(leader.ok()?)?;
         let endpoint = broker.endpoint(&self.listener)?;
         Some((

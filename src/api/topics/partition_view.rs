@@ -60,11 +60,12 @@ pub(crate) fn leader(
 pub(crate) fn serving_leader(
     ctx: &RequestContext,
     image: &MetadataImage,
-    (id, state): ((TopicId, PartitionId), &PartitionState),
+    id: (TopicId, PartitionId),
+    state: &PartitionState,
     is_producer: bool,
 ) -> Result<NodeId, ErrorCode> {
     let leader = leader(ctx, image, state)?;
-    let isolated = (leader == ctx.node.id).then(|| ctx.node.isolated.get(id, state));
+    let isolated = (leader == ctx.node.id).then(|| ctx.node.replicas.isolated.get(id, state));
     match isolated.flatten() {
         Some(Isolated::CutOff) => Err(ErrorCode::LeaderNotAvailable),
         Some(Isolated::PeersDown) if is_producer => Err(ErrorCode::LeaderNotAvailable),

@@ -1,11 +1,10 @@
 //! Configuration: the option tables (broker, topic and group), and everything derived from them.
 //!
-//! To add an option, add one row to `service_options`, `topic_options` or `group_options`. Loading, validation, `dohle config`, the
+//! To add an option, add one row to `broker_options`, `topic_options` or `group_options`. Loading, validation, `dohle config`, the
 //! reference file and DescribeConfigs all use those tables.
 
 pub mod broker;
 mod broker_options;
-#[doc(hidden)]
 pub mod declared_topics;
 pub mod describe;
 mod ensemble;
@@ -27,12 +26,9 @@ mod providers;
 pub mod reference;
 mod remote_storage_plugin;
 mod requirements;
-#[doc(hidden)]
 pub mod retention_hold;
-#[doc(hidden)]
 pub mod schema_options;
 mod security;
-mod service_options;
 mod settings;
 mod stray_secrets;
 mod stream_tokenizer;
@@ -41,7 +37,6 @@ pub mod tiered_topic;
 mod toml_file;
 pub mod topic;
 mod topic_options;
-#[doc(hidden)]
 pub mod topic_policy;
 mod value;
 mod value_warnings;
@@ -58,9 +53,7 @@ pub use overrides::{ConfigOverrides, ConfigText};
 pub use security::{
     AuthorizerClass, ClientAuth, LISTENER_PREFIX, PAGES, TokenJudge, option_of_listener,
 };
-pub use service_options::ServiceOptions;
 pub use topic_options::{TOPIC_OPTIONS, TopicConfig};
-#[doc(hidden)]
 pub use value::without_unit;
 pub use value::{
     CleanupPolicy, CompressionType, ConfigType, LogFormat, MigrationPolicy, ReplicaSelector,

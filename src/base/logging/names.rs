@@ -6,15 +6,15 @@
 /// Module paths and the logger names that replace them. The first matching prefix applies.
 const MOVED: &[(&str, &str)] = &[
     (
-        "dohle_runtime::coordinators::share_partitions::dead_letters",
+        "dohle_coordinators::share_partitions::dead_letters",
         "dohle::runtime::share_partitions::bury",
     ),
     (
-        "dohle_runtime::coordinators::share_partitions::share_partition",
+        "dohle_coordinators::share_partitions::share_partition",
         "dohle::runtime::share_partitions::led",
     ),
     (
-        "dohle_runtime::replicas::partitions::lost_replicas",
+        "dohle_replicas::partitions::lost_replicas",
         "dohle::runtime::partitions::begun_anew",
     ),
     (
@@ -26,32 +26,41 @@ const MOVED: &[(&str, &str)] = &[
         "dohle::runtime::links::returning",
     ),
     (
-        "dohle_runtime::storage::descriptor_budget",
+        "dohle_replicas::storage::descriptor_budget",
         "dohle::runtime::file_shares",
     ),
     (
-        "dohle_runtime::storage::journal_release",
+        "dohle_replicas::storage::journal_release",
         "dohle::runtime::settling",
     ),
     (
-        "dohle_runtime::storage::log_shutdown",
+        "dohle_replicas::storage::log_shutdown",
         "dohle::runtime::closing",
+    ),
+    ("dohle_replicas::isr_sender", "dohle::runtime::isr_changes"),
+    (
+        "dohle_replicas::storage::directory_reports",
+        "dohle::runtime::directory_assignments",
     ),
     ("dohle_api::cluster", "dohle::api"),
     ("dohle_api::configs", "dohle::api"),
     ("dohle_api::records", "dohle::api"),
     ("dohle_api::topics", "dohle::api"),
     ("dohle_broker::startup", "dohle::broker"),
+    ("dohle_cli::launch", "dohle::cli"),
+    ("dohle_console::admission", "dohle::console"),
+    ("dohle_coordinators", "dohle::runtime"),
+    ("dohle_ensemble", "dohle::runtime"),
+    ("dohle_host", "dohle::runtime"),
     ("dohle_links", "dohle::runtime::links"),
     ("dohle_log::directory", "dohle::log"),
     ("dohle_log::partition", "dohle::log"),
     ("dohle_log::producers", "dohle::log"),
     ("dohle_log::startup", "dohle::log"),
+    ("dohle_replicas::storage", "dohle::runtime"),
+    ("dohle_replicas", "dohle::runtime"),
     ("dohle_runtime::clients", "dohle::runtime"),
-    ("dohle_runtime::coordinators", "dohle::runtime"),
     ("dohle_runtime::ensemble", "dohle::runtime"),
-    ("dohle_runtime::replicas", "dohle::runtime"),
-    ("dohle_runtime::storage", "dohle::runtime"),
     ("dohle_base", "dohle"),
 ];
 
@@ -160,9 +169,12 @@ mod tests {
             ("dohle_net::listener", "dohle::net::listener"),
             ("dohle_zab_log::recovery", "dohle::zab_log::recovery"),
             ("dohle_base::disk::log_dir", "dohle::disk::log_dir"),
-            ("dohle_runtime::storage::flusher", "dohle::runtime::flusher"),
             (
-                "dohle_runtime::storage_other",
+                "dohle_replicas::storage::flusher",
+                "dohle::runtime::flusher",
+            ),
+            (
+                "dohle_replicas::storage_other",
                 "dohle::runtime::storage_other",
             ),
             (

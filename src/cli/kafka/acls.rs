@@ -8,7 +8,7 @@ use dohle_security::{Operation, ResourceType};
 
 use super::flags::{Arity, ToolArgs};
 use super::{ToolExit, ask, client, joined};
-use crate::acl_bindings::{
+use crate::admin::acl_bindings::{
     self, ALLOW, ANY, Binding, DENY, Entry, Filter, LITERAL, MATCH, PREFIXED, Pattern,
 };
 use crate::println_line;
@@ -68,7 +68,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
             _ => list(&client, args).await,
         }
     });
-    done.map_err(|ended| match ended.is_usage || ended.told.is_empty() {
+    done.map_err(|ended| match ended.is_usage() || ended.is_reported() {
         true => ended,
         // Print to standard output, as Kafka's tool does.
         false => {

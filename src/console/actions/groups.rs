@@ -11,9 +11,9 @@ use super::fields::{OFFSETS, VERSION, stale_preview, version_of};
 use super::forms::{Form, preview_or_error, warning};
 use super::reset_target::Target;
 use super::topic_removal::{leaders_of, offset_ranges};
-use crate::layout::{Tone, grouped, tile};
-use crate::log_offsets::{Leaders, offset_in};
-use crate::response::PageError;
+use crate::render::layout::{Tone, grouped, tile};
+use crate::render::response::PageError;
+use crate::topics::log_offsets::{Leaders, offset_in};
 use dohle_base::types::TopicPartition;
 use dohle_client::facts::soon;
 use dohle_client::{FoundOffsets, Reads, When, log_position};
@@ -244,7 +244,7 @@ async fn reset_preview(form: Form<'_>, group: &GroupState) -> Result<Markup, Pag
         };
         let (start, end) = ranges.get(&partition).copied().ok_or_else(unavailable)?;
         let position = old.map(|old| old.position);
-        let new = target.resolve(position, (start, end), offset_in(&by_time, &partition));
+        let new = target.resolve(position, start, end, offset_in(&by_time, &partition));
         let new = new.ok_or_else(unavailable)?;
         rows.push(Row {
             partition,

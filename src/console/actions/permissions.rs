@@ -4,9 +4,9 @@
 //! an offset reset, and `Describe` on the topics and groups of a promotion.
 
 use super::action::Action;
-use crate::read_only;
-use crate::response::PageError;
-use crate::viewer::Viewer;
+use crate::admission::read_only;
+use crate::admission::viewer::Viewer;
+use crate::render::response::PageError;
 use dohle_controller::topics::is_internal;
 use dohle_runtime::Node;
 use dohle_security::authorizer::{CLUSTER, Requester};
@@ -35,7 +35,7 @@ pub(super) fn authorize(viewer: &Viewer, action: Action, name: &str) -> Result<(
     let node = viewer.state().node()?;
     // A permission on the cluster must not override the protection of the audit topic.
     let forbids = |operation| {
-        node.audit
+        node.hooks
             .forbids(operation, (ResourceType::Topic, name.trim()))
     };
     let is_protected = match action {

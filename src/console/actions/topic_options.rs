@@ -8,7 +8,7 @@ use super::apply::{Change, Effect};
 use super::fields::{Fields, VERSION, version_of};
 use super::forms::{Form, preview_or_error, warning};
 use super::topics::{self, check_code, text};
-use crate::response::PageError;
+use crate::render::response::PageError;
 use dohle_client::config_units::{readable, to_kafka_value};
 use dohle_client::configs::TOPIC;
 use dohle_client::facts::soon;
@@ -123,7 +123,7 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
     let client = form.client()?;
     let values = effective(&client, form.name()).await?;
     let preview = match form.wants_preview() {
-        true => preview_or_error(preview(form, (&current, &values), &version).await),
+        true => preview_or_error(preview(form, &current, &values, &version).await),
         false => html! {},
     };
     let mut names: Vec<&str> = COMMON.to_vec();
@@ -169,7 +169,8 @@ fn may_delete_records(option: &str, old: Option<&str>, new: Option<&str>) -> boo
 
 async fn preview(
     form: Form<'_>,
-    (current, values): (&Options, &Options),
+    current: &Options,
+    values: &Options,
     version: &str,
 ) -> Result<Markup, PageError> {
     let changes = edits(form.fields, current)?;

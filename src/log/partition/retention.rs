@@ -12,9 +12,6 @@ use crate::segment::log_segment::{LogSegment, file_name};
 use dohle_base::disk::log_dir_storage::is_disk_full;
 use dohle_base::types::{Offset, TimestampMs};
 
-#[doc(hidden)]
-pub use self::FilesToDelete as DoomedFiles;
-
 /// Renamed files that may be deleted after the deletion delay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FilesToDelete {
@@ -38,17 +35,7 @@ impl PartitionLog {
     }
 
     /// Renames for deletion the segments that `retention.ms`, `retention.bytes` or the log start have expired. Records at or above `bound`, the
-    /// high watermark, are kept.
-    pub fn delete_old_segments(
-        &mut self,
-        bound: Offset,
-        now: TimestampMs,
-    ) -> io::Result<Option<FilesToDelete>> {
-        self.delete_segments(bound, now, true)
-    }
-
-    /// Like `delete_old_segments`. Without `applies_retention`, only segments below the log start offset are deleted.
-    #[doc(hidden)]
+    /// high watermark, are kept. Without `applies_retention`, only segments below the log start offset are deleted.
     pub fn delete_segments(
         &mut self,
         bound: Offset,
@@ -114,7 +101,6 @@ impl PartitionLog {
     }
 
     /// The offset below which `retention.ms` and `retention.bytes` would delete this log's segments, each on its own.
-    #[doc(hidden)]
     pub fn retention_offsets(
         &mut self,
         bound: Offset,
@@ -133,7 +119,6 @@ impl PartitionLog {
     }
 
     /// The largest timestamp of the segment at index `at`, or the time of its last write if that timestamp is missing or in the future.
-    #[doc(hidden)]
     pub fn segment_write_time(&mut self, at: usize, now: TimestampMs) -> io::Result<TimestampMs> {
         let storage = &*self.storage;
         let Some(segment) = self.segments.get_mut(at).filter(|one| one.size() > 0) else {

@@ -1,10 +1,10 @@
 //! What a broker tracks about its clients: activity, quotas, telemetry and addresses.
 
-#[doc(hidden)]
 pub mod audit;
 pub mod client_activity;
 pub mod client_metrics;
 pub mod client_quotas;
 pub(crate) mod denials;
-pub mod listen;
 pub mod networks;
+
+pub use dohle_host::listen;

@@ -6,11 +6,11 @@ use std::sync::{Arc, Weak};
 
 use crate::node::Node;
 use crate::replicas::partition::Partition;
+use dohle_base::disk::Refused;
 use dohle_base::metrics::{Collect, Samples, table};
 use dohle_base::types::NodeId;
 use dohle_controller::balance::steps;
 use dohle_controller::image::MetadataImage;
-use dohle_log::Refused;
 use dohle_replication::quota::Side;
 use dohle_txn::TransactionState;
 use dohle_zab::Role;
@@ -29,7 +29,7 @@ impl Collect for NodeCollector {
         let image = node.metadata();
         samples.push(table::TOPICS, &[], image.topic_count() as f64);
         samples.push(table::PARTITIONS, &[], image.partition_count() as f64);
-        let is_held = u8::from(node.config().services().log_retention_hold_enable);
+        let is_held = u8::from(node.config().log_retention_hold_enable);
         samples.push(table::RETENTION_HOLD, &[], f64::from(is_held));
         spread(&node, &image, samples);
         samples.push(table::METADATA_ZXID, &[], image.applied().0 as f64);
@@ -38,7 +38,7 @@ impl Collect for NodeCollector {
         ensemble(&node, samples);
         replication_quotas(&node, samples);
         log_dirs(&node, samples);
-        crate::storage::repairs::status::collect(&node, samples);
+        crate::storage::repairs::status::collect(&node.replicas, samples);
         topics(&node, samples);
         partitions(&node, samples);
         groups(&node, samples);
@@ -274,15 +274,16 @@ fn groups(node: &Node, samples: &mut Samples) {
             samples.push(table::GROUP_LAG, &labels, lag as f64);
         }
     });
-    node.for_each_share_offset(|group, topic, index, done| {
-        // If another type of group has taken over the id, the series belongs to that group.
-        if !committing.contains(group)
-            && let Some(lag) = node.lag_of(topic, index, done)
-        {
-            let labels: [&str; 3] = [group, topic, &index.to_string()];
-            samples.push(table::GROUP_LAG, &labels, lag as f64);
-        }
-    });
+    node.share_context
+        .for_each_share_offset(|group, topic, index, done| {
+            // If another type of group has taken over the id, the series belongs to that group.
+            if !committing.contains(group)
+                && let Some(lag) = node.lag_of(topic, index, done)
+            {
+                let labels: [&str; 3] = [group, topic, &index.to_string()];
+                samples.push(table::GROUP_LAG, &labels, lag as f64);
+            }
+        });
 }
 
 #[cfg(test)]

@@ -11,9 +11,10 @@ use serde_json::{Value, json};
 
 use crate::ensemble::zab_peer::{Contact, MetadataHandle};
 use crate::replicas::partitions::Partitions;
+use dohle_base::disk::Refused;
 use dohle_base::metrics::{Collect, Samples, table};
 use dohle_controller::disk_health::Speed;
-use dohle_log::{RecoveryProgress, Refused};
+use dohle_log::RecoveryProgress;
 
 /// A node's lifecycle phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +57,6 @@ impl Readiness {
     }
 
     /// Sets whether the node is unready because a topic in `create.topics` is missing.
-    #[doc(hidden)]
     pub fn wait_for_topics(&self, is_waiting: bool) {
         self.lacks_topics.store(is_waiting, Ordering::Release);
     }

@@ -11,10 +11,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use dohle_base::config::BrokerConfig;
-use dohle_base::disk::MinFree;
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{self, File, OpenMode, Storage as _};
-use dohle_log::LogDir;
+use dohle_base::disk::{LogDir, MinFree};
 use dohle_tiering::cache;
 
 /// How long a disk gets no chunks after a write has failed.
@@ -47,7 +46,7 @@ impl Disks {
             log_dir,
             failed_at: Mutex::default(),
         };
-        let disks = match &config.services().remote_log_cache_dir {
+        let disks = match &config.remote_log_cache_dir {
             Some(path) => vec![disk(PathBuf::from(path), None)],
             None => log_dirs
                 .into_iter()

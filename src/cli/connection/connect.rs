@@ -1,0 +1,100 @@
+//! Creates the Kafka client of a command, and runs the command on it.
+
+use std::future::Future;
+use std::pin::Pin;
+
+use dohle_client::{Client, ClientError, servers};
+use dohle_tls::server_certificates;
+
+use crate::selection::Cluster;
+
+impl Cluster {
+    /// Runs a command with a client of this cluster.
+    pub fn run<T>(
+        &self,
+        command: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
+    ) -> Result<T, String> {
+        let file = self.file.as_ref();
+        let prefix = file.map_or(String::new(), |file| format!("{}: ", file.display()));
+        let client = client(&self.properties, &prefix, Some(&self.servers))?;
+        block_on(command(&client)).map_err(|failure| failure.0)
+    }
+}
+
+/// Creates a client from Kafka client properties, without connecting. `server` overrides `bootstrap.servers`. Errors in the properties
+/// start with `prefix`.
+pub fn client(
+    pairs: &[(String, String)],
+    prefix: &str,
+    server: Option<&str>,
+) -> Result<Client, String> {
+    let mut options = dohle_net::oauth_tokens::client_options(pairs)
+        .map_err(|error| format!("{prefix}{error}"))?;
+    if let Some(server) = server {
+        options.bootstrap =
+            servers(server).map_err(|reason| format!("--bootstrap-server: {reason}"))?;
+    }
+    let tls = match options.protocol.has_tls() {
+        true => {
+            let made = server_certificates::client_config(&options.tls, options.checks_host);
+            Some(made.map_err(|error| format!("{prefix}{error}"))?)
+        }
+        false => None,
+    };
+    Ok(Client::new(options, tls))
+}
+
+/// Runs a command on the current thread.
+pub fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    block_on_boxed(Box::pin(future))
+}
+
+/// Takes a trait object so that tokio's scheduler is compiled once per result type, not once per command.
+fn block_on_boxed<T>(
+    future: Pin<Box<dyn Future<Output = Result<T, Failure>> + '_>>,
+) -> Result<T, Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let runtime = runtime.map_err(|error| Failure(error.to_string()))?;
+    let outcome = runtime.block_on(future);
+    // Do not wait for a thread that is blocked on standard input.
+    runtime.shutdown_background();
+    outcome
+}
+
+/// The error of a command: one line for each failed operation.
+#[derive(Debug)]
+pub struct Failure(pub String);
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Self {
+        Self(error.to_string())
+    }
+}
+
+impl From<String> for Failure {
+    fn from(error: String) -> Self {
+        Self(error)
+    }
+}
+
+impl From<&str> for Failure {
+    fn from(error: &str) -> Self {
+        Self(error.to_owned())
+    }
+}
+
+impl From<std::io::Error> for Failure {
+    fn from(error: std::io::Error) -> Self {
+        Self(error.to_string())
+    }
+}
+
+/// Fails with all of these errors, if there are any.
+pub fn fail_if_any(failed: &[String]) -> Result<(), Failure> {
+    match failed.is_empty() {
+        true => Ok(()),
+        false => Err(Failure(failed.join("\n"))),
+    }
+}

@@ -1,0 +1,231 @@
+//! Share group operations that involve both the group coordinator and the share coordinator.
+//!
+//! The group coordinator records which state is to be created or deleted before requesting it, then records the outcome. If this node stops
+//! in between, the next heartbeat or retry completes the operation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+
+use crate::ShareContext;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{NodeId, TopicId};
+use dohle_controller::topics::CONSUMER_OFFSETS;
+use dohle_group::command::{Reply, Request};
+use dohle_group::consumer::TopicPartitions;
+use dohle_group::share::command::{InitializeState, ShareReply, ShareRequest};
+use dohle_group::share::coordinator::{Asked, Refused, ShareKey};
+use dohle_group::share::session::{Place, SessionKey};
+use dohle_protocol::messages::{ShareGroupDescribeRequest, StrBytes};
+
+/// The result for each partition.
+pub type OfPlaces = BTreeMap<Place, Result<(), Refused>>;
+
+impl ShareContext {
+    /// Sends a share group request to the local group coordinator.
+    pub async fn share_group(&self, group: &str, request: ShareRequest) -> ShareReply {
+        match self
+            .groups
+            .request(group, Request::Share(request.into()))
+            .await
+        {
+            Reply::Share(reply) => reply,
+            _ => ShareReply::failed(
+                ShareReply::StateTopics(TopicPartitions::new()),
+                ErrorCode::UnknownServerError,
+            ),
+        }
+    }
+
+    /// Sends one share coordinator request per partition, concurrently.
+    async fn in_places(&self, group: &Arc<str>, operations: Vec<(Place, Asked)>) -> OfPlaces {
+        let operations = operations
+            .into_iter()
+            .map(async |((topic, index), operations)| {
+                let key = ShareKey::new(group, topic, index);
+                let done = self.share_state(&key, operations).await;
+                ((topic, index), done.map(|_| ()))
+            });
+        join_all(operations).await.into_iter().collect()
+    }
+
+    /// Initializes a group's share state, and notifies the group coordinator.
+    pub async fn initialize_share_state(
+        &self,
+        group: &Arc<str>,
+        initialize: &InitializeState,
+    ) -> OfPlaces {
+        let InitializeState {
+            state_epoch,
+            partitions,
+        } = initialize;
+        let operations = partitions.iter().flat_map(|(topic, offsets)| {
+            offsets.iter().map(|(index, start_offset)| {
+                let operations = Asked::Initialize {
+                    state_epoch: *state_epoch,
+                    start_offset: *start_offset,
+                };
+                ((*topic, *index), operations)
+            })
+        });
+        let mut made = self.in_places(group, operations.collect()).await;
+        // A topic is initialized as a whole, because partitions that are missing later are treated as newly added.
+        let failed = made.iter().filter_map(|((topic, _), result)| {
+            let refused = result.as_ref().err()?;
+            Some((*topic, refused.clone()))
+        });
+        let failed: BTreeMap<TopicId, Refused> = failed.collect();
+        for ((topic, _), result) in &mut made {
+            if let Some(refused) = failed.get(topic) {
+                *result = Err(refused.clone());
+            }
+        }
+        for is_done in [false, true] {
+            let mut partitions = TopicPartitions::new();
+            for ((topic, index), result) in &made {
+                if result.is_ok() == is_done {
+                    partitions.entry(*topic).or_default().insert(*index);
+                }
+            }
+            if !partitions.is_empty() {
+                let request = ShareRequest::Initialized {
+                    group_id: Arc::clone(group),
+                    partitions,
+                    is_done,
+                };
+                // If the group coordinator misses this notification, it initializes the partitions again, without these offsets.
+                if let ShareReply::Done(Err(refusal)) = self.share_group(group, request).await
+                    && is_done
+                {
+                    for result in made.values_mut().filter(|result| result.is_ok()) {
+                        *result = Err(refusal.error.into());
+                    }
+                }
+            }
+        }
+        made
+    }
+
+    /// Deletes a group's share state, and notifies the group coordinator of the topics that have no remaining state.
+    pub async fn delete_share_state(
+        &self,
+        group: &Arc<str>,
+        partitions: &TopicPartitions,
+    ) -> OfPlaces {
+        let places = partitions.iter();
+        let places = places.flat_map(|(topic, all)| all.iter().map(|index| (*topic, *index)));
+        let operations = places.map(|place| (place, Asked::Delete)).collect();
+        let deleted = self.in_places(group, operations).await;
+        let failed: BTreeSet<TopicId> = deleted
+            .iter()
+            .filter(|(_, result)| result.is_err())
+            .map(|((topic, _), _)| *topic)
+            .collect();
+        let topics = partitions.keys().copied();
+        let topics: Vec<TopicId> = topics.filter(|topic| !failed.contains(topic)).collect();
+        if !topics.is_empty() {
+            let request = ShareRequest::OffsetsDeleted {
+                group_id: Arc::clone(group),
+                topics,
+            };
+            self.share_group(group, request).await;
+        }
+        deleted
+    }
+
+    /// Deletes the share state of groups that are about to be deleted. Returns the groups for which this failed.
+    pub async fn delete_states_of_groups(&self, groups: &[Arc<str>]) -> Vec<(Arc<str>, ErrorCode)> {
+        let deleted = groups.iter().map(async |group| {
+            let request = ShareRequest::DeleteOffsets {
+                group_id: Arc::clone(group),
+                topics: None,
+            };
+            // The group coordinator reports groups of another type, and groups that cannot be deleted.
+            let ShareReply::DeleteOffsets(Ok(partitions)) = self.share_group(group, request).await
+            else {
+                return None;
+            };
+            let deleted = self.delete_share_state(group, &partitions).await;
+            let mut errors = deleted.into_values().filter_map(Result::err);
+            errors
+                .next()
+                .map(|refused| (Arc::clone(group), refused.error))
+        });
+        join_all(deleted).await.into_iter().flatten().collect()
+    }
+
+    /// The assignment that the group coordinator last sent to a member, or `None` if the coordinator is unreachable.
+    pub async fn share_assignment(&self, member: &SessionKey) -> Option<BTreeSet<Place>> {
+        self.assigned(&member.group, Some(&member.member)).await
+    }
+
+    /// Initializes a share partition that has no state although it is assigned, which happens only after a restore or the loss of a log. Returns
+    /// whether it is assigned.
+    pub(crate) async fn replace_lost_share_state(&self, key: &ShareKey) -> bool {
+        let assigned = self.assigned(&key.group, None).await;
+        if !assigned.is_some_and(|places| places.contains(&(key.topic, key.partition))) {
+            return false;
+        }
+        // Group epochs are higher, so this replaces no state that the group coordinator has initialized meanwhile.
+        let initialize = Asked::Initialize {
+            state_epoch: 0,
+            start_offset: -1,
+        };
+        if self.share_state(key, initialize).await.is_ok() {
+            dohle_base::warn!(
+                share_partition = key.to_text(),
+                "the state of a share partition is missing; the group continues at its share.auto.offset.reset"
+            );
+        }
+        true
+    }
+
+    /// The assignment of one member, or of all.
+    async fn assigned(&self, group: &Arc<str>, member: Option<&str>) -> Option<BTreeSet<Place>> {
+        let index = self.groups.partition_of(group);
+        let image = self.cluster.metadata();
+        let coordinator = image.partition(CONSUMER_OFFSETS, index)?.leader;
+        if coordinator == self.cluster.id {
+            let request = ShareRequest::Describe(vec![Arc::clone(group)]);
+            let ShareReply::Describe(groups) = self.share_group(group, request).await else {
+                return None;
+            };
+            let group = groups
+                .first()
+                .filter(|group| group.error == ErrorCode::None)?;
+            let members = group.members.iter();
+            let found = members.filter(|known| member.is_none_or(|id| *known.member_id == *id));
+            let assigned = found.flat_map(|known| &known.assigned);
+            let places = assigned.flat_map(|one| {
+                let partitions = one.partitions.iter();
+                partitions.map(|index| (one.topic_id, *index))
+            });
+            return Some(places.collect());
+        }
+        self.ask_for_assignment(coordinator, group, member).await
+    }
+
+    async fn ask_for_assignment(
+        &self,
+        to: NodeId,
+        group: &str,
+        member: Option<&str>,
+    ) -> Option<BTreeSet<Place>> {
+        let group = StrBytes::from_string(group.to_owned());
+        let request = ShareGroupDescribeRequest::default().with_group_ids(vec![group.into()]);
+        let answer = self.cluster.ask_broker(to, &request).await.ok()?;
+        let group = answer
+            .groups
+            .first()
+            .filter(|group| group.error_code == 0)?;
+        let members = group.members.iter();
+        let found = members.filter(|known| member.is_none_or(|id| *known.member_id == *id));
+        let assigned = found.flat_map(|known| &known.assignment.topic_partitions);
+        let places = assigned.flat_map(|one| {
+            let partitions = one.partitions.iter();
+            partitions.map(|index| (TopicId(one.topic_id), *index))
+        });
+        Some(places.collect())
+    }
+}

@@ -1,0 +1,114 @@
+//! The ensemble's part in a planned change of leader (`replicas/handover.rs`): conditional commands, and drain requests.
+//!
+//! The ensemble's leader relays a drain request to the broker and the response back, because a dedicated controller cannot log in to a broker's
+//! listeners. The leader keeps no state: the submitter's request stays open until the response arrives, and is repeated after an election.
+
+use std::collections::BTreeSet;
+
+use minicbor::{Decode, Encode};
+
+use super::driver::Driver;
+use super::leader_requests::{LeaderRequest, LeaderResponse, Relayed, Submitter};
+use super::{MetadataHandle, SubmitError};
+use dohle_base::types::{NodeId, Zxid};
+use dohle_controller::handover::{LeadershipTerm, TermsByLeader};
+use dohle_controller::{Command, Reply};
+use dohle_replication::admission::HandoverId;
+
+/// Relayed requests that wait for this broker. Beyond this they are dropped, and their drains time out.
+pub(super) const QUEUED_HANDOVERS: usize = 256;
+
+/// CBOR, under the rules of `controller::records`.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct HandoverRequest {
+    #[n(0)]
+    pub reigns: Vec<LeadershipTerm>,
+    /// How long to wait for produces. `None` cancels the handover.
+    #[n(1)]
+    pub drain_ms: Option<u32>,
+    #[n(2)]
+    pub id: HandoverId,
+    /// The position of the submitter's metadata. A leader that is behind it may not know of its leadership term yet.
+    #[n(3)]
+    pub applied: Zxid,
+}
+
+impl MetadataHandle {
+    /// Like `submit`, but the command may end only the `drained` leadership terms. The inner error lists any others that it would end, in which
+    /// case nothing was changed.
+    pub async fn submit_if_drained(
+        &self,
+        command: Command,
+        drained: BTreeSet<LeadershipTerm>,
+    ) -> Result<Result<Reply, TermsByLeader>, SubmitError> {
+        if let Some(node) = self.image().too_old_for(&command) {
+            return Err(SubmitError::TooOld(node));
+        }
+        let request = LeaderRequest::Command(command, Some(drained));
+        match self.ask_leader(request).await? {
+            LeaderResponse::Reply(reply) => Ok(Ok(reply)),
+            LeaderResponse::Undrained(reigns) => Ok(Err(reigns)),
+            _ => Err(SubmitError::Misunderstood),
+        }
+    }
+
+    /// Resolves when the broker has served the request, or at once if the broker is disconnected or runs an earlier release.
+    pub async fn relay_handover(
+        &self,
+        broker: NodeId,
+        request: HandoverRequest,
+    ) -> Result<(), SubmitError> {
+        self.ask_leader(LeaderRequest::Handover(broker, request))
+            .await
+            .map(drop)
+    }
+
+    /// The next request for this broker; none once the peer has stopped.
+    pub async fn next_handover(&self) -> Option<(Submitter, HandoverRequest)> {
+        let relayed = self.handovers.lock().await.recv().await?;
+        Some((relayed.submitter, relayed.request))
+    }
+
+    pub async fn complete_handover(&self, submitter: Submitter) {
+        // The submitter reports a timeout.
+        let _ = self
+            .ask_leader(LeaderRequest::HandoverServed(submitter))
+            .await;
+    }
+}
+
+impl Driver {
+    /// Returns whether the broker can receive the request.
+    pub(super) fn relay_handover(&mut self, broker: NodeId, relayed: Relayed) -> bool {
+        let is_reachable = broker == self.options.node || self.peer.is_upgraded_learner(broker);
+        if is_reachable {
+            self.send_answer(
+                broker,
+                0,
+                self.peer.last_zxid(),
+                LeaderResponse::Handover(relayed),
+            );
+        }
+        is_reachable
+    }
+
+    pub(super) fn on_handover_served(&mut self, submitter: Submitter) {
+        let Submitter {
+            node,
+            incarnation,
+            seq,
+        } = submitter;
+        let current = match node == self.options.node {
+            true => Some(self.incarnation),
+            false => self.hellos.get(&node).map(|hello| hello.incarnation),
+        };
+        if current == Some(incarnation) {
+            self.send_answer(
+                node,
+                seq,
+                self.peer.last_zxid(),
+                LeaderResponse::HandoverServed,
+            );
+        }
+    }
+}

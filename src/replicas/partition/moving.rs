@@ -1,0 +1,280 @@
+//! Moves a partition's log to another log directory while it is being served: builds a copy, then swaps it in.
+//!
+//! The copy has its own lock, acquired before the partition's, so no request waits for the destination disk. Flushes are paused during the
+//! swap. The durable offset therefore stays fixed, all durable records are flushed to the copy, and the remainder is copied under the
+//! partition's lock. Flushes resume only after the copy's new name is durable and the old log is out of the way.
+
+use std::io;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::{Partition, State};
+use crate::storage::log_dirs::Place;
+use dohle_base::disk::LogDir;
+use dohle_base::disk::storage::read_exact_at;
+use dohle_base::types::{Offset, TimestampMs};
+use dohle_log::{AppendError, LogConfig, LogManager, PartitionLog, ReadError};
+
+/// The most bytes that are copied while the partition is locked.
+const LAST_PIECE_BYTES: u64 = 256 << 10;
+
+/// The destination copy of a log that is being moved.
+#[derive(Debug)]
+pub struct FutureLog {
+    log: Mutex<PartitionLog>,
+    pub place: Place,
+}
+
+impl FutureLog {
+    /// Runs a short closure on the copy.
+    pub fn with_log<T>(&self, look: impl FnOnce(&mut PartitionLog) -> T) -> T {
+        look(&mut self.log.lock())
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        let work = self.log.lock().begin_flush_of_all()?;
+        let point = work.up_to;
+        work.run()?;
+        self.log.lock().finish_flush(point);
+        Ok(())
+    }
+
+    pub(super) fn close_clean(&self) -> io::Result<()> {
+        self.flush()?;
+        self.log.lock().close_clean()
+    }
+}
+
+/// Why a step of a move failed.
+#[derive(Debug, thiserror::Error)]
+pub enum MoveError {
+    /// The move was canceled, the partition was deleted, or the source directory failed.
+    #[error("the replica move is no longer in progress")]
+    Over,
+    #[error("{0}")]
+    Io(#[from] io::Error),
+}
+
+impl From<AppendError> for MoveError {
+    fn from(error: AppendError) -> Self {
+        MoveError::Io(match error {
+            AppendError::Disk(error) => error,
+            error => io::Error::other(error.to_string()),
+        })
+    }
+}
+
+impl From<ReadError> for MoveError {
+    fn from(error: ReadError) -> Self {
+        MoveError::Io(match error {
+            ReadError::Io(error) => error,
+            error => io::Error::other(error.to_string()),
+        })
+    }
+}
+
+/// The result of an attempt to replace the log with its copy.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Swap {
+    Done,
+    /// A flush or the cleaner is using the log. Retry soon.
+    InUse,
+    /// Too much was appended meanwhile. Continue copying.
+    Behind,
+}
+
+impl Partition {
+    pub fn future(&self) -> Option<Arc<FutureLog>> {
+        self.state.lock().future.clone()
+    }
+
+    pub fn future_dir(&self) -> Option<Arc<LogDir>> {
+        self.future().map(|future| Arc::clone(&future.place.dir))
+    }
+
+    /// Creates an empty copy in another directory.
+    pub fn begin_move(&self, logs: &LogManager, place: Place) -> io::Result<()> {
+        let mut state = self.state.lock();
+        // No new cleaning starts while there is a copy. Kafka also pauses it.
+        if state.log.is_being_cleaned() {
+            state.log.abort_cleaning();
+        }
+        let store = logs.store_of(place.dir.path())?;
+        let log = store.create_future(&mut state.log)?;
+        state.future = Some(Arc::new(FutureLog {
+            log: Mutex::new(log),
+            place,
+        }));
+        Ok(())
+    }
+
+    /// Resumes a move with the copy that a previous process left.
+    pub fn continue_move(&self, mut log: PartitionLog, place: Place) {
+        let mut state = self.state.lock();
+        log.set_config(LogConfig::from(&*state.config));
+        log.set_tiered(state.config.remote_storage_enable);
+        state.future = Some(Arc::new(FutureLog {
+            log: Mutex::new(log),
+            place,
+        }));
+    }
+
+    /// Cancels the move. The caller decides what happens to the copy's files.
+    pub fn cancel_move(self: &Arc<Self>) -> Option<Arc<FutureLog>> {
+        let mut state = self.state.lock();
+        let future = state.future.take();
+        self.release_flushes(&mut state);
+        future
+    }
+
+    /// Copies about `max_bytes` more. Returns the bytes copied, which is 0 once the copy has caught up.
+    pub fn copy_to_future(&self, max_bytes: usize, now: TimestampMs) -> Result<u64, MoveError> {
+        let future = self.future().ok_or(MoveError::Over)?;
+        let mut copy = future.log.lock();
+        let (end, epoch) = (copy.log_end_offset(), copy.latest_epoch());
+        // Only this thread takes the partition's lock while it holds the copy's.
+        let (bounds, producers, slice) = {
+            let state = self.state.lock();
+            if state.unmovable(&future) {
+                return Err(MoveError::Over);
+            }
+            let bounds = state.log.copy_bounds(end, epoch);
+            let from = bounds.valid_end.max(bounds.log_start);
+            let log_end = state.log.log_end_offset();
+            let slice = state.log.read(from, max_bytes, log_end, true)?;
+            (bounds, state.log.producers_for_copy(bounds), slice)
+        };
+        copy.align_copy(bounds, producers.as_deref())?;
+        let Some(slice) = slice else {
+            return Ok(0);
+        };
+        let mut bytes = vec![0; slice.len as usize];
+        read_exact_at(&*slice.file, &mut bytes, slice.position)?;
+        copy.append_copied(&bytes, now)?;
+        Ok(bytes.len() as u64)
+    }
+
+    pub fn flush_future(&self) -> Result<(), MoveError> {
+        let future = self.future().ok_or(MoveError::Over)?;
+        Ok(future.flush()?)
+    }
+
+    /// Suspends flushes. Returns false while an earlier flush is still in progress.
+    fn hold_flushes(&self) -> bool {
+        let mut state = self.state.lock();
+        state.flushes_held = true;
+        !state.log.is_flushing()
+    }
+
+    fn release_flushes(self: &Arc<Self>, state: &mut State) {
+        if std::mem::take(&mut state.flushes_held) {
+            state.queued_to_flush = false;
+            state.flush_timer = false;
+            self.advance_high_watermark(state);
+        }
+    }
+
+    /// Replaces the log with its copy, which has caught up.
+    pub fn swap_with_future(
+        self: &Arc<Self>,
+        logs: &LogManager,
+        now: TimestampMs,
+    ) -> Result<Swap, MoveError> {
+        if !self.hold_flushes() {
+            return Ok(Swap::InUse);
+        }
+        let swapped = self.try_swap(logs, now);
+        let mut state = self.state.lock();
+        self.release_flushes(&mut state);
+        swapped
+    }
+
+    fn try_swap(self: &Arc<Self>, logs: &LogManager, now: TimestampMs) -> Result<Swap, MoveError> {
+        let future = self.future().ok_or(MoveError::Over)?;
+        let to = logs.store_of(future.place.dir.path())?;
+        // The durable offset cannot advance now. Make everything below it durable in the copy.
+        let durable = self.state.lock().log.durable_offset();
+        while future.with_log(|log| log.log_end_offset()) < durable {
+            if self.copy_to_future(LAST_PIECE_BYTES as usize, now)? == 0 {
+                break;
+            }
+        }
+        future.flush()?;
+        let mut copy = future.log.lock();
+        let mut old = {
+            let mut state = self.state.lock();
+            if state.unmovable(&future) {
+                return Err(MoveError::Over);
+            }
+            if state.log.is_being_cleaned() {
+                state.log.abort_cleaning();
+                return Ok(Swap::InUse);
+            }
+            if state.log.is_flushing() || state.check_settled().is_err() {
+                return Ok(Swap::InUse);
+            }
+            if !state.copy_last_piece(&mut copy, durable, now)? {
+                return Ok(Swap::Behind);
+            }
+            to.promote(&mut copy)?;
+            std::mem::swap(&mut state.log, &mut *copy);
+            state.place = future.place.clone();
+            state.future = None;
+            copy
+        };
+        // The new location is already being served, but new appends are not durable until this step is.
+        let from = logs.store_of(old.directory());
+        if let Err(error) = from.and_then(|from| to.finish_promotion((&mut old, from), now)) {
+            dohle_base::warn!(partition = %self, %error, "failed to remove the old directory of a moved replica");
+        }
+        Ok(Swap::Done)
+    }
+}
+
+impl State {
+    fn unmovable(&self, future: &Arc<FutureLog>) -> bool {
+        let same = |mine: &Arc<FutureLog>| Arc::ptr_eq(mine, future);
+        !self.future.as_ref().is_some_and(same)
+            || self.closed.is_some()
+            || !self.place.dir.is_online()
+            || !future.place.dir.is_online()
+    }
+
+    /// Copies the small remainder. Returns false if it is too large, or if the log's durable records are not durable in the copy.
+    fn copy_last_piece(
+        &mut self,
+        copy: &mut PartitionLog,
+        durable: Offset,
+        now: TimestampMs,
+    ) -> Result<bool, MoveError> {
+        let mut left = LAST_PIECE_BYTES;
+        loop {
+            let bounds = self
+                .log
+                .copy_bounds(copy.log_end_offset(), copy.latest_epoch());
+            copy.align_copy(bounds, self.log.producers_for_copy(bounds).as_deref())?;
+            if copy.log_end_offset() == self.log.log_end_offset() {
+                break;
+            }
+            let slice = self.log.read(
+                copy.log_end_offset(),
+                left as usize,
+                self.log.log_end_offset(),
+                false,
+            )?;
+            let Some(slice) = slice else {
+                return Ok(false);
+            };
+            let mut bytes = vec![0; slice.len as usize];
+            read_exact_at(&*slice.file, &mut bytes, slice.position)?;
+            copy.append_copied(&bytes, now)?;
+            left = left.saturating_sub(u64::from(slice.len));
+        }
+        copy.take_state_of(&self.log)?;
+        Ok(copy.recovery_point() >= durable.min(self.log.log_end_offset()))
+    }
+}
+
+#[cfg(test)]
+mod tests;
