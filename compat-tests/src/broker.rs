@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::ports::free_port;
 use crate::{binary, paths, run_dirs, seen, wait};
 
-/// An already running broker that the scenarios are shown to hold against, for instance Apache Kafka's.
+/// The address of an already running broker, such as Apache Kafka, against which the scenarios themselves are validated.
 pub fn external() -> Option<String> {
     std::env::var("DOHLE_COMPAT_TARGET")
         .ok()
@@ -26,13 +26,13 @@ pub struct Broker {
     http: Option<String>,
     dir: PathBuf,
     options: Vec<String>,
-    /// Where it listens with TLS and a login, too.
+    /// The address of an additional listener with TLS and authentication.
     secured: Option<String>,
     child: Option<Child>,
 }
 
 impl Broker {
-    /// The broker that already runs, or one of our own with default options.
+    /// Returns the external broker if there is one. Otherwise starts a broker with default options.
     pub fn shared() -> Result<Self> {
         match external() {
             Some(address) => Ok(Self {
@@ -52,19 +52,19 @@ impl Broker {
         Self::start_with(options, None)
     }
 
-    /// The same without waiting until it answers.
+    /// Starts the broker without waiting until it responds.
     pub fn spawned(options: &[&str]) -> Result<Self> {
         let mut broker = Self::made(options, None)?;
         broker.spawn()?;
         Ok(broker)
     }
 
-    /// One option more, from its next start on.
+    /// Adds an option, which takes effect at the next start.
     pub fn set(&mut self, option: &str) {
         self.options.push(option.to_owned());
     }
 
-    /// One that has its ports and its directory, and does not run yet.
+    /// Creates a broker with its ports and its directory, without starting it.
     pub fn unstarted(options: &[&str]) -> Result<Self> {
         Self::made(options, None)
     }
@@ -88,14 +88,14 @@ impl Broker {
         })
     }
 
-    /// The same with a second listener, SASL_SSL, whose address is given, too.
+    /// Like `start`, with a second listener that uses SASL_SSL. Also returns that listener's address.
     pub fn start_secured(options: &[&str]) -> Result<(Self, String)> {
         let secured = format!("127.0.0.1:{}", free_port()?);
         let broker = Self::start_with(options, Some(secured.clone()))?;
         Ok((broker, secured))
     }
 
-    /// Starts the stopped broker again: the same ports, the same data.
+    /// Starts the stopped broker with the same ports and data.
     pub fn launch(&mut self) -> Result<()> {
         self.spawn()?;
         wait::until("the broker answers", wait::SOON, || {
@@ -107,7 +107,7 @@ impl Broker {
         .with_context(|| format!("log: {}", self.log().display()))
     }
 
-    /// The same without waiting until it answers.
+    /// Starts the broker without waiting until it responds.
     pub fn spawn(&mut self) -> Result<()> {
         ensure!(self.child.is_none(), "the broker runs already");
         let log = File::options().create(true).append(true).open(self.log())?;
@@ -133,7 +133,7 @@ impl Broker {
         let mut options = vec![
             listeners,
             format!("log.dirs={}", self.data_dir().display()),
-            // Waiting for more members costs every group scenario seconds and shows nothing.
+            // A longer wait for more members would add seconds to every group scenario without testing anything.
             "group.initial.rebalance.delay.ms=200".to_owned(),
         ];
         options.extend(seen::options());
@@ -141,7 +141,7 @@ impl Broker {
         options
     }
 
-    /// A command of `dohle` with this node's options.
+    /// Builds a `dohle` command with this node's options.
     pub fn prepared_command(&self, words: &[&str]) -> Result<Command> {
         let mut command = Command::new(binary::dohle()?);
         command
@@ -154,7 +154,7 @@ impl Broker {
         Ok(command)
     }
 
-    /// What a command of `dohle` prints that is for this node, and has to succeed.
+    /// Runs a `dohle` command with this node's options, and returns its output. Fails if the command fails.
     pub fn command(&self, words: &[&str]) -> Result<String> {
         let mut command = self.prepared_command(words)?;
         let ended = command.output().context("dohle")?;
@@ -165,7 +165,7 @@ impl Broker {
         Ok(said)
     }
 
-    /// The same of a command that is a client of this node.
+    /// Like `command`, for a command that connects to this node as a Kafka client.
     pub fn client_command(&self, words: &[&str]) -> Result<String> {
         let words = words
             .iter()
@@ -198,7 +198,7 @@ impl Broker {
             .join("\n")
     }
 
-    /// How it ended, if it has.
+    /// The broker's exit status, or `None` if it is still running.
     pub fn exited(&mut self) -> Result<Option<ExitStatus>> {
         Ok(self
             .child
@@ -224,7 +224,7 @@ impl Broker {
         Ok(self.exited()?.is_some())
     }
 
-    /// The same where it may have ended by itself.
+    /// Like `end`, but also succeeds if the broker has already exited.
     pub fn end_anyhow(&mut self, signal: Signal) -> Result<()> {
         if !self.has_ended()? {
             self.signal(signal)?;
@@ -234,7 +234,7 @@ impl Broker {
         Ok(())
     }
 
-    /// Ends the broker with `signal` and waits for it.
+    /// Sends `signal` to the broker, and waits until it exits.
     pub fn end(&mut self, signal: Signal) -> Result<ExitStatus> {
         self.signal(signal)?;
         let status = wait::until("the broker ends", wait::SOON, || self.exited())?;
@@ -242,8 +242,7 @@ impl Broker {
         Ok(status)
     }
 
-    /// Writes beside the log what the broker says of itself, and what its threads wait for in the kernel: for whoever
-    /// looks into why it does not answer.
+    /// Saves the broker's metrics and its threads' kernel stacks next to its log, to help diagnose a broker that does not respond.
     pub fn keep_state(&self) {
         let mut text = self.http_get("/metrics").unwrap_or_default();
         if let Ok(pid) = self.pid()
@@ -281,7 +280,7 @@ impl Broker {
         Ok(body)
     }
 
-    /// Status and body of a GET, with further lines in its head.
+    /// Sends a GET request with additional header lines, and returns the status and the body.
     pub fn http_ask(&self, path: &str, headers: &str) -> Result<(u16, String)> {
         let address = self.http.as_ref().context("the broker is not ours")?;
         let mut stream = TcpStream::connect(address)?;
@@ -304,7 +303,7 @@ impl Drop for Broker {
             let _ = child.kill();
             let _ = child.wait();
         }
-        // A test has failed already where its broker has no log.
+        // Ignore errors. If the broker has no log, the test has already failed.
         let _ = seen::add(&self.log());
         if self.dir.starts_with(paths::work_dir()) {
             run_dirs::discard(&self.dir);
@@ -312,7 +311,7 @@ impl Drop for Broker {
     }
 }
 
-/// Whether an ApiVersions request (version 0, correlation 7) gets an answer.
+/// Whether an ApiVersions request (version 0, correlation id 7) gets a response.
 pub fn answers(address: &str) -> bool {
     let ask = || -> Result<()> {
         let mut stream = TcpStream::connect(address)?;
@@ -329,7 +328,7 @@ pub fn answers(address: &str) -> bool {
     ask().is_ok()
 }
 
-/// Runs `dohle` with arguments to its end.
+/// Runs `dohle` with these arguments, and waits until it exits.
 pub fn run_dohle(dir: &Path, args: &[String]) -> Result<std::process::Output> {
     Command::new(binary::dohle()?)
         .current_dir(dir)

@@ -22,16 +22,16 @@ const HTTP: u16 = 200;
 /// The nodes of a cluster, numbered from 1.
 pub trait Nodes: Sync {
     fn nodes(&self) -> u16;
-    /// The first of them, where others only vote.
+    /// The number of brokers. They are the first nodes, and the remaining nodes are dedicated controllers.
     fn brokers(&self) -> u16 {
         self.nodes()
     }
     fn address(&self, node: u16) -> String;
     fn http(&self, node: u16) -> String;
     fn kill(&self, node: u16) -> Result<()>;
-    /// It may not be ready yet.
+    /// Restarts a node. The node may not be ready yet when this returns.
     fn restart(&self, node: u16) -> Result<()>;
-    /// All at once.
+    /// Kills all nodes at once.
     fn kill_all(&self) -> Result<()> {
         (1..=self.nodes()).try_for_each(|node| self.kill(node))
     }
@@ -42,17 +42,17 @@ pub trait Nodes: Sync {
 
     fn signal(&self, node: u16, signal: Signal) -> Result<()>;
     fn log_tail(&self, node: u16) -> String;
-    /// Where its logs are.
+    /// The node's log directory.
     fn data_dir(&self, node: u16) -> PathBuf;
-    /// Fails if something that ought to run does not.
+    /// Fails if a process that should be running has exited.
     fn check(&self) -> Result<()>;
 
-    /// What is between them, if it can fail.
+    /// The network switch between the nodes, if the cluster supports network faults.
     fn switch(&self) -> Option<&Switch> {
         None
     }
 
-    /// What a node says of the ensemble.
+    /// A node's view of the ensemble.
     fn ensemble(&self, node: u16) -> Result<Value> {
         Ok(serde_json::from_str(&self.http_get(node, "/ensemble")?)?)
     }
@@ -72,7 +72,7 @@ pub trait Nodes: Sync {
         Ok(body.to_owned())
     }
 
-    /// The node that leads, by its own word.
+    /// The node that reports itself as the ensemble leader.
     fn leader(&self) -> Result<u16> {
         wait::until("a node leads", wait::SOON, || {
             Ok((1..=self.nodes()).find(|node| {
@@ -82,7 +82,7 @@ pub trait Nodes: Sync {
         })
     }
 
-    /// Every node is up to date, and every broker is there.
+    /// Waits until every node is up to date and no broker is fenced.
     fn wait_until_whole(&self) -> Result<()> {
         let whole = wait::until("all nodes are up to date", wait::SOON, || {
             self.check()?;
@@ -101,7 +101,7 @@ pub trait Nodes: Sync {
         whole.with_context(|| self.state())
     }
 
-    /// For whoever looks into why something did not come about.
+    /// Each node's view of the ensemble and the end of its log, for diagnosing a failure.
     fn state(&self) -> String {
         let nodes = (1..=self.nodes()).map(|node| {
             let shown = match self.ensemble(node) {
@@ -114,7 +114,7 @@ pub trait Nodes: Sync {
     }
 }
 
-/// One on loopback.
+/// A cluster on the loopback interface.
 pub struct Cluster {
     pub nodes: u16,
     brokers: u16,
@@ -124,17 +124,17 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Comes back when all nodes are ready.
+    /// Starts a cluster, and returns when all nodes are ready.
     pub fn start(nodes: u16, set: &[&str]) -> Result<Self> {
         Self::start_of(&binary::dohle()?, nodes, set)
     }
 
-    /// So many brokers, and behind them so many controllers on nodes of their own.
+    /// Starts the given numbers of brokers and dedicated controllers. The controllers' ids follow the brokers'.
     pub fn start_apart((brokers, controllers): (u16, u16), set: &[&str]) -> Result<Self> {
         Self::start_layout(&binary::dohle()?, (brokers, controllers), set)
     }
 
-    /// Nodes of another release. Whatever is restarted is one of this release then.
+    /// Starts the nodes with another release's binary. A node that is restarted later runs the current release.
     pub fn start_of(program: &Path, nodes: u16, set: &[&str]) -> Result<Self> {
         Self::start_layout(program, (nodes, 0), set)
     }
@@ -183,7 +183,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// A further node, whose other servers reach it at `listener`; it does not vote.
+    /// Starts an additional node as an observer. The other nodes reach it on port `listener`.
     pub fn join(&self, node: u16, listener: u16, options: &[&str]) -> Result<Broker> {
         let ours = fs::read_to_string(self.node_dir(1).join("dohle.toml"))?;
         let mut lines = ours.lines();
@@ -218,7 +218,7 @@ impl Cluster {
         self.dir.join(format!("node-{node}"))
     }
 
-    /// One of the commands that go with the directory.
+    /// Runs a `dohle cluster` subcommand on this cluster's directory.
     pub fn tell(&self, words: &[&str]) -> Result<String> {
         let mut args: Vec<String> = vec!["cluster".into()];
         args.extend(words.iter().map(|&word| word.to_owned()));
@@ -275,7 +275,7 @@ impl Nodes for Cluster {
         self.tell_all("kill")
     }
 
-    /// They need each other to be ready.
+    /// Restarts all nodes together, because they need each other to become ready.
     fn restart_all(&self) -> Result<()> {
         self.tell_all("restart")
     }
@@ -283,7 +283,7 @@ impl Nodes for Cluster {
     fn signal(&self, node: u16, signal: Signal) -> Result<()> {
         let pid = self.pid(node)?;
         kill_process(pid, signal)?;
-        // On a busy machine its other threads go on until one of them has taken the signal.
+        // Wait until the process has stopped. On a busy machine, its threads keep running until one of them has handled the signal.
         wait::until("the node stands still", wait::SOON, || {
             let stat = || fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));
             Ok((signal != Signal::STOP || stat()?.contains(") T ")).then_some(()))
@@ -298,7 +298,7 @@ impl Nodes for Cluster {
         self.node_dir(node).join("data")
     }
 
-    /// `dohle cluster` looks after them itself.
+    /// Nothing to check, because `dohle cluster` monitors the nodes itself.
     fn check(&self) -> Result<()> {
         Ok(())
     }
@@ -306,7 +306,7 @@ impl Nodes for Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // Nodes that somebody stopped in their tracks would not hear of the end.
+        // Resume any paused nodes, which could not otherwise handle the shutdown signal.
         for node in 1..=self.nodes {
             let _ = self.signal(node, Signal::CONT);
         }

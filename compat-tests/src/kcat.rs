@@ -15,7 +15,7 @@ use crate::wire::{Blob, Incoming};
 /// Prints the lengths of the key and value before their contents, so that arbitrary bytes can be parsed.
 const FORMAT: &str = "%p %o %T %K %S %k%s%h\\n";
 
-/// Runs kcat with the system's librdkafka. Cargo puts the `rdkafka` crate's build of it on a test's library path.
+/// Runs kcat with the system's librdkafka, not with the `rdkafka` crate's build, which Cargo puts on a test's library path.
 fn command() -> Command {
     let mut command = Command::new("kcat");
     command.env_remove("LD_LIBRARY_PATH");
@@ -210,7 +210,7 @@ fn on_record(seen: &mut Seen, line: &str) {
     }
 }
 
-/// `% Group g rebalanced (memberid m): assigned: topic [0], topic [1]`, or `revoked:`.
+/// Parses kcat's rebalance notices, such as `% Group g rebalanced (memberid m): assigned: topic [0], topic [1]`, or the same with `revoked:`.
 fn on_notice(seen: &mut Seen, line: &str) {
     let change = line.split_once("): ").map(|(_, change)| change);
     let Some((what, partitions)) = change.and_then(|change| change.split_once(": ")) else {

@@ -45,7 +45,7 @@ impl Reserved {
             }
             let first = self.unused.start;
             self.unused.start += nodes;
-            // Programs other than tests do not respect the claim.
+            // Check that the ports are free, because programs other than the tests may use ports in a claimed block.
             let is_free = |port| OFFSETS.iter().all(|offset| listen(port + offset).is_some());
             if (first..first + nodes).all(is_free) {
                 return Ok(first);

@@ -93,7 +93,7 @@ pub fn init_producer_id(address: &str, within: Duration) -> Result<i16> {
     new_producer_id(address, within).map(|(error, _)| error)
 }
 
-/// The same, with the id after the error code.
+/// Like `init_producer_id`, but returns both the error code and the producer id.
 pub fn new_producer_id(address: &str, within: Duration) -> Result<(i16, i64)> {
     init_producer(address, None, within).map(|(error, id, _)| (error, id))
 }
@@ -274,7 +274,7 @@ fn put(into: &mut Vec<u8>, text: &str) {
 /// Sends one request, and returns the part of the response after the correlation id.
 fn ask(address: &str, key: i16, version: i16, body: &[u8], within: Duration) -> Result<Answer> {
     let mut stream = connect(address, within)?;
-    // Slightly longer than the node waits for the leader.
+    // The timeout is slightly longer than the time for which the node waits for the ensemble leader.
     let patience = within + Duration::from_secs(1);
     stream.set_read_timeout(Some(patience))?;
     stream.set_write_timeout(Some(patience))?;
@@ -311,7 +311,7 @@ impl Answer {
         self.i32().map(drop)
     }
 
-    /// The leader and the ISR of each.
+    /// Reads the leader and the ISR of each partition.
     fn partitions(&mut self) -> Result<Vec<(i32, Vec<i32>)>> {
         let mut all = Vec::new();
         for _partition in 0..self.i32()? {

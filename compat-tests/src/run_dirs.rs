@@ -16,7 +16,7 @@ thread_local! {
 
 static KEEPS_ALL: AtomicBool = AtomicBool::new(false);
 
-/// Keeps the directories that are discarded outside a test from now on: those of the shared broker, or of a long-running command.
+/// From now on, keeps the directories that are discarded outside a test, such as those of the shared broker or of a long-running command.
 pub fn keep_all() {
     KEEPS_ALL.store(true, Ordering::Relaxed);
 }

@@ -157,7 +157,7 @@ pub fn read(address: &str, topic: &str) -> Result<Vec<String>> {
     Ok(values.map(str::to_owned).collect())
 }
 
-/// The node that coordinates a group (0) or a transactional id (1).
+/// The node that coordinates a group (`key_type` 0) or a transactional id (`key_type` 1).
 pub fn coordinator(address: &str, key_type: i8, key: &str) -> Result<u16> {
     let request = json!({"key": key, "key_type": key_type});
     let response = settled(address, "FindCoordinator", 3, &request)?;

@@ -44,7 +44,7 @@ impl<'de> Deserialize<'de> for Blob {
     }
 }
 
-/// A record to produce: without a partition the client's own partitioner chooses.
+/// A record to produce. If it has no partition, the client's own partitioner chooses one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outgoing {
     pub partition: Option<i32>,

@@ -22,7 +22,7 @@ type Shared = Arc<OnceLock<Result<Broker, String>>>;
 
 fn main() -> Result<ExitCode> {
     let mut arguments = Arguments::from_args();
-    // Most of the time is spent waiting for rebalances: more at once than there are cores.
+    // Run more tests at once than there are cores, because they spend most of their time waiting for rebalances.
     arguments.test_threads.get_or_insert(6);
     let _ = RDKAFKA_DRIVER.set(env!("CARGO_BIN_EXE_rdkafka-driver").into());
     let _ = KAFKA_TOOL.set(env!("CARGO_BIN_EXE_kafka-tool").into());

@@ -50,7 +50,8 @@ fn make_all(dir: &Path) -> io::Result<()> {
         let place = place(dir, seed);
         fs::create_dir_all(&place)?;
         let cleanings = make(&storage, &place, seed)?;
-        // In Kafka, the cleaner manager rather than the cleaner determines the cleanable range.
+        // In Kafka, the cleaner manager rather than the cleaner determines the cleanable range, so take the range from a run of dohle's cleaner on a
+        // copy.
         let tried = dir.join("tried");
         copy(&place, &tried)?;
         let ours = clean(&storage, &tried, &cleanings)?;

@@ -349,7 +349,7 @@ pub fn digests(files: Files) -> Files {
         .collect()
 }
 
-/// A line of the golden file: case, cleaning, name, bytes.
+/// A line of the golden file: the case, the compaction pass, the file name and the bytes.
 pub fn to_line(seed: u64, round: usize, name: &str, bytes: &[u8]) -> String {
     use std::fmt::Write as _;
     let mut line = format!("{seed}\t{round}\t{name}\t");

@@ -140,7 +140,7 @@ impl Evidence {
         unbacked
     }
 
-    /// `MATRIX.md`.
+    /// The contents of `MATRIX.md`.
     pub fn matrix(&self) -> String {
         let mut out = HEAD.to_owned();
         for api in APIS {
@@ -223,7 +223,7 @@ const NOT_SERVED: &str = "
 
 Of what a broker of Apache Kafka 4.4.0 takes: ";
 
-/// `0–3, 5`.
+/// Formats versions as ranges, such as `0–3, 5`.
 fn ranges(versions: impl IntoIterator<Item = i16>) -> String {
     let mut runs: Vec<(i16, i16)> = Vec::new();
     for version in versions {

@@ -48,7 +48,7 @@ fn split(message: &Message) -> (i16, Bytes) {
         );
         assert_eq!(header.correlation_id, CORRELATION_ID);
         let client = (message.variant != "nulls").then_some("recörder");
-        // Kafka's header writes an absent client id as an empty one or as null.
+        // Kafka writes an absent client id either as an empty string or as null.
         assert_eq!(
             header.client_id.as_deref().filter(|id| !id.is_empty()),
             client

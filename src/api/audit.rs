@@ -1,7 +1,7 @@
-//! Records Kafka requests in the audit log, as `dohle_audit_events::kafka` declares.
+//! Records Kafka requests in the audit log, by the rules in `dohle_audit_events::kafka`.
 //!
-//! A change is recorded by the node that received it from the client, not by the controller. Requests of the cluster's own nodes are
-//! left out. They include those of the console, whose changes `net/http_audit.rs` records under the user's name.
+//! A change is recorded by the node that received it from the client, not by the controller. Requests from the cluster's own nodes are not recorded.
+//! That includes the console's requests, whose changes `net/http_audit.rs` records under the user's name.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -138,7 +138,7 @@ impl Future for Uncancellable {
     type Output = Result<Option<Response>, RequestError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        // Taken out, so that a request that has panicked is not resumed.
+        // Take the future out while polling it, so that a request that has panicked is not resumed.
         let Some(mut served) = self.0.take() else {
             return Poll::Pending;
         };

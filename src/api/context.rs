@@ -19,8 +19,8 @@ use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::quota::QuotaKey;
 use dohle_security::{Operation, Principal, ResourceType};
 
-/// Counts a connection's requests that are waiting and have not taken effect yet. No later request may start meanwhile, whatever overlap their
-/// API allows.
+/// Counts a connection's requests that are waiting and have not taken effect yet. No later request may start meanwhile, even if the API's `Overlap`
+/// would allow it.
 #[derive(Debug, Clone, Default)]
 pub struct Unsettled(Arc<AtomicUsize>);
 

@@ -72,9 +72,9 @@ pub enum RequestError {
 pub enum Overlap {
     /// No request may start, so the next one sees the effects of this one.
     Nothing,
-    /// Other requests of the same API. By the time a request waits, it is queued after the earlier ones, and is decided with their effects applied.
+    /// Other requests of the same API may start. Each request is queued behind the earlier ones before it waits, so it sees their effects.
     Alike,
-    /// Any request, because this one takes effect before it waits.
+    /// Any request may start, because this one takes effect before it waits.
     Anything,
 }
 
@@ -86,7 +86,7 @@ pub struct Api {
     pub max_version: i16,
     /// The minimum version in `ApiVersions`. It is below the supported minimum only for Produce, because old librdkafka releases look for version 0.
     pub advertised_min_version: i16,
-    /// The body is validated by the guard before it is decoded.
+    /// Whether the request guard validates the raw body before it is decoded.
     guarded: bool,
     pub overlap: Overlap,
     serve: fn(RequestContext, Bytes) -> ServedRequest,
@@ -301,7 +301,7 @@ pub fn read<M: Decodable>(
     Ok((api, decode(api.name, version, body)?))
 }
 
-/// Encodes the complete response frame for such a request.
+/// Encodes the complete response frame for a request that the connection handles itself.
 pub fn answer<M: Encodable>(
     api: &'static Api,
     version: i16,

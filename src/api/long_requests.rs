@@ -30,9 +30,10 @@ fn long_from(api: &str) -> usize {
         | "ElectLeaders" => 0,
         // Each name in the request produces kilobytes of response.
         "DescribeConfigs" | "CreateTopics" | "OffsetFetch" | "DescribeProducers" => 1024,
-        // A partition takes only four bytes.
+        // Each partition takes only four bytes of the request, so a small body can list many.
         "AddPartitionsToTxn" => 4 * 1024,
-        // Record traffic must not queue behind large listings, and config changes overlap with each other.
+        // These requests never count as slow. Record traffic must not queue behind large listings, and config changes must be able to overlap with
+        // each other.
         "Produce"
         | "Fetch"
         | "ShareFetch"

@@ -1,4 +1,4 @@
-//! A writer's side of its queue: takes batches, ends the summary windows, and logs failures and losses.
+//! The writer's side of an audit queue: takes batches of events, closes the summary windows, and logs failures and lost events.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -8,12 +8,12 @@ use crate::hooks::SharedQueue;
 use dohle_audit_events::Event;
 use dohle_runtime::wall_clock;
 
-/// How long an event waits for its writer. Polling spares requests the cost of waking the writer, and combines flushes.
+/// How often a writer polls its queue. Polling saves requests the cost of waking the writer, and lets one flush cover many events.
 pub(crate) const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const BATCH_BYTES: usize = 256 << 10;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// How much of the unwritten events is copied to the node's log at shutdown.
+/// The maximum size of the unwritten events that are copied to the node's log at shutdown.
 const MAX_RESCUED_BYTES: usize = 1 << 20;
 
 pub(crate) struct Backlog {
@@ -59,7 +59,7 @@ impl Backlog {
         self.queue.lock().record(&stopped, wall_clock());
     }
 
-    /// Locks once per summary, so that no request waits for all of them.
+    /// Takes the lock once per summary, so that no request has to wait until all summaries are queued.
     fn summarize(&self) {
         let now = wall_clock();
         let window = self.queue.lock().end_window(now);

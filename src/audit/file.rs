@@ -82,7 +82,7 @@ fn run(mut destination: Destination, mut backlog: Backlog, stopping: &Receiver<(
         };
     }
     backlog.close();
-    // The first round can queue a report of dropped events.
+    // Write twice, because the first round can queue a report of dropped events.
     for _ in 0..2 {
         write_queued(&mut destination, &mut backlog);
     }

@@ -26,7 +26,7 @@ impl Queues {
             let queue = Queue::new(config.node_id, window_ms, wall_clock());
             Arc::new(Mutex::new(queue))
         };
-        // A controller that is not a broker protects the topic, but cannot produce to it.
+        // A controller that is not a broker enforces the protection of the audit topic, but cannot produce to the topic.
         let is_broker = config.process_roles != ["controller"];
         Self {
             file: config.audit_log_file.is_some().then(queue),

@@ -32,12 +32,13 @@ pub fn is_standard_stream(path: &Path) -> bool {
 
 pub struct AuditLog {
     queues: Arc<Queues>,
-    /// `Service::start` moves it into the service's `Stop`.
+    /// `Service::start` moves the writer into the service's `Stop`.
     file_writer: Mutex<Option<FileWriter>>,
 }
 
 impl AuditLog {
-    /// Opens the file and starts to write it. This precedes `Service::start`, because a node serves HTTP while it waits for its cluster.
+    /// Opens the file and starts writing to it. This is called before `Service::start`, because a node already serves HTTP requests while it waits
+    /// for its cluster.
     pub fn open(config: &BrokerConfig) -> io::Result<Self> {
         let queues = Arc::new(Queues::new(config));
         queues.on_event(&Event::lifecycle("started"));
@@ -78,7 +79,7 @@ impl Service for AuditLog {
         let Some(queue) = &self.queues.topic else {
             return Ok(stop_file);
         };
-        // Not `Context::shutdown`: requests cause events until the listeners have stopped.
+        // Do not use `Context::shutdown`, because requests cause events until the listeners have stopped.
         let (stop, stopping) = oneshot::channel::<()>();
         let (node, backlog) = (Arc::clone(&context.node), Backlog::new("topic", queue));
         let task = tokio::spawn(topic::run(node, backlog, stopping));

@@ -50,7 +50,7 @@ pub(crate) async fn run(node: Arc<Node>, backlog: Backlog, mut stopping: oneshot
                 pause = if has_succeeded { WRITE_INTERVAL } else { RETRY_INTERVAL };
             }
             _ = &mut stopping => {
-                // Cancelling the write would make the next step repeat its events.
+                // Let the current write finish. If it were canceled, the next step would write its events again.
                 let _ = timeout(SHUTDOWN_TIMEOUT, round).await;
                 break;
             }
@@ -65,7 +65,7 @@ pub(crate) async fn run(node: Arc<Node>, backlog: Backlog, mut stopping: oneshot
             }
         }
     };
-    // `abandon` reports what is left.
+    // `abandon` logs any remaining events.
     let _ = timeout(SHUTDOWN_TIMEOUT, write_remaining).await;
     writer.backlog.abandon();
 }
@@ -91,7 +91,8 @@ impl Writer {
             let written = timeout(WRITE_TIMEOUT, self.write(&lines)).await;
             if let Err(error) = written.unwrap_or_else(|_| Err("timed out".to_owned())) {
                 self.backlog.on_failure(&format!("{AUDIT_TOPIC}: {error}"));
-                // A client may have created or changed the topic while the option was off, with configs that reject events.
+                // The write may have failed because of the topic's configs: a client may have created or changed the topic while
+                // `audit.log.topic.enable` was off.
                 let exists = self.node.metadata().topic(AUDIT_TOPIC).is_some();
                 if exists && !self.is_configured && !self.is_stopping {
                     self.is_configured = configure(&self.node).await;
@@ -111,7 +112,8 @@ impl Writer {
         self.is_configured || self.is_stopping
     }
 
-    /// The first broker of a new cluster would otherwise create a topic with one replica.
+    /// Whether to wait for more brokers before creating the topic. Without the wait, the first broker of a new cluster would create the topic with
+    /// one replica.
     fn is_waiting_for_brokers(&self) -> bool {
         let (image, config) = (self.node.metadata(), self.node.config());
         if self.is_stopping
@@ -138,7 +140,7 @@ impl Writer {
         }
         let batch = batch_of(node, lines);
         match leader == node.id {
-            // A node that stops has no followers any more. It flushes the log when it closes it.
+            // A stopping node has no followers any more, so it does not wait for the commit. It flushes the log when closing it.
             true => append(node, &batch, !self.is_stopping).await,
             false => produce(node, leader, batch).await,
         }

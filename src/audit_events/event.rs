@@ -212,7 +212,7 @@ impl Event {
         self
     }
 
-    /// The number of events that this one stands for.
+    /// The number of events that this event represents.
     pub(crate) fn count(&self) -> u64 {
         self.summary.map_or(1, |summary| summary.count)
     }

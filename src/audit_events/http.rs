@@ -1,7 +1,7 @@
 //! Turns the facts about one HTTP request into events.
 //!
-//! A request whose method is not safe counts as a change unless its handler declares otherwise, so a new route is audited without any
-//! code of its own. Request and response bodies are never recorded.
+//! A request with an unsafe HTTP method, such as POST, counts as a change unless its handler declares otherwise, so a new route is audited without
+//! any code of its own. Request and response bodies are never recorded.
 
 use crate::event::{Actor, Event, Kind, Outcome, Via};
 use crate::json::{Value, limited};
@@ -40,7 +40,7 @@ pub struct Exchange {
     pub user: Option<String>,
     /// The error is the reason for the failure.
     pub login: Option<Result<(), String>>,
-    /// Whether the handler has reported a denial. Otherwise the status decides.
+    /// Whether the handler has reported a denial. If not, the response status determines whether the request was denied.
     pub is_denied: bool,
     refusal: Option<Refusal>,
     access: Option<(Operation, String)>,
@@ -66,7 +66,8 @@ impl Exchange {
         self.actor = std::mem::take(&mut self.actor).with_principal(principal);
     }
 
-    /// Notes a negative answer of the authorizer. Most only hide a name or a button, so the status decides whether it becomes a denial.
+    /// Records that the authorizer refused an operation. Most refusals only hide a name or a button, so the response status determines whether a
+    /// denial event is logged.
     pub fn note_refusal(&mut self, operation: Operation, kind: &'static str, name: &str) {
         if !self.is_denied && !self.is_target_refused() {
             self.refusal = Some(Refusal {
@@ -98,7 +99,7 @@ impl Exchange {
             (Some(Err(reason)), Some(mechanism)) => {
                 let user = self.user.as_deref();
                 events.push(Event::failed_login(actor(), mechanism, user, reason));
-                // Status routes ignore invalid credentials, and so do all routes of an open cluster.
+                // The request may succeed anyway: status routes ignore invalid credentials, and so do all routes of a cluster that requires no login.
                 if self.status.is_none_or(|status| status >= 400) {
                     return events;
                 }
@@ -115,7 +116,7 @@ impl Exchange {
 
     fn denial(&self) -> Option<Event> {
         let is_denied = match self.status.unwrap_or_default() {
-            // Browsers send their first GET request without credentials.
+            // A 401 counts as a denial only for a change, because browsers send their first GET request without credentials.
             401 => self.is_change,
             403 => true,
             // A resource that the user may not describe appears not to exist.

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 const MAX_TEXT_CHARS: usize = 1024;
-/// Lists end once the output has this size.
+/// Lists are truncated once the output reaches this size.
 const MAX_OUTPUT_BYTES: usize = 32 << 10;
 
 #[derive(Debug, Clone, PartialEq)]

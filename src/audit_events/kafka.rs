@@ -1,6 +1,7 @@
 //! Declares how each Kafka API is audited, and turns an administrative request and its response into one event per resource.
 //!
-//! A test in `api/audit.rs` fails if an API has no declaration. Denials need none: the authorizer's callers record them for every API.
+//! A test in `api/audit.rs` fails if an API has no declaration. Denials need no declaration, because the authorizer's callers record them for every
+//! API.
 
 mod message;
 
@@ -22,14 +23,14 @@ pub enum Audited {
     TopicCreation,
     /// The connection records the outcome of the login.
     Login,
-    /// A query, or a step of a group or transaction protocol.
+    /// Only denials are recorded. Used for queries, and for the steps of the group and transaction protocols.
     DenialsOnly,
 }
 
 /// Locates the resources in the messages of an administrative API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Change {
-    /// Applies unless an entry has its own resource type.
+    /// The resource type of entries that do not specify their own.
     resource_type: &'static str,
     /// The lists in the request. Empty if the whole request yields one event.
     entries: &'static [&'static str],
@@ -145,8 +146,8 @@ pub fn declaration(api: &str) -> Option<Audited> {
     })
 }
 
-/// Whether a request is a group member's own offset commit, which is no administrative change. A commit from outside the group may be
-/// an offset reset.
+/// Whether a request is a group member's own offset commit, which is not an administrative change. A commit from outside the group may be an offset
+/// reset.
 pub fn is_member_commit(api: &Api, version: i16, request: &[u8]) -> bool {
     const GENERATION: &str = "generation_id_or_member_epoch";
     if api.name != "OffsetCommit" {
@@ -157,8 +158,8 @@ pub fn is_member_commit(api: &Api, version: i16, request: &[u8]) -> bool {
     generation.is_some_and(|generation| i32::from_be_bytes(*generation) >= 0)
 }
 
-/// Whether a request is a member's own LeaveGroup. An admin client names a static member without its member id, and Java's sends a fixed
-/// default reason. Other removals cannot be distinguished from a member's own request.
+/// Whether a LeaveGroup request comes from the member itself. A removal by an admin client is recognized in two cases: it names a static member
+/// without its member id, or it carries the Java admin client's default reason. Other removals cannot be distinguished from a member's own request.
 pub fn is_member_leave(api: &Api, version: i16, request: &[u8]) -> bool {
     const ADMIN_REASON: &str = "member was removed by an admin";
     if api.name != "LeaveGroup" {
@@ -242,10 +243,10 @@ impl Change {
     }
 }
 
-/// List elements, each with the name of its list. Those of one list are adjacent.
+/// List elements, each with the name of its list. Elements of the same list are adjacent.
 type Elements = Vec<(&'static str, Value)>;
 
-/// The message `common`, whose lists were removed, with only these elements.
+/// Rebuilds a message from `common`, which has the fields other than lists, and the given list elements.
 fn narrowed(common: &Value, elements: Elements) -> Value {
     let mut fields = common.fields().to_vec();
     for (list, element) in elements {
@@ -282,7 +283,7 @@ fn name_of(value: &Value) -> Option<String> {
     }
 }
 
-/// The outcome and the first error. `None` if the response is empty because the request was.
+/// The outcome and the first error. `None` if the response is empty because the request was empty.
 fn outcome_of(response: &Value) -> Option<(Outcome, Option<&str>)> {
     if *response == Value::Null {
         return Some((Outcome::Unknown, None));
@@ -301,7 +302,7 @@ fn outcome_of(response: &Value) -> Option<(Outcome, Option<&str>)> {
     Some((outcome, error))
 }
 
-/// An outer `NONE` counts only if no code is nested in it, because it says nothing about the nested results.
+/// An outer error code of `NONE` says nothing about nested results, so it counts only if there are no nested error codes.
 fn collect_error_codes<'a>(value: &'a Value, codes: &mut Vec<&'a str>) {
     if let Value::List(elements) = value {
         for element in elements {

@@ -1,7 +1,7 @@
-//! The decisions of the audit log: which events a request yields, which values are hidden, and how repeated events are summarized.
+//! The logic of the audit log: which events a request yields, which values are hidden, and how repeated events are summarized.
 //!
-//! This crate is pure. `runtime/clients/audit.rs` shares its queue between tasks, and `audit/` writes the queue out. The schema is
-//! documented in `docs/audit.md`.
+//! This crate is pure. `runtime/clients/audit.rs` shares its queue between tasks, and `audit/` writes the queue out. The schema is documented in
+//! `docs/audit.md`.
 
 mod event;
 pub mod http;

@@ -14,7 +14,7 @@ use dohle_base::types::TimestampMs;
 
 /// The number of clients whose overflow a class counts separately.
 const MAX_OVERFLOW_KEYS: usize = 1024;
-/// The repetitions of a routine change that keep their details in each window. An offset reset looks like the commit of a consumer that
+/// How many repetitions of a routine change are logged with their details in each window. An offset reset looks like a commit by a consumer that
 /// assigns its own partitions, but it is rarely repeated this often.
 const DETAILED_REPETITIONS: usize = 4;
 
@@ -99,7 +99,7 @@ fn client_of(actor: &Actor) -> Actor {
 #[derive(Debug, Default)]
 struct Table {
     repeated: BTreeMap<Key, Summary>,
-    /// The repetitions that were queued instead of counted. Its keys are among those of `repeated`.
+    /// The number of repetitions that were queued instead of counted. Every key in this map is also in `repeated`.
     detailed: BTreeMap<Key, usize>,
     keys_by_client: BTreeMap<Actor, usize>,
     overflow: BTreeMap<Event, Summary>,
@@ -185,7 +185,7 @@ pub struct Queue {
     window: Window,
     lines: VecDeque<(Class, Arc<str>)>,
     bytes_by_class: BTreeMap<Class, usize>,
-    /// A dropped line also uses a number, so a reader sees the gap.
+    /// The sequence number. A dropped line also consumes a number, so a reader can see the gap.
     sequence: u64,
     unreported_drops: BTreeMap<Kind, u64>,
     statistics: Statistics,

@@ -10,7 +10,7 @@ const HIDDEN: &str = "[hidden]";
 
 const SECRET_WORDS: [&str; 3] = ["password", "secret", "jaas"];
 const CLIENT_METRICS_CONFIGS: [&str; 3] = ["metrics", "interval.ms", "match"];
-/// Shown under any name that is not in an option table, such as that of a logger.
+/// Values that are shown even if their name is in no option table, such as the name of a logger.
 const HARMLESS_VALUES: [&str; 8] = [
     "true", "false", "trace", "debug", "info", "warn", "error", "fatal",
 ];
@@ -44,7 +44,7 @@ fn without_credentials(text: &str) -> String {
     }
 }
 
-/// A user who mistypes a command can send `name=secret` as the name.
+/// Hides anything after `=` or whitespace in a config name, because a user who mistypes a command can send `name=secret` as the name.
 pub fn config_name(name: &str) -> String {
     match name.split_once(|c: char| c == '=' || c.is_whitespace()) {
         Some((name, _)) => format!("{name}={HIDDEN}"),

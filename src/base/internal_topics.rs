@@ -17,7 +17,7 @@ pub const AUDIT: &str = "__dohle_audit";
 pub enum Owner {
     /// Internal in Kafka's sense: flagged in Metadata responses, created on first use, and closed to producers.
     Coordinator,
-    /// Clients see an ordinary topic, because another registry may own it.
+    /// Clients see an ordinary topic, because another schema registry may own it.
     Registry,
     /// Closed to all changes by clients while the audit log uses it (`security/audit_topic.rs`).
     AuditLog,
@@ -27,7 +27,7 @@ pub enum Owner {
 pub struct InternalTopic {
     pub name: &'static str,
     pub owner: Owner,
-    /// Whether a cluster link may mirror the topic. The others describe only their own cluster.
+    /// Whether a cluster link may mirror the topic. Topics that describe only their own cluster may not be mirrored.
     pub may_be_mirrored: bool,
     /// The topic's settings in a cluster with enough brokers.
     pub layout: fn(&BrokerConfig) -> Layout,
@@ -100,7 +100,7 @@ static SHARES_TOPIC: InternalTopic = InternalTopic {
         configs: vec![
             ("cleanup.policy", "delete".into()),
             ("compression.type", "producer".into()),
-            // The coordinator deletes the records that it has rewritten.
+            // No retention is needed, because the coordinator itself deletes the records that it has rewritten.
             ("retention.ms", "-1".into()),
             (
                 "segment.bytes",

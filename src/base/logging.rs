@@ -29,7 +29,8 @@ use crate::config::LogFormat;
 /// The logger from which all loggers without their own level inherit.
 pub const ROOT: &str = "root";
 
-/// The logger of the messages that announce a ready node. Programs wait for them, so only its own level can silence it.
+/// The logger for the messages that announce that a node is ready. Programs wait for these messages, so this logger is silenced only by a level that
+/// is set on it directly.
 pub const STARTED: &str = "dohle::started";
 
 /// The loggers that exist even without their own level: `dohle` and its modules.
@@ -209,7 +210,7 @@ pub fn init(level: &str, format: LogFormat) -> Result<Arc<LogLevels>, InvalidLev
     let (filter, handle) = reload::Layer::<Targets, Registry>::new(levels.targets());
     let lines = match format {
         LogFormat::Json => {
-            // The default panic message is not JSON.
+            // Replace the panic hook, because the default panic message is not JSON.
             std::panic::set_hook(Box::new(|panic| {
                 crate::error!("internal error (this is a bug): {panic}")
             }));

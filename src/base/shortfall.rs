@@ -1,4 +1,4 @@
-//! The outcome of an incomplete repair. The log produces it, and `dohle_replication::repair` decides what follows.
+//! The outcome of an incomplete repair. The log produces it, and `dohle_replication::repair` decides what to do next.
 
 use std::collections::BTreeSet;
 

@@ -19,7 +19,7 @@ fn is_boundary(url: &str, rest: &str) -> bool {
     let Some(next) = scheme(rest).map(str::trim_start) else {
         return false;
     };
-    // A file URL is not masked, so it must not absorb another URL.
+    // A file URL is not masked, so it must end at the comma instead of absorbing the next URL and its credentials.
     let first_word = url.split(':').next().unwrap_or("");
     let is_http = next.eq_ignore_ascii_case("http") || next.eq_ignore_ascii_case("https");
     first_word.ends_with("file") || is_http && !ends_in_password(url)

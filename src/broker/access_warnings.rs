@@ -114,7 +114,8 @@ fn advertised_in_vain(config: &BrokerConfig) -> Option<String> {
     })
 }
 
-/// Brokers that used to find each other through ZooKeeper would each bootstrap their own cluster.
+/// Warns if `zookeeper.connect` is set but no ensemble is configured. Brokers that used to find each other through ZooKeeper would each bootstrap
+/// their own cluster.
 fn without_zookeeper(config: &BrokerConfig) -> Option<String> {
     let mut ignored = config.without_effect().iter();
     let expects_it = ignored.any(|option| option.name == "zookeeper.connect");
@@ -182,7 +183,8 @@ fn super_users_of_no_certificate(config: &BrokerConfig) -> Vec<String> {
     config.super_users.split(';').filter_map(doubt).collect()
 }
 
-/// The same warning for stored ACLs, which can also come from an import or a cluster link, and outlive the authorizer option.
+/// Like `without_authorizer`, for stored ACLs. They can also come from an import or a cluster link, and remain after the authorizer option is
+/// removed.
 pub(crate) fn acls_without_authorizer(config: &BrokerConfig, acls: &AclSet) -> Option<String> {
     let is_unasked = config.authorizer_class_name == AuthorizerClass::None;
     (is_unasked && !config.listeners.is_empty() && acls.iter().next().is_some()).then(|| {

@@ -1,4 +1,4 @@
-//! The part of `dohle check` that detects an object store which is not the one that the node has used.
+//! The part of `dohle check` that detects whether the configured object store differs from the one that the node has used.
 
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::storage::RealStorage;

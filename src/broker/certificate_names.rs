@@ -9,7 +9,7 @@ use dohle_controller::security_image::SecurityImage;
 use dohle_security::quota::EntityName;
 use dohle_security::subject;
 
-/// The most that are listed by name. Further ones are only counted.
+/// The maximum number of users that are listed by name. Further users are only counted.
 const NAMED: usize = 50;
 
 #[derive(Debug, PartialEq, Eq)]

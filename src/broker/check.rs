@@ -118,7 +118,8 @@ fn audit_file_fault(config: &BrokerConfig) -> Option<String> {
     })
 }
 
-/// The audit file is created before the log directories are opened, and a new log directory must be empty.
+/// Returns an error if the audit file is in a new log directory. The file is created before the log directories are opened, and a new log directory
+/// must be empty.
 pub(crate) fn audit_file_in_new_log_dir(config: &BrokerConfig) -> Option<BrokerError> {
     let path = config.audit_log_file.clone()?;
     if config.log_dirs_allow_other_files || dohle_audit::is_standard_stream(&path) {
@@ -140,7 +141,7 @@ pub(crate) fn audit_file_in_new_log_dir(config: &BrokerConfig) -> Option<BrokerE
     })
 }
 
-/// Not faults, because other brokers may join a node that is the only voter.
+/// Warns about declared topics that a single node cannot create. These are not errors, because other brokers may join a node that is the only voter.
 fn declared_topic_warnings(config: &BrokerConfig) -> Vec<String> {
     let mut voters = config.ensemble_voters.iter();
     let has_others = voters.any(|voter| voter.node != config.node_id)

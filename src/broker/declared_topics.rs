@@ -22,8 +22,9 @@ struct Pending {
     logged: Option<String>,
 }
 
-/// A single broker makes the first attempt before this function returns, and is not ready while a topic is missing. In a cluster,
-/// readiness does not depend on the topics, because an orchestrator may start the next broker only after this one is ready.
+/// Starts creating the declared topics. A single-node cluster makes the first attempt before this function returns, and is not ready while a topic is
+/// missing. In a larger cluster, readiness does not depend on the topics, because an orchestrator may start the next broker only after this one is
+/// ready.
 pub(crate) async fn start(
     node: &Arc<Node>,
     readiness: &Arc<Readiness>,

@@ -1,9 +1,9 @@
-//! `dohle import`: creates a cluster from the data directories of a stopped Apache Kafka cluster. Kafka's files are not modified,
-//! so Kafka can be started again.
+//! `dohle import`: creates a cluster from the data directories of a stopped Apache Kafka cluster. Kafka's files are not modified, so Kafka can be
+//! started again.
 //!
-//! The metadata is created the way clients would create it: a temporary node runs on a new directory and receives a command for
-//! each topic, user and ACL. After that node stops, Kafka's logs replace its empty ones; the file format is the same. All of this
-//! happens in a staging directory inside each log directory, whose contents are moved up once the import is complete.
+//! The metadata is created the way clients would create it: a temporary node runs on a new directory and receives a command for each topic, user and
+//! ACL. After that node stops, Kafka's logs replace its empty ones, since the file format is the same. All of this happens in a staging directory
+//! inside each log directory. Once the import is complete, the staged files are moved into the log directory.
 
 mod access;
 mod configs;
@@ -249,7 +249,7 @@ fn alone(real: &BrokerConfig, dirs: &[PathBuf], cluster_id: &str) -> Result<Brok
     let set = [
         ("log.dirs", dirs.as_str()),
         ("node.id", node.as_str()),
-        // A client could otherwise create users and ACLs that remain in the new cluster.
+        // Open no listeners. A client could otherwise create users and ACLs that remain in the new cluster.
         ("listeners", ""),
         ("advertised.listeners", ""),
         ("http.listen", ""),

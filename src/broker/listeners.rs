@@ -401,7 +401,8 @@ impl Listeners {
         }
     }
 
-    /// As in Kafka, a listener keeps the mechanisms with which it was opened. An operator who changes them may be locked out after the next restart.
+    /// Warns if `sasl.enabled.mechanisms` has changed. As in Kafka, a listener keeps the mechanisms with which it was opened, so an operator who
+    /// changes them may be locked out only after the next restart.
     fn warn_of_mechanisms(&self, config: &BrokerConfig) {
         for Running {
             security, bound, ..
@@ -414,7 +415,8 @@ impl Listeners {
         }
     }
 
-    /// An earlier release may have honored these options, so a certificate that was renewed through one is no longer presented.
+    /// Warns about options that are ignored because their listener or mechanism name is not lowercase. An earlier release may have honored them, so a
+    /// certificate that was renewed through such an option is no longer presented.
     fn warn_of_ignored(&mut self, config: &BrokerConfig) {
         let unheard: BTreeSet<String> = config.unheard_changes().map(str::to_owned).collect();
         for option in unheard.difference(&self.logged_ignored) {
@@ -439,7 +441,7 @@ impl Listeners {
         });
     }
 
-    /// Serves the tools that connect to the ensemble's port. That port passes on no connections if it has a secret or TLS.
+    /// Serves the tools that connect to the ensemble's port. That port forwards no connections to this listener if it uses a secret or TLS.
     fn serve_tools(&mut self, stopping: watch::Receiver<bool>) {
         let (name, config) = (controller_port::NAME, self.node.config());
         match ListenerSecurity::speaking(&config, name, SecurityProtocol::Plaintext) {

@@ -27,7 +27,7 @@ pub(crate) struct Directories {
     pub(crate) ended_cleanly: Option<Zxid>,
 }
 
-/// A dedicated controller stores no partitions.
+/// Whether the node has the broker role. A dedicated controller stores no partitions.
 pub(crate) fn is_broker(config: &BrokerConfig) -> bool {
     config.process_roles != ["controller"]
 }
@@ -90,8 +90,9 @@ pub(crate) async fn keep(node: Arc<Node>, shutdown: watch::Receiver<bool>) {
     tokio::join!(told, reregister(metadata, node, shutdown));
 }
 
-/// Registers again if another process has registered with this node id. That process has exited: while it runs, this one is not admitted to the
-/// ensemble and cannot see the registration. The controller treats this as a restart, which is what the local replicas need.
+/// Registers again if another process has registered with this node id. The other process must have exited, because while it runs, this process is
+/// not admitted to the ensemble and cannot see the registration. The controller treats the new registration as a restart, which is what the local
+/// replicas need.
 async fn reregister(
     metadata: MetadataHandle,
     node: Arc<Node>,
@@ -125,7 +126,7 @@ async fn reregister(
     }
 }
 
-/// Returns this process's last registration if another process's has replaced it.
+/// Returns this process's last registration if another process's registration has replaced it.
 fn replaced(
     own: &mut Option<Arc<BrokerRegistration>>,
     known: Option<&Arc<BrokerRegistration>>,
@@ -139,9 +140,9 @@ fn replaced(
     own.clone()
 }
 
-/// Reports which metadata this release can read, how it acknowledges, and its key and certificate. Repeats this to each new leader until the
-/// metadata has it, because a controller of an older release drops these fields. A node that does not know the key got its metadata from such a
-/// controller.
+/// Reports the metadata format that this release can read, the broker's `log.durable.acks` setting, and its key and certificate. A controller of an
+/// older release drops these fields, so the report is repeated to each new controller until the metadata has them. It is also repeated if another
+/// node does not know the key, because that node got its metadata from such a controller.
 async fn report_release(
     metadata: MetadataHandle,
     node: Arc<Node>,

@@ -29,7 +29,7 @@ pub(crate) fn list(
         // First, so that every other service can write and flush until it has stopped.
         Arc::new(StorageThreads::default()),
         Arc::new(Fetchers),
-        // Stops after every service that causes events.
+        // The audit log stops after every service that can cause audit events.
         Arc::new(audit_log),
         Arc::new(Task(|node, stop| {
             directory_reports::run(node.replicas.clone(), stop)

@@ -74,7 +74,7 @@ pub(crate) async fn start_node(
     enable_http_logins(config, &node, listeners, http);
 
     let bound = listeners.settle(config, &live.load());
-    // Register before the partitions see any metadata. It may still name this node as a leader or coordinator, although a crash has
+    // Register before the partitions see any metadata. The old metadata may still name this node as a leader or coordinator, although a crash has
     // truncated the log.
     if registration::is_broker(config) {
         let directories = Directories {
@@ -312,7 +312,7 @@ async fn join(
                         dohle_base::warn!("waiting to join the cluster: {text}");
                         last_logged = Some((text, Instant::now()));
                     }
-                    // Otherwise a script that starts the nodes one at a time would wait forever.
+                    // Report the start now. Otherwise, a script that starts the nodes one at a time would wait forever.
                     supervisor::started(&format!("waiting: {waiting}"));
                 }
                 None => dohle_base::info!("found the ensemble leader; synchronizing metadata"),

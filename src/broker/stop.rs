@@ -35,8 +35,8 @@ impl Broker {
         self.node.metadata.close().await;
     }
 
-    /// Has the controller elect other leaders while this node still serves, so that its clients learn of them at once. `Node::submit` first lets the
-    /// waiting produces finish. The leaders that this node follows stop waiting for it.
+    /// Asks the controller to elect other leaders while this node still serves, so that its clients learn of them immediately. `Node::submit` first
+    /// lets the pending produce requests finish. The leaders that this node follows also stop waiting for it.
     async fn hand_over(&self) {
         let (image, config) = (self.node.metadata(), self.node.config());
         let Some(broker) = image.broker(self.node.id) else {

@@ -22,7 +22,7 @@ use dohle_service::{Context, Service, Stop};
 #[derive(Default)]
 pub(crate) struct StorageThreads {
     cleaner: OnceLock<Arc<LogCleaner>>,
-    /// As last logged.
+    /// Whether a retention hold was in effect when it was last logged.
     is_retention_held: AtomicBool,
 }
 

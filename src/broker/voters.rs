@@ -69,7 +69,7 @@ fn hello(config: &BrokerConfig) -> Hello {
     }
 }
 
-/// Sets `ensemble.voters`. Changes nothing if this node would be one of the voters, or would be left alone.
+/// Sets `ensemble.voters`. Fails without changing anything if this node is one of the voters, or if no voter has an address.
 fn name(config: &mut BrokerConfig, voters: &Voters) -> Result<(), String> {
     let node = NodeId(config.node_id);
     if voters.contains(node) {

@@ -1,6 +1,7 @@
 //! Operations on S3, Azure and Google Cloud Storage, with short retries.
 //!
-//! S3 stores differ, and no request reveals how. A `Cloud` adapts when a store first demands checksums or rejects a bulk deletion.
+//! S3-compatible stores differ in their features, and no request reveals which they have. A `Cloud` adapts when a store first demands checksums or
+//! rejects a bulk deletion.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ impl<T: ObjectStore + MultipartStore + PaginatedListStore> Store for T {}
 
 type Attempt<T> = BoxFuture<'static, object_store::Result<T>>;
 
-/// The clients of one bucket. `object_store` fixes these variations when a client is built.
+/// The clients of one bucket. Several are needed because `object_store` fixes these settings when a client is built.
 pub(crate) struct Clients {
     standard: Arc<dyn Store>,
     pub(crate) with_checksums: Option<Arc<dyn Store>>,
@@ -70,7 +71,7 @@ pub(crate) struct Cloud {
     clients: Arc<Clients>,
     url: Arc<str>,
     prefix: Arc<str>,
-    /// Replaces the short retries.
+    /// A retry policy that replaces the default short retries.
     pub(crate) retries: Option<Arc<dyn RetryPolicy>>,
 }
 
@@ -128,7 +129,7 @@ impl Cloud {
         }
     }
 
-    /// Returns whether a request that `rejected` sent is worth repeating.
+    /// Switches to the client that adds checksums. Returns whether a request that the client `rejected` sent is worth repeating.
     fn add_checksums(&self, rejected: &Arc<dyn Store>) -> bool {
         let clients = &self.clients;
         if clients.with_checksums.is_some()
@@ -306,7 +307,8 @@ impl Cloud {
                 continue;
             };
             if !lacks_bulk.load(Ordering::Relaxed) {
-                // Stores reject an unknown request with many different errors. Only single deletions show what the error meant.
+                // Stores that lack bulk deletion reject it with many different errors, so fall back to single deletions to find out what the error
+                // meant.
                 match self.delete_with(&self.clients.standard, batch).await {
                     Ok(()) => continue,
                     Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
@@ -350,7 +352,7 @@ impl Cloud {
         let id = self.create_upload(key).await?;
         match Arc::ptr_eq(&client, &self.clients.current()) {
             true => Ok(id),
-            // Writing the marker has shown that parts need checksums, which an upload must announce when it is created.
+            // Create the upload again. Writing the marker has shown that parts need checksums, which an upload must announce when it is created.
             false => self.create_upload(key).await,
         }
     }
@@ -430,7 +432,7 @@ async fn delete_batch(store: Arc<dyn Store>, paths: Vec<Path>) -> object_store::
     while let Some(result) = results.next().await {
         match result {
             Ok(_) => {}
-            // The library reports a missing bucket in the same way.
+            // Check the response too, because the library also reports a missing bucket as `NotFound`.
             Err(object_store::Error::NotFound { .. })
                 if crate::transport::is_at_most_missing_object() => {}
             Err(error) => return Err(error),

@@ -74,7 +74,7 @@ fn s3_clients(builder: AmazonS3Builder, has_checksums: bool) -> Result<Clients, 
     };
     let mut clients = Clients::only(Arc::new(standard));
     if !has_checksums {
-        // More stores know SHA-256 than CRC64NVME.
+        // More stores support SHA-256 than CRC64NVME.
         clients.with_checksums = Some(build(
             builder.clone().with_checksum_algorithm(Checksum::SHA256),
         )?);
@@ -83,7 +83,7 @@ fn s3_clients(builder: AmazonS3Builder, has_checksums: bool) -> Result<Clients, 
     Ok(clients)
 }
 
-/// `Cloud` retries by itself, between its calls on blocking threads.
+/// Disables the library's retries, because `Cloud` retries by itself, between its calls on blocking threads.
 fn no_retries() -> RetryConfig {
     RetryConfig {
         max_retries: 0,
@@ -95,7 +95,7 @@ fn secret(option: Option<&Password>) -> Option<String> {
     option.map(|password| password.text().to_owned())
 }
 
-/// The credentials that a store may know although no request carries them.
+/// The secret keys that no request carries, but that a store knows and might quote in an error message.
 fn secrets(options: &BrokerOptions, environment: Environment<'_>) -> Arc<[String]> {
     let configured = [
         &options.remote_log_storage_secret_access_key,

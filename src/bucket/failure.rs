@@ -148,7 +148,8 @@ pub(crate) fn classify(failure: &Failure, operation: Operation) -> (ErrorKind, S
     }
 }
 
-/// The causes that lie in a setting of the bucket or in a limit of the store. Their statuses alone would point to a permission or the endpoint.
+/// Classifies failures that are caused by a bucket setting or a limit of the store. The HTTP status alone would wrongly suggest a problem with a
+/// permission or the endpoint.
 fn classify_bucket_setting(
     rejection: &Rejection,
     operation: Operation,

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use crate::{BucketError, ErrorKind, Listing, MAX_LISTED, MAX_READ_BYTES, Object, UPLOAD_SUFFIX};
 
-/// Writeback starts after each chunk, so that little dirty data can delay the flushes of the broker's logs.
+/// Writeback starts after each chunk, so that there is never much dirty data to delay the flushes of the broker's logs.
 const WRITE_CHUNK_BYTES: usize = 1 << 20;
 /// A concurrent deletion may remove an empty directory just before a file is created in it.
 const CREATE_ATTEMPTS: usize = 8;
@@ -103,7 +103,7 @@ impl Folder {
         let file = self.create(key)?;
         let outcome = file.append(data).and_then(|()| file.publish());
         if outcome.is_err() {
-            // What remains is listed, so a later deletion removes it.
+            // Ignore an error: a leftover file appears in listings, so a later deletion removes it.
             let _ = file.discard();
         }
         outcome
@@ -130,7 +130,7 @@ impl Folder {
     }
 
     fn open_exclusively(&self, key: &str) -> io::Result<File> {
-        // One level at a time, because `create_dir_all` would also create a vanished root.
+        // Create one level at a time, because `create_dir_all` would also recreate a root that has vanished.
         let mut directory = self.root.clone();
         for part in key
             .rsplit_once('/')

@@ -31,9 +31,9 @@ pub use upload::Upload;
 pub const PART_BYTES: usize = 8 << 20;
 /// `KEY` with this suffix exists while an upload of `KEY` is unfinished. Deleting it aborts the upload.
 pub const UPLOAD_SUFFIX: &str = ".upload";
-/// The most bytes that one read returns.
+/// The maximum number of bytes that one read returns.
 pub const MAX_READ_BYTES: u64 = 256 << 20;
-/// The most objects and directories that one listing returns.
+/// The maximum number of objects and directories that one listing returns.
 pub const MAX_LISTED: usize = 2_000_000;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl Listing {
     }
 }
 
-/// Decides about a request that failed with `ErrorKind::Unavailable`.
+/// Decides whether to retry a request that failed with `ErrorKind::Unavailable`.
 pub trait RetryPolicy: Send + Sync {
     /// The delay before the next attempt, or `None` to fail. `elapsed` counts from the first attempt.
     fn delay(&self, error: &BucketError, retries: u32, elapsed: Duration) -> Option<Duration>;
@@ -187,7 +187,7 @@ impl Bucket {
         }
     }
 
-    /// Missing objects are no error. A key that ends with `UPLOAD_SUFFIX` also aborts its upload.
+    /// A missing object is not an error. Deleting a key that ends with `UPLOAD_SUFFIX` also aborts its upload.
     pub async fn delete(&self, keys: Vec<String>) -> Result<(), BucketError> {
         keys.iter().try_for_each(|key| check_key(key))?;
         match &self.backend {

@@ -6,7 +6,7 @@ use http::Request;
 const MAX_CHARS: usize = 500;
 /// Shorter values would match ordinary words.
 const MIN_SECRET_CHARS: usize = 5;
-/// A word of this length with digits and both cases is taken for a key, a token or a signature.
+/// A word of this length that has digits, uppercase and lowercase letters is assumed to be a key, a token or a signature.
 const MIN_OPAQUE_CHARS: usize = 32;
 const HIDDEN: &str = "[hidden]";
 
@@ -51,7 +51,7 @@ pub(crate) fn extract<'a>(xml: &str, secrets: impl Iterator<Item = &'a String>) 
     let mut secrets: Vec<&String> = secrets
         .filter(|secret| secret.len() >= MIN_SECRET_CHARS)
         .collect();
-    // One secret may contain another.
+    // Replace the longest first, because one secret may contain another.
     secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
     for secret in secrets {
         text = text.replace(secret.as_str(), HIDDEN);

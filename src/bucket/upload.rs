@@ -89,7 +89,7 @@ impl Upload {
         outcome
     }
 
-    /// Aborts the upload if it fails. The object may exist nevertheless, if only the response was lost.
+    /// Completes the upload, or aborts it if that fails. The object may exist despite an error, if only the response was lost.
     pub async fn complete(mut self) -> Result<(), BucketError> {
         let outcome = match (self.failed.take(), &mut self.target) {
             (Some(error), _) => Err(error),
@@ -149,7 +149,7 @@ impl Multipart {
     }
 
     async fn abort(mut self) -> Result<(), BucketError> {
-        // S3 may keep a part that arrives after the abort.
+        // Wait for the parts in flight, because S3 may keep a part that arrives after the abort.
         while let Some(task) = self.in_flight.pop_front() {
             let _ = task.await;
         }

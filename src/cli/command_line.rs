@@ -93,7 +93,7 @@ pub fn parse(
         own.file,
         own.options.config,
     ];
-    // `link create --command-config` is about the source cluster.
+    // Only client commands select their cluster with these flags. In `link create`, `--command-config` describes the source cluster.
     let levels: &[_] = if kind == Kind::Client { &levels } else { &[] };
     let invocation = Invocation {
         command: names.join(" "),
@@ -159,7 +159,7 @@ fn explain_unexpected(mut error: clap::Error, words: &[OsString]) -> clap::Error
     error
 }
 
-/// `dohle explain` accepts a flag both before and after its subcommand.
+/// Collects the values of `flag` from every command level, because `dohle explain` accepts a flag both before and after its subcommand.
 fn values<T: Clone + Send + Sync + 'static>(levels: &[(&str, &ArgMatches)], flag: &str) -> Vec<T> {
     let values = levels.iter();
     let values = values.filter_map(|(_, level)| level.try_get_one::<T>(flag).ok().flatten());
@@ -220,7 +220,7 @@ impl Inputs for Process {
     }
 
     fn is_this_machine(&self, host: &str) -> bool {
-        // Only a local address can be bound. Nothing is sent.
+        // Binding succeeds only for a local address, and sends no packet.
         UdpSocket::bind((host, 0_u16)).is_ok()
     }
 

@@ -218,10 +218,10 @@ fn confirm_node(command: &Command, config: &BrokerConfig) -> Result<(), String> 
         return Ok(());
     }
     let response = admin_http::page(config, dohle_net::node_identity::PATH)?;
-    // The command itself reports a response that is not JSON.
+    // If the response is not JSON, the command itself reports that later.
     let node = serde_json::from_str(&response.body).unwrap_or_default();
     match (confirmation::check(config, &node, &Process), command) {
-        // A probe must not fail because its file was edited before a restart.
+        // A health probe must not fail just because the configuration file was edited and the node has not been restarted yet.
         (Err(mismatch), Command::Health(_)) => {
             print_error(&format!("warning: {mismatch}"));
             Ok(())
@@ -289,7 +289,7 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
     }
     let mut faults: Vec<String> = refused.iter().map(ToString::to_string).collect();
     faults.extend(found.faults);
-    // With an invalid option, the probe could go to the wrong store.
+    // Test the object store only if all options are valid. Otherwise the test could reach the wrong store.
     if refused.is_empty() {
         faults.extend(check_bucket(&config).err());
     }
@@ -420,7 +420,7 @@ fn end_unfinished(reason: &str) {
     std::process::exit(1);
 }
 
-/// Uses its own thread, because the shutdown may block all others.
+/// Calls `act` on the next Ctrl-C. Uses a dedicated thread, because the shutdown may block all other threads.
 fn on_next_ctrl_c(act: impl FnOnce() + Send + 'static) {
     std::thread::spawn(move || {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
@@ -477,7 +477,7 @@ fn banner(broker: &Broker) -> String {
     let config = broker.node.config();
     for listener in &broker.listeners {
         let mut advertised = listener.advertised.clone();
-        // The banner is usually read outside the container.
+        // Prefer the published host, because the user usually connects from outside the container.
         let published = config.advertised_published_host.clone();
         advertised.host = published.unwrap_or(advertised.host);
         let _ = writeln!(
@@ -494,7 +494,7 @@ fn banner(broker: &Broker) -> String {
     text
 }
 
-/// Returns `None` for a signal, or the error that stopped the node.
+/// Waits until the node must stop. Returns `None` after a stop signal, or else the error that stopped the node.
 async fn wait_for_the_end(broker: &Broker, signals: &mut StopSignals) -> Option<String> {
     tokio::select! {
         () = signals.next() => None,

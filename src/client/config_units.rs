@@ -86,7 +86,7 @@ pub fn to_kafka_value(name: &str, text: &str) -> Result<String, String> {
     if !trimmed.starts_with(|first: char| first.is_ascii_digit() || first == '.') {
         return Ok(text.to_owned());
     }
-    // A retention of one minute instead of one month would delete the topic's records.
+    // Reject `M`: if the user meant months, a retention time in minutes would delete the topic's records.
     if unit != Unit::Bytes && trimmed.ends_with('M') {
         return Err(invalid(
             "M is ambiguous; write min for minutes, or 30d for a month",

@@ -1,6 +1,7 @@
 //! A connection to a broker with one request in flight at a time: framing, headers, and validation of each response before decoding.
 //!
-//! A caller that abandons a request must also drop the connection, or the late response would be taken for the next request's.
+//! A caller that abandons a request must also drop the connection. Otherwise the late response would be mistaken for the response to the next
+//! request.
 
 use std::future::poll_fn;
 use std::io;
@@ -82,7 +83,7 @@ impl Stream {
     }
 }
 
-/// Frames without a response, which are sent while a request waits.
+/// Frames that get no response, and that are sent while a request is waiting for its response.
 #[derive(Debug, Default)]
 struct Notices {
     queued: Option<UnboundedReceiver<Bytes>>,
@@ -133,7 +134,7 @@ pub struct Connection {
     correlation_id: i32,
     largest_answer: usize,
     read: BytesMut,
-    /// Shortly before the SASL session expires, at which point the broker closes the connection (KIP-368).
+    /// A time shortly before the SASL session expires. The broker closes the connection when the session expires (KIP-368).
     usable_until: Option<Instant>,
 }
 
@@ -200,7 +201,7 @@ impl Connection {
             Stream::Plain(stream) => &*stream,
             Stream::Tls(stream) => stream.get_ref().0,
             Stream::InProcess(stream) => {
-                // An exhausted task budget would make a closed stream look idle.
+                // Bypass tokio's cooperative scheduling. If the task's budget were exhausted, a closed stream would look idle.
                 let read = tokio::task::coop::unconstrained(stream.read_u8());
                 return read.now_or_never().is_none();
             }
@@ -358,7 +359,7 @@ impl Connection {
     async fn read_at_least(&mut self, length: usize, notices: &mut Notices) -> io::Result<()> {
         self.read.reserve(length.saturating_sub(self.read.len()));
         while self.read.len() < length {
-            // Reading continues during a write, because a broker does not read while it sends.
+            // Keep reading while a write is pending, because a broker does not read while it is sending a response.
             let read = poll_fn(|cx| {
                 if let Poll::Ready(Err(error)) = notices.poll_send(cx, self.stream.writer()) {
                     return Poll::Ready(Err(error));
@@ -409,7 +410,7 @@ pub fn is_refusal_of_ensemble(frame: &[u8]) -> bool {
 /// Identifies a response in another protocol. As a Kafka frame length, these bytes would far exceed any valid size.
 fn foreign_protocol(first_bytes: [u8; LENGTH_BYTES]) -> Option<&'static str> {
     match &first_bytes {
-        // A TLS alert: the peer took the request for a malformed handshake.
+        // A TLS alert: the peer interpreted the request as a malformed handshake.
         [0x15, 0x03, ..] => Some("TLS"),
         b"HTTP" => Some("HTTP"),
         _ => None,

@@ -88,7 +88,7 @@ impl ClientError {
     }
 }
 
-/// A broker's message without the words that the error already has.
+/// Strips the "Authentication failed" prefix from a broker's message, because the client's error already says that.
 fn login_cause(message: &str) -> &str {
     const PREFIXES: [&str; 3] = [
         "Authentication failed during authentication due to ",
@@ -199,7 +199,7 @@ fn meaning(code: ErrorCode) -> &'static str {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let message = match self.code {
-            // The brokers' messages for these codes name neither the cause nor the option to set.
+            // Use our own description for these codes, because the brokers' messages name neither the cause nor the option to set.
             ErrorCode::UnknownTopicOrPartition | ErrorCode::SecurityDisabled => None,
             _ => self.told.as_deref(),
         };

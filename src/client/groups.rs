@@ -348,7 +348,7 @@ impl Client {
         Box::pin(async move {
             let request = OffsetFetchRequest {
                 group_id: group_id(name),
-                // All of them.
+                // `None` selects all topics.
                 topics: None,
                 require_stable: stable,
                 ..OffsetFetchRequest::default()

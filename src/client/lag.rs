@@ -109,7 +109,7 @@ async fn read_coordinator(
             requests.push(soon(read_group(client, group)));
         }
         let responses = join_all(requests).await;
-        // Each further chunk would wait for the same timeout.
+        // Stop if the coordinator is unreachable, because each remaining chunk would wait for the same timeout.
         let is_unreachable = responses.iter().all(is_unanswered);
         for (group, response) in chunk.iter().zip(responses) {
             if let Ok((reads, partitions)) = response {
@@ -195,7 +195,7 @@ async fn share_offsets(
 #[derive(Debug, Default)]
 pub(crate) struct Leaders {
     pub(crate) by_topic: BTreeMap<Arc<str>, BTreeMap<i32, i32>>,
-    /// Committed offsets can outlast their topic.
+    /// The deleted topics. A group may still have committed offsets for them.
     deleted: BTreeSet<Arc<str>>,
 }
 
@@ -225,7 +225,7 @@ pub(crate) async fn leaders(
     Ok(leaders)
 }
 
-/// Partitions with their leader, by leader.
+/// Maps each leader to its partitions, each of which is again paired with the leader's id.
 type ByLeader = BTreeMap<i32, BTreeMap<TopicPartition, i32>>;
 
 /// Adds the remaining partitions of each group's topics, the end offsets and the lag.

@@ -1,7 +1,7 @@
 //! Finds the offset at which the last N records of a partition start.
 //!
-//! `end - N` is too late if transaction markers, aborted records or compaction occupy some of the offsets. The search therefore counts
-//! records in growing windows, from the end backwards. Each offset is read at most once, and the log start offset ends the search.
+//! `end - N` yields too few records if transaction markers, aborted records or compaction gaps occupy some of the offsets. The search therefore
+//! counts records in growing windows, from the end backwards. Each offset is read at most once, and the search stops at the log start offset.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
@@ -18,7 +18,7 @@ const FETCH_BYTES: i32 = 4 << 20;
 /// The search in one partition.
 #[derive(Debug)]
 struct Search {
-    /// `next` is the log start offset. The offsets from `until` on have been counted.
+    /// The offsets whose records have not been counted yet. `next` is the log start offset, and all records from `until` on have been counted.
     uncounted: Position,
     missing: i64,
     width: i64,
@@ -42,7 +42,7 @@ impl Search {
         search
     }
 
-    /// Returns `None` when `uncounted.until` is the result.
+    /// The next range of offsets to read. Returns `None` when the search is finished; its result is then `uncounted.until`.
     fn window(&self) -> Option<Position> {
         let Position { next, until, .. } = self.uncounted;
         (self.missing > 0 && next < until).then(|| Position {
@@ -105,7 +105,8 @@ impl Client {
                 let starts = self.starts_of_last(&logs, count, range.committed).await?;
                 for (partition, position) in &mut positions {
                     position.next = starts.get(partition).copied().unwrap_or(position.next);
-                    // On a busy topic, the records were counted from a later end than the first lookup returned.
+                    // Use the end offset from which the records were counted. On a busy topic, it is later than the one that the first lookup
+                    // returned.
                     if let (Some(Moment::End), Some(log)) = (range.to, logs.get(partition)) {
                         position.until = log.until;
                     }

@@ -130,7 +130,7 @@ pub struct Client {
     tls: Option<Arc<ClientConfig>>,
     brokers: Mutex<Brokers>,
     idle: Mutex<Vec<Link>>,
-    /// A cluster that must not be mistaken for the intended one: its id, and the addresses of each of its brokers.
+    /// The cluster that this client must not connect to: its id, and the addresses of each of its brokers.
     apart_from: Option<(String, Vec<Vec<Address>>)>,
     /// The broker that this client runs in.
     local: Option<LocalBroker>,
@@ -162,7 +162,8 @@ impl Client {
         Self { local, ..self }
     }
 
-    /// Metadata can report another address than the registered one, depending on the broker that responded.
+    /// Returns the local broker if `address` refers to it. Depending on which broker responded, Metadata can report an address that differs from the
+    /// registered one.
     fn local_broker_at(&self, address: &Address) -> Option<&LocalBroker> {
         self.local.as_ref().filter(|local| {
             local.address == *address
@@ -170,8 +171,8 @@ impl Client {
         })
     }
 
-    /// Keeps a node's client from connecting to the node's own cluster, to which a host name may later resolve. The cluster id alone is not
-    /// enough, because an import preserves it.
+    /// Prevents a node's client from connecting to the node's own cluster, which could happen if a host name later resolves to that cluster. The
+    /// cluster id alone does not identify the cluster, because an import preserves the id.
     pub fn apart_from(self, cluster_id: &str, addresses: Vec<Vec<(String, u16)>>) -> Self {
         Self {
             apart_from: Some((cluster_id.to_owned(), addresses)),
@@ -179,8 +180,8 @@ impl Client {
         }
     }
 
-    /// A client for the same cluster that shares no connections with this one. A broker ignores a connection while it throttles it, so
-    /// requests that are subject to a quota would otherwise delay all others.
+    /// A client for the same cluster that shares no connections with this one. A broker does not read from a connection while throttling it, so on a
+    /// shared connection, requests that are subject to a quota would delay all others.
     pub fn with_own_connections(&self) -> Self {
         Self {
             brokers: Mutex::new(self.brokers.lock().clone()),
@@ -221,7 +222,7 @@ impl Client {
         self.ask_over(link, request, version).await
     }
 
-    /// For a request that waits for other clients, and may therefore take `longer` than usual.
+    /// Extends the timeout by `longer`, for a request that waits for other clients.
     async fn ask_with_extra_time<R: Request>(
         &self,
         to: To,
@@ -312,7 +313,7 @@ impl Client {
     }
 
     async fn any_link(&self) -> Result<Link, ClientError> {
-        // A client inside a broker uses that broker, because an idle connection can lead to a broker that hangs.
+        // A client that runs inside a broker uses that broker. Any other idle connection might lead to a broker that hangs.
         let local = self.local.as_ref().map(|local| &local.address);
         if let Some(link) = self.take_idle(local) {
             return Ok(link);
@@ -459,7 +460,7 @@ impl Client {
         })
     }
 
-    /// A controller listener does not serve Metadata. It lists the controllers, which then take the place of brokers (KIP-919).
+    /// Lists the controllers, which the client then uses in place of brokers. A controller listener does not serve Metadata requests (KIP-919).
     async fn controllers(&self, link: Link) -> Result<MetadataResponse, ClientError> {
         const CONTROLLERS: i8 = 2;
         let version = link.version::<DescribeClusterRequest>()?;
@@ -497,7 +498,8 @@ impl Client {
                 named.join(",")
             )));
         }
-        // An additional listener may be configured in advance, for when it takes over the name.
+        // Fail only if all addresses of a broker conflict. An additional listener may be configured in advance, for the time when this cluster takes
+        // over the host name.
         let mut hidden = brokers.iter().filter(|own| own.iter().all(is_told));
         match hidden.find_map(|own| own.first()) {
             Some(address) => Err(ClientError::Other(format!(
@@ -509,7 +511,7 @@ impl Client {
         }
     }
 
-    /// For callers that query every broker. Metadata lists a crashed broker for a few more seconds, but DescribeCluster does not.
+    /// The live brokers, for callers that query every broker. Uses DescribeCluster, because Metadata still lists a crashed broker for a few seconds.
     pub fn live_brokers(&self) -> BoxFuture<'_, Result<Vec<MetadataResponseBroker>, ClientError>> {
         Box::pin(async move {
             let mut brokers = self.metadata(Some(&[]), false).await?.brokers;

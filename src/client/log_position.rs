@@ -71,7 +71,7 @@ fn ago(text: &str) -> Option<i64> {
     i64::from(count).checked_mul(seconds * 1000)
 }
 
-/// UTC if the machine has no time zone. An unknown zone in `TZ` is an error, because UTC would select other records.
+/// The machine's time zone, or UTC if it has none. An unknown zone in `TZ` is an error, because falling back to UTC would select the wrong records.
 fn local_zone() -> Result<TimeZone, String> {
     TimeZone::try_system().or_else(|_| match std::env::var("TZ") {
         Ok(name) if !name.ends_with("UTC") => Err(format!(
@@ -86,7 +86,8 @@ fn local_time(text: &str, zone: &TimeZone) -> Option<i64> {
     Some(zone.to_timestamp(time).ok()?.as_millisecond())
 }
 
-/// The most recent occurrence of `9:00` or `09:00:30`. A time in the future would make a group reset skip all records.
+/// The most recent occurrence of a time of day such as `9:00` or `09:00:30`. The result is never in the future, because a group reset to a future
+/// time would skip all records.
 fn time_of_day(text: &str, now: &ZonedDateTime) -> Option<i64> {
     let is_plain = text
         .bytes()

@@ -1,7 +1,7 @@
-//! Reads all records, as `read_uncommitted` does, so that `each_marked_record` can tell which of them were aborted.
+//! Reads all records, as `read_uncommitted` does, in a way that lets `each_marked_record` determine which of them were aborted.
 //!
-//! A broker lists aborted transactions only in responses to `read_committed` fetches, and those end at the last stable offset. The offsets
-//! below it are therefore fetched with `read_committed`, and the remaining ones afterwards with `read_uncommitted`.
+//! A broker lists aborted transactions only in responses to `read_committed` fetches, which end at the last stable offset. The records below that
+//! offset are therefore fetched with `read_committed`, and the remaining ones afterwards with `read_uncommitted`.
 
 use std::collections::BTreeMap;
 

@@ -31,7 +31,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Fail with the last error if no coordinator responds for this long.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 const ASSIGNOR: &str = "range";
-/// The last version that names a single member instead of a list.
+/// The last LeaveGroup version that names a single member instead of a list.
 const LEAVE_VERSION: i16 = 2;
 
 pub struct Member<'a> {
@@ -226,7 +226,7 @@ impl<'a> Member<'a> {
         })
     }
 
-    /// Returns false if the group has rebalanced or its coordinator is unavailable. The records may then be read again.
+    /// Commits offsets. Returns false if the group has rebalanced or its coordinator is unavailable; the uncommitted records may then be read again.
     pub async fn commit(
         &self,
         offsets: &BTreeMap<TopicPartition, Committed>,

@@ -10,9 +10,10 @@ use std::time::Duration;
 use futures_util::future::select_all;
 use tokio::time::{sleep, timeout};
 
-/// The system's resolver waits five seconds for a lost response. Another lookup usually succeeds sooner.
+/// The delay before an additional lookup is started. The system's resolver waits five seconds for a lost response, so a new lookup usually succeeds
+/// sooner.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Enough intervals for the first lookup to fall back to a second name server.
+/// The maximum number of lookups. The total wait is long enough for the first lookup to fall back to a second name server.
 const MAX_LOOKUPS: u32 = 7;
 
 /// Returns the addresses of `host`. Waits for seven seconds or for `min_timeout`, whichever is longer.

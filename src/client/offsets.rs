@@ -149,7 +149,7 @@ impl Client {
                 async move { (partitions, self.ask(To::Broker(leader), &request).await) }
             });
             for (partitions, response) in join_all(requests).await {
-                // The other brokers' results are still useful.
+                // Report an error only for this broker's partitions, because the other brokers' results are still useful.
                 if let Err(error @ ClientError::Down { .. }) = &response {
                     let refusal = Refusal {
                         code: ErrorCode::LeaderNotAvailable,

@@ -23,7 +23,7 @@ pub struct ClientOptions {
     pub login: Option<Login>,
     /// The `ssl.*` options.
     pub tls: BrokerConfig,
-    /// `ssl.endpoint.identification.algorithm` is not empty.
+    /// Whether to verify the broker's host name, which is the case unless `ssl.endpoint.identification.algorithm` is empty.
     pub checks_host: bool,
     pub connect_within: Duration,
     pub answer_within: Duration,
@@ -146,7 +146,7 @@ fn milliseconds(name: &str, text: &str) -> Result<Duration, InvalidOption> {
 /// Parses a comma-separated list of `host:port`. The port defaults to Kafka's.
 pub fn servers(text: &str) -> Result<Vec<(String, u16)>, String> {
     const PORT: u16 = 9092;
-    // The errors below, and those of the connection, would quote the password.
+    // Reject credentials first, because the parse errors below and later connection errors would quote the password.
     if text.contains('@') {
         return Err("a broker address cannot contain credentials: use sasl.jaas.config, or sasl.username and sasl.password".to_owned());
     }
@@ -190,7 +190,7 @@ impl LoginParts {
         let module = module.map_err(|reason| invalid(JAAS, reason))?;
         let of_module = |name: &str| module.as_ref()?.options.get(name).cloned();
         let mechanism = self.mechanism.as_deref().unwrap_or_else(|| {
-            // Kafka defaults to Kerberos, but the login module is a better indication.
+            // Without `sasl.mechanism`, Kafka defaults to Kerberos. Inferring the mechanism from the login module is more likely to be right.
             let class = module.as_ref().map_or("", |module| module.class.as_str());
             match class.rsplit('.').next() {
                 Some("ScramLoginModule") => "SCRAM-SHA-256",

@@ -14,13 +14,13 @@ use dohle_protocol::messages::{
     TransactionalId,
 };
 
-/// The last API versions of the transaction protocol that this client uses.
+/// The highest API versions that use the original transaction protocol.
 pub(crate) const PRODUCE_VERSION: i16 = 11;
 const ADD_VERSION: i16 = 3;
 const END_VERSION: i16 = 4;
 /// Kafka's `transaction.timeout.ms`.
 const TIMEOUT_MS: i32 = 60_000;
-/// The previous transaction completes within a few milliseconds.
+/// The retry delay is short, because the previous transaction completes within a few milliseconds.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 

@@ -28,7 +28,7 @@ use dohle_protocol::record_batch::increment_sequence;
 /// A batch of this size is ready to send.
 const ENOUGH_BYTES: usize = 128 << 10;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// Longer than a typical leader change.
+/// Retries are reported after this long, which is longer than a typical leader change takes.
 const REPORT_RETRIES_AFTER: Duration = Duration::from_secs(2);
 /// Kafka's `delivery.timeout.ms`.
 const DELIVER_WITHIN: Duration = Duration::from_secs(120);
@@ -80,7 +80,7 @@ pub struct Producer<'a> {
     leaders: BTreeMap<i32, i32>,
     /// `None` if the producer is not idempotent.
     id: Option<(ProducerId, ProducerEpoch)>,
-    /// The partitions in which this producer continues under another producer's id.
+    /// The partitions to which this producer writes with another producer's id.
     taken_over: BTreeMap<i32, ProducerId>,
     sequences: BTreeMap<i32, i32>,
     /// The partition that a broker rejected in the last flush, if any.
@@ -161,8 +161,8 @@ impl<'a> Producer<'a> {
         batches.push_back(BatchBuilder::new(Offset::ZERO, compression));
     }
 
-    /// Sends the partition's next batch with this producer id and sequence number. A broker accepts it only if it has the preceding batches and
-    /// no later one.
+    /// Sends the partition's next batch with this producer id and sequence number. A broker accepts the batch only if its log contains that
+    /// producer's preceding batches and no later one.
     pub fn go_on_as(&mut self, partition: i32, id: ProducerId, sequence: i32) {
         self.taken_over.insert(partition, id);
         self.sequences.insert(partition, sequence);
@@ -209,7 +209,8 @@ impl<'a> Producer<'a> {
             .collect();
     }
 
-    /// `None` if the user may write but not idempotently. Brokers before 2.8 required a separate permission for that.
+    /// Requests a producer id. Returns `None` if the user may write, but not idempotently: brokers before 2.8 require a separate permission for
+    /// idempotent writes.
     fn new_id(&self) -> BoxFuture<'_, Result<Option<(ProducerId, ProducerEpoch)>, ClientError>> {
         Box::pin(async move {
             let request = InitProducerIdRequest::default()

@@ -12,7 +12,7 @@ use dohle_base::types::TopicPartition;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Range {
     pub from: Moment,
-    /// `None` means no end.
+    /// `None` means that the range is unbounded.
     pub to: Option<Moment>,
     /// Empty means all partitions.
     pub partitions: Vec<i32>,

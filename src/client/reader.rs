@@ -34,7 +34,7 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 pub struct Position {
     pub leader: i32,
     pub next: i64,
-    /// The exclusive end offset. `i64::MAX` means no end.
+    /// The exclusive end offset, or `i64::MAX` for an unbounded read.
     pub until: i64,
 }
 
@@ -58,7 +58,8 @@ pub struct Reader<'a> {
     /// The maximum size of one response.
     max_bytes: i32,
     positions: BTreeMap<TopicPartition, Position>,
-    /// The most recently read partition is requested last, because a response has limited space.
+    /// The order of the partitions in fetch requests. The most recently read partition comes last, so that every partition gets a turn although the
+    /// response size is limited.
     turns: Vec<TopicPartition>,
     asked: FuturesUnordered<Pin<Box<dyn Future<Output = FetchOutcome> + Send + 'a>>>,
     busy: Vec<i32>,
@@ -219,7 +220,8 @@ impl<'a> Reader<'a> {
         positions.all(|position| position.until < i64::MAX)
     }
 
-    /// A fetch returns no records while the broker downloads them (`is_withheld`), or if an unclean election has shortened the log.
+    /// Handles a fetch that returned no records although some are expected. This happens while the broker downloads them from the object store
+    /// (`is_withheld`), or after an unclean election has truncated the log.
     fn wait_for_the_rest(&mut self, is_withheld: bool) -> Result<Vec<Read>, ClientError> {
         let since = *self.failing.get_or_insert_with(Instant::now);
         match since.elapsed() > GIVE_UP_AFTER {

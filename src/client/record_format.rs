@@ -26,9 +26,9 @@ pub enum Format {
     Int,
     Long,
     Double,
-    /// 36 characters. When reading, 16 bytes are accepted too.
+    /// A UUID as 36 characters of text. When reading, 16 raw bytes are accepted too.
     Uuid,
-    /// 16 bytes.
+    /// A UUID as 16 raw bytes.
     UuidBytes,
 }
 
@@ -77,7 +77,7 @@ impl Format {
         Shown { text, format }
     }
 
-    /// Like `show`, but `Auto` also takes 4, 8 or 16 bytes that are not printable text for an int, a long or a UUID.
+    /// Like `show`, but `Auto` also interprets 4, 8 or 16 bytes that are not printable text as an int, a long or a UUID.
     pub fn show_key(self, bytes: &[u8]) -> Shown<'_> {
         let is_binary = || {
             let text = std::str::from_utf8(bytes).ok();

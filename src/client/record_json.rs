@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use crate::json_text::laid_out;
 use dohle_protocol::record::{Header, Record};
 
-/// One JSON object in one line, its fields in this order.
+/// Formats a JSON object on one line, with its fields in the given order.
 pub fn object<'a>(fields: impl IntoIterator<Item = (&'a str, Value)>) -> String {
     let fields = fields.into_iter();
     let fields: Vec<String> = fields
@@ -109,7 +109,7 @@ fn header(header: Value) -> Result<(Vec<u8>, Option<Vec<u8>>), String> {
     Ok((name.into_bytes(), value))
 }
 
-/// An unknown field is probably a typo, and must not be dropped silently.
+/// Fails if any field remains. An unknown field is probably a typo, and must not be dropped silently.
 fn known(left: &Map<String, Value>) -> Result<(), String> {
     match left.keys().next() {
         None => Ok(()),
@@ -129,13 +129,13 @@ fn number(object: &mut Map<String, Value>, name: &str) -> Result<Option<i64>, St
     }
 }
 
-/// Ignores the record's former position, and the decoded copies of its key and value.
+/// Parses a record from JSON. Ignores the fields that give the record's original position, and the decoded copies of its key and value.
 pub fn read(line: &[u8]) -> Result<OwnedRecord, String> {
     let object = serde_json::from_slice(line).map_err(|error| format!("invalid JSON: {error}"))?;
     let Value::Object(mut object) = object else {
         return Err("a record must be a JSON object: {\"key\": …, \"value\": …}".to_owned());
     };
-    // Parsing has rounded the numbers.
+    // Take a JSON key or value from the original text, because parsing may have rounded its numbers.
     let written: BTreeMap<String, &RawValue> = serde_json::from_slice(line).unwrap_or_default();
     for name in ["key", "value"] {
         let found = object

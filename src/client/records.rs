@@ -39,7 +39,7 @@ pub enum Outcome {
     Pending,
 }
 
-/// Visits the records in order and returns the next offset to fetch. The record at which `see` breaks counts as read.
+/// Visits the records in order and returns the next offset to fetch. If `see` returns `Break` for a record, that record counts as read.
 pub fn each_record(
     fetched: &Fetched,
     mut see: impl FnMut(&BatchHeader, &Record<'_>) -> ControlFlow<()>,

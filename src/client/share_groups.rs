@@ -1,7 +1,7 @@
 //! Share groups: their members, lag and start offsets.
 //!
-//! A share group commits no offsets and completes records in any order. It is displayed with the committed offset that would give
-//! the same lag.
+//! A share group commits no offsets and completes records in any order. For display, it is given the committed offset at which a consumer group would
+//! have the same lag.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use dohle_protocol::messages::{
 pub enum Reads {
     /// Each member has its own partitions.
     Partitions,
-    /// A share group: each member gets its own records.
+    /// A share group: individual records are distributed among the members.
     Records,
 }
 

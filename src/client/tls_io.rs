@@ -63,7 +63,7 @@ fn poll_batch<Side>(
     session: &mut ConnectionCommon<Side>,
     buffer: &mut BytesMut,
 ) -> Poll<io::Result<()>> {
-    // A nearly empty buffer is cheap to reallocate, so it always gets a whole record.
+    // A nearly empty buffer is cheap to reallocate, so read at least one full TLS record even if it exceeds the spare capacity.
     let wanted = spare(buffer).max(RECORD_BYTES.saturating_sub(buffer.len()));
     with_batch_buffer(|batch| {
         let len = batch.len().min(wanted + BATCH_OVERHEAD_BYTES);

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use dohle_protocol::messages::ApiVersionsResponse;
 use dohle_protocol::schema::{self, Versions};
 
-/// The highest versions used for these APIs. Newer versions identify topics by id, or batch several groups. Every broker from 2.8 to 4.4
-/// supports these versions.
+/// The highest versions used for these APIs. Newer versions identify topics by id, or batch several groups. Every broker from 2.8 to 4.4 supports the
+/// versions listed here.
 const AT_MOST: [(i16, i16); 6] = [
     (0, 12), // Produce
     (1, 12), // Fetch

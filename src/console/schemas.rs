@@ -30,7 +30,7 @@ pub(crate) fn routes() -> Router<ConsoleState> {
 }
 
 const PAGE_SIZE: usize = 200;
-/// No stored subject starts with this prefix.
+/// The prefix of the default context. No subject is stored with this prefix.
 const DEFAULT_CONTEXT: &str = ":.:";
 
 type Parameters = BTreeMap<String, String>;
@@ -39,7 +39,8 @@ fn parameter<'a>(parameters: &'a Parameters, name: &str) -> &'a str {
     parameters.get(name).map_or("", String::as_str)
 }
 
-/// Browsers resolve the path segments `.` and `..`, even percent-encoded. These subjects therefore get the prefix of the default context.
+/// The URL path of a subject. Browsers resolve the path segments `.` and `..` even if they are percent-encoded, so subjects with these names get the
+/// prefix of the default context.
 fn path(subject: &str) -> String {
     let prefix = if matches!(subject, "." | "..") {
         DEFAULT_CONTEXT

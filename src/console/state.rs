@@ -19,7 +19,7 @@ use dohle_runtime::ensemble::zab_peer::MetadataHandle;
 
 /// Limits concurrent record reads, because each buffers records in memory. Further reads wait.
 const READERS: usize = 4;
-/// Further live tails are refused.
+/// The maximum number of concurrent live tails. Additional ones are rejected.
 pub(crate) const MAX_TAILS: usize = 8;
 /// Clients are replaced after this time, because brokers close idle connections.
 const CLIENT_LASTS: Duration = Duration::from_secs(60);

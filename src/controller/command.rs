@@ -498,7 +498,7 @@ pub enum Lack {
     /// Another replica has more records, which may have been committed. The leader resigns only if an eligible successor exists.
     #[n(0)]
     Suspected,
-    /// The replica can lead again only after it has caught up, or by an unclean election.
+    /// The leader is known to lack records. It can lead again only after it has caught up, or by an unclean election.
     #[n(1)]
     Certain,
 }

@@ -66,10 +66,10 @@ pub enum LinkCommand {
     ImportProducerIds(#[n(0)] ProducerId),
     #[n(10)]
     Reverse(#[n(0)] Reverse),
-    /// A client of this cluster has changed the group's position.
+    /// A client of this cluster has changed the group's offsets.
     #[n(11)]
     GroupIsRead(#[n(0)] GroupNews),
-    /// The group has left the source cluster, and its offsets have been copied.
+    /// The group no longer consumes from the source cluster, and its offsets have been copied.
     #[n(12)]
     GroupPromoted(#[n(0)] GroupNews),
     #[n(13)]
@@ -235,7 +235,7 @@ fn delete(image: &MetadataImage, name: &str) -> Result<Vec<Record>, ApiError> {
     Ok(kept.chain([remove]).map(Record::Link).collect())
 }
 
-/// The link record that accompanies a topic deletion. A promoted topic belongs to this cluster, so the link must not copy its old records again.
+/// The link record that accompanies a topic deletion. A promoted topic belongs to this cluster, so the link must not mirror the source's topic again.
 pub(crate) fn deleted(image: &MetadataImage, topic: &str) -> Option<Record> {
     let linked = image.links().topic(topic)?;
     (linked.state == MirrorState::Own && image.notes_deleted_of_links()).then(|| {

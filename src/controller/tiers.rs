@@ -24,7 +24,7 @@ use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TimestampMs, TopicId};
 /// Keeps the name of a topic's directory within the 255 bytes that file systems allow.
 const MAX_NAME_BYTES: usize = 200;
 
-/// The bits of a revision above these count the takeovers of the bucket.
+/// The bits of a revision from this position upward hold the era, which counts the takeovers of the bucket.
 const ERA_SHIFT: u32 = 48;
 
 pub type TierKey = (TopicId, PartitionId);
@@ -127,8 +127,8 @@ impl TierHead {
             .map_or(self.start, |list| list.end.max(self.start))
     }
 
-    /// The log start offset with a former owner's list that starts at `start`. A head that has never had a list began at the *local* start, which
-    /// does not prove that the earlier records were deleted.
+    /// The log start offset after adopting a former owner's segment list that starts at `start`. If the head has never had a list, its own start is
+    /// ignored: that offset was the *local* log start, which does not prove that the earlier records were deleted.
     pub fn start_with(&self, start: Offset) -> Offset {
         match self.revision {
             0 => start,
@@ -155,7 +155,7 @@ pub struct TierCommand {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum TierChange {
-    /// Creates an empty tier at this log start offset. It precedes the first upload, so that the metadata knows of every object.
+    /// Creates an empty tier at this log start offset. It precedes the first upload, so that every object belongs to a tier that is in the metadata.
     #[n(0)]
     Begin(#[n(0)] Offset),
     /// Raises the log start offset. It does not change the revision, so uploads in progress remain valid.
@@ -309,7 +309,7 @@ fn apply(
     Some(head)
 }
 
-/// `None` unless `current` still has `revision`, and `new` keeps its records.
+/// Returns `None` unless `current` still has `revision`, and `new` ends no earlier than `current`.
 fn replace_list(current: &TierHead, revision: u64, new: TierHead) -> Option<TierHead> {
     let is_valid = new.end() >= current.end() && (new.list.is_none() || !new.is_retired);
     (revision == current.revision && new.revision > revision && is_valid).then_some(new)

@@ -93,7 +93,7 @@ impl ShardMachine for GroupCoordinator {
         soft.next_expiry()
     }
 
-    /// No topic has this name.
+    /// A tombstone for the offset of a topic with an empty name, which cannot exist.
     fn nothing() -> Record {
         Record::tombstone_of_offset(&"".into(), &"".into(), 0)
     }
@@ -209,7 +209,8 @@ impl GroupCoordinators {
         if concerns_groups(delta) {
             self.shards.tell_all(&Command::Metadata(Arc::clone(image)));
         }
-        // Delete in steps: there may be millions of offsets, and the metadata already hides them.
+        // Delete the offsets in steps: there may be millions, and they are already invisible to clients because the metadata no longer has their
+        // topic.
         if !deleted.is_empty() {
             self.shards.broadcast_in_steps(deletions(&deleted));
         }
@@ -255,7 +256,7 @@ impl GroupCoordinators {
     pub async fn end_transaction(&self, index: PartitionId, end: TransactionEnd) -> ErrorCode {
         let request = Request::EndTransaction(end);
         match self.shards.request_of(index, request).await {
-            // The caller is a broker, which should retry.
+            // The caller is a broker that writes transaction markers. Return an error on which it retries.
             Reply::EndTransaction(
                 ErrorCode::CoordinatorLoadInProgress | ErrorCode::NotCoordinator,
             ) => ErrorCode::NotLeaderOrFollower,

@@ -32,17 +32,17 @@ use history::{History, push_bounded};
 use progress::{Position, Progress, Row, TopicEnds};
 
 const MIN_INTERVAL: Duration = Duration::from_secs(10);
-/// The interval is at least this many times as long as the computation of a sample.
+/// The sampling interval is at least this multiple of the time that it takes to compute a sample.
 const COST_FACTOR: u32 = 50;
 const NOTES_KEPT_MS: i64 = 3_600_000;
-/// The limit on groups of other coordinators for which `note` keeps samples.
+/// The maximum number of groups, coordinated by other brokers, for which `note` keeps samples.
 const MAX_NOTED_GROUPS: usize = 100;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Offsets = BTreeMap<TopicPartition, i64>;
-/// Partitions with their leader, by leader.
+/// Maps each leader to its partitions, each of which is again paired with the leader's id.
 type ByLeader = BTreeMap<i32, BTreeMap<TopicPartition, i32>>;
-/// By group and topic.
+/// The progress of each group in each topic.
 type Progresses = BTreeMap<(Arc<str>, Arc<str>), Progress>;
 
 #[derive(Debug, Default)]
@@ -103,7 +103,7 @@ impl GroupLag {
         reports
     }
 
-    /// Visits each group and topic that has partitions with an unknown lag, with their number.
+    /// Visits each group and topic that has partitions with an unknown lag, with the number of such partitions.
     pub fn for_each_unknown(&self, mut each: impl FnMut(&str, &str, u32)) {
         let latest = Arc::clone(&self.latest.lock());
         for ((group, topic), progress) in latest.iter() {
@@ -154,7 +154,7 @@ impl GroupLag {
     }
 }
 
-/// The high watermark of a replica that is out of sync would understate the lag.
+/// Returns the local replica only if it is in sync, because the high watermark of an out-of-sync replica would understate the lag.
 fn in_sync_replica(
     replicas: &Replicas,
     topic: &str,
@@ -219,7 +219,7 @@ async fn list_share_groups(context: &ShareContext) -> Option<Vec<Arc<str>>> {
     Some(groups.into_iter().map(|group| group.group_id).collect())
 }
 
-/// The positions of share groups, which the share coordinators hold. Those that are not reported in time are missing.
+/// Fetches the positions of share groups from the share coordinators. Omits positions that are not reported in time.
 async fn share_rows(context: &ShareContext, groups: &[Arc<str>]) -> Vec<Row> {
     let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
     let mut rows = Vec::new();
@@ -279,7 +279,7 @@ fn for_each_topic(context: &ShareContext, shared: &[Row], mut each: impl FnMut(&
     }
 }
 
-/// The partitions whose start offsets, and those whose end offsets, must be fetched from other brokers.
+/// Returns two sets of partitions on other brokers: those whose start offsets must be fetched, and those whose end offsets must be fetched.
 fn remote_partitions(context: &ShareContext, shared: &[Row]) -> (ByLeader, ByLeader) {
     let image = context.cluster.metadata();
     let (mut partly_read, mut read) = (BTreeSet::new(), BTreeSet::new());
@@ -293,7 +293,7 @@ fn remote_partitions(context: &ShareContext, shared: &[Row]) -> (ByLeader, ByLea
         }
         read.insert(Arc::clone(&first.topic));
     });
-    // For the lag metric, which a share coordinator reports.
+    // Include the topics of the share partitions that are coordinated here, because the share coordinator reports their lag metric.
     context.for_each_share_offset(|_, topic, _, _| {
         read.insert(Arc::clone(topic));
     });
@@ -351,7 +351,7 @@ async fn fetch_offsets(
         let found = found.into_iter();
         offsets.extend(found.filter_map(|(partition, at)| Some((partition, at.ok()?.offset))));
     }
-    // A restarted broker has a new key, which only a new client knows.
+    // Discard the client if a broker did not respond. That broker may have restarted with a new process key, which only a new client knows.
     *kept = all_responded.then_some(client);
     offsets
 }
@@ -366,7 +366,7 @@ fn progresses(
     let mut ends: BTreeMap<Arc<str>, TopicEnds> = BTreeMap::new();
     let mut progresses = Progresses::new();
     for_each_topic(context, shared, |first, rows| {
-        // Offsets can outlast their topic.
+        // Committed offsets can remain after their topic is deleted.
         let Some(topic) = image.topic(&first.topic) else {
             return;
         };

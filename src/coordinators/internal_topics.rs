@@ -33,7 +33,8 @@ pub fn unavailable(reason: Option<String>) -> ApiError {
     }
 }
 
-/// A full disk keeps its own error code, which librdkafka shows with the reason. So do errors that a retry cannot fix, such as an invalid name.
+/// Converts a failed topic creation into the error for the client. A full disk keeps its own error code, which librdkafka shows with the reason.
+/// Errors that a retry cannot fix, such as an invalid name, also keep their code.
 fn creation_error(reply: Reply) -> ApiError {
     let refused = match reply {
         Reply::CreateTopics(made) => made.into_iter().find_map(Result::err),

@@ -73,7 +73,7 @@ impl ShardMachine for ShareCoordinator {
         Err(append_error_for_clients(error).into())
     }
 
-    /// No topic has this id.
+    /// A tombstone for the all-zero topic id, which no topic has.
     fn nothing() -> Record {
         Record::tombstone(&ShareKey::new("", TopicId::ZERO, 0))
     }
@@ -177,7 +177,8 @@ impl ShareCoordinators {
             let Ok(partition) = self.partitions.by_name(SHARE_GROUP_STATE, index) else {
                 continue;
             };
-            // Read before the state, so that the snapshot of a share partition that is created in between lies above it.
+            // Read the high watermark before the shard's state. If a share partition is created between the two reads, its snapshot is then above the
+            // high watermark and is not deleted.
             let committed =
                 partition.with_leader_log(LeaderEpoch::UNKNOWN, |view| view.high_watermark);
             let Ok(committed) = committed else {

@@ -70,7 +70,7 @@ impl ShareContext {
             })
         });
         let mut made = self.in_places(group, operations.collect()).await;
-        // A topic is initialized as a whole, because partitions that are missing later are treated as newly added.
+        // If one partition fails, fail its whole topic. Otherwise the missing partitions would later be treated as newly added.
         let failed = made.iter().filter_map(|((topic, _), result)| {
             let refused = result.as_ref().err()?;
             Some((*topic, refused.clone()))
@@ -141,7 +141,7 @@ impl ShareContext {
                 group_id: Arc::clone(group),
                 topics: None,
             };
-            // The group coordinator reports groups of another type, and groups that cannot be deleted.
+            // Skip groups of another type and groups that cannot be deleted. The group coordinator reports those errors when it deletes the groups.
             let ShareReply::DeleteOffsets(Ok(partitions)) = self.share_group(group, request).await
             else {
                 return None;
@@ -160,14 +160,14 @@ impl ShareContext {
         self.assigned(&member.group, Some(&member.member)).await
     }
 
-    /// Initializes a share partition that has no state although it is assigned, which happens only after a restore or the loss of a log. Returns
-    /// whether it is assigned.
+    /// Initializes a share partition that is assigned to a member but has no state. This happens only after a restore or the loss of a log. Returns
+    /// whether the share partition is assigned.
     pub(crate) async fn replace_lost_share_state(&self, key: &ShareKey) -> bool {
         let assigned = self.assigned(&key.group, None).await;
         if !assigned.is_some_and(|places| places.contains(&(key.topic, key.partition))) {
             return false;
         }
-        // Group epochs are higher, so this replaces no state that the group coordinator has initialized meanwhile.
+        // Use state epoch 0. Group epochs are higher, so this request cannot replace state that the group coordinator has initialized meanwhile.
         let initialize = Asked::Initialize {
             state_epoch: 0,
             start_offset: -1,

@@ -101,7 +101,7 @@ impl ShareContext {
         if summary.start_offset == UNKNOWN || summary.complete != -1 {
             return Some((summary, false));
         }
-        // State that Kafka 4.1 wrote has no count either, if it has batches.
+        // State that Kafka 4.1 wrote also lacks the delivery complete count, so check that there are no state batches either.
         let state = self
             .share_state(key, Asked::Read { leader_epoch: -1 })
             .await;

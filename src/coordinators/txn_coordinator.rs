@@ -82,7 +82,7 @@ impl ShardMachine for TxnCoordinator {
         soft.next_expiry()
     }
 
-    /// No transaction has this id.
+    /// A tombstone for the empty transactional id, which no transaction has.
     fn nothing() -> Record {
         Record {
             transactional_id: "".into(),

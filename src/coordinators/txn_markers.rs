@@ -1,9 +1,9 @@
 //! Delivers transaction markers from the coordinators to the partition leaders.
 //!
-//! One task per coordinator shard waits for markers and batches them by broker. Failed writes are reported to the shard, which issues the
-//! markers again. A partition that is no longer in the committed metadata needs no marker.
+//! One task per coordinator shard waits for markers and batches them by broker. Failed writes are reported to the shard, which issues the markers
+//! again. A partition that is no longer in the committed metadata needs no marker.
 //!
-//! A leader appends all markers of a batch in one step, which leaves the connection thread if there are many (`long_work.rs`).
+//! A leader appends all markers of a batch in one step. If there are many, that step runs off the threads that serve connections (`long_work.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

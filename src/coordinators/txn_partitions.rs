@@ -159,7 +159,7 @@ impl TxnContext {
     /// Calls the local coordinator, and supplies a new producer id if it needs one.
     pub async fn init_transactional_producer(&self, mut init: InitProducerId) -> Reply {
         let id = Arc::clone(&init.transactional_id);
-        // Only a cluster that has had a link or a restore pays for the lookup.
+        // Look up the current producer id only if obsolete ids exist, which is the case only after a cluster link or a restore.
         if is_obsolete(&self.cluster.metadata(), 0) {
             let describe = Request::Describe(Arc::clone(&id));
             match self.transactions.request(&id, describe).await {
@@ -181,7 +181,7 @@ impl TxnContext {
         }
     }
 
-    /// A new id for a producer whose id is from before a restore, or one that a link's source cluster may have issued too.
+    /// Returns a new producer id if `id` must be replaced: it predates a restore, or the source cluster of a cluster link may have issued it too.
     async fn replacement_of(&self, id: ProducerId) -> Result<Option<ProducerId>, ErrorCode> {
         if !is_obsolete(&self.cluster.metadata(), id.0) {
             return Ok(None);
@@ -193,7 +193,7 @@ impl TxnContext {
     pub async fn end_transaction(&self, mut end: EndTxn) -> Reply {
         let id = Arc::clone(&end.transactional_id);
         if end.client_version >= JOINING_VERSION {
-            // Without a quorum, the transaction still ends, and a later one replaces the id.
+            // Without a quorum, no new producer id can be allocated. The transaction still ends, and a later transaction replaces the id.
             end.fresh_id = self.replacement_of(end.producer_id).await.ok().flatten();
         }
         loop {

@@ -7,7 +7,7 @@ use tokio::net::TcpSocket;
 use super::node::Node;
 use super::{Embedded, EmbeddedError};
 
-/// Options that cannot have one caller-supplied value for a whole cluster.
+/// Options for which the caller cannot supply a single value that applies to all brokers of a cluster.
 const SET_PER_CLUSTER: [&str; 6] = [
     "broker.id",
     "ensemble.listener",

@@ -75,7 +75,7 @@ impl Node {
         });
         if !matches!(started, Ok(Some(_))) {
             runtime.shutdown_timeout(TIMEOUT);
-            // A timeout is no error here: another process may hold the lock.
+            // A timeout is not an error here, because another process may hold the lock.
             wait_within(UNLOCK_TIMEOUT, || !self.is_locked());
             return started.map(drop);
         }

@@ -20,7 +20,7 @@ const SYNC_WITHIN: Duration = Duration::from_millis(500);
 /// The cluster, as one node sees it. `peers/broker_pool.rs` has the methods that send requests to brokers.
 #[derive(Debug)]
 pub struct Cluster {
-    /// This node.
+    /// This node's id.
     pub id: NodeId,
     pub metadata: MetadataHandle,
     pub brokers: BrokerPool,
@@ -82,8 +82,8 @@ impl Cluster {
         preview.unwrap_or(applied)
     }
 
-    /// Returns metadata that satisfies `is_found`, or else is no older than this call, and so includes everything that any node has reported to
-    /// a client. Falls back to the local image if no leader responds soon.
+    /// Returns the local metadata if it satisfies `is_found`. Otherwise syncs with the leader first, so that the result includes everything that any
+    /// node had reported to a client before this call. Falls back to the local image if no leader responds soon.
     pub async fn metadata_with(
         &self,
         is_found: impl Fn(&MetadataImage) -> bool,

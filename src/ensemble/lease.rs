@@ -15,7 +15,8 @@ use dohle_base::state_machine::Tick;
 use dohle_controller::MetadataImage;
 use dohle_host::clock::clock_with_sleep;
 
-/// After a pause, the lease is renewed within this time. A node that is cut off gets no renewal, and redirects its clients.
+/// The longest wait for a lease renewal. After a process pause, the lease is renewed within this time. A node that is cut off from the ensemble gets
+/// no renewal, and redirects its clients.
 const MAX_WAIT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -24,9 +25,9 @@ pub struct HeldLease {
     until: AtomicU64,
     /// Since when the lease has been held without interruption.
     since: AtomicU64,
-    /// The expiry time of the last lease for whose renewal a wait timed out.
+    /// The lease's expiry time when a wait for its renewal last timed out.
     given_up: AtomicU64,
-    /// Later than `until` while this node's disk lags behind the ensemble.
+    /// Until when the ensemble is known to be in contact with this node. This is later than `until` while this node's disk lags behind the ensemble.
     heard_until: AtomicU64,
     /// See `ensemble/zab_peer/preview.rs`.
     preview: ArcSwapOption<MetadataImage>,
@@ -59,7 +60,8 @@ impl HeldLease {
         self.held_for().is_some()
     }
 
-    /// Whether the ensemble hears this node, even if the node has not applied everything. Proves nothing about leadership.
+    /// Whether the ensemble is in contact with this node, even if the node has not applied all committed metadata. This proves nothing about
+    /// partition leadership.
     pub fn is_heard(&self) -> bool {
         self.holds() || clock_with_sleep().0 < self.heard_until.load(Ordering::Acquire)
     }

@@ -1,5 +1,5 @@
-//! The first step of a start: repairs `meta.properties` and the ZAB directory, and reports what was damaged. Also the last step of a
-//! node whose storage has failed: saving the metadata that is still in memory.
+//! The first step of startup: repairs `meta.properties` and the ZAB directory, and reports what was damaged. Also the last step of a node whose
+//! storage has failed: saves the metadata that is still in memory.
 
 use crate::Cluster;
 use crate::zab_peer::ZabPeerError;
@@ -13,8 +13,8 @@ use dohle_zab_log::repair::{Source, repair};
 use dohle_zab_log::salvage::ReadableSnapshot;
 use dohle_zab_log::{ZabLogError, rescue};
 
-/// To be called before `forget_lost_vote` and `claim`. `plain` is the unwatched storage: a file that cannot be read is
-/// damage to repair, not a reason to take the log directory offline.
+/// Call this before `forget_lost_vote` and `claim`. `plain` is the storage without I/O error monitoring, because an unreadable file should be
+/// repaired here and must not take the log directory offline.
 pub fn run<E: From<OpenError> + From<ZabPeerError>>(
     logs: &LogManager,
     plain: &dyn Storage,
@@ -34,7 +34,8 @@ pub fn run<E: From<OpenError> + From<ZabPeerError>>(
         let last = inspection.recovered.last_zxid();
         let is_emptied = inspection.files.is_empty() && logs.known_cluster()?.is_some();
         let is_outdated = rescued(logs).is_some_and(|rescued| rescued.zxid > last);
-        // A start would create another cluster, without ACLs and users, or turn the newer topics into strays.
+        // Refuse to start. The node would otherwise bootstrap a new cluster without ACLs and users, or treat the partitions of newer topics as
+        // strays.
         if is_emptied || is_outdated {
             let reason = "the metadata log is missing, or older than the one that this node last used. If it is on a disk \
                        that is not mounted, mount the disk";

@@ -1,5 +1,5 @@
-//! How long a client request waits for metadata operations that need a quorum. It waits for an election, but not for a lost quorum, because
-//! it would block all later requests on the connection.
+//! How long a client request waits for a metadata operation that needs a quorum. The request waits out an election, but not the loss of the quorum,
+//! because a waiting request blocks all later requests on its connection.
 
 use std::future::Future;
 use std::pin::pin;
@@ -75,7 +75,7 @@ mod tests {
     async fn one_waits_and_those_behind_it_hear_of_it() {
         let patience = QuorumWait::for_a_side_effect();
         let table = [
-            // Columns: there is a leader; the command is decided; the expected wait.
+            // Columns: whether there is a leader, whether the command is decided, and the expected wait.
             (true, true, Duration::ZERO),
             (false, false, ELECTION),
             (false, false, Duration::ZERO),

@@ -69,7 +69,8 @@ impl RecoveredNode {
         });
         logs.restore_identities(&RealStorage, node)?;
         match logs.claim(node, None) {
-            // The directories are claimed after the confirmation, because the first one may only be unmounted.
+            // Tolerate missing metadata, but claim the directories only after the user has confirmed, because the first directory may merely be
+            // unmounted.
             Ok(_) | Err(OpenError::NoMetadata { .. } | OpenError::Emptied { .. }) => {}
             Err(error) => return Err(error.into()),
         }
@@ -142,7 +143,7 @@ impl RecoveredNode {
         &self.folders
     }
 
-    /// The history, completed from the partition directories.
+    /// The metadata history, with the topics that only the partition directories reveal added to it.
     fn recovered(&self) -> Draft {
         let mut draft = self.history.draft.clone();
         if self.has_cluster() {
@@ -193,8 +194,8 @@ impl RecoveredNode {
         Ok(())
     }
 
-    /// Replaces the change of voters in `writes` by a snapshot with those voters. The snapshot is also saved outside the metadata directory, because the
-    /// repair removes the files that it was salvaged from before it is installed.
+    /// Replaces the change of voters in `writes` with a snapshot that has those voters. A copy of the snapshot is saved outside the metadata
+    /// directory, because the repair deletes the damaged source files before the snapshot is installed.
     fn install(&self, writes: &mut [Write], draft: &Draft) -> Result<(), ZabLogError> {
         for write in writes {
             if let Write::Append(proposals) = write

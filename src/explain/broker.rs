@@ -25,14 +25,15 @@ pub enum State {
     Alive,
     /// The broker is active in the metadata, but does not respond.
     Silent,
-    /// The broker is registered, but the controller does not hear from it.
+    /// The broker is registered, but the controller is not receiving its heartbeats.
     Fenced,
     Gone,
 }
 
 /// The average produce latency above which a broker counts as slow.
 const SLOW_MS: f64 = 100.0;
-/// The minimum total request time for a finding. The first request to a new partition is slow, because it creates files.
+/// The minimum total request time needed to report a broker as slow. This avoids false alarms from the first request to a new partition, which is
+/// slow because it creates files.
 const ENOUGH_MS: f64 = 1_500.0;
 
 /// The message when there are no findings.
@@ -129,7 +130,7 @@ fn slow(id: i32, stages: &Stages) -> Option<Finding> {
     let each = |ms: f64| ms / count;
     let flush = stages.flush_ms / stages.flushes.max(1) as f64;
     let remote = each(stages.remote_ms);
-    // A record waits for the flush in progress, and then for its own.
+    // The disk accounts for at most two flush times: a record waits for the flush in progress, and then for its own flush.
     let disk = remote.min(2.0 * flush);
     let all = [
         (

@@ -8,11 +8,11 @@ use super::{Finding, listed};
 
 /// The tagged field: empty in a request, a list of `DamagedReplica` in the response.
 pub const TAG: i32 = 9419;
-/// Further replicas are only counted.
+/// The maximum number of replicas to report individually. The rest are only counted.
 const EXPLAINED_REPLICAS: usize = 10;
 const EXPLAINED_FILES: usize = 5;
 
-/// Stands for the object store in a list of brokers.
+/// The pseudo broker id that represents the object store in a list of brokers.
 pub const OBJECT_STORE: i32 = -2;
 
 /// How a transaction ends.
@@ -99,10 +99,10 @@ impl fmt::Display for DamagedFile {
 #[serde(rename_all = "snake_case")]
 pub enum RepairState {
     Repairing,
-    /// These brokers, or `OBJECT_STORE`, may have a copy, and cannot be reached.
+    /// The repair is waiting for these brokers (or `OBJECT_STORE`), which may have a copy but cannot be reached.
     Waiting(Vec<i32>),
     NoCopy,
-    /// Holds the error.
+    /// The repair is failing with this error.
     Failing(String),
 }
 
@@ -207,7 +207,8 @@ impl DamagedReplica {
     }
 }
 
-/// Puts the damaged replicas before the other findings, which are often their effects. Replicas that need an operator come first.
+/// Adds findings for the damaged replicas. They come before the other findings, which damage often causes. Replicas that need an operator's action
+/// come first.
 pub fn explain(mut replicas: Vec<DamagedReplica>, others: Vec<Finding>) -> Vec<Finding> {
     replicas.sort_by_key(|replica| replica.state == RepairState::Repairing);
     let explained = replicas.iter().take(EXPLAINED_REPLICAS);
@@ -231,7 +232,7 @@ pub struct JobReport {
     pub bytes: u64,
     pub total_bytes: u64,
     pub found: Vec<FoundDamage>,
-    /// Findings that `found` has no room for.
+    /// The number of findings that did not fit in `found`.
     pub unlisted: usize,
     pub skipped: Vec<OffsetRange>,
     /// Why the job is incomplete.

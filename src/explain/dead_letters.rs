@@ -1,6 +1,7 @@
 //! Diagnoses a share group's dead-letter topic (KIP-1191).
 //!
-//! A missing or misconfigured topic loses failed records. An unavailable topic keeps them unfinished, which eventually blocks the group.
+//! If the topic is missing or misconfigured, failed records are lost. If it is unavailable, failed records cannot be completed, which eventually
+//! blocks the group.
 
 use super::partition::PartitionFacts;
 use super::{Finding, listed};

@@ -72,7 +72,7 @@ pub struct Stages {
     pub remote_ms: f64,
     /// Time waiting for earlier responses on the same connection.
     pub queue_ms: f64,
-    /// For quotas.
+    /// Time throttled by quotas.
     pub throttle_ms: f64,
     /// The total duration of flushes to disk.
     pub flush_ms: f64,

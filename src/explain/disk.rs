@@ -22,9 +22,9 @@ pub struct DirFacts {
 pub struct TopicFacts {
     /// Negative means unlimited.
     pub retention_ms: i64,
-    /// The percentage of the topic that is older than half its retention period, or half its age if retention is unlimited.
+    /// The percentage of the topic that is older than `half_ms`.
     pub older_percent: u64,
-    /// That half.
+    /// Half of the topic's retention period, or half of its age if retention is unlimited.
     pub half_ms: i64,
     pub is_compacted: bool,
 }

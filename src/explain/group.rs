@@ -57,7 +57,7 @@ pub const RECENT_MS: i64 = 10_000;
 const ALWAYS: i64 = 10;
 /// The percentage of the total lag in one partition that indicates skewed keys.
 const SKEWED: i64 = 80;
-/// Further partitions without a committed offset are only counted.
+/// The maximum number of partitions without a committed offset to list by name. The rest are only counted.
 const NAMED_PARTITIONS: usize = 5;
 
 impl PartitionFacts {
@@ -101,8 +101,8 @@ impl PartitionFacts {
         now.unwrap_or(0) - before.or(now).unwrap_or(0)
     }
 
-    /// Whether an open transaction blocks the consumer. It has read up to the last stable offset, except for earlier transactions' markers,
-    /// which some clients do not commit.
+    /// Whether an open transaction blocks the consumer, which means that the consumer has read up to the last stable offset. Its committed offset may
+    /// be slightly lower, because some clients do not commit past the markers of earlier transactions.
     fn is_held_back(&self) -> bool {
         let ([_, Some(committed)], [_, Some(end)], Some(stable)) =
             (self.committed, self.end, self.last_stable)
@@ -118,7 +118,7 @@ impl PartitionFacts {
 struct Progress {
     lag: i64,
     is_behind: bool,
-    /// The first offset was committed between the two samples, so `read` is too low.
+    /// The member made its first commit between the two samples, so `read` is too low.
     has_just_started: bool,
     read: i64,
     written: i64,

@@ -1,7 +1,7 @@
-//! The diagnoses behind `dohle explain`: each module turns facts into findings. The caller collects the facts, either through a client
-//! connected to any cluster or from the broker's own state.
+//! The diagnoses behind `dohle explain`: each module turns facts into findings. The caller collects the facts, either through a client connected to
+//! any cluster or from the broker's own state.
 //!
-//! The code is pure: findings depend only on the facts, and a healthy object has none.
+//! The code is pure: findings depend only on the facts. Facts that show no problem produce no findings.
 
 pub mod broker;
 pub mod client;
@@ -25,7 +25,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-/// One cause.
+/// One problem, with its cause, the evidence and the recommended action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// One sentence that states the problem and its cause.

@@ -1,6 +1,6 @@
-//! Log directories below their minimum free space. A broker lists its own in a tagged field of DescribeCluster, as JSON.
+//! Log directories that have less than their minimum free space. Each broker lists its own as JSON in a tagged field of DescribeCluster.
 //!
-//! DescribeLogDirs does not show this state: the minimum is configurable, so a disk can be below it and far from full.
+//! DescribeLogDirs does not show this state: the minimum is configurable, so a disk can be below the minimum and still be far from full.
 
 use serde::{Deserialize, Serialize};
 

@@ -8,9 +8,9 @@ use super::{Finding, bytes, listed, span};
 
 /// The tagged field: a `Query` in the request. The response omits the field if there is nothing to report.
 pub const TAG: i32 = 9421;
-/// Further partitions of a finding are only counted.
+/// The maximum number of partitions that a finding lists by name. The rest are only counted.
 const NAMED_PARTITIONS: usize = 3;
-/// A shorter observation gives no useful rate.
+/// The minimum observation time for a useful rate of disk consumption.
 const MIN_TREND_MS: i64 = 5_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,7 +51,7 @@ pub struct Usage {
 pub type Usages = BTreeMap<String, BTreeMap<i32, Usage>>;
 
 impl Usage {
-    /// A sum is unknown if one of its terms is.
+    /// Adds up the partitions' sizes. A sum is unknown if any of its terms is unknown.
     pub fn total(partitions: &BTreeMap<i32, Self>) -> Self {
         Self {
             local_start: None,
@@ -62,7 +62,7 @@ impl Usage {
     }
 }
 
-/// In the order of their findings.
+/// The variants are in the order in which their findings are reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProblemKind {
@@ -76,7 +76,7 @@ pub enum ProblemKind {
     Lagging,
 }
 
-/// The free space of a log directory since a problem began.
+/// How the free space of a log directory has changed since a problem began.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskTrend {
     pub path: String,

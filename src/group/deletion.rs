@@ -13,7 +13,8 @@ use dohle_base::state_machine::Now;
 use dohle_base::types::TopicId;
 use dohle_controller::image::MetadataImage;
 
-/// Whether a later group has taken the id of a share or streams group. A release that does not know these group types treats their ids as unused.
+/// Whether a newer group has taken the id of a share or streams group. This can happen because a release that does not support these group types
+/// treats their ids as unused.
 pub(crate) fn is_replaced(hard: &GroupCoordinatorState, id: &str) -> bool {
     let is_taken = hard.groups().contains_key(id) || hard.consumer_group(id).is_some();
     match hard.share_group(id) {
@@ -23,7 +24,7 @@ pub(crate) fn is_replaced(hard: &GroupCoordinatorState, id: &str) -> bool {
     }
 }
 
-/// Tombstones for all replaced groups and their members. The offsets now belong to the later groups.
+/// Tombstones for all replaced groups and their members. The offsets are kept, because they now belong to the newer groups.
 pub(crate) fn replaced(hard: &GroupCoordinatorState) -> Vec<Record> {
     let mut records = Vec::new();
     let groups = hard.share_groups().iter();
@@ -141,7 +142,8 @@ impl GroupCoordinatorShard {
         out
     }
 
-    /// Accepts new metadata. The shard is notified of later topic deletions, but must find those that happened before it loaded.
+    /// Applies new cluster metadata. The first call also finds the topics that were deleted before the shard loaded. The shard is notified separately
+    /// of later deletions.
     pub fn see(
         &mut self,
         hard: &GroupCoordinatorState,

@@ -1,15 +1,14 @@
-//! The group coordinator for one partition of `__consumer_offsets`. Pure.
+//! The group coordinator for one partition of `__consumer_offsets`. It is a pure state machine.
 //!
-//! There are four kinds of groups: `classic` (the members compute the assignment), `consumer` (KIP-848, the coordinator does), `share`
-//! (KIP-932, members share the records of partitions) and `streams` (KIP-1071, the coordinator assigns the tasks of a topology).
+//! There are four kinds of groups: `classic` (the members compute the assignment), `consumer` (KIP-848, the coordinator does), `share` (KIP-932,
+//! members share the records of partitions) and `streams` (KIP-1071, the coordinator assigns the tasks of a topology).
 //!
-//! Hard state ([`GroupCoordinatorState`]) is rebuilt from the records: the stored groups and the offsets. Soft state
-//! ([`GroupCoordinatorShard`]) is the live classic groups, with their parked requests and session deadlines. A live group can be ahead of
-//! its record: a generation is stored only once its assignment is known, and a coordinator that loads the partition earlier starts from
-//! the previous generation.
+//! Hard state ([`GroupCoordinatorState`]) is rebuilt from the records: the stored groups and the offsets. Soft state ([`GroupCoordinatorShard`]) is
+//! the live classic groups, with their parked requests and session deadlines. A live group can be ahead of its record, because a generation is stored
+//! only once its assignment is known. A coordinator that loads the partition before then starts from the previous generation.
 //!
-//! Invariants: every stored classic group has a live group; a group has at most one leader; a generation never decreases during the life of
-//! the shard; every request token is returned exactly once; a reply that depends on a record is sent only after the record is committed.
+//! Invariants: every stored classic group has a live group; a group has at most one leader; a generation never decreases during the life of the
+//! shard; every request token is returned exactly once; a reply that depends on a record is sent only after the record is committed.
 
 pub mod assignor;
 pub mod classic;
@@ -79,7 +78,7 @@ pub enum Pending {
 /// Identifies a timer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TimerKey {
-    /// The session of a member (group, member), or its first join.
+    /// The session timeout of a member, or the timeout of its first join. The fields are the group id and the member id.
     Session(Arc<str>, Arc<str>),
     /// The deadline for a group's members to join.
     Join(Arc<str>),

@@ -1,6 +1,6 @@
 //! Maps a group to its partition of `__consumer_offsets`, which determines its coordinator.
 
-/// Java's hash of the group id, made positive, modulo the partitions: clients and tools rely on it.
+/// Java's hash of the group id, made positive, modulo the partition count. Clients and tools rely on this mapping.
 pub fn partition_for(group_id: &str, partitions: i32) -> i32 {
     let hash = group_id.encode_utf16().fold(0i32, |hash, unit| {
         hash.wrapping_mul(31).wrapping_add(i32::from(unit))

@@ -49,7 +49,7 @@ pub fn now_since(started: tokio::time::Instant) -> Now {
     }
 }
 
-/// Blocks the thread. A simulation has no other thread to wait for.
+/// Blocks the thread. Returns immediately in a simulation, which has no other thread to wait for.
 pub fn sleep(duration: std::time::Duration) {
     #[cfg(any(test, feature = "test-hooks"))]
     if testing::SIMULATED.get().is_some() {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 const WINDOW: Duration = Duration::from_secs(60);
-/// Enough to show each misconfigured client that is started by mistake.
+/// Log lines per minute: enough to show each misconfigured client that is started by mistake.
 const LINES: u32 = 20;
 /// The most distinct sources that `Repeated` tracks.
 const KNOWN: usize = 1_000;
@@ -70,8 +70,8 @@ impl LogLimit {
     }
 }
 
-/// Limits log messages per source. Logs the first occurrence, and then one per minute with the number suppressed. A client that retries all day
-/// therefore hides no other client.
+/// Limits log messages per source. Logs the first occurrence, and then one line per minute with the number of suppressed lines. A client that retries
+/// constantly therefore cannot hide the messages about other clients.
 #[derive(Debug, Default)]
 pub struct Repeated {
     known: Mutex<BTreeMap<String, Window>>,

@@ -1,8 +1,8 @@
 //! Keeps work that grows with the cluster size from blocking connections.
 //!
-//! One long step on a network thread can stall every client even if the other threads are idle, because the woken thread is the one that
-//! was polling the sockets. A thread therefore hands its connections to another thread before such a step. The limits are process-wide,
-//! like the CPUs. On a single-threaded runtime, the work runs inline.
+//! One long step on a network thread can stall every client even if the other threads are idle, because the thread that runs the step is the one that
+//! was polling the sockets. A thread therefore hands its connections to another thread before such a step. The concurrency limits are process-wide,
+//! because the CPUs are shared. On a single-threaded runtime, the work runs inline.
 
 use std::future::{Future, poll_fn};
 use std::num::NonZero;
@@ -16,7 +16,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::block_in_place;
 
-/// A longer wait for a lock moves off the threads that serve connections.
+/// A thread that waits longer than this for a lock first hands its connections to another thread.
 const SHORT_WAIT: Duration = Duration::from_millis(2);
 
 /// Limits the concurrent steps of `run` to the number of processors.
@@ -33,7 +33,7 @@ fn has_threads() -> bool {
     Handle::try_current().is_ok_and(|now| now.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 
-/// Polls `work` off the threads that serve connections. Each poll takes a permit, which is released while the work is pending. The first poll
+/// Polls `work` outside the threads that serve connections. A permit is held during each poll, but not while the work is pending. The first poll
 /// happens even if the caller has stopped waiting.
 pub async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
     if !has_threads() {
@@ -77,7 +77,7 @@ async fn step<T>(mut work: Pin<&mut impl Future<Output = T>>) -> Poll<T> {
     poll_fn(|cx| Poll::Ready(block_in_place(|| work.as_mut().poll(cx)))).await
 }
 
-/// For work that cannot queue for a permit, because it must keep its place in a sequence.
+/// Runs long work immediately. Use it for work that cannot wait for a permit because it must stay in order with other work.
 pub fn at_once<T>(work: impl FnOnce() -> T) -> T {
     match has_threads().then(|| SPARE_THREADS.try_acquire()) {
         Some(Ok(_thread)) => block_in_place(work),
@@ -91,7 +91,7 @@ pub fn for_partitions<T>(count: usize, work: impl FnOnce() -> T) -> T {
     if count < MANY { work() } else { at_once(work) }
 }
 
-/// For a lock that is usually held briefly, but may be held during an fsync or a long scan.
+/// Acquires a lock that is usually held briefly, but may be held during an fsync or a long scan.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     let soon = mutex.try_lock_for(SHORT_WAIT);
     soon.unwrap_or_else(|| at_once(|| mutex.lock()))

@@ -77,7 +77,7 @@ impl Resolver for NoLookup {
     }
 }
 
-/// Hands its stream to the first request.
+/// A `ureq` connector that returns an already open stream for the first request.
 #[derive(Debug)]
 struct Opened(Mutex<Option<Box<dyn Stream>>>);
 

@@ -55,7 +55,7 @@ impl ClientPool {
         if let Some(client) = clients.get(&server) {
             return client.clone();
         }
-        // A proxy would return the credentials of its own machine.
+        // Cloud metadata services bypass the proxy, which would return the credentials of its own machine.
         let is_metadata = host.starts_with("169.254.") || host == "metadata.google.internal";
         let proxy = proxy::select(uri, is_https, &|name| std::env::var(name).ok());
         let config = Agent::config_builder()

@@ -122,7 +122,7 @@ pub(super) async fn of(
         by_hand: found.by_hand,
     };
     if !found.is_partial {
-        // The grant may have been revoked on the source cluster since the first promotion.
+        // Also list the grants that exist only on this cluster, because they may have been revoked on the source cluster since the first promotion.
         let more = here.difference(&found.grants);
         let more = more
             .map(|grant| format!("exists on this cluster but not on the source cluster: {grant}"));
@@ -161,7 +161,7 @@ async fn read_source_access(
         };
         found.by_hand.push(format!("{what}: {reason}"));
         found.is_partial |= matches!(what, "ACLs" | "quotas");
-        // Grants that the source cluster no longer lets us read have not necessarily been removed.
+        // Keep the grants that the link can no longer read on the source cluster, because they have not necessarily been removed.
         let brought = image.links().brought(&link.name);
         let unknown = brought.filter(|grant| match grant {
             Grant::Acl(_) => what == "ACLs",
@@ -255,7 +255,7 @@ async fn quotas(client: &Client, found: &mut SourceAccess) -> Result<(), ClientE
     Ok(())
 }
 
-/// Passwords cannot be copied.
+/// Lists the source cluster's SCRAM users that need manual work, because passwords cannot be copied.
 async fn users(node: &Node, client: &Client, found: &mut SourceAccess) -> Result<(), ClientError> {
     // An empty list also means all users. With a null list, Kafka fails while denying the request, and never responds.
     let request = DescribeUserScramCredentialsRequest::default().with_users(Some(Vec::new()));
@@ -308,7 +308,7 @@ async fn options(
 ) -> Result<(), ClientError> {
     let request = ListConfigResourcesRequest::default();
     let response = match client.ask(To::Any, &request).await {
-        // A Kafka release this old has neither.
+        // A Kafka release this old has neither group configs nor client metrics subscriptions.
         Err(error) if error.is_unsupported() => return Ok(()),
         response => response?,
     };

@@ -1,7 +1,7 @@
 //! Builds the client that a node uses to connect to the source cluster of a cluster link.
 //!
-//! Passwords stay in a file that the link refers to and that every node has, because metadata ends up in every backup. The file
-//! also names its cluster, so that a user who may create links cannot have the password sent to a different cluster.
+//! Passwords stay in a file that the link refers to and that every node has, because metadata ends up in every backup. The file also names the
+//! cluster that it is for, so that a user who may create links cannot have the password sent to a different cluster.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
@@ -48,7 +48,8 @@ pub fn connect(link: &Link) -> Result<Client, String> {
 
 /// Detects changes to a link's client options, and to the key store and trust store that they name.
 ///
-/// An error cannot trigger the reload instead: a rejected certificate or a missing login can look like any closed connection.
+/// The files are polled instead of being reloaded after an error, because a rejected certificate or a missing login can look like any other closed
+/// connection.
 pub(super) struct OptionFiles {
     digest: Option<u64>,
     checked_at: Instant,

@@ -184,7 +184,7 @@ impl Copying {
     /// Refreshes the source's metadata, and updates the link's status.
     async fn look(&mut self) -> Result<(), ClientError> {
         self.refresh_at = Instant::now() + REFRESH_INTERVAL;
-        // Read first, so that a topic created in between is not reported as deleted on the source.
+        // Read the local metadata first, so that a topic created between the two reads is not reported as deleted on the source.
         let image = self.node.metadata();
         self.source = Source::look(&self.client).await?;
         let asked = self.brokers.values().filter(|of| !of.fetcher.is_empty());
@@ -480,7 +480,7 @@ impl Copying {
         }
     }
 
-    /// Takes the position from the log again if the two disagree, and returns whether they did.
+    /// Resets the fetcher's position to the local log's if the two differ, and returns whether they did.
     fn realign(&mut self, key: FollowedPartition) -> bool {
         if let Some(followed) = self.followed.get(&key)
             && let Some(broker) = self.brokers.get_mut(&followed.leader.0)

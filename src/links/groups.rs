@@ -42,7 +42,7 @@ const UNLISTED_GROUPS: &str = "groups may be missing: the source cluster lists o
 
 /// Offsets by group and partition.
 type KnownOffsets = HashMap<(Arc<str>, TopicPartition), i64>;
-/// The offsets below which both clusters have the same records.
+/// For each partition, the offset below which both clusters have the same records.
 type Common = BTreeMap<TopicPartition, i64>;
 
 pub(super) struct Groups {
@@ -294,7 +294,8 @@ impl Groups {
         };
         let mut names: Vec<&str> = partitions.iter().map(|at| &*at.topic).collect();
         names.dedup();
-        // Queried after the offsets, because offsets of a recreated topic would make a group skip records.
+        // Query the source's topics after the group offsets, to detect a recreated topic. Offsets from a recreated topic would make a group skip
+        // records.
         let source = Source::look_at(&self.client, &names).await?;
         let image = self.node.metadata();
         let common = partitions.into_iter().filter_map(|partition| {
@@ -382,7 +383,7 @@ impl Groups {
             let is_promoted = is_promoted(&image, &key.1.topic);
             let source = commits::from_client(&at);
             let before = self.there.insert(key.clone(), source.clone());
-            // The source's offset is then only an echo of this cluster's.
+            // The reverse link sets this group's offset on the source, so that offset is only a copy of this cluster's.
             if returns && is_returned(owner, is_promoted) {
                 continue;
             }
@@ -424,7 +425,8 @@ impl Groups {
         })
     }
 
-    /// Deletes offsets of a group that has `count` of them, and the group with the last one. Returns false if the deletion must be retried.
+    /// Deletes a group's offsets in `partitions`. `count` is the group's total number of offsets. If none remain, the group is deleted too. Returns
+    /// false if the deletion must be retried.
     async fn delete(
         &mut self,
         listed: &ListedGroup,

@@ -194,7 +194,7 @@ pub fn authorize(caller: &Caller, image: &MetadataImage, promote: &Promote) -> R
     is_allowed.then_some(()).ok_or(denied)
 }
 
-/// Whether the client may then poll `GET /links` without credentials. No client polls after a cancellation.
+/// Whether the client might poll `GET /links` without credentials after this request. No client polls after a cancellation.
 fn may_poll_anonymously(promote: &Promote, headers: &HeaderMap) -> bool {
     let marker = headers.get(AUTHENTICATED_READS_HEADER);
     !promote.cancels && marker.is_none_or(|value| value.as_bytes() != b"true")

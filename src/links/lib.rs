@@ -1,10 +1,11 @@
 //! Runs this node's share of the cluster links (`controller/links.rs`): one task for each part of each link in the metadata.
 //!
-//! A mirrored partition is copied by its leader, and a group's offsets by its coordinator, so the work is distributed like leadership.
-//! Cluster-wide work runs on the first live broker (`is_coordinator`). Two brokers can safely do it at once, because the controller decides. A
-//! partition's progress is read from its log. A part that fails is restarted while the others continue.
+//! A mirrored partition is copied by its leader, and a group's offsets by its coordinator, so the work is distributed like leadership. Cluster-wide
+//! work runs on the first live broker (`is_coordinator`). Two brokers can safely do that work at once, because the controller validates and orders
+//! their commands. A partition's progress is read from its log. A task that fails is restarted while the others continue.
 //!
-//! The data tasks copy records, offsets and settings. `lifecycle` and `sealing` drive the state machine that completes an operator's steps.
+//! The data tasks copy records, offsets and settings. `lifecycle` and `sealing` drive the state machine that completes the steps that an operator
+//! requests, such as a promotion.
 
 pub mod access;
 mod client;
@@ -63,7 +64,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const CONNECT_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// The minimum interval between two writes of a node's notes to the metadata.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
-/// Per task.
+/// The maximum number of status notes per task.
 const MOST_NOTES: usize = 20;
 const MAX_COMMANDS_IN_FLIGHT: usize = 200;
 
@@ -275,7 +276,7 @@ struct Running {
 }
 
 impl Running {
-    /// Whether the tasks can continue with `link`, which they then remember.
+    /// Whether the running tasks can continue with `link`. Also stores `link` as the current record.
     fn serves(&mut self, link: &Arc<Link>) -> bool {
         let known = std::mem::replace(&mut self.link, Arc::clone(link));
         is_same_link(&known, link) && !self.files.have_changed(link)

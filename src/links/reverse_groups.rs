@@ -140,7 +140,7 @@ impl<'a> OffsetCopy<'a> {
         Ok(offsets)
     }
 
-    /// Commits a group's offsets on the source. Returns the first partition in which the group was not rewound.
+    /// Commits a group's offsets on the source. Skips partitions in which the commit would rewind the group, and returns the first of them.
     async fn commit_on_source(
         &mut self,
         (image, noted): (&MetadataImage, &WrittenPositions),

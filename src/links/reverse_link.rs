@@ -100,7 +100,7 @@ fn own(node: &Node, link: &Link) -> LedPromotions {
     found
 }
 
-/// The state that outlasts a restart from the checkpoints.
+/// The state that is kept when copying restarts from the checkpoints.
 #[derive(Default)]
 struct History {
     /// Partitions whose records below an offset were deleted before they were copied back.
@@ -210,7 +210,8 @@ impl<'a> Writing<'a> {
                 sleep(POLL_INTERVAL).await;
                 return Ok(());
             }
-            // Finishing waits for the checkpoints, and a late commit of the previous leader may have replaced one.
+            // Restart sooner while the reverse link is finishing. Finishing waits for the checkpoints, and a late commit of the previous leader may
+            // have overwritten one.
             let returns = current(self.node, self.link).and_then(|link| link.returns);
             let lasts = match self.stopped.is_empty() && returns != Some(Returns::Finishing) {
                 true => NOTE_AGAIN_AFTER,
@@ -336,7 +337,8 @@ impl<'a> Writing<'a> {
         Ok(Some(written).filter(|written| written.there == end))
     }
 
-    /// Records in the metadata that the source has another producer's records at `offsets`. An empty range gives only a possible start.
+    /// Records in the metadata that the source has another producer's records at `offsets`. An empty range means that such records may exist from its
+    /// start onward.
     async fn pass(&self, partition: &TopicPartition, offsets: Range<i64>) {
         let image = self.node.metadata();
         let linked = image.links().topic(&partition.topic);
@@ -357,7 +359,8 @@ impl<'a> Writing<'a> {
         }
     }
 
-    /// Whether a partition of this round has grown on the source. Compacted partitions are exempt, because they continue after such records.
+    /// Whether the source has unknown records in a partition of this round. Compacted partitions are exempt, because copying continues after such
+    /// records.
     async fn has_unknown_records(&self, reads: &[Read]) -> Result<bool, ClientError> {
         let mut positions = WrittenPositions::new();
         for read in reads {
@@ -466,8 +469,8 @@ impl<'a> Writing<'a> {
         Ok(moved)
     }
 
-    /// Evaluates a flush for one partition, whose `count` records end at the local offset `next`. `failure` has the flush's error, and
-    /// the partition that the source rejected, if any. Returns the new position if all records were written.
+    /// Evaluates a producer flush for one partition, whose `count` records end at the local offset `next`. `failure` has the flush's error, and the
+    /// partition that the source rejected, if any. Returns the new position if all records were written.
     async fn settle(
         &mut self,
         (partition, mut before): (&TopicPartition, Written),
@@ -476,7 +479,7 @@ impl<'a> Writing<'a> {
         failure: Option<&(Option<i32>, ClientError)>,
     ) -> Result<Option<Written>, ClientError> {
         let index = partition.partition.0;
-        // A compacted partition continues after another producer's records.
+        // For a compacted partition, copying continues after another producer's records.
         let first = placed.iter().find(|batch| batch.partition == index);
         let further = first.filter(|batch| batch.first_offset > before.there);
         if let Some(batch) = further.filter(|_| is_compacted(self.node, partition)) {
@@ -528,8 +531,8 @@ impl<'a> Writing<'a> {
         Ok(None)
     }
 
-    /// Verifies the position after a write. The source acknowledges a batch as a duplicate if the previous leader used the same sequence numbers.
-    /// That batch holds other records only if the two replicas were compacted differently.
+    /// Verifies the position after a write. The source acknowledges a batch as a duplicate if the previous leader used the same sequence numbers. The
+    /// previous leader's batch can hold different records only if the two replicas were compacted differently.
     async fn arrived(
         &mut self,
         partition: &TopicPartition,

@@ -153,7 +153,8 @@ async fn of_link(service: &ClusterLinks, node: &Node, link: &Link) -> LinkStatus
     }
     for topic in image.links().topics_of(&link.name) {
         let mut status = of_topic(&image, topic, asked.as_ref());
-        // A forced promotion and a deletion do not wait for sealing, so they print a lasting blocker as a trouble.
+        // Report a lasting sealing blocker among the topic's troubles. The commands for a forced promotion and for a deletion do not wait for
+        // sealing, but do print the troubles.
         match sealing::blocker(&image, topic) {
             Some(blocker @ Blocker::NotSealed(_)) => shown.waiting.push(blocker.to_string()),
             lasting => status.troubles.extend(lasting.map(|it| it.to_string())),
@@ -286,7 +287,7 @@ fn of_topic(image: &MetadataImage, topic: &LinkedTopic, asked: Option<&TopicEnds
     }
     let link = image.links().link(&topic.link);
     let writes_back = link.is_some_and(|link| link.writes_back());
-    // Records that are being copied back reach the source before their progress is recorded.
+    // Skip partitions that are still being copied back, because their records reach the source before the progress is recorded.
     for key in keys
         .iter()
         .filter(|key| !writes_back || left(key) == Some(0))

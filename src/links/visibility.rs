@@ -41,7 +41,7 @@ fn hide_names(
     let mut shown = LinkStatus {
         name: link.name,
         from: link.from,
-        // The pattern is often a list of names.
+        // Hide the pattern, because it is often a list of topic names.
         topics_wanted: HIDDEN_NAME.to_owned(),
         errors: hide_messages(&link.errors),
         waiting: hide_messages(&link.waiting),
@@ -76,7 +76,7 @@ fn hide_topic(topic: TopicStatus) -> TopicStatus {
     }
 }
 
-/// Monitoring can still detect that there are messages.
+/// Replaces the messages with a single placeholder, so that monitoring can still detect that there are messages.
 fn hide_messages(messages: &[String]) -> Vec<String> {
     let first = messages.iter().take(1);
     first.map(|_| HIDDEN_DETAILS.to_owned()).collect()

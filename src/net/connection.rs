@@ -265,8 +265,8 @@ impl Connection {
         }
     }
 
-    /// A closed socket responds to further requests with a reset. The producer would then lose the responses that it has not read, and send
-    /// those records again.
+    /// Gives a producer time to read its last response. A closed socket responds to further requests with a TCP reset. The producer would then lose
+    /// the responses that it has not read, and send those records again.
     async fn linger(&mut self) {
         let until = self.last_produce_response.map(|at| at + PRODUCER_LINGER);
         if let Some(until) = until.filter(|until| *until > Instant::now()) {
@@ -300,7 +300,8 @@ impl Connection {
             }
             let goes_on = !stopping && ending.is_none() && self.refused.is_none();
             if goes_on && self.may_start() && self.holds_whole_frame() {
-                // Requests without a response have made room for the next one, and no more data may arrive to wake this task.
+                // Requests that need no response have finished, so the next buffered request can start. Do not wait, because no more data may arrive
+                // to wake this task.
                 tokio::task::consume_budget().await;
                 continue;
             }
@@ -404,7 +405,7 @@ impl Connection {
         }
         let key = self.inbox.get(4..).and_then(|rest| rest.first_chunk());
         let key = key.map_or(-1, |key| i16::from_be_bytes(*key));
-        // Producers wait for a flush report, so it overtakes the follower's waiting fetch.
+        // A flush report overtakes the follower's waiting fetch, because producers are waiting for the report.
         key == REPORT_KEY || (!self.unsettled.is_any() && self.pipeline.admits(key))
     }
 
@@ -490,7 +491,8 @@ impl Connection {
         }
     }
 
-    /// Moves finished responses to the outbox, up to the first unfinished request. An error belongs to the request after them.
+    /// Moves finished responses to the outbox, up to the first unfinished request. A returned error belongs to the request that follows the moved
+    /// responses.
     fn take_finished(&mut self) -> Result<(), Closed> {
         while let Some(outcome) = self.pipeline.pop() {
             let done = outcome?;
@@ -583,7 +585,7 @@ impl Connection {
             Some(len) => (4 + len.max(0) as usize).saturating_sub(self.inbox.len()),
             None => 0,
         };
-        // Reserving more than the end of a large frame would copy the whole frame.
+        // Do not reserve space past the end of a large frame, because the reallocation would copy the whole frame.
         let room = match missing > 0 && self.inbox.len() > BUSY_BUFFER_BYTES {
             true => missing.min(GROWTH_BYTES),
             false => missing.clamp(self.room, GROWTH_BYTES),

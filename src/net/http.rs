@@ -251,7 +251,8 @@ async fn ready(State(state): State<HttpState>, mut parts: Parts) -> Response {
     };
     let head = [(header::CONTENT_TYPE, "application/json")];
     let mut shown = state.readiness.describe();
-    // The error that took a directory offline can contain the path of a partition. A healthy node checks no credentials.
+    // Hide log directory errors from unauthorized callers, because they can contain the path of a partition. A healthy node has no such errors, and
+    // checks no credentials.
     let errors = log_dir_errors(&mut shown);
     if !errors.is_empty() {
         let caller = Caller::from_request_parts(&mut parts, &state).await;
@@ -287,7 +288,7 @@ async fn reads(State(state): State<HttpState>) -> Response {
     }
 }
 
-/// Whether another broker may be stopped, as far as it depends on this one.
+/// Reports whether this broker is in sync, so that another broker may be stopped.
 async fn in_sync(State(state): State<HttpState>) -> Response {
     let here = state.ensemble.get().and_then(|metadata| {
         let image = metadata.image();
@@ -344,7 +345,7 @@ async fn balance(State(state): State<HttpState>, caller: Caller) -> Response {
     }
 }
 
-/// The counts stay complete.
+/// Removes the names of the partitions that the caller may not describe. The counts still include those partitions.
 fn hide_partition_names(balance: &mut balance_status::Spread, caller: &Caller) {
     for broker in &mut balance.brokers {
         for partitions in [&mut broker.nowhere_to_go, &mut broker.leaderless] {

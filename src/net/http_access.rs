@@ -45,7 +45,7 @@ use dohle_security::sasl::{Mechanism, check_bearer};
 use dohle_security::scram::ScramMechanism;
 use dohle_security::{Authorizer, Operation, Principal, ResourceType, is_same};
 
-/// The file with the token that the data owner's commands present. It is regenerated at each start.
+/// The file with the token that commands present when the owner of the data directory runs them. The token is regenerated at each start.
 const OWNERS_TOKEN: &str = "http.token";
 
 /// The file is under the first log directory, where no other user can read it.
@@ -126,7 +126,7 @@ pub struct Access {
     failure_delay: Duration,
     /// Whether users must authenticate.
     is_guarded: bool,
-    /// A node without client listeners follows what the brokers require, and has no passwords to check against.
+    /// Whether the node has no client listeners. Such a node requires authentication if the brokers do, but has no passwords to check against.
     has_no_clients: bool,
     is_tls: bool,
     /// Whether other machines can reach a listener.
@@ -229,8 +229,8 @@ impl Access {
         is_allowed.then_some(visitor).ok_or(Refused::MayNot)
     }
 
-    /// Authenticates a request for data that a Kafka client could read. No credentials are needed if no client needs any, unless the
-    /// request comes from another machine and all listeners are on loopback.
+    /// Authenticates a request for data that a Kafka client could read. No credentials are needed if Kafka clients need none. The exception is a
+    /// request from another machine when all listeners are on loopback.
     pub async fn visitor(&self, shown: Shown, from: IpAddr) -> Result<Visitor, Refused> {
         let known = self.known.get().ok_or(Refused::TooSoon)?;
         let is_here = from.to_canonical().is_loopback();
@@ -327,7 +327,7 @@ impl Access {
         knows_users: bool,
     ) -> Result<Visitor, Refused> {
         let takes_logins = knows_users && (self.is_tls || from.to_canonical().is_loopback());
-        // A session may arrive without TLS, from a proxy that terminates it.
+        // A single sign-on session is accepted without TLS, because a proxy may have terminated TLS.
         if let Shown::Bearer(token) = &shown
             && knows_users
             && let Some(user) = single_sign_on::session_user(self, token)
@@ -363,7 +363,7 @@ impl Access {
         Ok(Visitor::User(Principal::user(&user)))
     }
 
-    /// `guesses`: the request had credentials, so the response is delayed.
+    /// Builds the response to a rejected request. `guesses` means that the request had credentials, in which case the response is delayed.
     pub async fn refuse(&self, refused: Refused, guesses: bool) -> Response {
         if guesses {
             self.delay(refused).await;
@@ -404,7 +404,7 @@ impl Access {
 fn lets_in_more_than_listeners(config: &BrokerConfig) -> bool {
     let needs = |asks: ClientAuth| asks == ClientAuth::Required;
     let ask = config.http_tls && needs(config.for_listener(PAGES, None).ssl_client_auth);
-    // In earlier releases, this option made the HTTP listener require a certificate, regardless of the Kafka listeners.
+    // In earlier releases, `ssl.client.auth` made the HTTP listener require a certificate, regardless of the Kafka listeners.
     let asked = config.http_tls && needs(config.ssl_client_auth);
     !ask && (asked || config.knows_its_clients())
 }
@@ -422,7 +422,7 @@ pub struct NodeUsers {
     pub listeners: Arc<ArcSwap<Secured>>,
 }
 
-/// The SASL configs of the listeners that require no more than the HTTP listener does. If a listener requires a certificate as well as a
+/// The SASL configs of the listeners that require no more credentials than the HTTP listener does. If a listener requires a certificate as well as a
 /// password, the password alone is not accepted here either.
 fn logins(listeners: &Secured) -> impl Iterator<Item = &Sasl> {
     let mut pages = listeners.iter().filter(|(name, _)| name == PAGES);
@@ -462,7 +462,8 @@ impl Users for NodeUsers {
         logins(&self.listeners.load()).next().is_some()
     }
 
-    /// Other nodes cannot tell whether an `SSL` listener requires a certificate. If there are ACLs, the brokers have an authorizer.
+    /// Assumes that the brokers authenticate their clients if any listener is not plaintext, because other nodes cannot tell whether an `SSL`
+    /// listener requires a certificate. ACLs count too, because they imply that the brokers have an authorizer.
     fn are_asked(&self) -> bool {
         let image = self.metadata.image();
         let mut endpoints = image.brokers().flat_map(|broker| &broker.endpoints);

@@ -1,7 +1,7 @@
 //! Records HTTP requests in the audit log. `dohle_audit_events::http` decides which events a request yields.
 //!
-//! The middleware surrounds every route, and treats each request with an unsafe method as a change. The functions of this module add
-//! facts about the current request. They do nothing if the audit log is disabled, or if they are called from another task.
+//! The middleware wraps every route, and treats each request with an unsafe HTTP method as a change. The functions of this module add details to the
+//! audit record of the current request. They do nothing if the audit log is disabled, or if they are called from another task.
 
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ pub(crate) async fn record(
     if !is_change {
         return served.await;
     }
-    // A task of its own learns the outcome even if the client disconnects.
+    // Run the request in its own task, so that its outcome is recorded even if the client disconnects.
     let response = tokio::spawn(served).await;
     response.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
@@ -90,7 +90,7 @@ fn exchange_of(request: &Request, peer: Peer) -> Exchange {
     exchange
 }
 
-/// Lets `future` add facts about the current request, although it runs in another task.
+/// Lets `future` add details to the audit record of the current request, although it runs in another task.
 pub fn in_current_request<F: Future>(future: F) -> impl Future<Output = F::Output> {
     let pending = CURRENT.try_with(Arc::clone).ok();
     let future = Box::pin(future);
@@ -142,7 +142,7 @@ pub fn note_refusal(operation: Operation, resource_type: &'static str, name: &st
     note(|exchange| exchange.note_refusal(operation, resource_type, name));
 }
 
-/// Declares that the last refusal has denied the request, whatever the status of the response.
+/// Marks the request as denied for the permission last passed to `note_refusal`, whatever the status of the response.
 pub fn note_denial() {
     note(|exchange| exchange.is_denied = true);
 }
@@ -156,12 +156,12 @@ pub fn note_via(via: Via) {
     note(|exchange| exchange.set_via(via));
 }
 
-/// Declares that the request is no administrative change, although its method is unsafe.
+/// Declares that the request is not an administrative change, although its HTTP method is unsafe.
 pub fn declare_no_change() {
     note(|exchange| exchange.is_change = false);
 }
 
-/// Describes a change whose path and query do not.
+/// Adds a description for a change that the request's path and query do not describe.
 pub fn describe_change(describe: impl FnOnce() -> Description) {
     if CURRENT.try_with(|_| ()).is_ok() {
         // Outside the lock, because `describe` may consult the authorizer.

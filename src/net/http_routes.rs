@@ -1,7 +1,7 @@
 //! A set of HTTP routes, together with the rules that authorize requests to them.
 //!
-//! The defaults are closed. A route added with `Routes::new` cannot reveal a topic or group through a GET request or an error, and a
-//! change needs `Alter` on the cluster. `Routes::filtered` and `Routes::authorize` relax these rules.
+//! The defaults are restrictive. A route added with `Routes::new` cannot reveal a topic or group through a GET request or an error, and a change
+//! needs `Alter` on the cluster. `Routes::filtered` and `Routes::authorize` relax these rules.
 
 use axum::Router;
 use axum::extract::{FromRequestParts as _, Request, State};
@@ -22,7 +22,7 @@ pub enum Authorization {
     Cluster(Operation),
     /// `Alter` on the cluster resource, and permission to open the console. For changes that expose or import records.
     ClusterData,
-    /// None. The handler must authorize the request and reject cross-site requests.
+    /// No permission is checked in advance. The handler must authorize the request and reject cross-site requests.
     Handler,
 }
 
@@ -101,7 +101,8 @@ async fn restrict(State(state): State<HttpState>, request: Request, next: Next) 
     (status, message).into_response()
 }
 
-/// The exempt errors are about the request itself, its credentials, or the node's availability.
+/// Whether an error response may reveal cluster state. The exempt statuses concern only the request itself, its credentials, or the node's
+/// availability.
 fn reports_cluster_state(status: StatusCode) -> bool {
     status.as_u16() >= 400 && !matches!(status.as_u16(), 400 | 401 | 403 | 405 | 503)
 }

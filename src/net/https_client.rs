@@ -15,8 +15,8 @@ use dohle_tls::server_certificates::{Authorities, ServerTrust, TrustVerifier};
 use dohle_tls::server_key::ServerKeys;
 use dohle_tls::{TlsError, explained};
 
-/// Connects to the configured HTTP listener for a confidential request, so the node must present a trusted certificate. If it requests a client
-/// certificate, this presents the one in the node's own key store, if any.
+/// Connects to the configured HTTP listener for a confidential request, so the node must present a trusted certificate. If the node requests a client
+/// certificate, the client presents the one in the node's own key store, if any.
 pub fn dial(config: &BrokerConfig, stream: TcpStream) -> io::Result<Dialled> {
     shake_hands_with(
         config,
@@ -26,8 +26,8 @@ pub fn dial(config: &BrokerConfig, stream: TcpStream) -> io::Result<Dialled> {
     )
 }
 
-/// Like `dial`, for a request without secrets. On the local machine, any certificate is accepted, which is no worse than plaintext: a node
-/// keeps presenting its old certificate until the key store has a usable new one.
+/// Like `dial`, for a request without secrets. On the local machine, any certificate is accepted, which is no worse than plaintext. This is needed
+/// because a node keeps presenting its old certificate until the key store has a usable new one.
 pub fn dial_to_read(config: &BrokerConfig, stream: TcpStream) -> io::Result<Dialled> {
     let known = known_elsewhere(config, &stream)?;
     shake_hands_with(config, stream, known, own_key(config).ok())

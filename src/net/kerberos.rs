@@ -95,7 +95,8 @@ impl Kerberos {
         Ok(true)
     }
 
-    /// The KDC uses a new key at once, and Java clients do not retry a failed login, so waiting for the periodic refresh is too slow.
+    /// Reloads the keytab after a failed login. The KDC uses a new key immediately, and Java clients do not retry a failed login, so waiting for the
+    /// periodic refresh is too slow.
     fn reload_after_failure(&self) {
         let loaded = self.loaded.try_lock();
         if let Some(mut loaded) =
@@ -233,7 +234,7 @@ impl Options {
     fn principal_warning(&self, keytab: &[u8], host: &str) -> Option<String> {
         let (option, principal) = (&self.jaas_option, self.settings.principal.as_str());
         let service_name = self.settings.service_name.as_deref();
-        // Clients replace an address with its name in reverse DNS.
+        // For an IP address, clients use the host name from reverse DNS instead.
         let is_address = host.parse::<IpAddr>().is_ok();
         let has_host = if principal == "*" {
             match service_name {

@@ -332,7 +332,7 @@ impl Listener {
             here: here.unwrap_or(peer.ip()),
         };
         let broker_hosts = match BrokerHosts::told(&config, meeting, Networks::now) {
-            // This port is not part of any broker registration.
+            // The ensemble port is not part of any broker registration, so use the address that the client reached.
             BrokerHosts::Registered if matches!(self.socket, ConnectionSource::Ensemble(_)) => {
                 BrokerHosts::Reached(self.node.id, meeting.here)
             }

@@ -228,8 +228,8 @@ impl ListenerSecurity {
         faults
     }
 
-    /// Runs the handshake on the handshake thread, within the login timeout. Also returns whether the kernel now encrypts outgoing data, which
-    /// requires `kernel_may`.
+    /// Runs the handshake on the handshake thread, within the login timeout. Also returns whether the kernel now encrypts outgoing data, which is
+    /// possible only if `kernel_may` is set.
     pub(crate) async fn shake_hands(
         self: &Arc<Self>,
         stream: TcpStream,

@@ -10,7 +10,7 @@ use dohle_security::Principal;
 
 pub(crate) const CERTIFICATE: &str = "mTLS";
 
-/// Leaves out the cluster's own nodes.
+/// Records a successful login, unless the client is one of the cluster's own nodes.
 pub(crate) fn succeeded(
     hooks: &Hooks,
     actor: impl FnOnce() -> Actor,

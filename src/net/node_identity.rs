@@ -27,7 +27,8 @@ const IMPLIED_LISTENERS: &str = "PLAINTEXT://:9092";
 /// Option names and their values.
 pub type Identity = BTreeMap<String, String>;
 
-/// Omits the options that override the node's file, because the node's own file has other values for them.
+/// The node's identity. It omits options that were overridden outside the node's config file, because a command that reads that file sees different
+/// values for them.
 pub fn of(config: &BrokerConfig) -> Identity {
     let has_file = !config.set_by(Origin::File).is_empty();
     let is_override = |name: &str| {
@@ -114,8 +115,8 @@ impl<'a> Endpoint<'a> {
     }
 }
 
-/// One common item is enough, because a file may have been edited since its node started. Items that are the same on every machine
-/// count only if there are no others.
+/// Whether two endpoint lists match. One common endpoint is enough, because a file may have been edited since its node started. Endpoints that are
+/// the same on every machine count only if there are no others.
 fn overlaps(expected: &str, found: &str) -> bool {
     let own: Vec<_> = expected.split(',').map(Endpoint::parse).collect();
     let on_node: Vec<_> = found.split(',').map(Endpoint::parse).collect();

@@ -40,7 +40,7 @@ fn stamp(path: &Path) -> Stamp {
 enum Source {
     /// The listener accepts unsecured tokens, and needs no keys.
     Nobody,
-    /// With the file's stamp at the last read.
+    /// A key file, with its `Stamp` at the last read.
     File(PathBuf, Mutex<Stamp>),
     Url(String),
 }
@@ -218,7 +218,7 @@ impl Authority {
         let (from, found) = match &self.source {
             Source::Nobody => return Ok(false),
             Source::File(path, read) => {
-                // Stamp first, so that a write during the read counts as a change.
+                // Record the file's stamp before reading, so that a write during the read counts as a change.
                 *read.lock() = stamp(path);
                 let text = std::fs::read_to_string(path);
                 if text

@@ -27,7 +27,7 @@ pub fn client_options(pairs: &[(String, String)]) -> Result<ClientOptions, Inval
     let Some(url) = value(pairs, URL).filter(|url| is_http_url(url)) else {
         return ClientOptions::parse(pairs);
     };
-    // The Kafka client has no HTTP support. A placeholder file shows whether the other options select OAUTHBEARER.
+    // The Kafka client has no HTTP support. Parse the options with a placeholder file URL, to find out whether they select OAUTHBEARER.
     let mut with_file = pairs.to_vec();
     for (_, value) in with_file.iter_mut().filter(|(name, _)| name == URL) {
         "file:/".clone_into(value);
@@ -190,7 +190,7 @@ impl Enter for TokenLogin {
             let token = token.map_err(LoginError::Refused)?;
             let outcome = Login::with_token(connection, &token, &self.0.extensions).await;
             if matches!(outcome, Err(LoginError::Refused(_))) {
-                // The provider may have rotated its keys.
+                // Discard the cached token, because the provider may have rotated its keys.
                 *self.0.cached.lock() = None;
             }
             outcome

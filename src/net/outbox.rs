@@ -18,10 +18,11 @@ use dohle_runtime::storage::cold_reads::ColdReads;
 /// and another `send`.
 const COPIED_RANGE_BYTES: usize = 16 * 1024;
 
-/// The most bytes of a file sent per call, so that a reader of gigabytes lets other tasks run. Also the unit in which cold data is read into the cache.
+/// The maximum number of bytes of a file that are sent per call, so that a client that reads gigabytes does not starve other tasks. Cold data is also
+/// read into the page cache in pieces of this size.
 const PIECE_BYTES: usize = 1024 * 1024;
 
-/// The read-ahead for a reader of old records. It is enough to keep the disk busy while the reader is.
+/// The number of pieces to read ahead for a reader of old records. It is enough to keep the disk busy while the reader processes the previous data.
 const AHEAD_PIECES: u64 = 4;
 
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use dohle_api::{Api, Overlap, RequestError, Response, ServedRequest};
 use dohle_base::metrics::Stages;
 
-/// The size limit of overlapping requests of one API, which one request may exceed.
+/// The limit on the total size of overlapping requests of one API. A single request may exceed it.
 const ALIKE_BYTES: usize = 1024 * 1024;
 
 pub(crate) struct Pipeline {

@@ -1,4 +1,5 @@
-//! One SASL exchange with any mechanism. It adds GSSAPI to the mechanisms of `dohle_security::sasl`, whose released enum cannot grow.
+//! One SASL exchange with any mechanism. It adds GSSAPI to the mechanisms of `dohle_security::sasl`, whose enum is part of the released API and
+//! cannot get new variants.
 
 use crate::kerberos::{self, Kerberos};
 use dohle_security::kerberos::{Acceptor, Failure, MECHANISM as GSSAPI};
@@ -39,7 +40,7 @@ pub(crate) struct Exchange {
     pub(crate) claimed: Option<String>,
     /// The details of a failed GSSAPI exchange.
     pub(crate) failure: Option<Failure>,
-    /// Boxed, because every connection has room for an exchange.
+    /// Boxed, because every connection's state would otherwise grow by this size.
     state: Box<State>,
 }
 

@@ -68,7 +68,7 @@ mod tests {
             let answer = MetadataResponse::default();
             assert_eq!(told(3, version, &answer, 500), (expected, 500), "{version}");
         }
-        // The field follows the results here, and its longer value is kept.
+        // In a Produce response, the throttle time follows the results. An existing longer throttle time is kept.
         let answer = ProduceResponse::default().with_throttle_time_ms(700);
         assert_eq!(told(0, 9, &answer, 500), (told(0, 9, &answer, 0).0, 700));
         // Old versions have no throttle time field.

@@ -103,8 +103,8 @@ impl Tls {
         next.check_after(&self.served.load().keys, options, now)
     }
 
-    /// Reloads the certificates if the config or the files have changed, and returns whether it did. A certificate that is unusable, or that
-    /// clients would reject now, leaves the current one in place. It is retried only when it changes or becomes valid, or the current one
+    /// Reloads the certificates if the config or the files have changed, and returns whether it did. If the new certificate is unusable, or clients
+    /// would reject it now, the current one stays in place. The new one is retried only when it changes or becomes valid, or when the current one
     /// expires.
     pub fn refresh(&self, options: BrokerOptions) -> Result<bool, TlsError> {
         let stamps = stamps(&options);
@@ -133,7 +133,7 @@ impl Tls {
         Ok(is_written || before.keys.certificates() != self.certificates())
     }
 
-    /// Also returns whether the kernel now encrypts outgoing data, which requires `kernel_may`.
+    /// Performs the handshake. Also returns whether the kernel now encrypts outgoing data, which is possible only if `kernel_may` is set.
     pub(crate) async fn accept(
         &self,
         tcp: TcpStream,
@@ -200,7 +200,7 @@ fn note_refused(shown: &CertificateDer<'_>, reason: CertificateRejection) {
         ),
         reason => reason.to_string(),
     };
-    // There is no handshake when checking whether other brokers would be accepted.
+    // This fails harmlessly outside a handshake, as when checking whether other brokers would be accepted.
     let _ = REFUSED
         .try_with(|refused| refused.set(Some(format!("rejected certificate ({name}): {reason}"))));
 }
@@ -236,7 +236,7 @@ fn client_certificates(
         return Err(error(TRUST_STORE, reason));
     }
     trusted.extend(more);
-    // An HTTP client without a certificate either has a token, or gets its error from `http`.
+    // The HTTP listener completes the handshake without a client certificate. Such a client either has a token, or is rejected later by `http`.
     let is_mandatory =
         options.ssl_client_auth == ClientAuth::Required && visitors != ListenerUsers::Probes;
     let takes_weak = options.ssl_weak_certificates_allowed;

@@ -11,7 +11,7 @@ use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestam
 
 /// Collects records and writes them as one batch.
 ///
-/// Offsets count up from the base offset unless [`BatchBuilder::append_at`] says otherwise.
+/// Offsets are consecutive from the base offset, unless [`BatchBuilder::append_at`] sets them explicitly.
 #[derive(Debug, Clone)]
 pub struct BatchBuilder {
     header: BatchHeader,
@@ -152,7 +152,7 @@ impl BatchBuilder {
         self
     }
 
-    /// The batch, with lengths and CRC in place.
+    /// Returns the encoded batch, with its lengths and CRC filled in.
     pub fn build(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEADER_BYTES + self.records.len());
         out.resize(HEADER_BYTES, 0);

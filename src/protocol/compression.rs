@@ -79,7 +79,7 @@ impl DecompressError {
     }
 }
 
-/// Decompresses `input`, refusing to go beyond `limit` bytes.
+/// Decompresses `input`. Fails if the output would exceed `limit` bytes.
 pub fn decompress(
     codec: Compression,
     input: &[u8],

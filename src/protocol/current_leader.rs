@@ -30,7 +30,7 @@ impl CurrentLeader {
         if let Some(epoch) = rest.first_chunk_mut::<4>() {
             *epoch = self.leader_epoch.0.to_be_bytes();
         }
-        // The last byte says that there are no tagged fields.
+        // The last byte is an empty list of tagged fields.
         out
     }
 }

@@ -252,7 +252,7 @@ fn snappy_block(block: &[u8], room: &mut OutputWindow<'_>) -> Result<(), Decompr
     if claimed > room.left {
         return Err(room.too_large());
     }
-    // The densest element expands 3 bytes to 64, so a larger claimed size is invalid.
+    // Snappy expands at most 3 input bytes to 64 output bytes, so a larger declared size is invalid.
     if claimed > block.len().saturating_mul(22) {
         return Err(DecompressError::invalid(
             "snappy",

@@ -1,8 +1,9 @@
 //! A handwritten parser for Fetch requests, versions 4 to 18. Responses are in `fetch_response.rs`.
 //!
-//! Version 5 adds the follower's log start offset, 7 sessions (KIP-227), 9 the leader epoch (KIP-320) and 11 racks (KIP-392). Version 12 is
-//! flexible and adds the last fetched epoch (KIP-595), 13 uses topic ids (KIP-516), 15 moves the replica id into a tagged field (KIP-903),
-//! 17 adds the replica's directory (KIP-853) and 18 its high watermark (KIP-1166). The parser accepts exactly what `guard` accepts.
+//! Version 5 adds the follower's log start offset, version 7 sessions (KIP-227), version 9 the leader epoch (KIP-320) and version 11 racks (KIP-392).
+//! Version 12 is flexible and adds the last fetched epoch (KIP-595). Version 13 uses topic ids (KIP-516), and version 15 moves the replica id into a
+//! tagged field (KIP-903). Version 17 adds the replica's directory (KIP-853), and version 18 its high watermark (KIP-1166). The parser accepts
+//! exactly what `guard` accepts.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -43,7 +44,7 @@ pub struct FetchRequest {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchTopic {
-    /// Up to version 12; empty after.
+    /// The topic name, up to version 12. Empty in later versions.
     pub name: StrBytes,
     /// From version 13 on; zero before.
     pub topic_id: TopicId,

@@ -110,8 +110,8 @@ impl<T> FetchPartitionResponse<T> {
     }
 }
 
-/// Whether Kafka returns this error before it accesses the partition. The list of aborted transactions is then empty, whereas it is null for
-/// errors from the partition.
+/// Whether Kafka returns this error before it accesses the partition. For such errors, the list of aborted transactions is empty. For errors from the
+/// partition itself, the list is null.
 fn was_not_looked_for(error: ErrorCode) -> bool {
     matches!(
         error,
@@ -153,7 +153,7 @@ impl RecordsSink for ResponseSkeleton {
 }
 
 impl<T: HasLength> FetchResponse<T> {
-    /// How long the frame will be, its length field included.
+    /// The size of the frame, including its length field.
     pub fn frame_length(&self, version: i16) -> Result<usize> {
         self.length_with(version, false)
     }

@@ -16,7 +16,7 @@ pub enum FrameError {
     TooLarge { size: usize, limit: usize },
 }
 
-/// The length of a frame from its first four bytes, within `limit`.
+/// Parses a frame's length from its first four bytes, and checks it against `limit`.
 pub fn frame_length(prefix: [u8; LENGTH_BYTES], limit: usize) -> Result<usize, FrameError> {
     let length = i32::from_be_bytes(prefix);
     let size = usize::try_from(length).map_err(|_| FrameError::Negative(length))?;
@@ -42,9 +42,9 @@ pub fn sniff(first_bytes: &[u8]) -> Option<&'static str> {
     HTTP.contains(&word).then_some("HTTP")
 }
 
-/// A whole response frame: length, header and body, in one buffer of the right size.
+/// Encodes a whole response frame (length, header and body) into one buffer of the exact size.
 ///
-/// Header version 1 carries an empty list of tagged fields; 0 the correlation id alone.
+/// Header version 0 contains only the correlation id. Version 1 adds an empty list of tagged fields.
 pub fn encode_response<T: Encodable>(
     correlation_id: i32,
     response_header_version: i16,

@@ -133,7 +133,7 @@ pub fn seal(mut header: BatchHeader, codec: Compression, payload: &[u8]) -> Vec<
     bytes
 }
 
-/// The result of a walk, and the same records encoded again.
+/// The result of `walk_records`, and the same records encoded again.
 struct WalkResult {
     header: BatchHeader,
     shapes: Vec<RecordShape>,
@@ -168,7 +168,7 @@ impl RecordSink for WalkResult {
     }
 }
 
-/// Checks that the walk and the decoder agree, and that the rebuilt batch has the same records.
+/// Checks that `walk_records` and the decoder agree, and that the rebuilt batch has the same records.
 fn records_of(header: &BatchHeader, bytes: &[u8]) {
     // An input of this size cannot have more records, and a larger count would only slow the walk.
     if header.records_count > 100_000 {
@@ -220,7 +220,7 @@ fn records_of(header: &BatchHeader, bytes: &[u8]) {
             );
             assert!(header.records_count <= 0 || is_too_large, "{error}");
         }
-        // Only the walk limits the size of a record, so the error must go away without that limit.
+        // Only `walk_records` limits the size of a record, so it must succeed without that limit.
         (Err(_), Ok(_)) => {
             let unlimited = walk_records(bytes, header, usize::MAX, &mut WalkResult::new(header));
             assert_ne!(unlimited, walked);
@@ -316,7 +316,7 @@ fn request_body(key: i16, version: i16, body: Bytes) {
     }
 }
 
-/// The decoder must consume the same bytes as the guard, or fail. It reserves no more memory than the guard has shown to be justified.
+/// The decoder must consume the same bytes as the guard, or fail. It reserves memory only for elements that the guard has verified to exist.
 fn read_by<T: Decodable>(version: i16, body: &Bytes, read: usize) {
     let mut rest = body.clone();
     if T::decode(&mut rest, version).is_ok() {

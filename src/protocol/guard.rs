@@ -72,7 +72,7 @@ pub fn check(message: &Message, version: i16, body: &[u8]) -> Result<usize, Guar
 
 /// Visits the error codes in a response body in order, including zeros.
 pub fn error_codes(message: &Message, version: i16, body: &[u8], each: &mut dyn FnMut(i16)) {
-    // Our own responses are well formed. Any part that cannot be walked is not counted.
+    // The broker's own responses are well formed. If a part cannot be parsed anyway, its error codes are not counted.
     let _ = walk(message, version, body, each);
 }
 
@@ -257,7 +257,7 @@ impl<'a> Guard<'a> {
         }
     }
 
-    /// A length or count: `None` is null.
+    /// Reads a length or a count. `None` means null.
     fn length(&mut self, nullable: bool, wide: bool) -> Outcome<Option<u64>> {
         let length = match (self.flexible, wide) {
             (true, _) => i64::from(self.varint()?) - 1,

@@ -24,7 +24,7 @@ pub struct RequestHeader {
 pub enum HeaderError {
     #[error("a request of {0} bytes is too short for a header")]
     TooShort(usize),
-    /// The fixed fields were readable, and identify the request.
+    /// The API is unknown, but the fixed header fields were readable and identify the request.
     #[error("unknown API key {api_key} (version {api_version}, correlation id {correlation_id})")]
     UnknownApi {
         api_key: i16,

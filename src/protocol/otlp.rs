@@ -33,7 +33,7 @@ enum Field<'a> {
     Fixed32,
 }
 
-/// Hands each field of a message to `each`, with its number.
+/// Calls `each` with the number and the value of every field in a message.
 fn fields<'a>(
     mut bytes: &'a [u8],
     mut each: impl FnMut(u64, Field<'a>) -> Result<(), Malformed>,

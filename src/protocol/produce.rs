@@ -1,8 +1,8 @@
 //! A handwritten codec for Produce, versions 3 to 13. Records remain unparsed slices of the frame.
 //!
-//! Versions 0 to 2 are advertised for old librdkafka clients but rejected earlier. Version 7 allows zstd, 8 adds record errors (KIP-467),
-//! 9 is flexible, 10 adds the current leader (KIP-951), and 13 uses topic ids (KIP-516). The parser accepts exactly what `guard` accepts,
-//! and `guard` supplies the error message.
+//! Versions 0 to 2 are advertised for the sake of old librdkafka clients, but are rejected before they reach this parser. Version 7 allows zstd, 8
+//! adds record errors (KIP-467), 9 is flexible, 10 adds the current leader (KIP-951), and 13 uses topic ids (KIP-516). The parser accepts exactly
+//! what `guard` accepts, and `guard` supplies the error message.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -28,7 +28,7 @@ pub struct ProduceRequest {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProduceTopic {
-    /// Up to version 12; empty after.
+    /// The topic name, up to version 12. Empty in later versions.
     pub name: StrBytes,
     /// From version 13 on; zero before.
     pub topic_id: TopicId,
@@ -43,7 +43,7 @@ pub struct ProducePartition {
 }
 
 impl ProduceRequest {
-    /// Reads a body. Bytes after it are ignored, as Kafka ignores them.
+    /// Parses a request body. As in Kafka, trailing bytes are ignored.
     pub fn parse(body: Bytes, version: i16) -> Result<ProduceRequest, GuardError> {
         let mut input = body.clone();
         read(&mut input, version).map_err(|_| guard::explain(KEY, version, &body))

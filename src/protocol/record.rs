@@ -37,7 +37,7 @@ impl<'a> Records<'a> {
         &self.header
     }
 
-    /// How many bytes the records take uncompressed.
+    /// The uncompressed size of the records.
     pub fn decompressed_bytes(&self) -> usize {
         self.payload.len()
     }
@@ -227,7 +227,7 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
-    /// A length and its bytes; any negative length is null, as Java reads it.
+    /// Reads a length and that many bytes. As in Java, any negative length means null.
     fn nullable(&mut self) -> Result<Option<&'a [u8]>, BatchError> {
         match usize::try_from(self.varint()?) {
             Ok(size) => self.take(size).map(Some),

@@ -34,7 +34,7 @@ const CONTROL: i16 = 0x20;
 const DELETE_HORIZON: i16 = 0x40;
 const KNOWN_ATTRIBUTES: i16 = 0x7f;
 
-/// Why bytes are not a batch, or not one that may be appended.
+/// Why bytes are not a valid batch, or why the batch must not be appended.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
     #[error("truncated record batch: {have} of {need} bytes")]
@@ -110,7 +110,7 @@ pub enum TimestampType {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchHeader {
     pub base_offset: Offset,
-    /// Bytes after this field: the batch's size less [`LOG_OVERHEAD`].
+    /// The number of bytes after this field, which is the batch's size minus [`LOG_OVERHEAD`].
     pub batch_length: i32,
     pub leader_epoch: LeaderEpoch,
     pub magic: i8,
@@ -414,9 +414,9 @@ pub fn ensure_crc(batch: &[u8]) -> Result<(), BatchError> {
     Ok(())
 }
 
-/// The first 16 bytes of a batch as they go to disk; the rest is stored verbatim.
+/// Returns the first 16 bytes of a batch as they are written to disk. The rest of the batch is stored unchanged.
 ///
-/// Of `batch` only the length is kept, so any slice of at least [`LOG_OVERHEAD`] bytes will do.
+/// Only the length field is taken from `batch`, so any slice of at least [`LOG_OVERHEAD`] bytes is enough.
 pub fn stored_prefix(batch: &[u8], base_offset: Offset, epoch: LeaderEpoch) -> [u8; 16] {
     let mut prefix = [0; 16];
     let (offset, rest) = prefix.split_at_mut(8);
@@ -522,8 +522,8 @@ pub fn validate_base_offset(header: &BatchHeader) -> Result<(), BatchError> {
     )))
 }
 
-/// Validates the header of a client's batch, like Kafka's `LogValidator.validateBatch`. The codec must be known, the count must match the last
-/// offset delta, it must not be a control batch, and a producer id requires a sequence number.
+/// Validates the header of a client's batch, like Kafka's `LogValidator.validateBatch`. The codec must be known, the record count must match the last
+/// offset delta, the batch must not be a control batch, and a batch with a producer id must have a sequence number.
 pub fn validate_batch_header(header: &BatchHeader) -> Result<(), BatchError> {
     header.compression()?;
     if header.last_offset_delta < 0 {

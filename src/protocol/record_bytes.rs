@@ -85,7 +85,7 @@ impl<'a> Reader<'a> {
         Ok(count)
     }
 
-    /// The length before a string (`wide` false) or before bytes and arrays; `None` is null.
+    /// Reads the length of a string (`wide` is false), or of bytes or an array (`wide` is true). `None` means null.
     fn length(&mut self, wide: bool) -> Result<Option<usize>, Malformed> {
         let length = match (self.flexible, wide) {
             (true, _) => i64::from(self.varint()?) - 1,
@@ -153,7 +153,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Starts with the version, as every key and value does.
+    /// Creates a writer and writes the version, with which every key and value starts.
     pub fn new(version: i16, flexible: bool) -> Self {
         let mut writer = Self {
             bytes: Vec::with_capacity(64),

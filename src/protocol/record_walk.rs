@@ -13,7 +13,7 @@ use crate::varint;
 /// The maximum decompressed size of a batch. This is Java's maximum array size, which no Java reader can exceed.
 pub const MAX_DECOMPRESSED_BYTES: usize = 2_147_483_639;
 
-/// The longest a varint of 32 bits may be.
+/// The maximum size of a 32-bit varint.
 const VARINT_BYTES: usize = 5;
 /// Attributes, timestamp delta and offset delta.
 const HEAD_BYTES: usize = 1 + 10 + VARINT_BYTES;
@@ -110,7 +110,7 @@ impl Source for Decompressor<'_> {
 
 const ENDS_EARLY: BatchError = BatchError::Structure("truncated record");
 
-/// Avoids `ok_or`, which would construct and drop the error for every field, in a call that `release` builds do not inline.
+/// Like `ok_or`, which is avoided here: it would construct and drop the error for every field, in a call that `release` builds do not inline.
 #[inline(always)]
 fn there<T>(found: Option<T>) -> Result<T, BatchError> {
     let Some(found) = found else {

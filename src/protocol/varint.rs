@@ -69,23 +69,23 @@ pub fn write_i64(out: &mut Vec<u8>, value: i64) {
     write_u64(out, (value << 1 ^ value >> 63) as u64);
 }
 
-/// How many bytes [`write_u32`] takes.
+/// The number of bytes that [`write_u32`] writes.
 pub fn size_u32(value: u32) -> usize {
     size_u64(u64::from(value))
 }
 
-/// How many bytes [`write_u64`] takes.
+/// The number of bytes that [`write_u64`] writes.
 pub fn size_u64(value: u64) -> usize {
     let bits = 64 - (value | 1).leading_zeros() as usize;
     bits.div_ceil(7)
 }
 
-/// How many bytes [`write_i32`] takes.
+/// The number of bytes that [`write_i32`] writes.
 pub fn size_i32(value: i32) -> usize {
     size_u32((value << 1 ^ value >> 31) as u32)
 }
 
-/// How many bytes [`write_i64`] takes.
+/// The number of bytes that [`write_i64`] writes.
 pub fn size_i64(value: i64) -> usize {
     size_u64((value << 1 ^ value >> 63) as u64)
 }

@@ -38,7 +38,7 @@ const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 
 pub(crate) struct Limits {
     bodies: Semaphore,
-    /// Bounds the threads that parse or scan. Look-ups by id need no permit.
+    /// Limits the number of threads that parse schemas or scan the registry. Lookups by id need no permit.
     workers: Arc<Semaphore>,
 }
 
@@ -169,7 +169,7 @@ async fn dispatch(
     )?;
     let is_change = matches!(request, Request::Write(_) | Request::Owner(Some(_)));
     if !is_change {
-        // Look-ups and compatibility checks use POST.
+        // Lookups and compatibility checks use POST, which the audit log would otherwise record as a change.
         http_audit::declare_no_change();
     }
     if is_anonymous && is_change {
@@ -224,7 +224,8 @@ async fn read_body(
     Ok((Some(permit), body.map_err(too_large)?))
 }
 
-/// A stable request may be served from the last known state while the leader is unavailable.
+/// Executes a request. `is_stable` means that only a deletion can invalidate a successful response. Such a request may be served from the last known
+/// state while the leader is unavailable.
 async fn execute(
     registry: &Arc<Registry>,
     node: &Arc<Node>,
@@ -295,7 +296,7 @@ async fn serve_locally(
                 answer(state, cache, &query, &|subject| rights.may_read(subject)).map(Local::Served)
             }
             Request::Write(change) if snapshot.topic_id.is_none() => {
-                // A change that fails, or that needs no record, must not create the topic.
+                // Evaluate the change first. If it fails or writes no record, the topic must not be created.
                 let decision = decide(
                     state,
                     cache,

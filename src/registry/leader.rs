@@ -1,7 +1,7 @@
 //! The work of the broker that leads `_schemas`: serving the committed log, and deciding changes.
 //!
-//! A decision is appended only at the offset and in the leader epoch that it was made for. Every response, including an error, waits until the
-//! state behind it is committed.
+//! The records of a decision are appended only if the log end offset and the leader epoch are still the ones on which the decision was based. Every
+//! response, including an error, is held until the state on which it is based is committed.
 
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
@@ -59,7 +59,7 @@ pub(crate) async fn read(
     });
     let (start, leading_from, end) = offsets.map_err(Failure::retriable)?;
     if end < leading_from {
-        // The previous leader may have acknowledged more.
+        // The previous leader may have acknowledged records beyond this high watermark.
         return Err(Failure::retriable("its followers have not caught up"));
     }
     let offset = start.max(Offset(offset));
@@ -97,7 +97,7 @@ pub(crate) async fn write(
     change: Change,
 ) -> Result<String, Failure> {
     if owner::require_writable(&node.metadata()).is_err() {
-        // The hand-over may have happened a moment ago, at another broker.
+        // Wait for newer metadata, because another broker may just have made the topic writable.
         let image = node
             .metadata_with(|image| owner::require_writable(image).is_ok())
             .await;
@@ -207,7 +207,7 @@ fn environment(node: &Node, (topic_id, epoch): (TopicId, LeaderEpoch), end: Offs
     let mut first_partitions = image
         .topics()
         .filter_map(|topic| topic.partition(PARTITION));
-    // A backup without topics has no leader epochs to raise, but `dohle standalone` also raises the controller epoch.
+    // Also check the controller epoch, which `dohle standalone` raises too. If the backup had no topics, no leader epoch shows the restore.
     let is_controller_restored =
         i64::from(image.applied().epoch()) >= i64::from(Origin::RESTORE_EPOCH_JUMP);
     let is_cluster_restored = (end == Offset::ZERO && is_controller_restored)

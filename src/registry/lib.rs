@@ -1,6 +1,6 @@
 //! The schema registry service: Confluent's HTTP API on every broker, and the validation of produced records.
 //!
-//! `dohle-subjects` decides. This crate reads and writes `_schemas`, and has no task or thread between requests. See `README.md`.
+//! The registry's logic is in `dohle-subjects`. This crate reads and writes `_schemas`, and runs no task or thread between requests. See `README.md`.
 
 mod access;
 mod http;

@@ -1,4 +1,4 @@
-//! Creates `_schemas`, and controls whether this registry may write to it. The topic option `schema.registry.writable` records that.
+//! Creates `_schemas`, and controls whether this registry may write to it. That permission is stored in the topic option `schema.registry.writable`.
 
 use std::sync::Arc;
 
@@ -63,7 +63,7 @@ pub(crate) async fn serve(
     wanted: Option<bool>,
 ) -> Result<String, Error> {
     let snapshot = registry.current(node, RETRY_TIMEOUT).await?;
-    // Includes a hand-over or promotion that happened a moment ago at another broker.
+    // Fetch current metadata, so that it includes a takeover or promotion that has just happened on another broker.
     let image = node.metadata_with(|_| false).await;
     if let (Some(writable), Some(_)) = (wanted, snapshot.topic_id) {
         if writable {

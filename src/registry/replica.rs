@@ -1,6 +1,6 @@
 //! This broker's in-memory copy of the registry. It contains only committed records, and catches up with the leader on demand.
 //!
-//! A broker needs no replica of the partition for that. Concurrent requests share one round of catching up.
+//! The broker does not need to be a replica of `_schemas`. Concurrent requests share one catch-up round.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,7 +20,7 @@ use dohle_runtime::Node;
 use dohle_subjects::{Error, State};
 
 pub(crate) const MAX_DECOMPRESSED_BYTES: usize = 64 << 20;
-/// The wait of a caller that can continue with the last known state.
+/// How long to wait for the leader if the caller can fall back to the last known state.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
 const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -48,7 +48,7 @@ impl Replica {
         self.snapshot.load_full()
     }
 
-    /// Finishes a round that starts after `seen` rounds have started.
+    /// Waits for a catch-up round that started after the first `seen` rounds. Runs one if necessary.
     async fn round_after(&self, node: &Node, seen: u64) -> Result<(), Error> {
         let mut last = self.last_round.lock().await;
         if last.0 <= seen {
@@ -171,7 +171,7 @@ impl Registry {
         while Instant::now() < deadline {
             let seen = self.replica.rounds_started.load(Ordering::SeqCst);
             let (registry, node) = (Arc::clone(self), Arc::clone(node));
-            // A task, so that a long load continues after this caller's deadline.
+            // Use a separate task, so that a long load continues after this caller's deadline.
             let round =
                 tokio::spawn(async move { registry.replica.round_after(&node, seen).await });
             match timeout_at(deadline, round).await {
@@ -201,7 +201,7 @@ impl Registry {
         self.current(node, SHORT_TIMEOUT).await.ok()
     }
 
-    /// Catches up without making the caller wait. A failure also keeps `current_if_reachable` from waiting.
+    /// Catches up in the background. If that fails, `current_if_reachable` does not wait for the leader either.
     pub(crate) fn refresh_in_background(self: &Arc<Self>, node: &Arc<Node>) {
         if self.replica.is_refreshing.swap(true, Ordering::SeqCst) {
             return;

@@ -1,6 +1,7 @@
 //! Checks the schema ids, and optionally the payloads, of a produced batch.
 //!
-//! A batch is accepted on the local state, without waiting. It is rejected for an unknown id only on state that is newer than the batch.
+//! A batch that is valid according to the local state is accepted without waiting. A batch is rejected for an unknown id only on the basis of state
+//! that was refreshed after the batch arrived.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,9 +25,9 @@ use dohle_schema::wire::{self, KEY_HEADER, SchemaId, VALUE_HEADER};
 use dohle_subjects::{SchemaCache, State, Version};
 
 const MAX_REPORTED_RECORDS: usize = 100;
-/// The accepted ids that are remembered during one batch.
+/// The maximum number of accepted ids that are cached while a batch is checked.
 const MAX_ACCEPTED_IDS: usize = 32;
-/// Older state is refreshed before use, so that deletions take effect. At half this age, it is refreshed in the background.
+/// State that is older than this is refreshed before use, so that deletions take effect. At half this age, it is refreshed in the background.
 const MAX_AGE: Duration = Duration::from_secs(1);
 const MAX_WAIT: Duration = Duration::from_secs(3);
 /// The time that one batch may take. The limits of `dohle_schema` apply to one value, but a batch can have thousands of costly values.
@@ -36,9 +37,9 @@ type Batch = hooks::Batch<SchemaOptions>;
 
 struct Findings {
     records: Vec<(i32, String)>,
-    /// Newer state could change the result.
+    /// Whether a schema id was unknown, in which case newer state could change the result.
     has_unknown_id: bool,
-    /// The last record needed a look-up or was decoded. Other records cost less than reading the clock.
+    /// Whether the last record needed a lookup or was decoded. Other records are not timed, because checking them costs less than reading the clock.
     was_costly: bool,
     summary: RecordSummary,
 }
@@ -137,7 +138,7 @@ struct Pacer {
 
 impl Pacer {
     const SLICE: Duration = Duration::from_millis(20);
-    /// A pause of the process, or the compilation of a schema, must not use up `MAX_BATCH_TIME`.
+    /// The most time that one slice counts toward `MAX_BATCH_TIME`, so that a process pause or a schema compilation does not use up that limit.
     const MAX_CHARGE: Duration = Duration::from_secs(1);
 
     fn new() -> Self {
@@ -201,7 +202,7 @@ async fn check_batch(
         }
     }
     if !findings.records.is_empty() {
-        // Damage in transit gets its own, retriable error.
+        // Check the CRC first, so that corruption in transit gets its own, retriable error.
         ensure_crc(&batch.records)?;
     }
     Ok(findings)

@@ -119,7 +119,7 @@ impl View {
         summaries.collect()
     }
 
-    /// The level in effect. A hidden subject shows the registry's level.
+    /// The effective compatibility level. For a subject that the caller may not read, returns the registry's level.
     pub fn compatibility(&self, subject: &str) -> &'static str {
         self.snapshot
             .state

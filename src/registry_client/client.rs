@@ -157,7 +157,7 @@ impl IdSource for RegistryClient {
         match id {
             SchemaId::Id(id) => {
                 match self.get(&format!("/schemas/ids/{id}?subject={}", encode(subject))) {
-                    // The producer may have used another subject name strategy.
+                    // Retry without the subject, because the producer may have used another subject name strategy.
                     Err(RegistryError::NotFound(_) | RegistryError::Rejected { .. }) => {
                         self.get(&format!("/schemas/ids/{id}"))
                     }

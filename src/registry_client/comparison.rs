@@ -1,4 +1,4 @@
-//! Compares schemas for people: line differences, and the reasons why a new schema is incompatible.
+//! Compares schemas for display to users: line differences, and the reasons why a new schema is incompatible.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use similar::TextDiff;
 
 use crate::{RegistryError, Source, StoredSchema};
 
-/// After this time, the result is still correct but no longer minimal.
+/// The time limit for computing a diff. If it is exceeded, the diff is still correct but may not be minimal.
 const DIFF_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_PROBLEMS: usize = 100;
 

@@ -18,7 +18,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(30);
 const MAX_ENTRIES: usize = 2_000;
 /// The combined size of the cached schemas' texts.
 const MAX_BYTES: usize = 32 << 20;
-/// The failed lookups for one subject within `RETRY_AFTER`.
+/// The maximum number of failed lookups for one subject within `RETRY_AFTER`.
 pub(crate) const MAX_FAILURES: usize = 50;
 
 /// The part of a record to decode.

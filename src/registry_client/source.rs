@@ -12,7 +12,7 @@ use serde_json::Value;
 pub enum RegistryError {
     #[error("{0}")]
     NotFound(String),
-    /// The request would fail again.
+    /// The registry rejected the request, and a retry would fail too.
     #[error("{message}")]
     Rejected { status: u16, message: String },
     /// No node responded, or all returned server errors.
@@ -125,7 +125,7 @@ impl StoredSchema {
             .map_err(|error| RegistryError::Invalid(error.to_string()))
     }
 
-    /// The direct and indirect references, each after those that it needs.
+    /// The direct and indirect references, in dependency order.
     pub(crate) fn dependencies(
         &self,
         source: &dyn Source,

@@ -1,12 +1,14 @@
 //! Executes a fetch: reads the available records, and waits for more if there are too few.
 //!
-//! A fetch completes immediately if it asked not to wait, if it found `min_bytes`, or if a partition has an urgent result (an error or a
-//! diverging epoch). An unknown or unauthorized partition is not urgent when the fetch includes a readable one; its error is returned with
-//! the rest of the response. Otherwise the fetch joins its partitions' wait lists until enough bytes are readable or it times out, and then
-//! reads again: once, or with `read_committed` for as long as it finds too little.
+//! A fetch completes immediately if it asked not to wait, if it found `min_bytes`, or if a partition has an urgent result (an error or a diverging
+//! epoch). An unknown or unauthorized partition is not urgent when the fetch includes a readable one; its error is returned with the rest of the
+//! response.
 //!
-//! A lookup that would block on the disk waits on a separate thread, without the partition's lock, and is then retried. While the
-//! replication quota is exceeded, an out-of-sync follower gets no records from a throttled partition and is not woken by appends to it.
+//! Otherwise the fetch joins its partitions' wait lists until enough bytes are readable or it times out, and then reads once more. A `read_committed`
+//! fetch repeats this for as long as it finds too little.
+//!
+//! A lookup that would block on the disk waits on a separate thread, without the partition's lock, and is then retried. While the replication quota
+//! is exceeded, an out-of-sync follower gets no records from a throttled partition and is not woken by appends to it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -40,8 +42,8 @@ pub struct FetchTarget {
 }
 
 impl FetchTarget {
-    /// The partition was rejected before it was read. This does not end the wait, because a client that keeps requesting it would turn the long
-    /// poll for the other partitions into a busy loop.
+    /// Whether the partition was rejected before it was read. Such an error does not end the wait, because a client that keeps requesting the
+    /// partition would turn its long poll for the other partitions into a busy loop.
     pub(super) fn is_left_out(&self) -> bool {
         matches!(
             self.partition,
@@ -77,8 +79,8 @@ pub type FetchResult = Result<ReadOutcome, ErrorCode>;
 /// The durable offsets of the partitions that a follower has not flushed up to their fetch offsets.
 type Unflushed = HashMap<FollowedPartition, Durable>;
 
-/// A lookup can miss the cache a few times: for file names, the index and the log. More misses than this mean that pages are evicted as fast as
-/// they are read.
+/// The maximum number of page cache misses per lookup. A few are normal: for file names, the index and the log. More than this many mean that pages
+/// are evicted as fast as they are read.
 const MISSES: usize = 64;
 
 /// `unflushed` lists the partitions that a follower has not flushed up to their fetch offsets.
@@ -220,7 +222,7 @@ async fn read_all(
     results
 }
 
-/// A leader that would make a follower truncate may have to step down instead.
+/// Checks a result that would make a follower truncate its log. The leader may have to step down instead.
 fn check_truncation(
     partition: &Arc<Partition>,
     target: &FetchTarget,
@@ -262,8 +264,8 @@ pub(super) fn found_bytes(results: &[FetchResult]) -> usize {
         .sum()
 }
 
-/// Whether any partition requires an immediate response. As in Kafka, this includes one with more data than a single read returns, and a fetch
-/// offset beyond what the reader may see.
+/// Whether any partition requires an immediate response. As in Kafka, this includes a partition with more data than a single read returns, and one
+/// whose fetch offset is beyond what the reader may see.
 pub(super) fn must_not_wait(
     targets: &[FetchTarget],
     results: &[FetchResult],

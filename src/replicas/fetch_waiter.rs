@@ -19,7 +19,7 @@ pub struct FetchWaiter {
     isolation: Isolation,
     missing: AtomicI64,
     woken: Notify,
-    /// Set if it watches one partition for a follower's session, across fetches.
+    /// Set if this waiter watches one partition of a follower's fetch session, across fetches.
     session: Option<(Arc<ChangedPartitions>, FetchKey)>,
 }
 
@@ -43,7 +43,7 @@ impl ChangedPartitions {
 }
 
 impl FetchWaiter {
-    /// Wakes after `missing` more bytes.
+    /// Creates a waiter that wakes once `missing` more bytes are readable.
     pub fn new(missing: usize, isolation: Isolation) -> Self {
         Self {
             isolation,
@@ -53,7 +53,7 @@ impl FetchWaiter {
         }
     }
 
-    /// Adds `key` to `changed` whenever it would wake a follower's fetch.
+    /// Creates a waiter that, instead of waking a follower's fetch directly, adds `key` to `changed`.
     pub(crate) fn for_session(changed: &Arc<ChangedPartitions>, key: FetchKey) -> Self {
         Self {
             session: Some((Arc::clone(changed), key)),

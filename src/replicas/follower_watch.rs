@@ -1,7 +1,7 @@
 //! Watches the partitions of a follower's fetch session across fetches, so that a fetch reads only those that have changed.
 //!
-//! The follower's connection owns it. `replication::active_partitions` decides what to read. Invariant: every partition of the session
-//! is either active, or has a registered waiter that makes it active.
+//! The follower's connection owns the watch. `replication::active_partitions` decides what to read. Invariant: every partition of the session is
+//! either active (the next fetch reads it), or has a registered waiter that makes it active when it changes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -77,7 +77,7 @@ impl FollowerWatch {
             || left_out.count() == session.partition_count()
     }
 
-    /// Registers with the partitions that were read. Any change since that read counts.
+    /// Registers waiters with the partitions that were read. A change between the read and the registration is not missed.
     pub fn watch(&mut self, targets: &[FetchTarget], results: &[FetchResult]) {
         for (target, result) in targets.iter().zip(results) {
             let (Ok(partition), Ok(outcome)) = (&target.partition, result) else {

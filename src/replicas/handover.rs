@@ -22,13 +22,14 @@ use dohle_ensemble::zab_peer::{HandoverRequest, SubmitError};
 use dohle_host::{long_work, monotonic_clock};
 use dohle_replication::admission::HandoverId;
 
-/// Waiting produces have this long to finish.
+/// How long waiting produce requests have to complete.
 const DRAIN_MS: u32 = 2_000;
 /// A drained leader waits this long for the command to be committed before it appends again.
 const COMMIT_MS: i64 = 3_000;
-/// The metadata may change during a drain, so that the command replaces further leaders.
+/// The maximum number of drain rounds. More than one may be needed, because the metadata can change during a drain so that the command replaces
+/// further leaders.
 const MAX_DRAINS: usize = 8;
-/// Relayed requests that a broker serves at the same time.
+/// The maximum number of relayed requests that a broker serves concurrently.
 const MAX_SERVED: usize = 256;
 
 impl Replicas {
@@ -43,7 +44,7 @@ impl Replicas {
             reigns.retain(|reign| reign.continues_in(&image));
             !reigns.is_empty()
         });
-        // A leader that misses this resumes when its pause expires.
+        // A leader that misses this cancellation resumes appending when its pause expires.
         let _ = timeout_at(after(DRAIN_MS), self.send_to_leaders(&paused, id, None)).await;
         reply
     }
@@ -72,7 +73,7 @@ impl Replicas {
             let undrained = match submitted.await {
                 Ok(Ok(reply)) => return Ok(reply),
                 Ok(Err(undrained)) => undrained,
-                // The command may fit without the list of leadership terms.
+                // The command may be within the size limit without the list of leadership terms.
                 Err(SubmitError::TooLarge) => return self.cluster.metadata.submit(command).await,
                 Err(error) => return Err(error),
             };
@@ -119,7 +120,7 @@ impl Replicas {
         }
     }
 
-    /// The leader's part. Resolves when the partitions are drained or the time is up.
+    /// The partition leader's side of a handover. Resolves when the partitions are drained or the drain times out.
     async fn serve_handover(&self, request: HandoverRequest) {
         let held = request.reigns.iter().filter_map(|reign| {
             let partition = self.partitions.by_id(reign.topic, reign.partition).ok()?;
@@ -138,7 +139,7 @@ impl Replicas {
             held.filter_map(|(partition, reign)| partition.pause_appends(reign, request.id, until))
                 .collect()
         });
-        // The submitter reports a timeout.
+        // Ignore errors: if the response is lost, the submitter reports a timeout.
         let _ = timeout_at(after(drain_ms), join_all(commits)).await;
     }
 }

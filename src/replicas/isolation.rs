@@ -1,9 +1,9 @@
-//! Finds partitions that this node leads according to its own metadata but that may have another leader. This happens when the ensemble
-//! cannot hear this node and the followers have stopped fetching, or when a slow disk keeps the node from applying a committed election.
-//! Clients of these partitions are told to look for the current leader.
+//! Finds partitions that this node leads according to its own metadata but that may have another leader. This happens when this node cannot reach the
+//! ensemble and the followers have stopped fetching, or when a slow disk keeps the node from applying a committed election. Clients of these
+//! partitions are told to look for the current leader.
 //!
-//! One task, idle while the lease is valid and the disks are fast. `replication::admission` decides. Requests read the result without
-//! taking a partition's lock.
+//! One task runs the checks, and is idle while the lease is valid and the disks are fast. `replication::admission` makes the decisions. Requests read
+//! the result without taking a partition's lock.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -25,10 +25,11 @@ use dohle_host::{long_work, monotonic_clock};
 use dohle_replication::admission::{Isolated, Standing};
 
 const CHECK_EVERY: Duration = Duration::from_millis(250);
-/// A follower fetches several times in this time, even when there are no records.
+/// The minimum time without a fetch after which a follower counts as silent. A healthy follower fetches several times in this period, even when there
+/// are no records.
 const MIN_SILENT_MS: i64 = 3_000;
 const CONNECT_WITHIN: Duration = Duration::from_millis(500);
-/// Without a complete check for this long, a partition's lock or every worker thread is stuck.
+/// If no check completes for this long, a partition's lock or every worker thread is stuck.
 const STUCK_AFTER_MS: i64 = 2_000;
 
 type Verdicts = BTreeMap<(TopicId, PartitionId), Isolated>;
@@ -36,15 +37,15 @@ type Verdicts = BTreeMap<(TopicId, PartitionId), Isolated>;
 #[derive(Debug, Default)]
 pub struct IsolatedPartitions {
     verdicts: ArcSwap<Verdicts>,
-    /// A write hangs and the lease has expired: partitions cannot be checked one by one.
+    /// Set when a write is hanging and the lease has expired. Partitions then cannot be checked individually.
     is_frozen: AtomicBool,
     last_complete_check: AtomicU64,
-    /// Changes whenever `get` may return something else.
+    /// Changes whenever the results of `get` may have changed.
     version: AtomicU64,
 }
 
 impl IsolatedPartitions {
-    /// For a partition that this node leads according to its own metadata.
+    /// Returns why a partition is isolated, if it is. Call it only for a partition that this node leads according to its own metadata.
     pub fn get(
         &self,
         partition: (TopicId, PartitionId),
@@ -115,7 +116,8 @@ pub async fn run(replicas: Arc<Replicas>, mut shutdown: watch::Receiver<bool>) {
         long_work::for_partitions(count, || {
             check(&replicas, down.as_deref().unwrap_or_default())
         });
-        // Also before the first verdict of an outage, but not while the followers replicate.
+        // Probe the other brokers' ports once when an outage begins, and again while any partition is isolated. No further probes are needed while
+        // the followers keep replicating.
         if lease.is_heard() {
             down = None;
         } else if down.is_none() || replicas.isolated.any() {
@@ -152,7 +154,7 @@ fn check(replicas: &Replicas, down: &[NodeId]) {
     }
 }
 
-/// The other brokers whose port is closed. An unreachable broker is not among them.
+/// The other brokers that refuse connections. Brokers that are merely unreachable are not included.
 async fn refusing_brokers(replicas: &Replicas) -> Vec<NodeId> {
     let (image, config) = (replicas.cluster.metadata(), replicas.cluster.config());
     let others = image

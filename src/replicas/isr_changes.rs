@@ -21,7 +21,8 @@ use dohle_controller::topic_image::PartitionState;
 use dohle_ensemble::lease::HeldLease;
 use dohle_host::monotonic_clock;
 
-/// Kafka's default session timeout, for which its clients continue to see a dead broker.
+/// How long a dead broker is still shown to clients. This matches Kafka's default session timeout, during which Kafka's clients also continue to see
+/// a dead broker.
 const DEAD_BROKER_LISTED_MS: i64 = 9_000;
 
 /// The partitions whose ISR should change.
@@ -151,7 +152,8 @@ impl IsrChanges {
         *died = Some(ends.collect());
     }
 
-    /// Such a broker is still shown to clients, because some hang if a broker that they need is briefly missing.
+    /// Whether the broker died only recently. Such a broker is still shown to clients, because some clients hang if a broker that they need is
+    /// briefly missing.
     pub fn has_just_died(&self, node: NodeId) -> bool {
         let died = self.died.lock();
         let until = died.as_ref().and_then(|died| died.get(&node));
@@ -196,7 +198,7 @@ impl IsrChanges {
 
     pub fn add(&self, partition: &Arc<Partition>) {
         let mut due = self.due.lock();
-        // A caught-up follower triggers this repeatedly while the controller request is in flight.
+        // The partition may be queued already: a caught-up follower queues it on every fetch while the controller request is in flight.
         let before = due.insert((partition.topic_id, partition.index), Arc::clone(partition));
         if before.is_none() {
             self.added.notify_one();

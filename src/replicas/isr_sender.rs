@@ -1,7 +1,7 @@
 //! Sends ISR changes to the controller for the partitions that this node leads (AlterPartition, KIP-497).
 //!
-//! A partition queues itself when a follower catches up. Lagging followers are checked for at half the `replica.lag.time.max.ms` interval.
-//! All pending changes are sent in one command, and they arrive as committed metadata before the response does.
+//! A partition queues itself when a follower catches up. The check for lagging followers runs twice per `replica.lag.time.max.ms`. All pending
+//! changes are sent in one command, and they arrive as committed metadata before the response does.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -28,7 +28,7 @@ pub struct Certain(BTreeMap<TopicPartition, LeaderEpoch>);
 
 impl Certain {
     pub fn epoch_of(&self, topic: &str, index: PartitionId) -> Option<LeaderEpoch> {
-        // The map is empty while the lease holds.
+        // Skip the lookup if the map is empty, which it always is while the lease holds.
         let is_known = !self.0.is_empty();
         is_known
             .then(|| self.0.get(&TopicPartition::new(topic, index.0)))?
@@ -103,7 +103,8 @@ impl Replicas {
     }
 }
 
-/// A follower returns one of these errors when asked for the log start in a given epoch. If it knew a later epoch, it would return FENCED_LEADER_EPOCH.
+/// Whether the error shows that the replica knows no later leader epoch. A follower returns one of these errors to a ListOffsets request for the log
+/// start in a given epoch. If it knew a later epoch, it would return FENCED_LEADER_EPOCH.
 fn knows_no_later(code: i16) -> bool {
     matches!(
         ErrorCode::from_code(code),

@@ -1,7 +1,7 @@
-//! One partition on this node: its log behind a briefly held lock, who may write to it, how far it may be read, and its waiters.
+//! One partition on this node: its log behind a briefly held lock, its leadership, the offsets up to which it may be read, and its waiting requests.
 //!
-//! Invariants: the lock is never held across an await or a flush; log_start ≤ last_stable ≤ high_watermark ≤ log_end; the high watermark
-//! never decreases; a waiter for an offset is completed exactly once. Leadership is not decided here; it comes from committed metadata.
+//! Invariants: the lock is never held across an await or a flush; log_start ≤ last_stable ≤ high_watermark ≤ log_end; the high watermark never
+//! decreases; a waiter for an offset is completed exactly once. Leadership is not decided here; it comes from committed metadata.
 
 mod admission;
 mod backup;
@@ -81,14 +81,14 @@ struct State {
     trust: Trust,
     health: Health,
     tier: Option<Box<Tier>>,
-    /// This leader serves nothing until `restart_after_tier` has run.
+    /// The remote tier is ahead of this leader's log. The leader serves no requests until `restart_after_tier` has run.
     is_behind_tier: bool,
-    /// This leader serves nothing while it commits a tier that is ahead of its log.
+    /// This leader serves no requests while it commits a tier head that is ahead of its log.
     awaits_tier: bool,
     /// `None` while another node leads.
     leading: Option<LeaderEpoch>,
     leader: NodeId,
-    /// This node.
+    /// This node's id.
     me: NodeId,
     /// This replica is being added by automatic rebalancing.
     moves_here: bool,
@@ -321,7 +321,7 @@ impl Partition {
         let mut state = self.state.lock();
         state.leading_epoch()?;
         if state.mirrors {
-            // The transaction's markers would be blocked as well.
+            // Reject the transaction now, because its markers could not be written to a mirror partition either.
             return Err(ProduceError::Mirrored.code());
         }
         let begun = state.log.begin_transaction(new, now);
@@ -548,7 +548,7 @@ impl State {
         }
     }
 
-    /// If so, `acks=all` requests are rejected.
+    /// Whether the ISR is smaller than `min.insync.replicas`, in which case `acks=all` requests are rejected.
     fn is_under_min_isr(&self) -> bool {
         let min_insync = self.config.min_insync_replicas;
         let replicated = self.replicated.as_ref();
@@ -571,7 +571,8 @@ impl State {
         }
     }
 
-    /// A failed write has changed nothing. After a full disk or a process limit, the next write may succeed. Other errors take the log offline.
+    /// Handles a failed write, which has left the log unchanged. After a full disk or a process limit, the next write may succeed. Other errors take
+    /// the log offline.
     fn on_failed_write(&mut self, partition: &Partition, error: &io::Error) {
         if is_disk_full(error) {
             self.place.flusher.monitor().on_no_space();

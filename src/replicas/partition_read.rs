@@ -27,7 +27,7 @@ pub struct ReadRequest {
 }
 
 impl ReadRequest {
-    /// A broker that repairs its log reads from any replica, up to the log end.
+    /// Whether the read is for a broker that repairs its log. Such a broker reads from any replica, up to the log end.
     pub(crate) fn is_repair(&self) -> bool {
         self.any_replica && self.isolation == Isolation::LogEnd
     }

@@ -89,7 +89,7 @@ pub struct Partitions {
     mover: ReplicaMover,
     repairs: Arc<RepairSignals>,
     remote_log: RemoteLogSlot,
-    /// Keeps two requests from starting a move of the same log.
+    /// Prevents two requests from both starting a move of the same log.
     altering: Mutex<()>,
     /// Unfinished copies that a previous process left.
     futures: Mutex<HashMap<TopicPartition, FoundLog>>,
@@ -271,9 +271,9 @@ impl Partitions {
         now: TimestampMs,
     ) {
         let configs = TopicConfigs::new(image, config);
-        // Apply stricter configs first. An ISR that shrinks together with a higher minimum then commits nothing under the old minimum, and a
-        // follower in an epoch that enables `durable.acks` acknowledges only after flushing. Laxer configs are applied after the leader
-        // changes.
+        // Apply stricter configs before the leader and ISR changes, and laxer configs after them. If the ISR shrinks in the same commit that raises
+        // `min.insync.replicas`, nothing is then committed under the old minimum. Likewise, a follower in an epoch that enables `durable.acks`
+        // acknowledges only after flushing.
         self.apply_configs(image, delta, &configs, |before, after| {
             after.is_stricter_than(before)
         });
@@ -354,8 +354,9 @@ impl Partitions {
         }
     }
 
-    /// Called after startup to set aside logs that are not in the metadata. Their topic may have been deleted while this node was down, the
-    /// metadata may be older than the logs, or an operator may have put them there. Only the operator can tell.
+    /// Called after startup to rename the logs that are not in the metadata to strays. They are not deleted, because only the operator can tell why
+    /// they exist: their topic may have been deleted while this node was down, the metadata may be older than the logs, or an operator may have put
+    /// them there.
     pub fn put_strays_aside(&self, now: TimestampMs) {
         self.started.store(true, Ordering::Release);
         let strays = std::mem::take(&mut *self.found.lock())
@@ -391,7 +392,8 @@ impl Partitions {
                 Slot::Held(partition) => {
                     partition.on_metadata(state, self.me, &self.isr_changes);
                     if state.leader == self.me && !partition.is_online() {
-                        // An unclean election missed that this log is offline, or expected it to be recreated. Report its directory again.
+                        // An unclean election chose this replica, either without knowing that its log is offline or expecting the log to be
+                        // recreated. Report its directory again.
                         self.note_where_it_is(&partition);
                     }
                     continue;
@@ -421,7 +423,7 @@ impl Partitions {
                         };
                         dohle_base::error!(%partition, %error, "partition is offline");
                     }
-                    // This includes an elected leader whose log was to be recreated, but cannot be.
+                    // This also covers an elected leader that was expected to recreate its log, but cannot.
                     if is_replica && (is_new || state.leader == self.me) {
                         self.note_lost(topic.id, index, state);
                     }
@@ -604,7 +606,7 @@ impl<'a> TopicConfigs<'a> {
 
     pub fn of(&self, topic: &str) -> Arc<TopicConfig> {
         let own = self.image.configs(ConfigResourceType::Topic, topic);
-        // The retention hold spares the coordinators' topics, whose old records are of no use.
+        // The retention hold does not apply to the coordinators' topics, whose old records are of no use.
         if is_internal(topic) {
             return Arc::new(topic::resolve(self.broker, own));
         }

@@ -46,13 +46,13 @@ pub trait RemoteLog: Debug + Send + Sync {
     /// Wakes `waiter` when the download for `offset` has ended, or immediately if there is none.
     fn watch(&self, key: TierKey, offset: Offset, waiter: &Arc<FetchWaiter>);
 
-    /// How long a fetch waits for a download, however short its own limit is.
+    /// How long a fetch waits for a download, even if the fetch's own maximum wait is shorter.
     fn max_wait(&self) -> Duration;
 
     /// Deletes cached data from the disks that are running out of space. It blocks on the disks.
     fn release_space(&self) {}
 
-    /// Downloads the batches around `offset` from the backup in the directory `cluster`. Returns none if it has no intact copy of them.
+    /// Downloads the batches around `offset` from the backup in the directory `cluster`. Returns no batches if the backup has no intact copy of them.
     fn read_backup(
         &self,
         _cluster: String,

@@ -1,8 +1,8 @@
 //! Selects the partitions of a follower's fetch session that a fetch must read, so that idle partitions cost nothing.
 //!
-//! A partition is active from the moment that the follower or its log changes, until a fetch finds it settled: the follower has
-//! acknowledged the whole log, and the high watermark has reached the log end. All partitions are also read periodically. That keeps
-//! the follower's fetch times current, and delivers changes that wake no fetch, such as a new log start offset.
+//! A partition becomes active when its log or the follower's position changes. It stays active until a fetch finds it settled: the follower has
+//! acknowledged the whole log, and the high watermark has reached the log end. All partitions are also read periodically. That keeps the follower's
+//! fetch times current, and delivers changes that wake no fetch, such as a new log start offset.
 
 use indexmap::IndexSet;
 

@@ -8,20 +8,20 @@ use minicbor::{Decode, Encode};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 
-/// Concurrent handovers of one partition. Beyond this, the oldest pause is dropped.
+/// The maximum number of concurrent handovers of one partition. Beyond this, the oldest pause is dropped.
 const MAX_PAUSES: usize = 16;
 
-/// Distinguishes concurrent handovers, so that each cancels only its own pause. Random.
+/// A random id that distinguishes concurrent handovers, so that each cancels only its own pause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
 pub struct HandoverId(#[n(0)] pub u64);
 
-/// The leader's standing, as far as it knows from the ensemble.
+/// The status of a partition leader, according to what it knows from the ensemble.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// The ensemble hears it and has elected no other leader.
+    /// The ensemble is in contact with this leader, and has elected no other.
     Confirmed,
-    /// An election is committed, but the leader's disk is too slow to apply it.
+    /// Another leader's election is committed, but this leader's disk is too slow to apply it.
     Deposed,
     Unknown,
 }
@@ -36,7 +36,7 @@ impl Standing {
     }
 }
 
-/// The state of a leader that is deposed, or that has lost both the ensemble and a possible successor.
+/// The state of a leader that has been replaced, or that has lost contact with both the ensemble and a possible successor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Isolated {
     /// The silent replicas refuse connections, so they are probably not running. Nothing can be committed, but reads continue.
@@ -46,7 +46,7 @@ pub enum Isolated {
 }
 
 impl Isolated {
-    /// `silent` are the replicas that could take over and do not fetch. Replicas that still fetch know of no other leader.
+    /// `silent` lists the replicas that could take over and have stopped fetching. Replicas that still fetch know of no other leader.
     pub fn decide(standing: Standing, silent: &[NodeId], down: &[NodeId]) -> Option<Self> {
         if standing == Standing::Deposed {
             Some(Self::CutOff)
@@ -62,7 +62,7 @@ impl Isolated {
 
 #[derive(Debug, Default)]
 pub struct Admission {
-    /// A pause ends by itself, because the node that asked for it may fail.
+    /// Each pause has an expiry time, because the node that requested it may fail.
     pauses: Vec<(HandoverId, Tick)>,
     pub isolated: Option<Isolated>,
 }

@@ -1,13 +1,14 @@
-//! Keeps producers that got their id before a cluster link was created apart from the source cluster's producers.
+//! Distinguishes the source cluster's producers from local producers that got their id before a cluster link was created.
 //!
-//! Both clusters have issued those ids, and a mirror topic's log holds the state of the source's producer under the same id. Without
-//! these checks, the log could acknowledge a new batch as a duplicate, fence its producer, or reject its transaction marker.
+//! Both clusters may have issued the same id, and a mirror topic's log holds the state of the source's producer under that id. Without these checks,
+//! the log could acknowledge a local producer's new batch as a duplicate, fence that producer, or reject its transaction marker.
 
 use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs, TopicPartition};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::producer_ids::is_left_to_others;
 
-/// An idempotent producer raises its epoch by one per rejection. It would time out before it closed a large gap.
+/// The largest producer epoch gap that an idempotent producer is expected to close. It raises its epoch by one per rejection, so it would time out
+/// before closing a larger gap.
 const MAX_EPOCH_GAP: i16 = 3;
 
 /// Whether a transaction must abort instead of writing to `topic`. The abort gives its producer a new id.
@@ -41,7 +42,8 @@ pub fn conflicts_with_transaction(
     let Some(own_from) = linked.own_from(partition.partition) else {
         return true;
     };
-    // The offset of a marker is not stored. A copied marker does harm if it would fence the local coordinator.
+    // The offset of a marker is not stored, so a copied marker cannot be recognized. It matters only if its coordinator epoch would fence the local
+    // coordinator.
     stored.is_some_and(|stored| {
         stored.last_offset.is_some_and(|last| last.0 < own_from)
             || stored.coordinator_epoch > coordinator_epoch
@@ -70,8 +72,8 @@ pub enum LogCheck {
     Rejected(StoredProducer),
 }
 
-/// Whether the log mistakes the batch's producer for one of the source cluster. The response is then UNKNOWN_PRODUCER_ID, after which
-/// clients retry with a higher epoch.
+/// Whether the log mistakes the batch's producer for a producer of the source cluster. The response is then UNKNOWN_PRODUCER_ID, after which clients
+/// retry with a higher epoch.
 pub fn is_mistaken(
     image: &MetadataImage,
     partition: &TopicPartition,
@@ -86,14 +88,15 @@ pub fn is_mistaken(
     let is_copied = |offset: Offset| own_from.is_some_and(|own_from| offset.0 < own_from);
     match check {
         LogCheck::Accepted => false,
-        // A batch with the same timestamp is a retry of a producer that came from the source. Some clients, such as KafkaJS, retry
-        // with a new timestamp, so the timestamp proves nothing about a local batch.
+        // A batch with the same timestamp as a copied batch is a true retry, by a producer that has moved here from the source. The timestamp test
+        // applies only to copied batches, because some clients, such as KafkaJS, retry with a new timestamp.
         LogCheck::Duplicate {
             last_offset,
             timestamp,
         } => timestamp != batch.max_timestamp && is_copied(last_offset),
         LogCheck::Rejected(stored) => {
-            // A transactional producer gets a new id. Any other fails at once with INVALID_PRODUCER_EPOCH if the gap is large.
+            // A transactional producer recovers by getting a new id. Any other producer fails immediately with INVALID_PRODUCER_EPOCH if the epoch
+            // gap is large.
             let gap = stored.epoch.0.saturating_sub(batch.epoch.0);
             let can_recover = batch.is_transactional || gap <= MAX_EPOCH_GAP;
             can_recover && stored.last_offset.map_or(linked.is_some(), is_copied)
@@ -167,7 +170,7 @@ mod tests {
         let table = [
             (LogCheck::Accepted, false),
             (duplicate(99, 4), true),
-            // A retry of a producer that came from the source.
+            // A retry by a producer that has moved here from the source.
             (duplicate(99, 5), false),
             (rejected(1, Some(99)), true),
             (rejected(1, None), true),

@@ -1,7 +1,7 @@
 //! Decides when a mirror topic can be promoted: all records are copied, no transaction is open, and writes to the source have stopped.
 //!
-//! It is impossible to know that no producer will write to the source again, so its end offsets must stay unchanged for a while. Later
-//! writes are detected by comparing with the end offsets recorded at promotion.
+//! It is impossible to know that no producer will write to the source again, so the source's end offsets must instead stay unchanged for a quiet
+//! period. Later writes are detected by comparing with the end offsets recorded at promotion.
 
 use dohle_base::state_machine::Tick;
 
@@ -16,7 +16,7 @@ pub struct SourceEnd {
     pub stable: i64,
 }
 
-/// The source's ends, and when they last changed.
+/// The source's end offsets, and when they last changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seen {
     ends: Vec<SourceEnd>,
@@ -75,7 +75,7 @@ pub fn look(seen: &mut Option<Seen>, source: &[SourceEnd], here: &[i64], now: Ti
     }
 }
 
-/// How long after the last write a producer is still reported.
+/// For how long after the last write the status still reports that a producer is writing.
 const REPORT_WRITES_FOR_MS: u64 = 3_000;
 
 /// Observes the same partitions repeatedly.
@@ -147,7 +147,7 @@ mod tests {
         // One last record arrives, within a transaction.
         assert_eq!(at(900, &[(10, 10), (7, 5)], &[10, 7]), Progress::Open(2));
         assert_eq!(at(2500, &[(10, 10), (7, 5)], &[10, 7]), Progress::Open(2));
-        // Its marker.
+        // The transaction's marker arrives.
         assert_eq!(
             at(3000, &[(10, 10), (8, 8)], &[10, 7]),
             Progress::Copying(1)

@@ -96,8 +96,8 @@ impl Fetcher {
         }
     }
 
-    /// Continues from `log` if the partition's log does not end where this fetcher believes. Returns true in that case; the response
-    /// to a fetch from the stale position must then be discarded.
+    /// If the partition's log does not end at this fetcher's position, resets the position to `log` and returns true. The response to a fetch from
+    /// the stale position must then be discarded.
     pub fn realign(&mut self, partition: FollowedPartition, log: Position) -> bool {
         let followed = self.followed.get(&partition);
         let believed =
@@ -199,12 +199,13 @@ impl Fetcher {
             }
         }
         if is_sessionless {
-            // The leader fills its response in this order, so busy partitions would otherwise starve the later ones.
+            // Put the partitions that least recently received records first. The leader fills its response in this order, so busy partitions would
+            // otherwise starve the later ones.
             partitions.sort_by_key(|(partition, _)| {
                 self.followed.get(partition).map(|followed| followed.turn)
             });
         }
-        // Without a request, the session must still be told later what to forget.
+        // If no request is sent, keep the list of forgotten partitions for a later request.
         let mut followed = self.followed.values();
         let is_needed = followed.any(|followed| followed.session_position.is_some());
         is_needed.then(|| NextFetch {

@@ -1,8 +1,8 @@
-//! The follower's side of pipelined replication: which records are fetched but not yet durable, and whether it may fetch more.
+//! The follower's side of pipelined replication: which records are fetched but not yet durable, and whether the follower may fetch more.
 //!
-//! The fetcher task owns it, next to the `Fetcher`. Invariant: every position given to the `Fetcher` is tracked here until it is durable.
-//! A fetch either lists all tracked partitions with their durable offsets, or waits until none is left. So a leader never takes an
-//! unflushed record for acknowledged.
+//! The fetcher task owns this state, next to the `Fetcher`. Invariant: every position given to the `Fetcher` is tracked here until it is durable. A
+//! fetch either lists all tracked partitions with their durable offsets, or waits until none is left. A leader therefore never treats an unflushed
+//! record as acknowledged.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,8 +14,8 @@ use dohle_protocol::durable_offsets::DurableOffset;
 /// A fetcher pauses when this many of its bytes are unflushed. More would lengthen the flush rounds that other partitions wait for.
 pub const MAX_UNFLUSHED_BYTES: usize = 16 << 20;
 
-/// With fewer unflushed bytes, a fetcher waits for the flush. The transfer of small records is too short to be worth overlapping, and
-/// the next fetch then also serves as the flush report.
+/// With fewer unflushed bytes than this, a fetcher waits for the flush before it fetches again. Such a small transfer is not worth overlapping with
+/// the flush, and the next fetch then also serves as the flush report.
 pub const MIN_UNFLUSHED_BYTES: usize = 128 << 10;
 /// A fetcher waits at most this long for such a flush, so that one slow log does not delay the others.
 pub const MAX_FLUSH_WAIT_MS: i64 = 20;
@@ -56,7 +56,7 @@ pub struct FlushPipeline {
 }
 
 impl FlushPipeline {
-    /// A new connection may lead to another release of the leader.
+    /// The next connection may reach a leader that runs a different release, so support for durable offsets must be confirmed again.
     pub fn on_disconnected(&mut self) {
         self.is_confirmed = false;
     }
@@ -108,7 +108,7 @@ impl FlushPipeline {
         refreshed
     }
 
-    /// When the next fetch may be sent if no flush ends before. `None` if it must wait for a flush.
+    /// When the next fetch may be sent, unless a flush completes earlier. `None` if the fetch must wait for a flush.
     pub fn fetch_due(&self) -> Option<Tick> {
         let Some(since) = self.unflushed.values().map(|entry| entry.since).min() else {
             return Some(Tick(0));

@@ -47,7 +47,7 @@ mod tests {
     #[test]
     fn the_slowest_in_sync_replica_decides() {
         let table = [
-            // current, replicas, durable, expected
+            // Columns: the current high watermark, the replicas, whether acks are durable, and the expected result.
             (0, vec![at(10, 0)], false, 10),
             (0, vec![at(10, 0)], true, 0),
             (0, vec![at(10, 7)], true, 7),

@@ -35,14 +35,15 @@ use dohle_controller::links::{Link, MirrorState};
 /// The pause after an error that needs an operator, such as a missing permission.
 const PERMANENT_ERROR_BACKOFF_MS: u64 = 5_000;
 
-/// Whether `node` does the cluster-wide work of all links. Two brokers may briefly both do it, because the controller decides.
+/// Whether `node` does the cluster-wide work of all cluster links. It is harmless if two brokers briefly both do it, because the controller makes the
+/// final decisions.
 pub fn is_coordinator(image: &MetadataImage, node: NodeId) -> bool {
     let mut active = image.brokers().filter(|broker| broker.is_active());
     active.next().is_some_and(|broker| broker.id == node)
 }
 
-/// Whether the tasks that were started for `known` can continue with `current`. Only the reverse link's state changes during a link's
-/// life, so any other replacement means that the link was deleted and created again.
+/// Whether the tasks that were started for `known` can continue with `current`. Only the reverse link's state changes during a link's life, so any
+/// other change means that the link was deleted and created again.
 pub fn is_same_link(known: &Arc<Link>, current: &Arc<Link>) -> bool {
     let has_same_options = known.has_source_of(current)
         && (&known.topics, known.copies_access) == (&current.topics, current.copies_access);

@@ -43,7 +43,7 @@ pub struct Forward<'a> {
 pub fn to_copy(seen: &Forward<'_>) -> Option<Commit> {
     let source = seen.source;
     let offset = source.offset.min(seen.common);
-    // Java consumers ignore a leader whose epoch is lower than the committed one.
+    // Keep the source's leader epoch only if it is safe: Java consumers ignore a leader whose epoch is lower than the committed one.
     let keeps_epoch = offset == source.offset
         && !seen.is_promoted
         && source.leader_epoch <= seen.partition_epoch.0;
@@ -74,19 +74,19 @@ pub fn to_copy(seen: &Forward<'_>) -> Option<Commit> {
 const RENEWALS_PER_RETENTION: i64 = 20;
 const MAX_RENEWAL_INTERVAL_MS: i64 = 3_600_000;
 
-/// Whether a local offset is committed again. The group's members are on the source, so this cluster's coordinator sees an unused
-/// offset. Renewing it makes `offsets.retention.minutes` count from the promotion.
+/// Whether a local offset must be committed again so that it does not expire. The group's members are on the source, so this cluster's coordinator
+/// considers the offset unused. Renewing it makes `offsets.retention.minutes` count from the promotion.
 pub fn needs_renewal(age_ms: i64, retention_ms: i64, owner: Owner, is_promoted: bool) -> bool {
     let interval_ms = (retention_ms / RENEWALS_PER_RETENTION).min(MAX_RENEWAL_INTERVAL_MS);
     !is_promoted && owner != Owner::Here && age_ms >= interval_ms
 }
 
-/// Whether a running reverse link sets a group's offset on the source, instead of following it.
+/// Whether a running reverse link copies a group's offset to the source. Otherwise the local offset follows the source's.
 pub fn is_returned(owner: Owner, is_promoted: bool) -> bool {
     owner == Owner::Here || owner == Owner::Both && is_promoted
 }
 
-/// One group and partition, as the reverse link sees them. All offsets are the source's.
+/// One group and partition, as the reverse link sees them. All offsets are expressed in the source's numbering.
 #[derive(Debug, Clone, Copy)]
 pub struct Reverse<'a> {
     pub here: &'a Commit,
@@ -121,9 +121,9 @@ pub fn to_return(seen: &Reverse<'_>) -> Return {
     let is_ours = is_returned(seen.owner, seen.is_promoted);
     let has_changed = Reverse::has_changed(here, seen.sent);
     let commits = match seen.there {
-        // The offset may have expired there since it was sent.
+        // The offset may have expired on the source since it was sent.
         None if is_last => true,
-        // The forward link is about to delete an offset that only follows the source.
+        // The source has no offset. If the local offset only follows the source, do not send it, because the forward link is about to delete it.
         None => has_changed && seen.owner != Owner::Source,
         Some(there) if there.offset == here.offset => {
             return match (there.matches(here), is_ours && has_changed) {
@@ -134,7 +134,7 @@ pub fn to_return(seen: &Reverse<'_>) -> Return {
         }
         Some(_) if !has_changed => false,
         Some(there) if there.offset < here.offset => is_ours || is_last,
-        // The group was reset here, unless it has already resumed on the source.
+        // The local offset is lower, so the group was reset here, unless it has already resumed on the source.
         Some(there) => {
             is_ours && (is_last || seen.sent.is_some_and(|sent| sent.offset == there.offset))
         }
@@ -194,8 +194,8 @@ impl CommitSize {
     }
 }
 
-/// Whether a group that fails with this error is left out and reported, instead of blocking promotions. The source lists the groups of
-/// other teams too, and does not reveal which topics they consume.
+/// Whether a group that fails with this error is skipped and reported, instead of blocking promotions. The source also lists groups that the link is
+/// not authorized to read, and does not reveal which topics they consume.
 pub fn is_omitted(error: ErrorCode) -> bool {
     error == ErrorCode::GroupAuthorizationFailed
 }
@@ -271,7 +271,7 @@ mod tests {
         use Return::{Commit as Set, InSync, Renew, Skip};
         let (here, stale) = (commit(50, -1, "new"), commit(50, -1, "old"));
         let (behind, ahead) = (commit(40, -1, ""), commit(60, -1, ""));
-        // On the source, last agreed, and the decision while running and when finishing.
+        // Columns: the commit on the source, the last agreed commit, and the expected decisions while running and when finishing.
         let table = [
             (None, None, [Set, Set]),
             (None, Some(&here), [Skip, Set]),

@@ -1,8 +1,8 @@
 //! Decides when a group's committed offset is copied from the source cluster, and when a promotion can stop waiting for it.
 //!
-//! A group's offset follows the source until the group is used on this cluster. Once the group is used here or the topic is promoted, the
-//! offset only moves forward. If both are true, an offset is copied only when it is seen to change on the source, so a local reset is
-//! preserved. A copied offset never exceeds the records that both clusters have.
+//! A group's offset follows the source until the group is used on this cluster. Once the group is used here or the topic is promoted, the offset only
+//! moves forward. If both are true, an offset is copied only when it is seen to change on the source, so a local reset is preserved. A copied offset
+//! never exceeds the end of the records that both clusters have.
 
 /// The cluster that controls a group's offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,8 +1,8 @@
-//! Handles the source cluster's fetch response for a mirrored partition: append the records, request more information, or report that
-//! continuing would silently lose records.
+//! Handles the source cluster's fetch response for a mirrored partition: append the records, request more information, or report that continuing
+//! would silently lose records.
 //!
-//! The source is read like a `read_uncommitted` consumer would, so it returns only replicated records. If a copied record later disappears,
-//! the source has lost it. The partition then stops until an operator decides how to proceed.
+//! The link fetches as a `read_uncommitted` consumer, so the source returns only replicated records. If a copied record later disappears, the source
+//! has lost it. The partition then stops until an operator decides how to proceed.
 
 use crate::diverging::{self, LeadersEpoch};
 use crate::fetcher::Position;
@@ -66,7 +66,7 @@ pub enum Outside {
 /// Handles an out-of-range error from the source, whose log spans `start..end`.
 pub fn outside(here: Position, start: Offset, end: Offset) -> Outside {
     if here.offset < start {
-        // A log that has not started yet has missed nothing.
+        // If nothing has been copied yet, no records count as missed.
         let missing = (here.offset > Offset::ZERO).then_some((here.offset, start));
         Outside::BeginAt(start, missing)
     } else if here.offset > end {
@@ -103,11 +103,11 @@ impl Allowance {
 }
 
 const MAX_THROTTLE_MS: i64 = 300_000;
-/// Keeps the status steady between two throttled fetches.
+/// How long the status keeps reporting a throttle, so that it does not flap between two throttled fetches.
 const REPORT_THROTTLE_FOR_MS: i64 = 10_000;
 
-/// The link's fetch quota on one source broker. The broker responds at once, and then ignores the connection for the throttle time
-/// (KIP-219), so an earlier fetch could time out.
+/// The link's fetch quota on one source broker. A throttling broker responds at once, and then ignores the connection for the throttle time
+/// (KIP-219), so a fetch sent during that time could time out.
 #[derive(Debug, Default)]
 pub struct SourceQuota {
     throttled_until: Option<Tick>,

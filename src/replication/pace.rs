@@ -3,12 +3,12 @@
 //! librdkafka fetches as fast as the broker responds. When its queue holds 100,000 records or 64 MiB, it pauses for a second, although the
 //! application may drain the queue in a twentieth of that time. A faster broker therefore lowers such a client's throughput.
 //!
-//! The broker recognizes the pattern: a burst of responses large enough to fill the queue, remaining lag, and the next fetch a second later.
-//! The part of the burst that exceeded the queue was consumed during the burst, which gives the application's rate. Responses are then paced
-//! slightly below that rate and kept small relative to the queue. The rate rises again, slowly at first, until the next pause corrects it.
+//! The broker recognizes the pattern: a burst of responses large enough to fill the queue, remaining lag, and the next fetch a second later. Whatever
+//! the burst sent beyond the queue's capacity must have been consumed during the burst, which gives the application's rate. Responses are then paced
+//! slightly below that rate and kept small relative to the queue. The paced rate rises again, slowly at first, until the next pause corrects it.
 //!
-//! Invariants: a client that never pauses or has caught up is never delayed. Pacing stops if it yields less than the client's unpaced
-//! throughput, with or without another pause, because a slow network or a short queue can look like a pause. Only librdkafka is paced.
+//! Invariants: a client that never pauses or has caught up is never delayed. Pacing stops if it yields less than the client's unpaced throughput,
+//! whether or not the client pauses again, because a slow network or a short queue can look like a pause. Only librdkafka is paced.
 
 use std::time::Duration;
 
@@ -18,9 +18,10 @@ use dohle_base::state_machine::Tick;
 const QUEUE_RECORDS: f64 = 100_000.0;
 const QUEUE_BYTES: f64 = 64.0 * 1024.0 * 1024.0;
 const BACKOFF_MS: u64 = 1_000;
-/// Gaps between two fetches that count as one backoff. A client that backs off twice was busy the whole time.
+/// The range of gaps between two fetches that count as one backoff. A longer gap means two backoffs, so the application was busy the whole time.
 const PAUSE_MS: std::ops::Range<u64> = 900..1_900;
-/// The connections to several brokers fill the same queue. A burst below this fraction of the queue did not cause a pause.
+/// A burst below this fraction of the queue is not considered the cause of a pause. The fraction is well below 1 because the connections to several
+/// brokers fill the same queue.
 const LEAST_OF_QUEUE: f64 = 0.2;
 /// The maximum size of a paced response, as a fraction of the queue.
 const REPLY_OF_QUEUE: f64 = 0.1;
@@ -33,9 +34,9 @@ const FIRST_DOUBLES_AFTER_MS: f64 = 8_000.0;
 /// The doubling time after an inconclusive pause: the burst was smaller than the queue, or the application was too slow to drain it. The
 /// application may speed up soon.
 const UNSURE_DOUBLES_AFTER_MS: f64 = 1_500.0;
-/// An application counts as slow if it consumes fewer than this many queues during one backoff.
+/// An application counts as slow if it consumes less than this multiple of the queue's capacity during one backoff.
 const SLOW_QUEUES: f64 = 1.5;
-/// How often a long burst is marked. Its end reflects the application's rate better than its average does.
+/// How often the progress of a long burst is sampled. The last part of a burst reflects the application's rate better than the average does.
 const MARK_EVERY_MS: u64 = 1_500;
 /// Pacing must improve the client's unpaced throughput by this factor.
 const GAIN: f64 = 1.1;
@@ -71,20 +72,20 @@ struct Burst {
     last_reply: Tick,
     bytes: f64,
     records: f64,
-    /// The last two marks, oldest first, each with the bytes sent until then.
+    /// The last two progress samples, oldest first, each with the bytes sent until then.
     marks: [(Tick, f64); 2],
 }
 
 impl Burst {
-    /// A lower bound on the application's rate, in bytes per millisecond. In any interval, it has consumed everything that was sent, minus one
-    /// full queue.
+    /// A lower bound on the application's rate, in bytes per millisecond. In any interval, the application has consumed at least what was sent, minus
+    /// one full queue.
     fn consumed_until(&self, end: Tick) -> f64 {
         let since = |(at, before): (Tick, f64), least: f64| {
             let consumed = (self.bytes - before - self.queue_bytes()).max(least);
             consumed / end.0.saturating_sub(at.0).max(1) as f64
         };
         let [marked, _] = self.marks;
-        // A burst that barely fills the queue has shared it with bursts from other brokers.
+        // Assume that at least a quarter of the burst was consumed. A burst that barely fills the queue has shared it with bursts from other brokers.
         since((self.began, 0.0), self.bytes / 4.0).max(since(marked, 0.0))
     }
 

@@ -1,8 +1,8 @@
-//! What a replica does about damage in its own log: when it tries a repair, and what role it may have meanwhile.
+//! Decides how a replica handles damage in its own log: when it attempts a repair, and what role it may have meanwhile.
 //!
-//! Most repairs take milliseconds and change no role. If one takes longer, a leader hands over to an in-sync replica and a follower
-//! leaves the ISR; a replica outside the ISR does not join. None of this happens if the other replicas have the same damage, because
-//! the partition would become unavailable for nothing.
+//! Most repairs take milliseconds and change no role. If one takes longer, a leader hands over to an in-sync replica and a follower leaves the ISR; a
+//! replica outside the ISR does not join. None of this happens if the other replicas have the same damage, because the partition would become
+//! unavailable without any benefit.
 
 use dohle_base::shortfall::Shortfall;
 use dohle_base::state_machine::Tick;
@@ -13,11 +13,11 @@ use dohle_controller::PartitionState;
 const GRACE_MS: i64 = 3_000;
 const FIRST_RETRY_MS: i64 = 100;
 const LONGEST_RETRY_MS: i64 = 5_000;
-/// While every replica has answered and none has a copy.
+/// The maximum retry interval while every replica has responded and none has a copy.
 const LONGEST_HOPELESS_RETRY_MS: i64 = 30_000;
 
-/// An alert that a follower sends to its leader in place of its log start offset. An earlier release interprets these values as a follower that
-/// has no records for consumers.
+/// An alert that a follower sends to its leader in place of its log start offset. A leader of an earlier release interprets these values to mean that
+/// the follower has no records for consumers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FollowerAlert {
     /// The follower asks to stay outside the ISR.
@@ -59,7 +59,8 @@ pub struct RepairActions {
     pub yield_leadership: bool,
     /// Truncate the log at the damage and fetch the rest from the leader again.
     pub recopy: bool,
-    /// Every other replica's log ends before the damage, and none may lead. Truncate the log there unless the records are committed.
+    /// Every other replica's log ends before the damage, and none of them is eligible to lead. Truncate the log at the damage, unless the records are
+    /// committed.
     pub discard_uncommitted: bool,
 }
 
@@ -69,9 +70,9 @@ pub struct Repair {
     next_attempt: Tick,
     retry_ms: i64,
     is_attempting: bool,
-    /// The end of the grace period. A leader that was refused asks again after another one.
+    /// The end of the grace period. A leader whose request to step down was refused asks again after another grace period.
     keeps_role_until: Tick,
-    /// The shortfall of the last completed attempt.
+    /// The damage that the last completed attempt could not repair, and why.
     shortfall: Option<Shortfall>,
     error: Option<String>,
     is_unfit: bool,
@@ -104,7 +105,8 @@ impl Repair {
         }
     }
 
-    /// The status for operators. A log that is about to be copied again from a better replica needs no skip.
+    /// The status for operators. A log that is about to be fetched again from a better replica is reported as repairing, because it needs no `dohle
+    /// log skip`.
     pub fn reported_status(&self) -> RepairStatus {
         match self.status() {
             RepairStatus::NoCopy if self.has_mismatch() && self.has_better_replica => {
@@ -119,7 +121,7 @@ impl Repair {
         self.status() == RepairStatus::NoCopy && !self.has_better_replica
     }
 
-    /// Whether a replica has other batches at the damaged offsets. This log is then copied again, so nothing is lost.
+    /// Whether another replica has different batches at the damaged offsets. This log is then fetched again, so nothing is lost.
     pub fn has_mismatch(&self) -> bool {
         self.shortfall
             .as_ref()
@@ -140,7 +142,7 @@ impl Repair {
         self.is_attempting = true;
     }
 
-    /// `Ok(None)`: the log was not ready, or has changed meanwhile.
+    /// `Ok(None)` means that the log was not ready, or has changed meanwhile.
     pub fn on_attempt_ended(&mut self, outcome: Result<Option<Shortfall>, String>, now: Tick) {
         let before = self.status();
         self.is_attempting = false;
@@ -149,7 +151,7 @@ impl Repair {
             self.shortfall = Some(shortfall);
         }
         if self.status() == RepairStatus::NoCopy && before != RepairStatus::NoCopy {
-            // Waiting cannot help, and followers that are stuck at the damage would drop out of the ISR meanwhile.
+            // End the grace period now. Waiting cannot help, and followers that are stuck at the damage would drop out of the ISR meanwhile.
             self.keeps_role_until = now;
         }
         self.next_attempt = now.plus_ms(self.retry_ms);
@@ -232,7 +234,8 @@ mod tests {
 
     #[test]
     fn a_replica_gives_up_its_role_only_to_a_better_one_and_only_after_the_grace_period() {
-        // The leader, the ISR, the replicas with the same damage and the time; then whether it yields, and whether it is unfit.
+        // Columns: the leader, the ISR, the replicas with the same damage, and the time. The expected result is whether the replica steps down, and
+        // whether it asks to stay outside the ISR.
         for (leader, isr, no_better, at, expected) in [
             (1, &[1, 2, 3][..], &[][..], 2_999, (false, false)),
             (1, &[1, 2, 3], &[], 3_000, (true, false)),

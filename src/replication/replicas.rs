@@ -1,9 +1,11 @@
 //! A leader's view of its followers: their progress, which may join the ISR, and which have fallen behind (KIP-16, KIP-497, KIP-903).
 //!
-//! The partition owns it and resets it for each leadership term. An ISR change takes effect when the controller commits it; until then a
-//! record is committed only when the larger of the two sets has it. A follower acknowledges records once they are stored as the topic
-//! requires (on disk, with `durable.acks`): by its fetch offset, or by a separate durable offset if it fetches while it flushes. A follower
-//! has seen every config change that precedes the leader epoch of its fetch.
+//! The partition owns this state and resets it for each leadership term. An ISR change takes effect when the controller commits it. Until then, a
+//! record is committed only when the members of both the old and the new ISR have it.
+//!
+//! A follower acknowledges records once they are stored as the topic requires (on disk, with `durable.acks`). It does so with its fetch offset, or
+//! with a separate durable offset if it fetches while it flushes. A follower has seen every config change that precedes the leader epoch of its
+//! fetch.
 
 mod follower;
 
@@ -102,7 +104,7 @@ impl Replicas {
         self.partition_epoch = state.partition_epoch;
         for follower in &mut self.followers {
             if self.isr.contains(&follower.node) && !state.isr.contains(&follower.node) {
-                // Only a new fetch lets it rejoin, or makes the high watermark wait for it.
+                // The follower has left the ISR. It must fetch again before it can rejoin, or before the high watermark waits for it.
                 follower.has_fetched = false;
                 follower.forget_catching_up();
             }
@@ -225,9 +227,9 @@ impl Replicas {
         }
     }
 
-    /// The progress of the followers that must have a record before it is committed. This includes a follower that has caught up recently and
-    /// may join the ISR, because it would otherwise chase the log end forever. `is_away` identifies brokers that are down. They left the ISR
-    /// for that reason, and are not waited for.
+    /// The progress of the followers that must have a record before it is committed. This includes a follower that has caught up recently and may
+    /// join the ISR, because it might otherwise never reach the high watermark. `is_away` identifies brokers that are down. They left the ISR for
+    /// that reason, and are not waited for.
     pub fn in_sync(
         &self,
         now: Tick,
@@ -313,9 +315,9 @@ impl Replicas {
             .map_or(leader_start, |low| low.min(leader_start))
     }
 
-    /// The ISR to request, with each follower's broker epoch, or `None` if no change is needed or a response is pending. `may_join` returns
-    /// whether the controller would accept a follower. A request with an unknown outcome is always followed by another, whose response settles
-    /// both.
+    /// The ISR to request, with each follower's broker epoch, or `None` if no change is needed or a response is pending. `may_join` returns whether
+    /// the controller would accept a follower. A request with an unknown outcome is always followed by another, whose response determines the outcome
+    /// of both.
     pub fn wanted_isr(
         &self,
         log: LeaderLog,
@@ -363,7 +365,7 @@ impl Replicas {
         self.is_proof_due && !self.is_awaited && self.answers_from_disk(&self.isr, log)
     }
 
-    /// Whether these replicas have all committed records on disk, and each has acknowledged from its disk in this epoch.
+    /// Whether these replicas have all committed records on disk, and each has acknowledged flushed records in this epoch.
     pub fn answers_from_disk(&self, isr: &[NodeId], log: LeaderLog) -> bool {
         let others = isr.iter().filter(|node| **node != self.leader);
         let mut heard = others.map(|node| {
@@ -394,7 +396,8 @@ impl Replicas {
     }
 }
 
-/// The leader cannot vouch for eligible replicas that are down.
+/// Whether the controller awaits confirmation that the ISR acknowledges only flushed records. The leader cannot give it while there are eligible
+/// leader replicas, because they are down.
 fn is_proof_due(state: &PartitionState) -> bool {
     state.volatile && state.elr().is_empty()
 }

@@ -1,7 +1,7 @@
 //! Divides the records that a reverse link copies into rounds and batches.
 //!
-//! A fetch is limited in compressed bytes, so its records can be thousands of times larger. A round is the part of them that is held
-//! in memory and produced together; the rest is fetched again.
+//! A fetch is limited in compressed bytes, so its records can be thousands of times larger when decompressed. A round is the subset of those records
+//! that is held in memory and produced together; the rest is fetched again.
 
 const MAX_ROUND_BYTES: usize = 8 << 20;
 const MIN_ROUND_BYTES: usize = 64 << 10;
@@ -9,7 +9,7 @@ const MIN_ROUND_BYTES: usize = 64 << 10;
 const MAX_BATCH_BYTES: usize = 512 << 10;
 /// Each batch of a partition costs one round trip.
 const MAX_BATCHES_PER_PARTITION: usize = 32;
-/// A record of this size fits its topic with any codec.
+/// A record of this size fits the topic's size limit with any codec.
 const SMALL_RECORD_BYTES: usize = 4 << 10;
 const SUCCESSES_BEFORE_GROWTH: u32 = 100;
 const UNCOMPRESSED: u8 = 0;
@@ -91,7 +91,7 @@ impl Round {
         if self.share_bytes == 0 || (bytes > self.share_bytes && !is_first) {
             return Placement::Defer;
         }
-        // A large record may fit its topic only with its own codec.
+        // A large record may fit the topic's size limit only with its original codec.
         let joins = |open| open == codec || (open != UNCOMPRESSED && bytes <= SMALL_RECORD_BYTES);
         let placement = match &mut self.batch {
             Some((size, open)) if *size + bytes <= MAX_BATCH_BYTES && joins(*open) => {

@@ -27,11 +27,12 @@ impl Written {
     }
 }
 
-/// One promotion of a partition. A repeated migration may use the same link name, cluster id and offset, and must not resume from the
+/// Identifies one promotion of a partition. A repeated migration may use the same link name, cluster id and offset, and must not resume from the
 /// checkpoints of the earlier one.
 ///
-/// A checkpoint is an offset commit on the source. Its offset is this cluster's, and its metadata ends with the source's. Its leader
-/// epoch holds a fingerprint of the promotion, because release 0.1 ignores that field and can still read the rest.
+/// A checkpoint is an offset commit on the source. The committed offset is the position on this cluster, and the commit's metadata ends with the
+/// position on the source. The commit's leader epoch field holds a fingerprint of the promotion, because release 0.1 ignores that field and can still
+/// read the rest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Promotion {
     /// The offset at which this cluster's own records start.
@@ -40,7 +41,7 @@ pub struct Promotion {
     fingerprint: i32,
     /// The fingerprint from before an upgraded cluster got its cluster mark.
     unmarked_fingerprint: i32,
-    /// A topic takes its source's id only the first time that it is mirrored.
+    /// Whether this is the first time that the topic was mirrored. Only then does it have the same topic id as on the source.
     is_first: bool,
 }
 
@@ -84,7 +85,8 @@ impl Promotion {
             .ok()?;
         let here = checkpoint.offset;
         let is_ours = match checkpoint.leader_epoch {
-            // Written by release 0.1. An earlier promotion at the same offset cannot have added records to the source.
+            // Release 0.1 wrote this checkpoint, so it has no fingerprint. An earlier promotion at the same offset cannot have added records to the
+            // source.
             ..0 => self.is_first || there > self.own_from || here == self.own_from,
             found => found == self.fingerprint || found == self.unmarked_fingerprint,
         };
@@ -102,8 +104,8 @@ fn fnv1a(bytes: impl Iterator<Item = u8>) -> u64 {
 /// No cluster issues ids with this bit.
 const OWN_IDS: i64 = 1 << 62;
 
-/// The reverse link's producer id for a partition. Another producer's records leave a gap in the sequence numbers, after which the next
-/// `generation` continues.
+/// The reverse link's producer id for a partition. Another producer's records leave a gap in the sequence numbers, so the link continues after them
+/// with the id of the next `generation`.
 pub fn producer(mark: &str, generation: u32) -> ProducerId {
     let hash = fnv1a(mark.bytes().chain(generation.to_be_bytes()));
     ProducerId(OWN_IDS | (hash.cast_signed() & (OWN_IDS - 1)))
@@ -115,8 +117,8 @@ pub fn sequence(own_from: i64, written: Written) -> i32 {
     i32::try_from(count).unwrap_or(0)
 }
 
-/// Whether the source has records after `written`, which must be compared with the local ones before more are sent. The source would
-/// accept a batch after another producer's records, because sequence numbers are counted for each producer.
+/// Whether the source has records after `written`. They must be compared with the local records before more are sent. The source would not reject a
+/// batch that follows another producer's records, because it counts sequence numbers per producer.
 pub fn has_unknown_records(written: Written, source_end: i64) -> bool {
     source_end > written.there
 }

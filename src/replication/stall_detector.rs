@@ -9,12 +9,12 @@
 use dohle_base::state_machine::Tick;
 use dohle_controller::disk_health::Speed;
 
-/// Consecutive slow probes before the disk is slow, and before it can be stalled.
+/// The number of consecutive slow probes before the disk counts as slow, and before it can count as stalled.
 const PROBES_FOR_SLOW: u32 = 2;
 const PROBES_FOR_STALLED: u32 = 3;
-/// Each relapse doubles the recovery time, this many times at most.
+/// Each repeated stall doubles the recovery time, at most this many times.
 const MAX_RELAPSES: u32 = 4;
-/// Relapses are forgotten after this many timeouts without a stall.
+/// The count of repeated stalls is reset after this many timeout periods without a stall.
 const FORGET_AFTER_TIMEOUTS: u64 = 120;
 
 /// The operations in progress, each identified by a counter that changes when the disk makes progress.
@@ -89,7 +89,7 @@ impl StallDetector {
 
     /// Returns the speed and its level (see `DiskHealth`).
     pub fn on_tick(&mut self, in_progress: InProgress, now: Tick) -> (Speed, u8) {
-        // A paused or starved process must not blame its disk.
+        // Cap the elapsed time, so that time in which the process was paused or starved of CPU is not attributed to the disk.
         let elapsed_ms = since(self.last_tick, now).min(2 * Self::tick_ms(self.timeout_ms));
         self.last_tick = now;
         let probe_ms = self.probe.advance(in_progress.probe, elapsed_ms);
@@ -114,8 +114,8 @@ impl StallDetector {
         (self.speed, self.level)
     }
 
-    /// The level rises at once and falls by one for each timeout. Otherwise, after all disks have hung, the first to resume would look far faster
-    /// than the others. Small improvements are ignored, because every change is a metadata write.
+    /// The latency level rises immediately, but falls by only one step per timeout period. Otherwise, after all disks have hung, the first to resume
+    /// would look far faster than the others. Small improvements are ignored, because every change is a metadata write.
     fn adjust_level(&mut self, latency_ms: u64, now: Tick) {
         let measured = u8::try_from(latency_ms.max(1).ilog2()).unwrap_or(u8::MAX);
         if measured + 1 >= self.level {

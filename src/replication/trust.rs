@@ -1,14 +1,15 @@
 //! Tracks whether a restarted replica still has every record that it acknowledged. The controller assumes so, but cannot see the replica's files.
 //!
-//! A log may have been damaged, deleted, or restored from an old copy. If that replica led, the others would truncate their logs to match it.
-//! It therefore resigns if its log is known to be short, or if another eligible replica has more records. The doubt ends once it has caught up
-//! with another leader.
+//! A log may have been damaged, deleted, or restored from an old copy. If that replica led, the others would truncate their logs to match it. It
+//! therefore resigns if its log is known to lack committed records, or if another eligible replica has more records. The log is trusted again once it
+//! has caught up with another leader.
 
 use dohle_base::state_machine::Tick;
 use dohle_base::types::Offset;
 use dohle_controller::command::Lack;
 
-/// Records that only the leader has (`acks=1`) are lost if it resigns. After this long, that loss outweighs a mere suspicion.
+/// A leader that has held unreplicated records (`acks=1`) for this long no longer resigns on suspicion alone, because resigning would lose those
+/// records.
 const ALONE_FOR_MS: i64 = 5_000;
 /// The maximum number of attempts to resign on suspicion. A controller of an earlier release rejects all of them.
 const ATTEMPTS: u8 = 20;
@@ -27,11 +28,11 @@ pub enum LogConfidence {
 /// The basis on which a replica was elected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Elected {
-    /// For the records that it acknowledged as durable.
+    /// It was elected for the records that it acknowledged as durable.
     ByItsDisk,
-    /// For records that it may have had only in memory, so a short log is expected.
+    /// It was elected for records that it may have had only in memory, so a short log is expected.
     ByItsMemory,
-    /// Regardless of its contents: it is the only replica, or the election was unclean.
+    /// It was elected regardless of its log's contents: it is the only replica, or the election was unclean.
     AsItIs,
 }
 
@@ -87,12 +88,12 @@ impl Trust {
         self.yields |= self.doubt != LogConfidence::None && is_early;
     }
 
-    /// This leader's log is damaged, or a replica that may lead has committed records that it lacks.
+    /// Reports that this leader's log is damaged, or that an eligible replica has committed records that this leader lacks.
     pub fn on_better_replica(&mut self) {
         self.yields = true;
     }
 
-    /// This follower has removed records up to `end` that it had acknowledged.
+    /// Reports that this follower has removed records up to `end` that it had acknowledged.
     pub fn on_discarded(&mut self, end: Offset) {
         self.doubt = LogConfidence::Short(end);
     }

@@ -254,7 +254,8 @@ impl Node {
         self.metadata.has_lost(node)
     }
 
-    /// The voters that this node cannot reach, once it has lost the quorum. Its clients see their partitions as leaderless.
+    /// The voters that this node cannot reach, once it has lost the quorum. This node reports the partitions of those voters to its clients as
+    /// leaderless.
     pub fn unreachable(&self) -> Vec<NodeId> {
         let waiting = self.metadata.waiting();
         let waiting = waiting.filter(|waiting| waiting.is_cut_off());
@@ -265,8 +266,8 @@ impl Node {
         self.metadata.lost_servers()
     }
 
-    /// Returns metadata that satisfies `is_found`, or else is no older than this call, and so includes everything that any node has reported to
-    /// a client. Falls back to the local image if no leader responds soon.
+    /// Returns the local metadata if it satisfies `is_found`. Otherwise syncs with the leader first, so that the result includes everything that any
+    /// node had reported to a client before this call. Falls back to the local image if no leader responds soon.
     pub async fn metadata_with(
         &self,
         is_found: impl Fn(&MetadataImage) -> bool,
@@ -320,7 +321,7 @@ impl Node {
         self.metadata.has_seen_vote(node) || named.any(|voter| voter.node == node.0)
     }
 
-    /// The ensemble, as its leader sees it. Fails quickly without a leader, because the caller may be diagnosing exactly that.
+    /// The ensemble, as its leader sees it. Fails quickly without a leader, because the caller may be diagnosing the missing leader.
     pub async fn describe_quorum(&self) -> Result<Quorum, ApiError> {
         let told = self.metadata.describe_quorum();
         Ok(self.cluster.wait_briefly(told).await?)

@@ -35,7 +35,7 @@ use dohle_zab::{self as zab, Voters};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The same without metrics for APIs.
+/// Like `node_with`, without per-API metrics.
 pub async fn node(config: BrokerConfig) -> Arc<Node> {
     node_with(config, Metrics::new([]).unwrap()).await
 }

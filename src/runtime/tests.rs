@@ -48,7 +48,7 @@ fn commit_of(producer_id: usize) -> TransactionEnd {
     }
 }
 
-/// Commits one transaction per set on a runtime with one worker. Returns how many threads took over from that worker.
+/// Commits one transaction per set of partitions, on a runtime with one worker thread. Returns how many other threads took over that worker's tasks.
 fn handoffs(node: &Arc<Node>, sets: Vec<BTreeSet<TopicPartition>>) -> usize {
     let threads = Arc::new(AtomicUsize::new(0));
     let (started, node) = (Arc::clone(&threads), Arc::clone(node));

@@ -45,9 +45,9 @@ pub struct ListKey {
 struct CachedList {
     key: ListKey,
     image: Arc<MetadataImage>,
-    /// The nodes that were lost when the list was built, or `None` if that changed during the build.
+    /// The nodes that were disconnected when the list was built, or `None` if that set changed during the build.
     lost: Option<Vec<NodeId>>,
-    /// The version of `Node::isolated` before the list was made.
+    /// The version of `Node::isolated` before the list was built.
     isolation: u64,
     list: Arc<TopicList>,
 }

@@ -197,7 +197,7 @@ impl Schema {
     }
 
     pub(crate) fn encode(&self, json: &str) -> Result<Vec<u8>, ValueError> {
-        // A level of a value may be wrapped in an object that names its union branch.
+        // Allow two JSON levels per level of the value, because each may be wrapped in an object that names its union branch.
         encode::encode(self, &Json::parse_nested(json, 2).map_err(ValueError)?)
     }
 
@@ -231,7 +231,7 @@ impl Schema {
     }
 }
 
-/// An error in a value. The path grows while the error is returned, so valid values do not pay for it.
+/// An error in a value. The path is built while the error propagates, so it costs nothing for valid values.
 #[derive(Debug)]
 struct Mismatch {
     cause: String,

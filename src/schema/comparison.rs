@@ -10,7 +10,7 @@ use crate::limits::{MAX_DEPTH, MAX_STEPS};
 use crate::{Direction, Incompatibility};
 
 const MAX_REPORTED: usize = 100;
-/// References lead deeper than the text of a schema is nested.
+/// Higher than `MAX_DEPTH`, because following references can nest types more deeply than the text of one schema does.
 const MAX_NESTED_PAIRS: usize = 4 * MAX_DEPTH;
 const MAX_TEXT_CHARS: usize = 2000;
 
@@ -38,7 +38,7 @@ pub(crate) struct Comparison {
     steps: usize,
     exceeded_limit: Option<String>,
     found: Vec<Incompatibility>,
-    /// Set while an alternative is tried, whose failure is not reported.
+    /// Set while an alternative is being tried. Failures are not reported during that time.
     pub is_probing: bool,
 }
 
@@ -66,7 +66,7 @@ impl Comparison {
         self.exceeded_limit.is_none()
     }
 
-    /// Starts to compare a pair, or returns its known result as the error.
+    /// Starts to compare a pair. If the pair's result is already known, returns that result as `Err`.
     pub(crate) fn enter<T>(&mut self, reader: &T, writer: &T) -> Result<Visit, bool> {
         if self.depth >= MAX_NESTED_PAIRS {
             self.exceeded_limit
@@ -110,7 +110,7 @@ impl Comparison {
         !self.is_probing && self.exceeded_limit.is_none() && self.found.len() < MAX_REPORTED
     }
 
-    /// The words for the reader's schema and the writer's schema.
+    /// The words that messages use for the reader's schema and the writer's schema.
     pub(crate) fn roles(&self) -> (&'static str, &'static str) {
         match self.direction {
             Direction::Backward => ("the new schema", "the old schema"),

@@ -104,7 +104,7 @@ macro_rules! dispatch {
 }
 
 impl Schema {
-    /// `dependencies` contains all direct and indirect references, each after those that it needs.
+    /// `dependencies` must contain all direct and indirect references, in dependency order.
     pub fn parse(
         format: Format,
         text: &str,

@@ -2,17 +2,17 @@
 
 use crate::{Dependency, SchemaError};
 
-/// The size of a schema's text.
+/// The maximum size of a schema's text.
 pub const MAX_SCHEMA_BYTES: usize = 1 << 20;
-/// The combined size of a schema's direct and indirect references.
+/// The maximum combined size of a schema's direct and indirect references.
 pub const MAX_DEPENDENCY_BYTES: usize = 8 << 20;
-/// The number of a schema's direct and indirect references.
+/// The maximum number of a schema's direct and indirect references.
 pub const MAX_DEPENDENCIES: usize = 1000;
-/// The nesting of a schema or a value. Operations at this depth fit a stack of 2 MiB, also in a debug build.
+/// The maximum nesting depth of a schema or a value. Operations at this depth fit in a 2 MiB stack, even in a debug build.
 pub const MAX_DEPTH: usize = 100;
 /// The number of types or values that one operation may visit.
 pub const MAX_STEPS: usize = 2_000_000;
-/// The size of a decoded value.
+/// The maximum size of a decoded value.
 pub const MAX_DECODED_BYTES: usize = 16 << 20;
 
 pub(crate) fn check_size(text: &str, dependencies: &[Dependency]) -> Result<(), SchemaError> {

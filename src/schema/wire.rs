@@ -1,4 +1,4 @@
-//! How a record names its schema, in Confluent's wire format.
+//! How a record identifies its schema, in Confluent's wire format.
 
 pub const KEY_HEADER: &str = "__key_schema_id";
 pub const VALUE_HEADER: &str = "__value_schema_id";

@@ -217,7 +217,7 @@ impl AclFilter {
 /// The client and the operation to authorize.
 #[derive(Debug, Clone, Copy)]
 pub struct Asked<'a> {
-    /// `User:alice`.
+    /// The principal, such as `User:alice`.
     pub principal: &'a str,
     pub host: IpAddr,
     pub operation: Operation,

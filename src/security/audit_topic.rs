@@ -19,7 +19,7 @@ pub fn is_forbidden(operation: Operation, (kind, name): (ResourceType, &str)) ->
     }
 }
 
-/// Whether `allow.everyone.if.no.acl.found` does not apply to this operation.
+/// Whether this operation needs an explicit ACL even if `allow.everyone.if.no.acl.found` is set.
 pub fn requires_acl(operation: Operation, (kind, name): (ResourceType, &str)) -> bool {
     operation == Operation::Read && kind == ResourceType::Topic && name == AUDIT_TOPIC
 }

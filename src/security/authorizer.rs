@@ -116,7 +116,7 @@ pub enum Authorizer {
     #[default]
     AllowAll,
     Standard {
-        /// `User:admin`.
+        /// Principals such as `User:admin`.
         super_users: BTreeSet<String>,
         allow_where_no_acl: bool,
     },

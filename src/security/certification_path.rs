@@ -92,7 +92,7 @@ struct Search<'a> {
     shown: Vec<X509Certificate<'a>>,
     now: i64,
     signatures_left: usize,
-    /// Why the best path so far was rejected.
+    /// The reason why the best path found so far was rejected.
     why: CertificateRejection,
 }
 
@@ -356,9 +356,9 @@ const ANY_POLICY: &str = "2.5.29.32.0";
 /// has no valid policy.
 #[derive(Debug, Default)]
 struct Policies {
-    /// `None`: any.
+    /// `None` matches any value.
     valid: Option<BTreeSet<String>>,
-    /// The number of further certificates after which an explicit policy is required.
+    /// The number of certificates that may still follow before an explicit policy is required.
     needed_in: Option<u32>,
 }
 
@@ -395,7 +395,7 @@ impl Policies {
         if !is_its_own || is_last {
             self.needed_in = self.needed_in.map(|left| left.saturating_sub(1));
         }
-        // The last certificate can only require an explicit policy immediately.
+        // In the last certificate, `requireExplicitPolicy` counts only if its value is 0.
         let asked = asked.filter(|asked| !is_last || *asked == 0);
         self.needed_in = [self.needed_in, asked].into_iter().flatten().min();
         match is_last && self.needed_in == Some(0) && has_none(self) {

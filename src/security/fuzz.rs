@@ -71,7 +71,7 @@ impl Accounts for Everybody {
         Some(End { own, binding })
     }
     fn key_of(&self, _: NodeId) -> Option<&[u8]> {
-        // Independent of the node that the first message names.
+        // The result does not depend on which node the first message names.
         Some(&[])
     }
     fn server_key(&self, _: NodeId) -> Option<&[u8]> {

@@ -271,7 +271,7 @@ impl<'a> Token<'a> {
         let (signing_input, signature) = token.trim().rsplit_once('.').ok_or(REFUSED)?;
         let (header, claims) = signing_input.split_once('.').ok_or(REFUSED)?;
         let header = json(header)?;
-        // No critical extensions are supported (RFC 7515, 4.1.11).
+        // Critical extensions are not supported (RFC 7515, 4.1.11).
         let asked = header
             .get("crit")
             .is_some_and(|asked| *asked != Value::Array(vec![]));

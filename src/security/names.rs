@@ -9,7 +9,7 @@ use x509_parser::x509::X509Name;
 const COMMON_NAME: &str = "2.5.4.3";
 const EMAIL: &str = "1.2.840.113549.1.9.1";
 
-/// A distinguished name, normalized part by part. Case, repeated whitespace and the string type are ignored.
+/// A distinguished name in which each component is normalized. Case, repeated whitespace and the string type are ignored.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Folded(Vec<String>);
 

@@ -18,7 +18,7 @@ pub trait Bearers {
     }
 }
 
-/// `n,a=user,␁auth=Bearer token␁key=value␁␁`.
+/// The client's initial response: `n,a=user,␁auth=Bearer token␁key=value␁␁`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ClientResponse<'a> {
     /// The authorization id. If it is empty, the token's user applies.

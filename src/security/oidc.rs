@@ -1,10 +1,11 @@
-//! The decisions of the console's single sign-on: OpenID Connect's authorization code flow, with PKCE (RFC 7636).
+//! The logic of the console's single sign-on: OpenID Connect's authorization code flow, with PKCE (RFC 7636).
 //!
-//! Brokers store nothing. A login starts with a random secret in a cookie, from which the state, the nonce and the PKCE verifier are
-//! derived. A session is that secret plus the ID token, so any broker can verify it with the provider's keys.
+//! Brokers store nothing. A login starts with a random secret in a cookie, from which the state, the nonce and the PKCE verifier are derived. A
+//! session is that secret plus the ID token, so any broker can verify it with the provider's keys.
 //!
-//! The nonce keeps sessions and Kafka credentials apart: a session requires the nonce of its secret, and Kafka listeners reject every token
-//! that has such a nonce. Refresh tokens and the UserInfo endpoint are not used. `net/single_sign_on.rs` does the I/O.
+//! The nonce prevents sessions and Kafka credentials from being used in place of each other: a session's token must have the nonce derived from its
+//! secret, and Kafka listeners reject every token that has such a nonce. Refresh tokens and the UserInfo endpoint are not used.
+//! `net/single_sign_on.rs` does the I/O.
 
 mod browser;
 mod provider;

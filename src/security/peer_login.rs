@@ -1,16 +1,16 @@
 //! Authentication between the nodes of a cluster, available on every listener.
 //!
-//! At each start, a node generates a key that is never stored (`ProcessKey`), and publishes the public part in its registration.
-//! The exchange has three messages: the client's nonce, node id and key; the server's nonce and signature; the client's signature.
-//! A signature covers the signer, both nonces and a secret of the TLS session, so it cannot be replayed, reflected or relayed. A
-//! server that has not yet learned the client's key returns an empty response, and the client retries.
+//! At each start, a node generates a key that is never stored (`ProcessKey`), and publishes the public part in its registration. The exchange has
+//! three messages: the client's nonce, node id and key; the server's nonce and signature; the client's signature. A signature covers the signer, both
+//! nonces and a secret of the TLS session, so it cannot be replayed, reflected or relayed. A server that has not yet learned the client's key returns
+//! an empty response, and the client retries.
 //!
-//! Nodes running earlier releases register no key, and their controllers drop the keys of other nodes. If the metadata lacks the key
-//! of either node, the two run the same exchange with an HMAC of the shared key in the cluster metadata. Anyone who can read a disk
-//! also has that key, so it is never accepted when both nodes have their own keys.
+//! Nodes that run earlier releases register no key, and a controller that runs such a release drops the keys of other nodes. If the metadata lacks
+//! the key of either node, the two nodes run the same exchange with an HMAC of the shared key that is stored in the cluster metadata. Anyone who can
+//! read a node's disk can obtain the shared key, so it is never accepted when both nodes have their own keys.
 //!
-//! Metadata written by an earlier release may lack a key that other nodes have. The key's owner learns this during authentication
-//! and registers again.
+//! Metadata written by an earlier release may lack a key that other nodes have. The node that owns the key detects this during authentication and
+//! registers again.
 
 use ring::hmac;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
@@ -102,7 +102,7 @@ impl ProvenServer {
 }
 
 impl Awaited {
-    /// `None`: the client does not have the key.
+    /// Checks the client's proof. Returns `None` if the client does not have the key.
     pub fn check(&self, key: &[u8], proof: &[u8]) -> Option<ProvenServer> {
         is_signed(key, &self.transcript, proof).then_some(ProvenServer(self.node))
     }
@@ -221,7 +221,7 @@ pub struct AwaitedSignature {
 }
 
 impl AwaitedSignature {
-    /// `None`: the client does not have the key.
+    /// Checks the client's proof. Returns `None` if the client does not have the key.
     pub fn check(&self, signature: &[u8]) -> Option<ProvenServer> {
         let key = UnparsedPublicKey::new(&ED25519, &self.key);
         let checked = key.verify(&self.transcript, signature);
@@ -279,7 +279,8 @@ mod tests {
         assert!(unheard.0.is_empty() && unheard.1.is_none());
     }
 
-    /// This holds whichever keys their metadata lacks at first, whichever release the controller runs, and even if only one node connects.
+    /// Two nodes eventually authenticate each other, regardless of which keys their metadata initially lacks and which release the controller runs,
+    /// and even if only one of them opens connections.
     #[test]
     fn two_servers_come_to_know_each_other() {
         const CLIENT: usize = 0;

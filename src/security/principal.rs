@@ -1,7 +1,7 @@
 //! The principal of a connection.
 //!
-//! A principal's name may come from a request, a certificate or a file, but its type never does. Text always yields a user; only
-//! the proof in `peer_login` yields a node principal, which has full access.
+//! A principal's name may come from a request, a certificate or a file, but its type never does. A principal that is built from text is always a
+//! user. Only the proof in `peer_login` yields a node principal, which has full access.
 
 use std::sync::Arc;
 

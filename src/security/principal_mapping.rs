@@ -37,7 +37,7 @@ struct Grammar {
     next: Regex,
     /// `DEFAULT`, or pattern, replacement and case.
     rule: Regex,
-    /// `$1`, in a replacement.
+    /// A group reference in a replacement, such as `$1`.
     reference: Regex,
 }
 
@@ -113,7 +113,7 @@ impl Rule {
             Ok(false) if replacement.is_empty() => Some(
                 "maps every matching client to an empty name: is $1 missing from the replacement?",
             ),
-            // A pattern without groups is meant for a single user.
+            // Warn only if the pattern has groups. A pattern without groups is meant for a single user.
             Ok(false) if pattern.groups() > 0 => Some(
                 "maps all matching clients to the same user: is $1 missing from the replacement?",
             ),

@@ -290,7 +290,7 @@ mod tests {
         let windows = Windows::default();
         let mut record = |at, used| meter.record(windows, at, used, 100.0);
         assert_eq!(record(20_000, 1000.0), 0);
-        // 2,000 over ten seconds needs another ten seconds to reach 100 per second.
+        // At a limit of 100 per second, a usage of 2,000 in ten seconds requires a delay of another ten seconds.
         assert_eq!(record(20_000, 1000.0), 10_000);
         assert_eq!(record(31_000, 0.0), 0);
         assert!(!meter.is_idle(windows, 31_000) && meter.is_idle(windows, 50_000));

@@ -67,7 +67,7 @@ pub trait Accounts {
     fn key_of(&self, server: NodeId) -> Option<&[u8]>;
     /// The cluster's shared key, if `server` is registered and not fenced.
     fn server_key(&self, server: NodeId) -> Option<&[u8]>;
-    /// Whether the shared key is not accepted from this node, because both nodes have process keys.
+    /// Whether this node must authenticate with its process key. If both nodes have process keys, the shared key is not accepted.
     fn needs_own_key(&self, server: NodeId) -> bool;
     /// Whether SCRAM accepts a duplicated nonce.
     fn may_double_nonce(&self) -> bool;
@@ -84,7 +84,8 @@ pub struct Refusal {
 
 const NO_HELLO: Refusal = Refusal::quiet("malformed first message for inter-broker authentication");
 const NO_SERVER: Refusal = Refusal::quiet("the peer is not a node of this cluster");
-/// Either the peer's metadata lacks this node's process key, or the peer is an attacker who has read a disk.
+/// The peer used the shared key although both nodes have process keys. Either the peer's metadata lacks this node's process key, or the peer is an
+/// attacker who has read the shared key from a disk.
 pub const SHOWS_OLD_KEY: Refusal = Refusal::quiet(
     "the peer authenticated with the shared key of earlier releases, which is not accepted once both nodes have per-node keys",
 );
@@ -569,7 +570,7 @@ mod tests {
         };
         assert_eq!(shows(NodeId(7), true), Ok(true));
         assert_eq!(shows(NodeId(7), false), Err(NO_SERVER));
-        // A node that has a process key. Only a client that proves the shared key gets this error.
+        // Node 9 has a process key. Only a client that proves that it has the shared key gets this error.
         assert_eq!(shows(NodeId(9), true), Err(SHOWS_OLD_KEY));
         assert_eq!(shows(NodeId(9), false), Err(NO_SERVER));
     }

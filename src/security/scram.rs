@@ -14,7 +14,7 @@ use ring::{digest, hmac, pbkdf2};
 use super::is_same;
 // The result type of `first_users`, under its original path.
 
-/// Kafka's bounds.
+/// Kafka's bounds on the iteration count.
 pub const MIN_ITERATIONS: i32 = 4096;
 pub const MAX_ITERATIONS: i32 = 16384;
 
@@ -254,7 +254,7 @@ pub struct Proven {
 }
 
 impl AwaitedProof {
-    /// `c=…,r=nonce,…,p=proof`.
+    /// Verifies the client's final message: `c=…,r=nonce,…,p=proof`.
     pub fn check(&self, message: &[u8], may_double: bool) -> Result<Proven, ProofError> {
         let message = std::str::from_utf8(message).map_err(|_| ProofError::Malformed)?;
         let (without_proof, proof) = message.rsplit_once(",p=").ok_or(ProofError::Malformed)?;

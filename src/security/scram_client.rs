@@ -9,7 +9,7 @@ use ring::hmac;
 use super::is_same;
 use crate::scram::ScramMechanism;
 
-/// The most iterations that a broker may demand of this client. Apache Kafka's own credentials have at most 16,384.
+/// The highest iteration count that this client accepts from a broker. Apache Kafka's own credentials use at most 16,384.
 const MOST_ITERATIONS: u32 = 1_000_000;
 
 /// The credentials for a login. For a delegation token, the name is the token id and the password is its HMAC.
@@ -75,7 +75,7 @@ impl Begun<'_> {
         let salted = mechanism.salted_password(&self.user.password, &salt, iterations);
         let client_key = mechanism.hmac(&salted, b"Client Key");
         let stored_key = mechanism.hash(client_key.as_ref());
-        // "biws" is "n,,": no channel binding.
+        // "biws" is "n,," in base64, which means no channel binding.
         let without_proof = format!("c=biws,r={nonce}");
         let auth_message = format!("{},{answer},{without_proof}", self.auth_message);
         let signature = mechanism.hmac(stored_key.as_ref(), auth_message.as_bytes());

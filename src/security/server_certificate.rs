@@ -91,7 +91,8 @@ pub enum NoServer {
     NotListed,
     #[error("does not belong to any known node of this cluster")]
     Unknown,
-    /// The certificate may belong to the voter that the peer claims to be. It does if it has the names that the voter presents at its own address.
+    /// The certificate may belong to the voter that the peer claims to be. It is accepted only if it has the same names as the certificate that the
+    /// voter presents at its own address.
     #[error(
         "differs from the certificate presented at that voter's address, or the address is unreachable"
     )]
@@ -280,7 +281,8 @@ mod tests {
             ("kafka", a, None, 9, "", Refused, Ok(())),
             ("kafka-3", b, None, 3, "", Refused, Ok(())),
             ("kafka", c, None, 1, "", Refused, Err(Unknown)),
-            // A wildcard counts as listed only if the wildcard itself is listed. It counts as a voter's if that voter presents it.
+            // A wildcard name matches the listed hosts only if the wildcard itself is listed. It is accepted as a voter's name if that voter presents
+            // it.
             ("shop", all, None, 9, "c.example", Refused, Err(Unknown)),
             ("shop", all, None, 9, "c.example", Everybody, Err(NotListed)),
             ("shop", all, None, 2, "c.example", Everybody, Err(NotSeenThere)),

@@ -103,7 +103,7 @@ fn attribute(pair: &[u8]) -> Option<String> {
     }
 }
 
-/// `2.5.4.3`.
+/// Formats an object identifier, such as `2.5.4.3`.
 fn object_identifier(content: &[u8]) -> Option<String> {
     let mut number = 0u64;
     let mut text = String::new();

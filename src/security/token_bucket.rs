@@ -1,7 +1,7 @@
 //! The controller mutation quota (KIP-599): one token bucket for each set of clients that share a quota.
 //!
-//! Creating or deleting a partition costs one token. When the bucket is empty, the request is rejected. If the client's protocol
-//! version has no such error, the request succeeds and the client is throttled until the bucket is no longer overdrawn.
+//! Creating or deleting a partition costs one token. When the bucket is empty, the request is rejected. If the client's protocol version has no error
+//! code for this, the request succeeds and the client is throttled until the bucket is no longer overdrawn.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! The groups of a user, which ACLs and `super.users` name as `Group:NAME`. They come from a claim of the user's OAuth token, and are
-//! unrelated to consumer groups.
+//! The groups of a user, which ACLs and `super.users` name as `Group:NAME`. They come from a claim of the user's OAuth token, and are unrelated to
+//! consumer groups.
 //!
-//! A claim that cannot be read completely rejects the token, because a dropped group could be the one that a deny ACL names.
+//! If the claim cannot be read completely, the token is rejected, because a dropped group could be the one that a deny ACL names.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ pub struct GroupClaim {
 }
 
 impl GroupClaim {
-    /// Options cannot hold a lone space, so the delimiter `space` stands for one.
+    /// An option's value cannot be a single space, so the delimiter `space` means a space character.
     pub fn new(path: Option<&str>, delimiter: &str) -> Self {
         let delimiter = if delimiter == "space" { " " } else { delimiter };
         Self {
@@ -75,7 +75,7 @@ impl GroupClaim {
             return Ok(UserGroups::default());
         };
         let claims = token.claims();
-        // OpenID Connect Core, section 5.6.2. Entra ID uses this for users with many groups.
+        // A distributed claim (OpenID Connect Core, section 5.6.2). Entra ID uses one for users with many groups.
         let is_distributed = claims
             .get("_claim_names")
             .is_some_and(|names| names.get(path).is_some());

@@ -1,8 +1,8 @@
-//! The storage fault model of the ensemble: flipped bits, zeroed blocks, truncated, missing, outdated and unreadable files,
-//! together with all other faults. The next node is damaged only after the previous one has resynchronized.
+//! The storage fault model of the ensemble: flipped bits, zeroed blocks, and truncated, missing, stale or unreadable files. All other faults continue
+//! meanwhile. The next node is damaged only after the previous one has resynchronized.
 //!
-//! In some runs a whole disk is set back instead, so that an epoch is used twice. Committed changes are lost then, whatever
-//! the nodes do. Such a run checks only that all nodes end with the same state.
+//! Some runs instead restore a whole disk from an old copy, so that an epoch is used twice. Committed changes are then lost, whatever the nodes do.
+//! Such a run checks only that all nodes end with the same state.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use dohle_zab::mutation::Mutation;
 use dohle_zab_log::inspection::inspect;
 use dohle_zab_log::repair::{Source, repair};
 
-/// Mutations and the seeds that detect them, as in `mutations`.
+/// Mutations and the seeds that detect them, in the same format as in `mutations`.
 pub(crate) const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::ExtentUnchecked, 3, 40),
     (Mutation::TornTailTrusted, 3, 151),
@@ -37,7 +37,7 @@ type Files = BTreeMap<PathBuf, Vec<u8>>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Damage {
     FlippedBit,
-    /// In the last batch, after a power cut that has set the extent back.
+    /// A flipped bit in the last batch, after a power failure has reverted the extent file to an earlier log end.
     FlippedTail,
     ZeroedBlock,
     Truncated,
@@ -58,9 +58,9 @@ const DAMAGES: [Damage; 7] = [
 
 #[derive(Debug, Default)]
 pub(crate) struct Damages {
-    /// The run sets a whole disk back, and damages no file.
+    /// Whether the run restores a whole disk from an old copy instead of damaging files.
     forks: bool,
-    /// That has happened.
+    /// Whether a disk has been restored from an old copy.
     pub(crate) is_forked: bool,
     /// The node that was damaged last.
     victim: Option<NodeId>,
@@ -131,7 +131,7 @@ impl World {
             Damage::FlippedBit if self.chance.permille(500) => self.cut_power(node),
             _ => self.crash(node, CrashOutcome::Everything),
         }
-        // The other holders of the newest changes are often away when the damaged node returns.
+        // Often crash a second node, so that other copies of the newest changes may be unavailable when the damaged node restarts.
         if self.chance.permille(500) {
             let nodes = self.nodes();
             let other = self.chance.pick(&nodes).expect("there are servers");
@@ -181,8 +181,8 @@ impl World {
         write_atomically(&disk, path, &bytes).expect("the disk works");
     }
 
-    /// First call: node 1 is copied, and node 2 stops. Second call: node 1 is set back to the copy, and starts with node 2
-    /// while node 3 is away.
+    /// The first call copies node 1's files and stops node 2. The second call restores node 1 from that copy, and restarts nodes 1 and 2 while node 3
+    /// stays down.
     fn fork(&mut self) {
         let (restored, early, intact) = (NodeId(1), NodeId(2), NodeId(3));
         let timeout = self.plan.settings.timeout_ms * 1000;
@@ -201,7 +201,7 @@ impl World {
         self.note(|| format!("{restored} is restored from an old copy"));
         self.damages.is_forked = true;
         self.keep_away(intact, self.now + 8 * timeout);
-        // Observers that ran on would refuse to follow the restored voters.
+        // Crash all nodes, because an observer that kept running would refuse to follow the restored voters.
         for node in self.nodes() {
             self.crash(node, CrashOutcome::Everything);
         }
@@ -219,7 +219,7 @@ impl World {
         self.schedule(until, Event::Start(node));
     }
 
-    /// A running node with another state.
+    /// A running node whose state differs from `app`.
     pub(crate) fn differs_from(&self, app: &App) -> Option<NodeId> {
         let mut servers = self.servers.values();
         let other = servers.find(|server| server.running.as_ref().is_some_and(|r| r.app != *app));
@@ -237,7 +237,7 @@ impl World {
         }
     }
 
-    /// Before a start. Sometimes the power fails during a first attempt.
+    /// Inspects and repairs a node's files before it starts. Sometimes a power failure interrupts the first attempt.
     pub(crate) fn repair(&mut self, node: NodeId) -> Result<(), Violation> {
         if !self.servers[&node].has_checks || self.mutation == Mutation::DamageRefused {
             return Ok(());
@@ -271,7 +271,7 @@ impl World {
         let (findings, doubt) = (&inspection.findings, inspection.doubt);
         self.note(|| format!("{node} finds {findings:?}, {doubt:x?}"));
         if inspection.is_promise_lost && self.mutation == Mutation::ExtentUnchecked {
-            // Such a node gets a new directory id, and that is not the mistake to be found.
+            // A node that has lost its accepted epoch gets a new directory id. That is not the bug that this mutation tests, so end the run.
             self.settled = true;
         } else if inspection.is_promise_lost
             || !findings.is_empty() && self.damages.victim != Some(node)

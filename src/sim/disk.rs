@@ -1,9 +1,11 @@
 //! One node's simulated disk. Its files are in memory, and a power failure keeps the synced data and a random part of the rest.
 //!
-//! `log::crash` keeps a whole history, to compute the result of a crash at any point. A simulated node crashes many times, so this disk tracks
-//! only unsynced changes. Data survives sector by sector. Changes of names survive in order or not at all, and a new directory survives if all
-//! earlier changes do. Each top-level directory is a separate disk. The disk can also be stopped in the middle of an operation, after which
-//! every change fails until the crash.
+//! `log::crash` keeps a whole history, to compute the result of a crash at any point. A simulated node crashes many times, so this disk tracks only
+//! unsynced changes.
+//!
+//! In a power failure, each unsynced sector survives or is lost independently. Changes to file names survive in order or not at all, and a new
+//! directory survives if all earlier changes do. Each top-level directory is a separate disk. The disk can also be stopped in the middle of an
+//! operation, after which every change fails until the crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -211,7 +213,7 @@ impl SimDisk {
             .collect()
     }
 
-    /// Reads of this file fail from now on, under whatever name.
+    /// Makes all later reads of this file fail, even if it is renamed.
     pub(crate) fn make_unreadable(&self, path: &Path) {
         let mut disk = self.0.lock();
         let content = disk.names.files[path];

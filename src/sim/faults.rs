@@ -31,7 +31,7 @@ impl World {
         self.apply(fault, node)
     }
 
-    /// Injects a fault at a node that is about to make a promise.
+    /// Injects a fault at a node that is about to make a ZAB promise, such as accepting an epoch.
     pub(crate) fn ambush(&mut self, node: NodeId) -> Result<(), Violation> {
         let Some(fault) = self.plan.pick_fault(&mut self.chance) else {
             return Ok(());
@@ -188,7 +188,7 @@ impl World {
         let until = self.now + self.a_while();
         self.schedule(until, Event::Heal(from, to));
         if self.chance.permille(300) {
-            // One side times out before the cut ends.
+            // One side times out before the network partition heals.
             let notices = [self.notice(), self.notice()];
             self.network
                 .reset(from, to, notices, self.now, &mut self.chance);
@@ -196,8 +196,8 @@ impl World {
         }
     }
 
-    /// Connects one fixed node with enough random others to form a majority, and isolates the rest. Because it is the same node each time, its
-    /// previous partners must manage without it.
+    /// Connects one fixed node with enough random others to form a majority, and isolates the rest. The fixed node is the same each time, so the
+    /// nodes of the previous majority must continue without it.
     fn swing(&mut self) {
         let mut nodes = self.nodes();
         let swinging = nodes.remove(self.plan.swinging % nodes.len());
@@ -233,8 +233,8 @@ impl World {
         }
     }
 
-    /// Wipes a node's disk, but only if every node has a committed, durable record of the disk that it votes with. Otherwise the new disk could
-    /// go unnoticed, because uncommitted changes may be lost.
+    /// Wipes a node's disk, but only if every node has a committed, durable record of that node's directory id. Otherwise the new disk could go
+    /// unnoticed, because uncommitted changes may be lost.
     fn wipe(&mut self, node: NodeId) {
         let directory = self.servers[&node].directory;
         let knows = |peer: &Peer| {

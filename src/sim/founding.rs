@@ -13,7 +13,7 @@ use dohle_base::types::{NodeId, Zxid};
 use dohle_zab::mutation::Mutation;
 use dohle_zab::{Hello, Peer, Voters};
 
-/// Mutations and the seeds that detect them, as in `mutations`.
+/// Mutations and the seeds that detect them, in the same format as in `mutations`.
 pub(crate) const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::FoundsUnasked, 3, 6),
     (Mutation::AnyDiskVotes, 3, 19),
@@ -103,9 +103,9 @@ impl World {
         Ok(())
     }
 
-    /// Replaces a node's disk with an empty one, or with one that it had before. This requires another voter whose history records every
-    /// voter's disk, because until then no vote is bound to a disk. A node that knows of no others is exempt, because it would immediately
-    /// bootstrap a cluster.
+    /// Replaces a node's disk with an empty one, or with one that it had before. This requires another voter whose history records every voter's
+    /// disk, because until then no vote is bound to a disk. A node that is configured as the only voter keeps its disk, because it would immediately
+    /// bootstrap a new cluster.
     pub(crate) fn exchange_disk(&mut self, node: NodeId) {
         let others = self.servers.iter().filter(|(other, _)| **other != node);
         let mut peers = others.filter_map(|(_, server)| server.running.as_ref());
@@ -133,7 +133,7 @@ impl World {
         self.chance = chance;
     }
 
-    /// Whether a history exists, but the most up-to-date voter knows of too few voters that still have their disks.
+    /// Whether a history exists, but too few voters still have their disks to form a quorum. The list of voters is that of the most up-to-date voter.
     pub(crate) fn is_quorum_lost(&self) -> bool {
         let peers = self.servers.values().filter_map(|s| s.running.as_ref());
         let peers: Vec<&Peer> = peers.map(|running| &running.peer).collect();

@@ -146,7 +146,7 @@ pub(crate) struct History {
     order: Vec<Delivery>,
     /// The length of the prefix of `order` that each process has delivered.
     delivered: BTreeMap<NodeId, usize>,
-    /// In any life.
+    /// Like `delivered`, but across all of a node's restarts.
     delivered_ever: BTreeMap<NodeId, usize>,
     established: BTreeMap<u32, NodeId>,
     /// The zxid of each delivered request.

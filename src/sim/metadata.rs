@@ -84,7 +84,7 @@ impl MetadataWorld {
         image
     }
 
-    /// Empty while the node is down.
+    /// The node's committed metadata. It is empty while the node is down.
     fn committed(&self, node: NodeId) -> MetadataImage {
         self.replay(|request| self.running(node)?.app.done(request))
     }
@@ -104,7 +104,7 @@ impl MetadataWorld {
         request
     }
 
-    /// The request is never applied if the node loses its leadership too early.
+    /// Proposes the records at `leader`. They are never applied if the node loses its leadership too early.
     fn propose(&mut self, leader: NodeId, records: Vec<Record>) -> Result<RequestId, String> {
         let request = self.new_request(records);
         if let Some(running) = self.world.running(leader)

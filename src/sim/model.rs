@@ -56,7 +56,7 @@ struct Node {
 #[derive(Debug, Clone)]
 struct State {
     nodes: BTreeMap<NodeId, Node>,
-    /// From, to.
+    /// The events in flight, by (sender, receiver).
     ways: BTreeMap<(NodeId, NodeId), VecDeque<NetworkEvent<Message>>>,
     /// By (sender, receiver): whether the sender has yet to learn that the connection was replaced.
     stale: BTreeMap<(NodeId, NodeId), bool>,
@@ -84,8 +84,8 @@ struct Ensemble {
     left: EventBudget,
     /// The deliberate bug in the peers.
     mutation: Mutation,
-    /// Start with a leader and two followers. Elections affect only progress, so each then takes a single course. Once the crash budget is
-    /// spent, writes are durable immediately.
+    /// Whether runs start with an established leader and two followers. Elections affect only progress, so only one order of election messages is
+    /// then explored. Once the crash budget is spent, writes are durable immediately.
     is_established: bool,
 }
 

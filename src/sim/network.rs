@@ -1,7 +1,7 @@
 //! Simulated peer connections, which are ordered but unreliable.
 //!
-//! Each end learns independently of a connection's opening, messages and closing. A connection may be slow. It may be cut in one or both
-//! directions, which holds its messages. It may be reset, which drops a suffix of the messages in flight, and one end may notice this only when
+//! Each end learns independently of a connection's opening, messages and closing. A connection may be slow. It may be blocked in one or both
+//! directions, which delays its messages. It may be reset, which drops a suffix of the messages in flight, and one end may notice the reset only when
 //! the next connection opens. When an end learns of a newer connection, it ignores the older one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -50,7 +50,7 @@ pub(crate) struct Network<M> {
     /// The connection that each end believes to be current.
     ends: BTreeMap<(NodeId, NodeId), u64>,
     streams: BTreeMap<LinkDirection, Stream<M>>,
-    /// From, to.
+    /// The events in flight, by (sender, receiver).
     cuts: BTreeSet<(NodeId, NodeId)>,
     /// The slowdown factor, by (sender, receiver).
     slow: BTreeMap<(NodeId, NodeId), u64>,
@@ -107,7 +107,7 @@ impl<M> Network<M> {
         }
     }
 
-    /// Refuses a connection between two running nodes. An end that still believes in an older connection sees it close, as after a TCP reset.
+    /// Refuses a connection between two running nodes. An end that still considers an older connection open sees it close, as after a TCP reset.
     pub(crate) fn refuse(&mut self, a: NodeId, b: NodeId, now: u64, chance: &mut Chance) {
         for (from, to) in [(a, b), (b, a)] {
             if let Some(link) = self.ends.get(&(to, from)).copied() {

@@ -28,7 +28,7 @@ pub(crate) struct Plan {
     pub(crate) faults_until: u64,
     /// The node that `Fault::Swing` affects.
     pub(crate) swinging: usize,
-    /// The probability, in permille, that a fault hits a promise or similar write before it is durable.
+    /// The probability, in permille, that a fault occurs before a ZAB promise or a similar write is durable.
     pub(crate) ambushes: u64,
     /// The relative frequency of each kind of fault, in the order of `Fault::ALL`.
     pub(crate) weights: [u64; Fault::ALL.len()],

@@ -1,8 +1,9 @@
 //! All voters lose their disks at once, and bootstrap a new cluster with the same `cluster.id`. The observers still have the old cluster's data.
 //!
-//! Multiple voters do not bootstrap once they learn of the old cluster, so the observers stay down until every voter knows the new cluster
-//! mark. A single voter bootstraps without asking, so the observers may reach it at any time. They must neither lose their data nor accept any
-//! from the new cluster. After the faults end, an operator wipes their disks, as their error message instructs.
+//! If there are several voters, they refuse to bootstrap once they learn of the old cluster, so the observers stay down until every voter knows the
+//! new cluster mark. A single voter bootstraps without contacting other nodes, so the observers may connect to it at any time. The observers must
+//! neither lose their data nor accept any from the new cluster. After the faults end, an operator wipes their disks, as their error message
+//! instructs.
 
 use std::collections::BTreeSet;
 

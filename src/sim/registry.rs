@@ -1,7 +1,7 @@
-//! Schema registrations with leader changes, paused leaders, compaction and restores.
+//! Simulates schema registrations with leader changes, paused leaders, compaction and restores.
 //!
-//! The production state machine runs on a model of the log. The checks: an acknowledged id never stands for two schemas, and ids have no gaps
-//! until a restore.
+//! The production state machine runs on a model of the log. The simulation checks that an acknowledged id never identifies two schemas, and that ids
+//! have no gaps until a restore.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ struct World {
     committed: usize,
     epoch: i32,
     backup: (Vec<Batch>, i32),
-    /// Decisions that are not appended yet, each with the log length that it was made for.
+    /// Batches that a paused leader has prepared but not yet appended, each with the log length on which it was based.
     paused: Vec<(usize, Batch)>,
     issued: BTreeMap<i64, u64>,
     is_restored: bool,

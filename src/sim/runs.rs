@@ -71,9 +71,9 @@ fn seven_voters() {
 const PINNED: &[(i32, u64)] = &[
     // A leader elected by a smaller configuration lost the votes of nodes that were still voters.
     (5, 5294),
-    // A vote for a node with a wiped disk circulated forever among nodes that could not reach it.
+    // A vote for a node with a wiped disk circulated forever among nodes that could not reach that node.
     (3, 900_016_395),
-    // The node that must lead is known only through an observer, and not to all voters.
+    // The node that must become the leader is known only through an observer, and some voters do not know of it.
     (3, 4947),
 ];
 

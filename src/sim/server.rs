@@ -38,7 +38,7 @@ pub(crate) struct Server {
     pub(crate) shelf: Vec<(Uuid, SimDisk)>,
     /// The node does not start before this time.
     pub(crate) away_until: u64,
-    /// Whether it checks its files and its history, as a node does. Otherwise it stands for an earlier release.
+    /// Whether the node verifies its files and its history, as the current release does. If false, it models an earlier release.
     pub(crate) has_checks: bool,
     /// The number of starts.
     pub(crate) life: u64,
@@ -53,7 +53,7 @@ pub(crate) struct Server {
     clock_ahead: u64,
 }
 
-/// A process.
+/// The state of a node's running process.
 #[derive(Debug)]
 pub(crate) struct Running {
     pub(crate) peer: Peer,

@@ -47,8 +47,8 @@ pub(crate) fn count(run: impl Fn(u64) -> Result<(), String> + Sync) {
     println!("{} seeds, 0 failed", threads.iter().sum::<u64>());
 }
 
-/// Finds a seed for which the mutation fails a check whose message contains `by`, and which passes without the mutation. Starts with the seed
-/// that last detected it, and tries the following ones if the simulation has changed.
+/// Finds a seed that passes without the mutation, but with the mutation fails a check whose message contains `by`. Starts with the seed that last
+/// detected the mutation, and tries the following seeds if the simulation has changed.
 pub(crate) fn find<M: Copy + Debug + Default>(
     mutation: M,
     first: u64,

@@ -15,7 +15,7 @@ pub enum Permission {
 }
 
 impl Request {
-    /// Replaces an alias with its subject. Call `permissions` before and after, so that an alias grants nothing.
+    /// Replaces an alias with its subject. Check `permissions` both before and after this call, so that an alias grants no additional access.
     pub fn resolve_alias(&mut self, state: &State) {
         let subject = match self {
             Self::Read(query) => match &mut query.target {
@@ -37,7 +37,7 @@ impl Request {
         *subject = state.resolve_alias(subject);
     }
 
-    /// Lists and look-ups by id need none: `answer` filters them.
+    /// The permissions that the request needs. Listings and lookups by id need none, because `answer` filters their results.
     pub fn permissions(&self) -> Vec<Permission> {
         match self {
             Self::Read(query) => match &query.target {
@@ -70,7 +70,7 @@ fn for_change(change: &Change) -> Vec<Permission> {
         Change::DeleteVersion { subject, .. } | Change::DeleteSubject { subject, .. } => {
             Permission::Delete(subject.clone())
         }
-        // An importer chooses ids, which all subjects share.
+        // Import mode needs a registry-wide permission, because an importer chooses schema ids, which all subjects share.
         Change::SetMode {
             mode: Mode::Import, ..
         }

@@ -90,14 +90,14 @@ impl Metadata {
     }
 }
 
-/// Everything that an id stands for.
+/// Everything that a schema id identifies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Content {
     pub format: Format,
     pub text: Arc<str>,
     pub references: Vec<Reference>,
     pub(crate) metadata: Option<Box<Metadata>>,
-    /// Only another registry stores rules. They are served unchanged, because clients encrypt fields by them.
+    /// Rules exist only in schemas that another registry stored. They are served unchanged, because clients use them to encrypt fields.
     pub(crate) rule_set: Option<Box<Value>>,
     pub guid: [u8; 16],
 }

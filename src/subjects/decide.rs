@@ -130,7 +130,7 @@ pub(crate) fn require_writable(state: &State, scope: &str) -> Result<(), Error> 
     }
 }
 
-/// A soft-deleted referrer blocks only a permanent deletion.
+/// Fails if another schema references these versions. A soft-deleted schema that references them blocks only a permanent deletion.
 fn require_unreferenced(
     state: &State,
     versions: &[&Arc<Version>],
@@ -244,7 +244,8 @@ fn delete_subject(
             ));
         }
         (true, false) => purge(state, cache, &versions),
-        // Compaction drops the subject's earlier record of this type, so this one must cover its versions too.
+        // Compaction drops any earlier record that soft-deleted this subject, so the new record must also cover the versions that the earlier one
+        // deleted.
         (false, true) => vec![Record::delete_subject(subject, last)],
     };
     require_unreferenced(state, &versions, permanent)?;
@@ -265,7 +266,7 @@ fn set_config(state: &State, scope: &str, update: &Config) -> Result<Decision, E
             "The config exceeds the limit of {MAX_SETTINGS_BYTES} bytes."
         )));
     }
-    // The response repeats the request, which has another name for the level.
+    // The response echoes the request, in which the level is named `compatibility` instead of `compatibilityLevel`.
     let mut response = serde_json::to_value(update).unwrap_or_default();
     if let Value::Object(fields) = &mut response
         && let Some(level) = fields.remove("compatibilityLevel")

@@ -1,4 +1,4 @@
-//! The errors of the registry's HTTP API. Clients depend on Confluent's codes, and some on the first words of a message.
+//! The errors of the registry's HTTP API. Clients depend on Confluent's error codes, and some also depend on the first words of a message.
 
 use serde::{Deserialize, Serialize};
 

@@ -23,19 +23,20 @@ use crate::{Error, SchemaCache, State, Version, names};
 const HIGHEST_ID: &str = "__dohle_ids";
 const RESTORE: &str = "__dohle_restore";
 const RETIRED_PREFIX: &str = "__dohle_retired_";
-/// The memory of one retired id. It is less than that of any version, so a deletion never fills the registry.
+/// The memory that is accounted for one retired id. It is less than for any version, so a deletion never fills the registry.
 const RETIRED_BYTES: usize = 256;
 
-/// More ids than a registry issues between two backups.
+/// The minimum number of ids to skip after a restore. It exceeds the number that a registry issues between two backups.
 const MIN_SKIPPED_IDS: i32 = 1 << 20;
-/// The range of the random part, which keeps two restores of one backup apart.
+/// The range of a random number of additional ids to skip, so that two restores of the same backup issue different ids.
 const RANDOM_SKIPPED_IDS: i32 = 1 << 26;
 
 /// The evidence from which a leader recognizes a restored log.
 #[derive(Debug, Clone, Default)]
 pub struct Origin {
     pub leader_epoch: i32,
-    /// The cluster's metadata shows a restore at some time. The log cannot show it if the backup predates the topic or its promotion.
+    /// Whether the cluster's metadata shows that the cluster was ever restored. The log of `_schemas` cannot show the restore if the backup was taken
+    /// before the topic was created or promoted.
     pub is_cluster_restored: bool,
     /// For a cluster of one node: the topic id, and a value that differs in every copy of the data directory.
     pub data_copy: Option<(String, String)>,
@@ -49,15 +50,15 @@ impl Origin {
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Ids {
-    /// By context.
+    /// The highest schema id in each context.
     highest: OrdMap<String, i32>,
-    /// The fingerprints of removed schemas, by reserved subject.
+    /// The fingerprints of removed schemas, keyed by the reserved subject name under which they are stored.
     retired: OrdMap<String, Vec<String>>,
     /// All ids up to this one may have been issued, in any context.
     floor: i32,
     data_copy: Option<(String, String)>,
     last_epoch: i32,
-    /// The epochs in the log show a restore that no record has dealt with.
+    /// Whether the leader epochs in the log show a restore for which no restore record has been written yet.
     is_restored: bool,
 }
 
@@ -190,7 +191,7 @@ pub(crate) fn retire(
         }
         let content = &version.content;
         let mut fingerprints = vec![fingerprint(content, &content.text)];
-        // Another registry may have stored a different spelling than an import produces.
+        // Also store the fingerprint of the canonical text, because another registry may have formatted the schema differently than an import does.
         if let Ok(schema) = cache.get(state, version) {
             fingerprints.push(fingerprint(content, &schema.canonical()));
             fingerprints.dedup();

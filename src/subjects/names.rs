@@ -25,9 +25,10 @@ pub fn context_of(subject: &str) -> &str {
     split(subject).0
 }
 
-/// The stored form of `subject`. `context` applies unless the name has its own.
+/// The stored form of `subject`. `context` applies unless the name has its own context.
 ///
-/// Qualifying the result again must not change it. Replay does that, so a write would reach another subject than the one that was authorized.
+/// This function must be idempotent, because replay qualifies names again. Otherwise a write could reach a different subject than the one that was
+/// authorized.
 pub fn qualify(context: &str, subject: &str) -> String {
     if context != DEFAULT_CONTEXT && !subject.starts_with(":.") {
         return qualify(DEFAULT_CONTEXT, &format!(":{context}:{subject}"));

@@ -9,12 +9,12 @@ use dohle_schema::{Dependency, Schema, Strictness};
 use crate::content::{Content, Reference, Version};
 use crate::{Error, State, names};
 
-/// The source text of one cache generation. A parsed schema takes several times the size of its text.
+/// The maximum total size of the schema texts in one cache generation. A parsed schema takes several times the size of its text.
 const GENERATION_BYTES: usize = 4 << 20;
 /// This many bytes of compiled patterns count as one byte of text.
 const PATTERN_BYTES_PER_BYTE: usize = 16;
 
-/// The direct and indirect references of a schema, each after those that it needs.
+/// The direct and indirect references of a schema, in dependency order.
 #[derive(Default)]
 pub(crate) struct Resolved {
     pub dependencies: Vec<Dependency>,
@@ -24,7 +24,7 @@ pub(crate) struct Resolved {
 }
 
 impl Resolved {
-    /// Soft-deleted versions still resolve, so that their referrers remain readable.
+    /// References to soft-deleted versions still resolve, so that the schemas that reference them remain readable.
     pub fn of(state: &State, context: &str, references: &[Reference]) -> Result<Self, Error> {
         let mut resolved = Self::default();
         resolved.visit(state, context, references)?;
@@ -85,7 +85,8 @@ pub(crate) fn missing(reference: &Reference) -> Error {
     ))
 }
 
-/// The key is the addresses of the contents, which the entry keeps alive. A replaced reference therefore never hits a stale entry.
+/// The key consists of the memory addresses of the contents, which the entry keeps alive. After a referenced schema is replaced, a lookup therefore
+/// never finds the stale entry.
 type Entries = BTreeMap<Vec<usize>, (Arc<Schema>, Vec<Arc<Content>>)>;
 
 #[derive(Debug, Default)]

@@ -306,7 +306,8 @@ impl<'a> Reader<'a> {
     fn by_id(&self, id: i32, scope: &str, part: IdPart) -> Result<String, Error> {
         let (mut context, name) = names::split(scope);
         if context == DEFAULT_CONTEXT && !self.state.with_id(id).any(|one| *one.subject == *scope) {
-            // A consumer need not know the context of its subject. The same id in the default context may be an unrelated schema.
+            // Find the context in which this subject has the id, because a consumer need not know its subject's context. The same id in the default
+            // context may be an unrelated schema.
             context = self
                 .state
                 .with_id(id)

@@ -20,7 +20,7 @@ pub(crate) struct Candidate {
     pub schema: Schema,
     pub content: Content,
     normalize: bool,
-    /// The reason why the schema may be looked up or imported, but not registered as new.
+    /// If set, the error that prevents registering this schema as a new one. The schema can still be looked up or imported.
     objection: Option<Error>,
 }
 
@@ -140,7 +140,7 @@ impl Candidate {
             .filter(|one| *one.content == *wanted)
             .min_by_key(|one| one.deleted)
         {
-            // Confluent includes `deleted` only if its index of texts points to another id.
+            // Confluent's registry includes `deleted` only if its index of schema texts maps this schema to a different id.
             let is_indexed = known_id(state, exact.context(), wanted) == Some(exact.id);
             let deleted = (!is_indexed).then_some(exact.deleted);
             return Some(SchemaResponse {
@@ -148,7 +148,7 @@ impl Candidate {
                 ..SchemaResponse::of(exact)
             });
         }
-        // Another registry may have stored the same schema in a different spelling.
+        // Another registry may have stored the same schema with different formatting.
         let equivalent = versions().find(|one| {
             let stored = &one.content;
             (stored.format, &stored.references, &stored.metadata)
@@ -217,7 +217,8 @@ fn prepare(state: &State, cache: &SchemaCache, submission: &Submission) -> Resul
     Ok(response.map_or_else(|| Prepared::New(Box::new(candidate)), Prepared::Existing))
 }
 
-/// The response to a registration that needs no write. Producers repeat their registration at every start, and any broker can serve that.
+/// The response to a registration of a schema that is already registered. Producers register their schemas at every start, and any broker can serve
+/// such a request because it needs no write.
 pub fn existing_registration(
     state: &State,
     cache: &SchemaCache,
@@ -283,7 +284,7 @@ pub(crate) fn register(
     Ok(Decision::new(records, json(&response)))
 }
 
-/// An import may use an id only if no other schema has it, or ever had it.
+/// An import may use an id only if the id does not belong, and has never belonged, to another schema.
 fn require_importable(
     state: &State,
     cache: &SchemaCache,

@@ -9,7 +9,7 @@ use crate::content::{Metadata, Reference, null_as_default};
 pub enum Request {
     Read(Query),
     Write(Change),
-    /// Reports whether dohle may write to the topic. With a value, sets that first.
+    /// Reports whether dohle may write to the topic. If a value is given, first sets the permission to that value.
     Owner(Option<bool>),
     ClusterId,
     /// The response does not depend on the state.
@@ -67,12 +67,12 @@ pub enum Change {
     DeleteContext {
         context: String,
     },
-    /// Protects the ids of schemas that the previous registry deleted permanently.
+    /// Records the highest schema ids, to prevent the reuse of ids whose schemas the previous registry deleted permanently.
     RecordHighestIds,
 }
 
 impl Change {
-    /// Whether a repetition gives the same response.
+    /// Whether repeating the change gives the same response.
     pub fn is_idempotent(&self) -> bool {
         matches!(
             self,
@@ -165,7 +165,7 @@ pub(crate) enum IdPart {
 }
 
 impl Query {
-    /// Whether only a deletion can outdate a successful response. Such a query may be served while the topic has no leader.
+    /// Whether a successful response stays valid unless something is deleted. Such a query may be served while the topic has no leader.
     pub fn is_stable(&self) -> bool {
         match &self.target {
             Target::Lookup(_)

@@ -9,7 +9,7 @@ use crate::names::{self, DEFAULT_CONTEXT};
 use crate::request::{IdPart, Options, Submission, Target, VersionPart};
 use crate::{Change, Error, Query, Request};
 
-/// The paths that the API occupies, with everything below them.
+/// The root paths of the API. All paths below them belong to it too.
 pub const ROOTS: [&str; 9] = [
     "/subjects",
     "/schemas",
@@ -193,7 +193,7 @@ impl Http<'_> {
                     "Invalid compatibility level. Use NONE, BACKWARD, FORWARD, FULL, BACKWARD_TRANSITIVE, FORWARD_TRANSITIVE or FULL_TRANSITIVE.",
                 );
                 let compatibility_level = choice(&body, "compatibility", invalid)?;
-                // That is the field's name in responses only.
+                // Ignore `compatibilityLevel`, which is the field's name only in responses.
                 body.as_object_mut()
                     .and_then(|fields| fields.remove("compatibilityLevel"));
                 let config: Config = serde_json::from_value(body).map_err(bad_body)?;

@@ -23,12 +23,12 @@ pub struct State {
     versions: OrdMap<Slot, Arc<Version>>,
     by_id: OrdMap<(i32, Slot), Arc<Version>>,
     by_guid: OrdMap<([u8; 16], Slot), Arc<Version>>,
-    /// Pairs of a referenced version and its referrer.
+    /// Pairs of a referenced version and a version that references it.
     references: OrdSet<(Slot, Slot)>,
     pub(crate) configs: OrdMap<String, Arc<Config>>,
     pub(crate) modes: OrdMap<String, Mode>,
     pub(crate) contexts: OrdSet<String>,
-    /// Pairs of our key and another registry's spelling of that key. A deletion needs a tombstone for each spelling.
+    /// Pairs of dohle's encoding of a record key and another registry's encoding of the same key. A deletion needs a tombstone for each encoding.
     foreign_keys: OrdSet<(String, String)>,
     pub(crate) ids: Ids,
     /// The offset after the last replayed batch.
@@ -42,7 +42,7 @@ fn first_slot() -> Slot {
 }
 
 impl State {
-    /// Precedes the records of each batch.
+    /// Call this before replaying the records of each batch.
     pub fn begin_batch(&mut self, leader_epoch: i32, next_offset: i64) {
         self.ids.observe_epoch(leader_epoch);
         self.next_offset = next_offset;
@@ -71,7 +71,8 @@ impl State {
     fn try_replay(&mut self, offset: i64, raw_key: &[u8], value: Option<&[u8]>) -> Option<()> {
         let raw_key = str::from_utf8(raw_key).ok()?;
         let key: Key = serde_json::from_str(raw_key).ok()?;
-        // The writer lost a race. Redpanda's tombstones reuse the old key, so they are exempt.
+        // Skip a record whose Redpanda writer expected a different offset, because that writer lost a race. Redpanda's tombstones reuse the old key,
+        // so they are exempt.
         if value.is_some() && key.seq.is_some_and(|seq| seq != offset) {
             return None;
         }
@@ -370,7 +371,7 @@ impl State {
         }
     }
 
-    /// The tombstones for `key`, under every spelling that was read.
+    /// The tombstones for `key`: one for each encoding of the key that was read from the log.
     pub(crate) fn tombstones(&self, key: &Key) -> Vec<Record> {
         let own = json(key);
         let from = self

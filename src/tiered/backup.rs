@@ -26,13 +26,14 @@ use dohle_tiering::backup::{BackupStore as _, index};
 use dohle_tiering::{ErrorKind, TierError, backup};
 
 const MIN_INTERVAL_MS: u64 = 100;
-/// A new leader starts, and a failed backup is retried, after this fraction of the interval.
+/// After this fraction of the backup interval, a new leader starts its backup, and a failed backup is retried.
 const TICKS_PER_INTERVAL: u32 = 10;
 const MAX_TICK: Duration = Duration::from_secs(30);
-/// The backups of deleted topics and inactive brokers are looked for in this many rounds, because an upload can complete after the deletion.
+/// The cleanup of the backups of deleted topics and inactive brokers is repeated for this many rounds, because an upload can complete after the
+/// deletion.
 const PURGE_ROUNDS: u32 = 3;
 
-/// The times up to which the parts of the backup that this broker writes are current.
+/// For each part of the backup that this broker writes, the time up to which it is current.
 #[derive(Debug, Default)]
 pub(crate) struct BackupStatus {
     metadata: Mutex<Option<TimestampMs>>,
@@ -88,7 +89,7 @@ pub(crate) struct Backup {
     store: Arc<Store>,
     status: Arc<BackupStatus>,
     tick: Duration,
-    /// The time after which a round is due. It leaves one tick for noticing that.
+    /// The time after which a round is due. It is shorter than the interval by one tick, the time that it may take to notice.
     period: Duration,
 }
 
@@ -120,7 +121,7 @@ impl Backup {
         saved_at.is_none_or(|at| at.elapsed() >= self.period)
     }
 
-    /// Waits for the next tick at which the cluster has a mark, and thus its final directory.
+    /// Waits for the next tick at which the cluster has a cluster mark, which determines its final directory in the bucket.
     async fn next_image(&self) -> Arc<MetadataImage> {
         loop {
             tokio::time::sleep(self.tick).await;
@@ -140,7 +141,8 @@ impl Backup {
         covered.cloned().collect()
     }
 
-    /// The topics whose backups are kept. During the retention hold, a topic may only have lost its options.
+    /// The topics whose backups are kept. During the retention hold, that is all topics, because a topic may appear uncovered only because its
+    /// configs were lost.
     fn kept_topics(&self, image: &MetadataImage) -> Vec<Arc<TopicImage>> {
         match image.is_retention_held() {
             true => image.topics().cloned().collect(),
@@ -161,7 +163,7 @@ impl Backup {
                 *self.status.metadata.lock() = None;
             } else if self.is_due(state.saved_at) {
                 let started = Instant::now();
-                // Neither failure prevents the other upload.
+                // If one of the two uploads fails, the other still runs.
                 let heartbeat = self.save_heartbeat(&image).await;
                 match self.save_metadata(&mut state, &image).await.and(heartbeat) {
                     Ok(()) => state.saved_at = Some(started),

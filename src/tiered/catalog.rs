@@ -1,4 +1,5 @@
-//! A memory cache of segment lists and segment tables. They are immutable. Only a root that stands in for a deleted one can be stale.
+//! A memory cache of segment lists and segment tables. These objects are immutable, so an entry can be stale only if it is a newer root that was
+//! loaded in place of a deleted one.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use dohle_tiering::table::SegmentTable;
 use dohle_tiering::{ErrorKind, ObjectId, TierError, TierHead, succession};
 
 const CAPACITY_BYTES: usize = 16 << 20;
-/// The least that an entry counts for.
+/// The minimum size that is charged for an entry.
 const MIN_ENTRY_BYTES: usize = 2 << 10;
 /// An entry is not evicted for this long after its use, so a fetch finds what was downloaded for it.
 const PROTECTED_MS: i64 = 1_000;
@@ -53,7 +54,8 @@ impl Entries {
         self.bytes -= self.by_id.remove(&id).map_or(0, |entry| entry.bytes);
     }
 
-    /// Every upload publishes a new root, so the replaced ones would fill the cache. Each stays briefly, for fetches that have the previous head.
+    /// Every upload publishes a new root, so the replaced ones would fill the cache. Each stays only briefly, for fetches that still use the previous
+    /// head.
     fn on_replaced(&mut self, root: ObjectId, now: Tick) {
         while let Some((_, id)) = self
             .replaced
@@ -64,7 +66,7 @@ impl Entries {
         self.replaced.push_back((now, root));
     }
 
-    /// Evicts a quarter of the capacity at a time, because it sorts all entries.
+    /// Evicts a quarter of the capacity at a time, because each eviction has to sort all entries.
     fn make_room(&mut self, now: Tick) {
         if self.bytes <= CAPACITY_BYTES {
             return;
@@ -105,7 +107,7 @@ impl Catalog {
         cell
     }
 
-    /// After a failed read. The bucket's owner may have replaced the list, and deleted objects that it names.
+    /// Drops the cached root after a failed read. The bucket's owner may have replaced the list, and deleted objects that it names.
     pub(crate) fn forget_root(&self, head: &TierHead) {
         if let Some(list) = head.list {
             self.0.lock().remove(list.id);

@@ -26,9 +26,9 @@ use dohle_tiering::list::Segment;
 use dohle_tiering::table::{BatchIndex, CHUNK_BYTES, Chunk, SegmentTable};
 use dohle_tiering::{ErrorKind, ObjectId, TierError};
 
-/// The least that a chunk counts for. It bounds the number of open files and of concurrent requests.
+/// The minimum size that is charged for a chunk. It bounds the number of open files and of concurrent requests.
 const MIN_CHUNK_BYTES: u64 = 1 << 20;
-/// A byte of memory counts for this many bytes of the cache.
+/// A byte of memory is charged as this many bytes of the cache's capacity.
 const MEMORY_WEIGHT: u64 = 16;
 const IDLE_MS: i64 = 300_000;
 const ADMISSION_RETRY: Duration = Duration::from_millis(20);
@@ -142,7 +142,7 @@ impl Chunks {
     pub(crate) fn release_space(&self) {
         let config = self.store.config.load();
         let (mut used, mut most_room) = (0, 0);
-        // Directories can share a file system. So each is measured after the previous one's evictions, and their room is not added up.
+        // Directories can share a file system, so each is measured after the evictions from the previous one, and their free space is not added up.
         for disk in self.disks.all() {
             let room = self.disks.room(disk, &config);
             let mut state = self.state.lock();
@@ -191,7 +191,7 @@ impl Chunks {
         drop(evicted);
     }
 
-    /// Starts a download, unless the chunk is cached or on its way. `None` if the cache has no room now.
+    /// Starts a download, unless the chunk is cached or is already being downloaded. Returns `None` if the cache has no room now.
     pub(crate) fn start(
         self: &Arc<Self>,
         directory: &str,
@@ -259,7 +259,8 @@ impl Chunks {
             state.slots.remove(&place.key());
             return;
         };
-        // The capacity normally ensures this. It is too high for a moment when a disk fills up or fails during downloads.
+        // Keep the chunks in memory within `MEMORY_BYTES`. The cache's capacity normally ensures this, but it is briefly too high when a disk fills
+        // up or fails during downloads.
         let evicted = (chunk.medium == Medium::Memory).then(|| {
             let excess =
                 (state.bytes_on(Medium::Memory) + chunk.bytes).saturating_sub(MEMORY_BYTES);

@@ -154,7 +154,7 @@ impl Service for TieredStorage {
 
     fn collect(&self, node: &Node, samples: &mut Samples) {
         let Some(reader) = self.reader.get() else {
-            // A leader without an object store counts as failing.
+            // Report the statuses even without an object store, because a leader of a tiered partition then counts as failing.
             if !self.statuses.is_empty() {
                 self.statuses.collect(samples);
             }

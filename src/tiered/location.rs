@@ -70,7 +70,7 @@ pub(crate) async fn check(node: &Node, store: &Store) -> Result<(), TierError> {
     Ok(())
 }
 
-/// Reports a wrong store before this broker leads a tiered partition.
+/// Reports a misconfigured store early, before this broker leads a tiered partition.
 pub(crate) async fn watch(node: Arc<Node>, store: Arc<Store>) {
     while !store.is_confirmed.load(Relaxed) {
         tokio::time::sleep(CHECK_INTERVAL).await;

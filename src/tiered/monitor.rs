@@ -16,7 +16,7 @@ use dohle_tiering::ownership::Reason;
 use dohle_tiering::{ErrorKind, TierError, TierKey};
 
 const MAX_READ_ERRORS: usize = 1000;
-/// How long a failed read is reported. Consumers retry after an error of the store, but usually exit after damage.
+/// How long a failed read is reported. Consumers retry after an object store error, but usually exit after an error for damaged data.
 const STORE_ERROR_LIFETIME: Duration = Duration::from_secs(30);
 const DAMAGE_LIFETIME: Duration = Duration::from_secs(3600);
 

@@ -1,6 +1,6 @@
-//! The gate that every write and delete of a running broker passes. It drives `dohle_tiering::ownership`.
+//! The ownership check that every write and delete of a running broker must pass. It drives `dohle_tiering::ownership`.
 //!
-//! `http` serves `dohle bucket`, and `offline` is the part of the commands that work on a stopped node.
+//! `http` serves `dohle bucket`, and `offline` supports the commands that work on a stopped node.
 
 pub(crate) mod http;
 mod losses;
@@ -35,9 +35,9 @@ use dohle_tiering::ownership::{
 };
 use dohle_tiering::{ErrorKind, TierError};
 
-/// How often the metadata is examined. It costs no request.
+/// How often the metadata is examined. This sends no request to the store.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Writes wait while a heartbeat is being announced.
+/// Short, because writes to the bucket wait while a heartbeat is being announced.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
@@ -49,7 +49,7 @@ fn disk_identity(log_dir: Option<&Path>) -> DiskIdentity {
     let created = directory.created().ok();
     let created = created.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let mount = std::fs::read(BOOT_ID).ok().map(|boot_id| {
-        // Another hash function after an upgrade would only delay the first upload.
+        // The hash function need not be stable: a different one after an upgrade would only delay the first upload.
         let mut hasher = std::hash::DefaultHasher::new();
         hasher.write(&boot_id);
         hasher.write_u64(directory.dev());
@@ -72,7 +72,7 @@ struct Checked {
 
 #[derive(Debug)]
 pub(crate) struct Gate {
-    /// The node holds the store, and thus the gate.
+    /// Weak, because the node holds the store, which holds this gate.
     node: Weak<Node>,
     disk: DiskIdentity,
     /// Held during a check, so that concurrent requests share one.
@@ -106,7 +106,7 @@ impl Gate {
         claim.map_or(0, |claim| claim.era)
     }
 
-    /// Whether jobs that change the bucket should start. While the store fails, they do, and report its error.
+    /// Whether jobs that change the bucket should start. They also start while the store is failing, so that they report its error.
     pub(crate) fn admits_jobs(&self) -> bool {
         let checked = self.checked.lock();
         match checked.access {
@@ -200,7 +200,7 @@ pub(crate) async fn watch(node: Arc<Node>, gate: Arc<Gate>, store: Arc<Store>) {
     };
     loop {
         let mut guard = gate.guard.lock().await;
-        // The cluster's directory is final once the cluster has a mark.
+        // The cluster's directory is final once the cluster has a cluster mark.
         let is_due = |view: View<'_>| {
             view.image.founding().is_some() && guard.is_due(view, monotonic_clock())
         };
@@ -214,7 +214,7 @@ pub(crate) async fn watch(node: Arc<Node>, gate: Arc<Gate>, store: Arc<Store>) {
 
 impl Objects for Claimant<'_> {
     async fn put(&self, key: &str, data: Bytes) -> Result<(), TierError> {
-        // The cluster must not claim the empty mount point of its store.
+        // Confirm the store first, so that the cluster does not claim the empty mount point of an unmounted share.
         if !self.store.is_confirmed.load(Relaxed) {
             location::check_not_empty(&self.node.metadata(), self.store).await?;
         }
@@ -273,7 +273,7 @@ impl Environment for Claimant<'_> {
                 ErrorCode::InvalidUpdateVersion => Err(Refusal::Conflict),
                 _ => Err(Refusal::Unavailable),
             },
-            // The previous release takes the command for a change of options.
+            // A controller of the previous release interprets the command as a config change.
             Ok(Ok(_)) => Err(Refusal::Unsupported),
             _ => Err(Refusal::Unavailable),
         }

@@ -32,14 +32,14 @@ use dohle_tiering::list::{PAGE_SEGMENTS, Segment};
 use dohle_tiering::table::SegmentTable;
 use dohle_tiering::{ErrorKind, TierError, TierKey, backup};
 
-/// The read-ahead for a consumer that has just arrived, and for one that has reached data that was read ahead.
+/// The read-ahead size for a new consumer, and the size for a consumer that has reached data that was read ahead.
 const FIRST_READ_AHEAD_BYTES: u64 = 4 << 20;
 const READ_AHEAD_BYTES: u64 = 48 << 20;
 const READ_AHEAD_SEGMENTS: usize = 48;
 const MAX_LOADS: usize = 10_000;
 /// A failure is reported no sooner than this, because clients retry without a pause.
 const MIN_FAILURE_DELAY: Duration = Duration::from_millis(250);
-/// How long a failure waits for a fetch to report it to.
+/// How long a failure is kept so that a fetch can report it.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -112,7 +112,8 @@ impl Reader {
         }
     }
 
-    /// Starts a load of `offset`, unless one is running or has failed. The fetch waits under its own offset, which is lower if it has skipped a gap.
+    /// Starts a load of `offset`, unless one is running or has failed. The fetch waits under `fetch_offset`, which is lower than `offset` if the
+    /// fetch has skipped a gap.
     fn on_miss(&self, range: &RemoteRange, fetch_offset: Offset, offset: Offset) -> RemoteRead {
         let (key, mut loads) = ((range.key, fetch_offset), self.loads.lock());
         match (loads.get(&key), self.this.upgrade()) {
@@ -179,7 +180,7 @@ impl Reader {
             Demand::ReadAhead => READ_AHEAD_BYTES,
         };
         let (range, place) = (range.clone(), *place);
-        // A fetch that needs the data reports the error.
+        // Ignore errors here. A fetch that needs the data reports them.
         self.runtime
             .spawn(async move { reader.read_ahead(&range, place, bytes).await.ok() });
     }

@@ -175,7 +175,7 @@ impl Archive {
     pub fn open(config: &BrokerConfig) -> Result<Self, String> {
         let bucket = Bucket::open(config).map_err(|error| error.to_string())?;
         let bucket = bucket.ok_or("no object store is configured; set remote.log.storage.system.enable=true and remote.log.storage.url")?;
-        // The first request would create the directory.
+        // Check this first, because the first request to the store would create the directory.
         if let Some(root) = crate::location::missing_directory(&bucket) {
             return Err(format!(
                 "the directory {root} does not exist; check remote.log.storage.url"
@@ -313,8 +313,8 @@ impl Archive {
         String::new()
     }
 
-    /// Checks that all of dohle's objects exist, but downloads no records. `cluster` is the cluster's directory. No `topics` means the whole cluster.
-    /// The plan agrees with the steps in `progress`.
+    /// Checks that all of dohle's objects exist, but downloads no records. `cluster` is the cluster's directory. An empty `topics` means the whole
+    /// cluster. The plan is consistent with the steps that `progress` records as complete.
     pub async fn plan(
         &self,
         cluster: String,

@@ -39,7 +39,7 @@ pub struct TierStatus {
     history: History,
 }
 
-/// The part of a status that spans several surveys.
+/// The part of a status that is carried over from one survey of the partitions to the next.
 #[derive(Debug, Clone, Copy, Default)]
 struct History {
     due: Option<Backlog>,

@@ -56,7 +56,7 @@ pub(crate) struct Store {
     pub(crate) is_confirmed: AtomicBool,
     /// A request may create the directory of a `file://` store, or that directory has been seen.
     is_located: AtomicBool,
-    /// Every write and delete passes it. `None` in a command that works on a stopped node.
+    /// The ownership check that every write and delete must pass. `None` in a command that works on a stopped node.
     pub(crate) gate: Option<Arc<Gate>>,
     counters: Counters,
     copies: Limiter,
@@ -98,7 +98,7 @@ impl Store {
         }
     }
 
-    /// Fails unless the cluster owns the bucket. It must precede every change that does not use `Objects`.
+    /// Fails unless the cluster owns the bucket. Call this before every change that does not go through `Objects`.
     pub(crate) async fn permit(&self) -> Result<(), TierError> {
         match &self.gate {
             Some(gate) => gate.permit(self).await,
@@ -106,7 +106,8 @@ impl Store {
         }
     }
 
-    /// Precedes a listing, which would create a missing directory. A broker lists the claims before it writes anything.
+    /// Call this before a listing, which would create a missing directory. That also covers writes, because a broker lists the claims before it
+    /// writes anything.
     async fn locate(&self) -> Result<(), TierError> {
         let gate = self
             .gate

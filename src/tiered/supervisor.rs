@@ -1,4 +1,4 @@
-//! The task that surveys this broker's tiered partitions, and starts the work that `dohle_tiering` finds due.
+//! The task that surveys this broker's tiered partitions, and starts the work that is due according to `dohle_tiering`.
 //!
 //! A survey runs at every task interval, and soon after a metadata change or the end of a job. It also runs on a broker without an object store, as
 //! soon as the cluster has a tier, because retention and leader changes need only the metadata.
@@ -122,7 +122,8 @@ fn survey(
     (tiered.iter().filter_map(view).collect(), behind.collect())
 }
 
-/// The producer snapshot at the end of a tier. It is empty if the store fails, because the partition is offline until its log restarts.
+/// The producer snapshot at the end of a tier. If the store fails, returns an empty snapshot instead of waiting, because the partition is offline
+/// until its log restarts.
 async fn load_producers(store: Option<&Store>, partition: &Partition, head: &TierHead) -> Bytes {
     let Some(store) = store else {
         return Bytes::new();
@@ -295,7 +296,7 @@ impl Supervisor {
             if !term.is_changing_head && self.metadata_jobs.len() < MAX_METADATA_JOBS {
                 term.is_changing_head = true;
                 self.metadata_jobs.spawn(async move {
-                    // After a failure, a later survey finds the same change.
+                    // If the commit fails, a later scan of the partitions finds the same change again.
                     let _ = uploader::commit(&node, &partition, leader_epoch, change).await;
                     partition.tier_key()
                 });

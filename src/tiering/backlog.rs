@@ -1,4 +1,4 @@
-//! Distinguishes uploads that fall behind from a busy partition, which also always has a segment to upload.
+//! Detects that uploads are falling behind. A pending segment alone does not show that, because a busy partition always has one to upload.
 
 use std::ops::Range;
 
@@ -42,7 +42,7 @@ impl Backlog {
     }
 }
 
-/// The committed offsets in closed segments that an open transaction keeps from being uploaded.
+/// The committed offsets in closed segments that cannot be uploaded because of an open transaction.
 pub fn held_back(view: &LeaderView, high_watermark: Offset) -> Option<Range<Offset>> {
     let is_uploading = view.active_head().is_some() && !view.config.remote_log_copy_disable;
     let offsets = view.last_stable_offset..view.segments.last()?.start.min(high_watermark);

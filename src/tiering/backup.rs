@@ -34,7 +34,7 @@ use crate::{ErrorKind, TierError, TierKey};
 use dohle_base::config::TopicConfig;
 use dohle_base::internal_topics::{SHARE_GROUP_STATE, TRANSACTION_STATE};
 
-/// The newest generation, and one to fall back to.
+/// Keep the newest generation, and one to fall back to.
 const KEPT_GENERATIONS: usize = 2;
 
 /// The requests that only the backup needs.
@@ -51,7 +51,7 @@ pub trait BackupStore: Objects {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Generation {
-    /// The zxid of a metadata image in which the writer was responsible. A later writer therefore has a higher term.
+    /// The zxid of a metadata image in which the writer was responsible for these objects. A later writer therefore has a higher term.
     #[n(0)]
     pub term: u64,
     #[n(1)]
@@ -78,12 +78,12 @@ impl Generation {
     }
 }
 
-/// Whether the backup has the records of a topic. The state of transactions is excluded: a restored coordinator would commit transactions whose
-/// records the backup has only in part.
+/// Whether the backup includes the records of a topic. `__transaction_state` is excluded, because a restored coordinator would commit transactions
+/// whose records are only partly in the backup.
 pub fn covers(topic: &str, config: &TopicConfig) -> bool {
     match topic {
         TRANSACTION_STATE => false,
-        // Its coordinator deletes the obsolete records instead of the cleaner.
+        // This topic is not compacted, because its coordinator deletes the obsolete records, but it is backed up all the same.
         SHARE_GROUP_STATE => true,
         _ => config.remote_storage_enable || config.cleanup_policy.compact,
     }
@@ -119,7 +119,7 @@ fn missing(key: &str) -> TierError {
     TierError::new(ErrorKind::Missing, format!("the object {key} is missing"))
 }
 
-/// Deletes a partition's objects of format 1, which are obsolete at the zxid `applied`. Keeps them if a writer had newer metadata.
+/// Deletes a partition's objects of backup format 1, which are obsolete at the zxid `applied`. Keeps them if a writer had newer metadata.
 pub async fn purge(store: &impl Objects, directory: &str, applied: u64) -> Result<(), TierError> {
     let mut keys = list_all(store, directory).await?;
     keys.retain(|key| Generation::of(directory, key).is_some());

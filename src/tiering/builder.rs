@@ -1,7 +1,8 @@
-//! Builds the table, the indexes and the manifest of a segment from the batches that are being uploaded.
+//! Builds the segment table, the indexes and the manifest of a segment from the batches that are being uploaded.
 //!
 //! The indexes are computed instead of copied, because replicas roll their segments at different offsets: a new leader uploads only the part of a
-//! local segment that is not in the bucket yet. dohle reads only the table. The rest keeps the objects in the format of Aiven's plug-in.
+//! local segment that is not in the bucket yet. dohle reads only the segment table. The indexes and the manifest exist to keep the objects in the
+//! format of Aiven's plugin.
 
 use std::ops::Range;
 

@@ -3,19 +3,20 @@
 //! A chunk that a consumer has not read to its end is protected for a while. When such chunks fill the cache, further downloads wait instead of
 //! evicting them, so a consumer of many partitions still downloads each byte once. Read-ahead may use only half of the cache.
 //!
-//! The cache uses only disk space that producers are not about to need, and shrinks when that space does. Without any, it holds a few chunks in memory.
+//! The cache uses only disk space that producers are not about to need, and shrinks when that space does. If no disk has such space, the cache holds
+//! a few chunks in memory.
 
 use std::collections::BTreeMap;
 
 use dohle_base::state_machine::Tick;
 
-/// How long an unfinished chunk is protected from a download that a consumer is waiting for.
+/// How long a partly read chunk is protected from eviction by a download that a consumer is waiting for.
 const PROTECTED_FROM_FETCH_MS: i64 = 5_000;
 const PROTECTED_FROM_READ_AHEAD_MS: i64 = 60_000;
 
 /// The cache's size when no disk has room for it.
 pub const MEMORY_BYTES: u64 = 32 << 20;
-/// More than producers write between two checks of the free space.
+/// The space left free for producers. It is more than they write between two checks of the free space.
 const HEADROOM_BYTES: u64 = 64 << 20;
 
 /// How much more the cache may use of a disk with this free space and this minimum. A negative result is the amount to release.
@@ -60,13 +61,13 @@ impl<K: Ord + Copy> CachePolicy<K> {
         self.entries.values().map(|entry| entry.bytes).sum()
     }
 
-    /// Limits the cache to the disk space that it can have, including what it uses now. The next admission evicts the excess.
+    /// Limits the cache to the disk space that is available to it, including the space that it uses now. The next admission evicts the excess.
     pub fn set_disk_space(&mut self, bytes: u64) {
         self.capacity = bytes.max(MEMORY_BYTES).min(self.max_capacity);
     }
 
-    /// Removes chunks until they add up to `bytes`, and returns them. Finished chunks go first, but none is protected. `size` is the space
-    /// that removing a chunk would free, or `None` if the chunk is stored elsewhere.
+    /// Removes chunks until they add up to `bytes`, and returns them. Fully read chunks are removed first, but no chunk is protected. `size` is the
+    /// space that removing a chunk would free, or `None` if the chunk is stored elsewhere.
     pub fn release(&mut self, mut bytes: u64, size: impl Fn(&K) -> Option<u64>) -> Vec<K> {
         let mut candidates: Vec<_> = self
             .entries

@@ -23,7 +23,7 @@ use dohle_base::types::Offset;
 
 /// A round uploads, and verifies, at most this many segments at the same time.
 const BATCH_SEGMENTS: usize = 16;
-/// A batch ends with the segment that reaches this size.
+/// A batch of uploads ends with the segment that brings it to this size.
 const BATCH_BYTES: u64 = 64 << 20;
 const FIRST_RETRY_MS: i64 = 250;
 const MAX_RETRY_MS: i64 = 8_000;
@@ -88,11 +88,12 @@ pub trait Environment: Objects {
 
 #[derive(Debug)]
 pub struct Leader {
-    /// The root of the last head that a round has seen, and the root's id.
+    /// The segment list root of the last head that a round has seen, and the root's id.
     root: Option<(ObjectId, Arc<Root>)>,
     sweeps: SweepSchedule,
     replaced: ReplacedLists,
-    /// The last round could not read the local log. That error usually lasts, and the segments after it would be uploaded in vain.
+    /// The last round could not read the local log. Such an error usually persists, and uploading the segments after the unreadable one would be
+    /// wasted work.
     has_local_error: bool,
     failures: u32,
     retry_at: Tick,
@@ -213,7 +214,7 @@ impl Leader {
         results.into_iter().collect()
     }
 
-    /// Publishes the first list after a takeover. The leader restarts its log if that list ends after it.
+    /// Publishes the first segment list after a takeover. The leader restarts its log if the list ends after the log does.
     async fn succeed(
         &mut self,
         env: &impl Environment,
@@ -296,7 +297,7 @@ impl<E: Environment> Round<'_, E> {
         Ok(())
     }
 
-    /// Writes the root again if the bucket has lost it. The next leader could not find any segment otherwise.
+    /// Writes the list's root again if the bucket has lost it. Otherwise the next leader could not find any segment.
     async fn repair_root(&mut self) -> Result<(), TierError> {
         let Some(summary) = self.head.live_list() else {
             return Ok(());
@@ -319,7 +320,7 @@ impl<E: Environment> Round<'_, E> {
         self.verify_list(&stored).await?;
         let (revision, list) = (self.head.revision, stored.summary);
         if let Err(error) = self.commit(TierChange::Publish { revision, list }).await {
-            // The purge of the topic may have ended long ago, if this broker was paused.
+            // Delete the objects here. If this broker was paused, the purge of the deleted topic may have finished long ago.
             if error.kind == ErrorKind::TopicDeleted {
                 let keys =
                     |one: &Segment| layout::segment_keys(&self.head.directory, one.start, one.id);
@@ -342,7 +343,7 @@ impl<E: Environment> Round<'_, E> {
         self.replaced.add(lists, due);
     }
 
-    /// An empty tier keeps no list, because a restore would take it for the current one.
+    /// An empty tier keeps no replaced list, because a restore would mistake that list for the current one.
     async fn delete_replaced(&mut self) -> Result<(), TierError> {
         let now = self.head.list.map_or(Tick(u64::MAX), |_| self.env.clock());
         let keys = self.replaced.take_due(now);
@@ -362,7 +363,8 @@ impl<E: Environment> Round<'_, E> {
     async fn upload_segment(&self, local: LocalSegment) -> Result<Segment, TierError> {
         let directory = &self.head.directory;
         let segment = self.env.upload(directory, self.new_id(), local).await?;
-        // A leader that lacks a published segment starts its log after it. All replicas then delete their copies without a release.
+        // Verify before publishing if a replica that lacks this segment could become the leader. Such a leader starts its log after the segment, and
+        // all replicas then delete their local copies without the usual verification.
         if self.env.replicas_skip_uploads() || self.view.config.unclean_leader_election_enable {
             self.env.verify(directory, segment).await?;
         }

@@ -160,7 +160,7 @@ pub async fn load_segments(
     })
 }
 
-/// The next version of a list, before it is stored.
+/// The next version of a segment list, before it is stored.
 #[derive(Debug)]
 pub struct ListEdit {
     directory: String,
@@ -219,7 +219,7 @@ impl ListEdit {
         self.root.tail.push(segment);
     }
 
-    /// Removes the segments that end at or before `start`. It must be the first change.
+    /// Removes the segments that end at or before `start`. This must be the first change of the edit.
     pub async fn trim(&mut self, store: &impl Objects, start: Offset) -> Result<(), TierError> {
         self.root.start = start;
         let expired = self.root.pages.partition_point(|page| page.end <= start);
@@ -234,7 +234,8 @@ impl ListEdit {
         self.change_page(store, start, remove).await
     }
 
-    /// Replaces the segment with the same end offset. If the old segment has earlier records, it stays in the list for them. It must be the only change.
+    /// Replaces the segment with the same end offset. If the old segment has earlier records, it stays in the list to serve them. This must be the
+    /// only change of the edit.
     pub async fn replace(&mut self, store: &impl Objects, new: Segment) -> Result<(), TierError> {
         let log_start = self.root.start;
         let replace = |segments: &mut Vec<Segment>| {

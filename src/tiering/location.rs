@@ -6,10 +6,11 @@ use crate::layout::LIST_PREFIX;
 use crate::objects::Objects;
 use crate::{ErrorKind, TierError};
 
-/// Several tiers are examined, so that one with lost objects does not stop the others.
+/// Several tiers are examined, so that one tier with lost objects does not make the check fail.
 pub const MAX_DIRECTORIES: usize = 3;
 
-/// Fails if none of `directories`, which belong to tiers with a published list, has a list. Returns false if there are no directories.
+/// `directories` belong to tiers that have a published list. Fails if the store has no list in any of them. Returns false if there are no
+/// directories.
 pub async fn confirm(store: &impl Objects, directories: &[String]) -> Result<bool, TierError> {
     let Some(first) = directories.first() else {
         return Ok(false);

@@ -25,7 +25,7 @@ pub use dohle_controller::tiers::ownership::{Claim, DiskIdentity, Ownership, Own
 pub const QUIET_INTERVALS: i64 = 3;
 /// A check lists the claims again after each change that it makes, up to this many times.
 const MAX_STEPS: usize = 4;
-/// Allows for 256 elections since an owner's last heartbeat.
+/// The zxid margin of a takeover. It allows for 256 elections since the previous owner's last heartbeat.
 const ZXID_MARGIN: u64 = 1 << 40;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl Reason {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Access {
-    /// The broker cannot know yet.
+    /// The broker does not know yet whether its cluster owns the bucket.
     #[default]
     Pending,
     /// The broker may write and delete until this time.
@@ -89,7 +89,8 @@ impl View<'_> {
         self.image.ownership().disks.get(&self.node.0).copied()
     }
 
-    /// The brokers' options can differ. Observers rely on the recorded interval.
+    /// The shorter of this broker's interval and the one in the metadata. The brokers' options can differ, and other clusters that watch the
+    /// heartbeats rely on the recorded interval.
     fn shortest_interval_ms(&self) -> i64 {
         match self.image.ownership().claim {
             Some(_) => self.interval_ms.min(self.image.ownership().interval_ms),
@@ -126,7 +127,7 @@ impl View<'_> {
             token,
             ..Claim::default()
         };
-        // The previous release ignores the offset, so a cluster that has only moved its files gets none.
+        // A cluster that has only moved its files gets no margin, because the previous release ignores the zxid offset.
         let margin = match owner.claim.is_some_and(|found| own.has_announced(found)) {
             true => 1,
             false => ZXID_MARGIN,
@@ -150,20 +151,20 @@ enum Decision {
     Announce(Ownership),
     /// Write the announced claim, which the bucket lacks.
     Write(Claim),
-    /// The broker may write. The record is a heartbeat that is due.
+    /// The broker may write. If a record is given, it is a heartbeat that is due.
     Own(Option<Ownership>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// The record has changed. This broker has applied the change.
+    /// The ownership record has changed in the meantime. This broker has applied that change.
     Conflict,
     /// The active controller runs the previous release.
     Unsupported,
     Unavailable,
 }
 
-/// The operations that a broker needs besides those of the store, which must not check the ownership itself.
+/// The operations that a broker needs besides those of the store. The store must not check the ownership itself.
 pub trait Environment: Objects {
     fn random(&self) -> u64;
 
@@ -171,21 +172,21 @@ pub trait Environment: Objects {
 
     fn with_view<T>(&self, read: impl FnOnce(View<'_>) -> T) -> T;
 
-    /// When it succeeds, this broker has applied the change.
+    /// On success, this broker has applied the change.
     fn commit(&self, command: OwnershipCommand) -> impl Future<Output = Result<(), Refusal>>;
 }
 
-/// One broker's knowledge, from its start to its end.
+/// The ownership state of one broker process, from startup to exit.
 #[derive(Debug, Default)]
 pub struct Guard {
     access: Access,
-    /// This process is known to continue the run that announced the claim in the metadata.
+    /// This process is known to belong to the cluster that announced the claim in the metadata, and not to a copy of it.
     is_confirmed: bool,
-    /// Since when every listing has succeeded.
+    /// The time since which every listing of the claims has succeeded.
     watching_since: Option<Tick>,
-    /// The announced claim at the last check, and since when it has been that one.
+    /// The announced claim at the last check, and when it was first seen.
     announced: Option<(Claim, Tick)>,
-    /// A claim with sequence 0, and since when it has been in the bucket.
+    /// The first claim of a new term (sequence 0), and when it was first seen in the bucket.
     settling: Option<(Claim, Tick)>,
     /// The time of the last check, and the announced claim and the highest broker epoch after it.
     checked: Option<(Tick, Option<Claim>, u64)>,
@@ -203,7 +204,7 @@ impl Guard {
         self.access
     }
 
-    /// Whether `check` must run although no request waits for it. Of an idle cluster, usually only one broker checks in each interval.
+    /// Whether `check` must run although no request waits for it. In an idle cluster, usually only one broker checks in each interval.
     pub fn is_due(&mut self, view: View<'_>, now: Tick) -> bool {
         let Some((at, claim, broker_epoch)) = self.checked else {
             return true;
@@ -248,7 +249,7 @@ impl Guard {
             now >= watching_since.plus_ms(own.interval_ms.saturating_mul(QUIET_INTERVALS));
         let created = disk.map(|disk| disk.created.zip(view.disk.created));
         if created.is_none_or(|times| times.is_some_and(|(then, now)| then != now)) {
-            // Another broker may still confirm this one.
+            // Wait if another broker may still confirm that this broker is not a copy.
             return match is_quiet || view.image.brokers().count() == 1 {
                 true => Decision::ReadOnly(Reason::CopiedFiles),
                 false => Decision::Wait,
@@ -305,7 +306,8 @@ impl Guard {
         Decision::Own(is_due.then_some(heartbeat))
     }
 
-    /// Compares the bucket with the metadata, and writes a heartbeat if one is due. An error leaves `access` valid, but may not renew it.
+    /// Compares the bucket with the metadata, and writes a heartbeat if one is due. After an error, `access` is still valid, but may not have been
+    /// renewed.
     pub async fn check(&mut self, env: &impl Environment) -> Result<(), TierError> {
         let mut result = Ok(false);
         for _ in 0..MAX_STEPS {
@@ -326,12 +328,12 @@ impl Guard {
     async fn step(&mut self, env: &impl Environment) -> Result<bool, TierError> {
         let cluster = env.with_view(|view| cluster_directory(view.image));
         if env.with_view(|view| view.image.ownership().is_held) {
-            // This is known even if the store is down.
+            // The metadata alone shows this, so it applies even if the store is down.
             return Ok(self.become_read_only(env, Reason::Standalone).await);
         }
         let started = env.now().tick;
         let listed = self.listing.refresh(env, &cluster).await;
-        // The owner cannot write heartbeats during an outage either.
+        // Restart the quiet period after an error, because the owner cannot write heartbeats during an outage of the store either.
         let newest = listed.inspect_err(|_| self.watching_since = None)?;
         let (expected, decision, lease_ms) = env.with_view(|view| {
             let decision = self.decide(view, newest, env.now().tick, env.random());
@@ -364,7 +366,8 @@ impl Guard {
         }
     }
 
-    /// Returns true if the decision was based on stale metadata. The command shows that, and notes the state for `dohle standalone`.
+    /// Returns true if the decision was based on stale metadata. The command that this sends to the controller detects stale metadata, and records
+    /// the read-only state for `dohle standalone`.
     async fn become_read_only(&mut self, env: &impl Environment, reason: Reason) -> bool {
         if self.access == Access::ReadOnly(reason) {
             return false;

@@ -1,4 +1,4 @@
-//! Spaces out transfers so that they stay within a byte rate (KIP-956). An idle second can be used as a burst.
+//! Spaces out transfers so that they stay within a byte rate (KIP-956). Up to one second of unused rate can be spent as a burst.
 
 use dohle_base::state_machine::Tick;
 

@@ -8,9 +8,9 @@ use crate::{TierChange, TierHead};
 use dohle_base::config::TopicConfig;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 
-/// In `local.retention.*`: the same as `retention.*`.
+/// The value of `local.retention.*` that means "the same as `retention.*`".
 const TOTAL_RETENTION: i64 = -2;
-/// In `remote.copy.lag.*`: the same as `local.retention.*`.
+/// The value of `remote.copy.lag.*` that means "the same as `local.retention.*`".
 const LOCAL_RETENTION: i64 = -1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,8 +62,8 @@ fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-/// Whether a log lacks records of its tier, or has other records at their offsets. Both can happen after an unclean election or the loss of a disk.
-/// `epoch_before` returns the leader epoch of the local record before an offset, if it is known.
+/// Whether a log lacks records of its tier, or has different records at their offsets. Both can happen after an unclean election or the loss of a
+/// disk. `epoch_before` returns the leader epoch of the local record before an offset, if it is known.
 pub fn is_behind_tier(
     head: &TierHead,
     log_end: Offset,
@@ -89,7 +89,7 @@ impl LeaderView {
         self.now.0.saturating_sub(timestamp.0)
     }
 
-    /// The limits of time and size.
+    /// The local retention limits by time and by size.
     fn local_retention(&self) -> (i64, i64) {
         let config = &self.config;
         let resolve = |local, total| {
@@ -114,7 +114,8 @@ impl LeaderView {
         })
     }
 
-    /// The change of the head that is due and needs no access to the store. Retention therefore also works while the store is down.
+    /// The change to the head that is due, if any, among those that need no access to the store. Retention therefore also works while the store is
+    /// down.
     pub fn metadata_change(&self) -> Option<TierChange> {
         let head = self.head.as_deref().filter(|head| !head.is_retired);
         let head = match (head, self.config.remote_storage_enable) {
@@ -133,7 +134,8 @@ impl LeaderView {
         };
         let mut start = expired_below.max(self.oversized_below);
         if head.live_list().is_none() {
-            // Records can be deleted locally while `Begin` is in flight. The first upload would otherwise move the log start offset back.
+            // Records can be deleted locally while `Begin` is in flight, so advance to the local start. Otherwise the first upload would move the log
+            // start offset back.
             start = start.max(self.local_start);
         }
         (start > head.start).then_some(TierChange::MoveStart(start))

@@ -58,7 +58,7 @@ impl Purge {
     }
 }
 
-/// Leaves a directory alone if another cluster has taken it over.
+/// Skips a directory that another cluster has taken over.
 async fn delete_page(store: &impl Objects, head: &TierHead) -> Result<usize, TierError> {
     let directory = &head.directory;
     if newest_revision(store, directory).await? > head.revision {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dohle_base::state_machine::Tick;
 
-/// A later sweep finds the keys that did not fit.
+/// The maximum number of tracked keys. A later sweep finds the keys that did not fit.
 const MAX_KEYS: usize = 4096;
 
 /// Each key, with the time from which it may be deleted. The next leader finds the objects by a sweep.
@@ -22,7 +22,8 @@ impl ReplacedLists {
         self.0.values().any(|due| *due <= now)
     }
 
-    /// Half of the keys are due early if there is no room for more. After a failed deletion, a sweep finds the keys again.
+    /// Takes the keys that are due for deletion. If the table is full, the older half is taken early. After a failed deletion, a sweep finds the keys
+    /// again.
     pub(crate) fn take_due(&mut self, mut now: Tick) -> Vec<String> {
         if self.0.len() >= MAX_KEYS {
             let mut times: Vec<Tick> = self.0.values().copied().collect();

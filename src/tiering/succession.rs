@@ -1,8 +1,8 @@
 //! Continues a tier from a segment list that is newer than the cluster's metadata: in a copy of the cluster, or after a restore from a snapshot.
 //!
-//! One owner never truncates a tier, so a newer list of the same era has the same records below the end of the head. Its later records are adopted only
-//! if the local log has no other records at their offsets. A list of a later era may have another history. The cluster then uses the kept list of its
-//! own era (`list_versions`).
+//! An owner never truncates a tier, so a newer list of the same era has the same records below the end of the head. The list's later records are
+//! adopted only if the local log has no different records at their offsets. A list of a later era may have a different history. The cluster then uses
+//! the kept list of its own era (`list_versions`).
 
 use std::ops::Range;
 
@@ -34,7 +34,8 @@ fn is_same_history(version: &Version, own: ObjectId) -> bool {
     version.id.era() == own.era() && version.id.revision >= own.revision
 }
 
-/// The root with the id `id`, which `head` names, or else the newest one with its records. That one can start and end later than `head`.
+/// Loads the root with the id `id`, which `head` names. If it is missing, loads the newest root that has the same records, which can start and end
+/// later than `head`.
 pub async fn load_root_or_newer(
     store: &impl Objects,
     head: &TierHead,
@@ -65,7 +66,7 @@ pub async fn load_root_or_newer(
     Err(missing)
 }
 
-/// The first of `versions` that reaches `end`. One whose segments all exist is preferred, because the others were never published.
+/// The first of `versions` that reaches `end`. A version whose segments all exist is preferred, because the others were never published.
 async fn newest_list(
     store: &impl Objects,
     directory: &str,
@@ -143,7 +144,7 @@ impl Lists {
         Ok(Self { newest, base })
     }
 
-    /// The offsets of the segments that a later owner has added to another history than that of `base`.
+    /// The offsets of the segments that a later owner has added to a history that differs from that of `base`.
     fn foreign_offsets(&self) -> Option<Range<Offset>> {
         let (newest, base) = self.newest.as_ref().zip(self.base.as_ref())?;
         let mut segments = newest.segments.iter();
@@ -174,7 +175,7 @@ pub trait StoppedLog {
 pub enum ListRelation {
     /// The head for that list.
     Continues(TierHead),
-    /// This cluster has other records at some of these offsets, so it adopts none of them.
+    /// This cluster has different records at some of these offsets, so it adopts none of them.
     Diverges(Range<Offset>),
 }
 
@@ -207,7 +208,7 @@ pub async fn newer_head(
     })))
 }
 
-/// Whether `segments` have the records that `log` has after the end of `head`. The last common offset decides.
+/// Whether `segments` have the same records as `log` after the end of `head`. Only the last offset that both have is compared.
 async fn continues(
     log: &impl StoppedLog,
     head: &TierHead,
@@ -235,8 +236,8 @@ pub fn batch_at(data: &[u8], offset: Offset) -> Option<&[u8]> {
     (header.base_offset <= offset).then_some(batch)
 }
 
-/// Whether the local log, which ends at `log_end`, and `segments` have different records after the end of `head`. Histories never converge again, so
-/// the last common offset decides.
+/// Whether the local log, which ends at `log_end`, and `segments` have different records after the end of `head`. Diverged histories never converge
+/// again, so only the last offset that both have is compared.
 async fn has_diverged(
     env: &impl Environment,
     head: &TierHead,
@@ -263,11 +264,11 @@ pub(crate) struct Succession {
     pub(crate) change: TierChange,
     /// The local log must still end here when the change is committed, because the list has records after it.
     pub(crate) log_end: Option<Offset>,
-    /// The end of the former owner's records that the list omits, because the local log has others at their offsets.
+    /// The end offset of the former owner's records that the list omits, because the local log has different records at their offsets.
     pub(crate) omitted_end: Option<Offset>,
 }
 
-/// Keeps the previous owner's list. Returns the log start offset and the segments from which the owner in `era` can continue.
+/// Stores the previous owner's list as a kept list. Returns the log start offset and the segments from which the owner in `era` can continue.
 async fn inherit(
     store: &impl Objects,
     head: &TierHead,
@@ -279,7 +280,7 @@ async fn inherit(
         true => Lists::default(),
         false => Lists::load(store, head, versions).await?,
     };
-    // A list of this era is from an interrupted attempt, which has kept its predecessor.
+    // A list of this era comes from an interrupted attempt, which has already stored the previous owner's list as a kept list.
     if let Some(previous) = lists.newest.filter(|newest| newest.era() < era) {
         previous.keep(store, directory).await?;
     }

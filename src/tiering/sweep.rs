@@ -19,7 +19,8 @@ const FIRST_DELAY_INTERVALS: i64 = 5;
 const DELAY_FACTOR: i64 = 4;
 const MAX_DELAY_MS: i64 = 24 * 3_600_000;
 
-/// Sweeps follow a leader change or a failure at increasing intervals, because a request can complete long after its sender has given up.
+/// Schedules sweeps at increasing intervals after a leader change or a failure, because a request to the store can complete long after its sender has
+/// timed out.
 #[derive(Debug)]
 pub struct SweepSchedule {
     first_delay_ms: i64,
@@ -63,7 +64,7 @@ impl SweepSchedule {
 /// bucket, and any further revision would turn the newer segments into garbage.
 pub async fn check_bucket(env: &impl Environment, head: &TierHead) -> Result<(), TierError> {
     let newest = newest_revision(env, &head.directory).await?;
-    // The command changes nothing, but fails if there is a new leader.
+    // Fetch the current head with a command that changes nothing, but fails if there is a new leader.
     if newest <= head.revision
         || newest
             <= env

@@ -22,7 +22,7 @@ pub(crate) fn run<T>(future: impl Future<Output = T>) -> T {
     future.now_or_never().unwrap()
 }
 
-/// Ten offsets and 100 bytes.
+/// A segment of ten offsets and 100 bytes.
 pub(crate) fn segment(index: i64, revision: u64) -> Segment {
     Segment {
         id: ObjectId {

@@ -44,8 +44,8 @@ pub fn signing_key(
     Ok(key)
 }
 
-/// Adds the required public key, from the certificate, to an elliptic curve key. Java omits it. Returns `None` if it is already present, or for
-/// other key types.
+/// Copies the public key from the certificate into an elliptic curve private key. The public key is required, but Java omits it. Returns `None` if it
+/// is already present, or for other key types.
 fn with_public_half(pkcs8: &[u8], certificate: &X509Certificate<'_>) -> Option<Vec<u8>> {
     const ELLIPTIC: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01];
     let mut outer = Reader(Reader(pkcs8).der().ok()?);
@@ -78,7 +78,7 @@ enum Secret {
 #[derive(Clone)]
 struct OtherKey {
     secret: Secret,
-    /// In DER.
+    /// The public key, DER-encoded.
     public: Arc<[u8]>,
 }
 

@@ -214,7 +214,7 @@ mod tests {
 
             let (key, bytes) = record(Some(value.clone()), 0).encode();
             let read = Record::decode(Some(&key), bytes.as_deref());
-            // Version 0 has no room for these.
+            // Version 0 does not store these fields.
             value.previous_producer_id = ProducerId::NONE;
             value.client_version = 0;
             assert_eq!(read, Ok(Ok(record(Some(value), 0))));

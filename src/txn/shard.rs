@@ -43,7 +43,7 @@ pub struct TxnCoordinatorShard {
     config: Arc<TxnConfig>,
     transaction_version: i16,
     timers: Timers<TimerKey>,
-    /// The previous epoch, if the same producer had it. The producer may have missed the bump.
+    /// Each transactional id's previous epoch, if it belonged to the same producer. The producer may have missed the epoch bump.
     last_epochs: BTreeMap<Arc<str>, ProducerEpoch>,
     markers: Markers,
     waiting: BTreeMap<Arc<str>, VecDeque<Waiting>>,

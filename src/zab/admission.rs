@@ -131,11 +131,11 @@ pub struct LocalMembership<'a> {
     pub voters: &'a Voters,
 }
 
-/// Why an established peer connection must be closed. A node that was new at the handshake had nothing to compare, so it checks again once it
-/// knows its cluster.
+/// Why an established peer connection must be closed. A node that was new at the handshake had no cluster to compare with the peer's, so it checks
+/// again once it knows its cluster.
 ///
-/// Until then, it must not lead an observer that already has a cluster, because it may be bootstrapping a different one. Voters stay connected,
-/// because the bootstrap needs them and they reported new disks.
+/// Until then, the node must not lead an observer that already belongs to a cluster, because the node may be bootstrapping a different one. Voters
+/// stay connected, because the bootstrap needs them and they reported new disks.
 pub fn disconnect_reason(theirs: &Hello, own: LocalMembership<'_>) -> Option<&'static str> {
     let Some(ours) = own.cluster_id else {
         let is_observer = theirs.cluster_id.is_some() && !own.voters.contains(theirs.node);

@@ -11,7 +11,7 @@ use crate::ready::{Event, Request};
 use dohle_base::types::{NodeId, Zxid};
 
 impl Peer {
-    /// The caller drains the inbox.
+    /// Appends a proposal of the given kind. The caller must then process `inbox`, which holds this peer's messages to itself.
     pub(crate) fn propose_kind(
         &mut self,
         kind: ProposalKind,

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use crate::message::Proposal;
 use dohle_base::types::Zxid;
 
-/// The longest range that is compared. Also how many digests are kept beyond the proposals in memory.
+/// The maximum number of proposals in a compared range. This many digests are also kept for proposals that are no longer in memory.
 const MAX_COMPARED: usize = 4096;
 
 /// The checksum of one proposal, or of a range that starts with it.
@@ -40,7 +40,7 @@ impl Digests {
         Self(digests.collect())
     }
 
-    /// `is_in_memory` tells from which zxid on a learner can still get a DIFF.
+    /// `is_in_memory` returns whether a proposal is still in memory, so that a learner can get a DIFF from that zxid.
     pub fn push(&mut self, proposal: &Proposal, is_in_memory: impl Fn(Zxid) -> bool) {
         self.0.push_back(Digest::of(proposal));
         while (self.0.get(MAX_COMPARED)).is_some_and(|digest| !is_in_memory(digest.zxid)) {
@@ -81,7 +81,7 @@ impl Digests {
 mod tests {
     use super::*;
 
-    /// The proposal at `odd` has another payload.
+    /// The proposal at `odd` has a different payload.
     fn digests(counters: std::ops::RangeInclusive<u32>, odd: u32) -> Digests {
         let mut digests = Digests::default();
         for counter in counters {
@@ -95,7 +95,7 @@ mod tests {
     fn histories_are_compared_where_they_overlap() {
         let common = Zxid::new(1, 20);
         let leaders = digests(1..=30, 0).running(common);
-        // The learner's proposals, which of them differs, and whether that is noticed.
+        // Columns: the learner's proposals, which of them differs, and whether the difference is detected.
         let table = [
             (1..=20, 0, false),
             (17..=25, 0, false),

@@ -498,7 +498,7 @@ mod tests {
             let whole = bytes_of(&message);
             let short = whole.slice(..cut.index(whole.len()));
             if let Ok(other) = decode(&mut short.clone()) {
-                // Only a payload may be shorter, because its length comes from the frame.
+                // A truncated message can decode only if it ends in a payload, whose length comes from the frame.
                 prop_assert_eq!(std::mem::discriminant(&other), std::mem::discriminant(&message));
                 prop_assert_eq!(bytes_of(&other), short);
             }

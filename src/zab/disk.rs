@@ -34,7 +34,7 @@ pub struct Disk {
     /// The writes requested since the last `take`.
     writes: Vec<Write>,
     next_receipt: u64,
-    /// The outstanding receipts, each with the durable end of the history once it returns.
+    /// The outstanding receipts, each with the zxid up to which the history is durable once that receipt returns.
     ends: VecDeque<(u64, Zxid)>,
     /// Oldest first.
     waiting: VecDeque<Waiting>,

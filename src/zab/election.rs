@@ -117,8 +117,8 @@ impl Election {
         Outcome::Nothing
     }
 
-    /// Adopts a later round from any node, even one without a vote. A node that counts this one as a voter, but not vice versa, needs this
-    /// node's vote in its own round.
+    /// Adopts a later round from any node, even one without a vote. The sender may count this node as a voter although this node does not count the
+    /// sender. The sender then needs this node's vote in the sender's round.
     fn on_looking(&mut self, me: NodeId, from: NodeId, round: u64, vote: Option<Vote>) -> Outcome {
         if round < self.round {
             return Outcome::Reply;
@@ -155,7 +155,7 @@ impl Election {
         self.vote.is_some_and(|vote| vote.candidate == node)
     }
 
-    /// Discards the vote of a node that has a voter's id, but is not that voter.
+    /// Discards the vote of a node that has a voter's id, but not that voter's disk.
     pub fn discount(&mut self, node: NodeId) {
         self.votes.remove(&node);
     }
@@ -177,7 +177,7 @@ impl Election {
             return Verdict::Open;
         }
         let wanted = self.votes.iter().filter(|(_, of)| **of == vote);
-        // A node that has decided in this round did so with this vote, and has not withdrawn it.
+        // A node that has already decided on this candidate in this round still counts as a supporter.
         let in_this_round = self
             .settled
             .iter()
@@ -223,7 +223,7 @@ impl Election {
             .is_some_and(|settled| settled.epoch > 0)
     }
 
-    /// Adopts the leader's round, even if it is lower, so that the leader's next election has a higher round than this node.
+    /// Adopts the leader's round, even if it is lower, so that the leader's next election has a higher round than this node's.
     pub fn join(&mut self, leader: NodeId) {
         if let Some(settled) = self.settled.get(&leader) {
             self.round = settled.round;

@@ -25,11 +25,11 @@ const WANTS_SNAPSHOT: u8 = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Extension {
-    /// The sender reads extensions, and its history ends here.
+    /// The sender supports extensions, and its history ends at this position.
     Greeting(Position),
     /// From the leader, before DIFF or TRUNC: running checksums of its history that end at `common`.
     Checksums { common: Zxid, sums: Vec<Digest> },
-    /// To the leader: the histories differ, so DIFF and TRUNC cannot help.
+    /// To the leader: the histories differ, so the learner needs a snapshot instead of DIFF or TRUNC.
     WantsSnapshot,
 }
 
@@ -83,8 +83,8 @@ impl Extension {
 }
 
 impl Peer {
-    /// Turns on the checks against damaged and outdated disks. Call it before `Input::Start`; without it the peer behaves
-    /// like an earlier release. `earlier` covers the proposals up to the snapshot that are still on disk.
+    /// Enables the checks for damaged and stale disks. Call it before `Input::Start`. Without this call, the peer behaves like an earlier release.
+    /// `earlier` has the digests of the proposals that are covered by the snapshot but still on disk.
     pub fn enable_checks(&mut self, doubt: Option<SuspectedLoss>, earlier: Vec<Digest>) {
         let in_memory = self.history.after(Zxid::ZERO).map(Digest::of);
         self.digests = Some(Digests::new(earlier.into_iter().chain(in_memory)));
@@ -97,7 +97,7 @@ impl Peer {
         voters.all(|node| node == self.id || self.greeted_by.contains(&node))
     }
 
-    /// Whether `answer` reaches the node, and the node runs a release with extensions.
+    /// Whether the node is an up-to-date learner, which `answer` can reach, and runs a release with extensions.
     pub fn is_upgraded_learner(&self, node: NodeId) -> bool {
         self.is_learner_up_to_date(node) && self.greeted_by.contains(&node)
     }
@@ -106,7 +106,8 @@ impl Peer {
         if self.digests.is_none() {
             return;
         }
-        // A damaged node is no candidate, so no other node may wait for its position.
+        // A damaged node cannot be a candidate. It reports an empty position, so that no other node waits for a candidate that has reached its real
+        // one.
         let position = match self.is_damaged() {
             true => Position::default(),
             false => self.position(),

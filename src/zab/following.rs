@@ -89,7 +89,7 @@ impl Peer {
             Message::ObserverInfo(info)
         };
         self.send(leader, message);
-        // These nodes wanted to follow this node.
+        // Tell the nodes that had asked to follow this node that it follows another leader.
         let notification = Message::Notification(self.notification());
         for node in std::mem::take(&mut self.early_infos).into_keys() {
             self.send(node, notification.clone());
@@ -138,7 +138,7 @@ impl Peer {
                 }
                 Ok(())
             }
-            // The message belongs to an earlier attempt. Even answering a ping would confirm a promise that has ended.
+            // The message belongs to an earlier attempt. Even a response to a ping would wrongly confirm that this node still follows that leader.
             (Stage::Discovery, _) => Ok(()),
             (_, Message::Ping { round, committed }) => self.on_ping(round, committed),
             // Sent before the leader learned of the divergence.
@@ -272,7 +272,7 @@ impl Peer {
             return;
         }
         let last = self.history.last();
-        // A leader has every proposal of its own epoch, and every committed one.
+        // A leader has every proposal of its own epoch and every committed proposal. If it lacks one of those, the histories have diverged.
         let lacks_proposals =
             common < last && last.epoch() == following.epoch || common < self.history.delivered();
         let differs = lacks_proposals
@@ -287,8 +287,8 @@ impl Peer {
         self.send_extension(from, &Extension::WantsSnapshot);
     }
 
-    /// Whether the leader has continued standalone from an older history, so that this node would discard proposals that may have been
-    /// committed, whether or not they were delivered since startup. If so, this node exits.
+    /// Stops this node and returns true if the leader was made standalone from an older history. Following that leader would discard proposals that
+    /// may have been committed, whether or not this node has delivered them since startup.
     fn ends_overruled(&mut self) -> bool {
         let leader = self
             .leader()
@@ -374,7 +374,7 @@ impl Peer {
             self.diverged_from = Some(leader);
             self.history.forget_delivered();
             self.committed = Zxid::ZERO;
-            // The epoch was that of the other history, and the snapshot may lack part of its initial history.
+            // Reset currentEpoch. It referred to the discarded history, and the snapshot may lack part of that epoch's initial history.
             self.epochs.current = 0;
             self.disk.write(Write::CurrentEpoch(0));
         }
@@ -442,7 +442,7 @@ impl Peer {
         following.stage = FollowingStage::NewLeader;
         let leader = following.leader;
         self.awaits_voters_until = None;
-        // The write also ends the doubt on disk.
+        // Writing currentEpoch also clears the suspected loss that is recorded on disk.
         if self.inquiry.take().is_some() || self.epochs.current != epoch {
             self.epochs.current = epoch;
             self.disk.write(Write::CurrentEpoch(epoch));
@@ -450,7 +450,7 @@ impl Peer {
         if self.rival.take().is_some() {
             self.decide_again();
         }
-        // From now on, the leader may bootstrap a cluster without notifying this node, so its earlier report of a new disk no longer applies.
+        // From now on, the leader may bootstrap a cluster without notifying this node, so this node must no longer report a new disk.
         if self.is_new() {
             self.learn_of_cluster(leader);
         }

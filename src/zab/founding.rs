@@ -13,14 +13,14 @@ use std::fmt;
 use crate::voters::Voters;
 use dohle_base::types::NodeId;
 
-/// The state of its disk that a node reports on every connection.
+/// The state of a node's disk, which the node reports on every connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Past {
     /// The disk has no data of any cluster.
     New,
     /// The node has belonged to a cluster, or will bootstrap one alone. Contains the cluster id if it is known.
     Member(Option<String>),
-    /// The node runs an older release that does not report this, and names no cluster.
+    /// The node runs an older release that does not report its disk's state, and it has sent no cluster id.
     Untold,
 }
 
@@ -82,7 +82,7 @@ pub enum Missing {
     Untold,
     /// The voter is connected, but with a different disk from the one that holds the vote.
     OtherDisk,
-    /// The voter led another part of the cluster, and now is neither the leader nor has an empty disk.
+    /// The voter has led this cluster with a different history (`standalone::Rival`), and is now neither the leader nor running with an empty disk.
     Rival,
 }
 
@@ -155,8 +155,8 @@ pub fn can_be_alone(node: NodeId, voters: &Voters) -> Result<(), Conflict> {
     }
 }
 
-/// Whether `ensemble.voters` and the disk have no voter in common. Either the disk belongs to another cluster, or the option predates later
-/// changes to the voters. The configured voters can tell which.
+/// Whether `ensemble.voters` and the disk have no voter in common. Either the disk belongs to another cluster, or the option predates later changes
+/// to the voters. The configured voters' responses show which case applies.
 pub fn are_strangers(named: &Voters, voters: &Voters) -> bool {
     voters.iter().all(|(node, voter)| {
         let is_named = named
@@ -194,9 +194,9 @@ impl Situation<'_> {
         }
     }
 
-    /// Decides for a node that already belongs to a cluster. A sole voter would become the leader immediately, so it first checks whether
-    /// unknown configured peers have a cluster of their own. So does a node whose disk has none of the configured addresses, because clients
-    /// would treat it as part of those peers' cluster.
+    /// Decides for a node that already belongs to a cluster. In two cases, the node first checks whether the configured peers belong to a different
+    /// cluster. A sole voter checks, because it would become the leader immediately. A node whose disk has none of the configured addresses checks,
+    /// because clients would treat it as part of those peers' cluster.
     fn decide_member(&self, ours: Option<&str>, voters: &Voters) -> Decision {
         let is_alone = voters.len() == 1 && voters.contains(self.node);
         let asks = is_alone || are_strangers(self.named, voters);

@@ -1,8 +1,8 @@
-//! A peer's in-memory history: all undelivered proposals, and some delivered ones for slightly lagging learners. The whole history is also
-//! on disk or being written, and a restart rebuilds it from the disk alone.
+//! A peer's in-memory history: all undelivered proposals, and some delivered ones for slightly lagging learners. The whole history is also on disk or
+//! being written, and a restart rebuilds it from the disk alone.
 //!
-//! If two histories in an ensemble share a zxid, they are identical up to it. An epoch has one leader, whose proposals follow in order after
-//! the initial history that the epoch's quorum holds.
+//! If two histories in an ensemble share a zxid, they are identical up to that zxid. This holds because an epoch has one leader, whose proposals
+//! follow in order after the initial history that the epoch's quorum holds.
 
 use std::collections::VecDeque;
 
@@ -95,7 +95,7 @@ impl History {
         self.bytes = 0;
     }
 
-    /// Takes back all deliveries, before the snapshot of a different history is installed.
+    /// Marks all proposals as undelivered, before the snapshot of a different history is installed.
     pub(crate) fn forget_delivered(&mut self) {
         self.delivered = Zxid::ZERO;
     }

@@ -43,7 +43,7 @@ pub struct Leading {
     epoch_acks: BTreeSet<NodeId>,
     /// The nodes that have the initial history and currentEpoch.
     pub history_acks: BTreeSet<NodeId>,
-    /// The last zxid that each of them has acknowledged.
+    /// The last zxid that each node in `history_acks` has acknowledged.
     pub acks: BTreeMap<NodeId, Zxid>,
     /// When each node that accepted the epoch was last heard from.
     pub last_contact: BTreeMap<NodeId, Tick>,
@@ -155,7 +155,8 @@ impl Peer {
         if epoch == 0 {
             self.choose_epoch();
         } else if info.accepted_epoch > epoch {
-            // The learner can never follow this leader, and its promise may be valid. A new election yields a higher epoch.
+            // The learner has promised a later epoch, possibly to a valid leader, so it can never follow this one. A new election yields a higher
+            // epoch.
             self.elect();
         } else {
             let attempt = info.attempt;
@@ -273,7 +274,7 @@ impl Peer {
                 }
                 learner.history_end
             }
-            // The leader itself, which has proposed nothing since.
+            // The acknowledgment is from the leader itself, which has proposed nothing since its initial history.
             None => end,
         };
         leading.history_acks.insert(from);
@@ -376,8 +377,8 @@ impl Peer {
         sessions_end.map_or(deadline, |end| end.min(deadline))
     }
 
-    /// When the next sessions expire, unless their nodes are heard from. Nodes that lose power together miss the same pings, and their sessions
-    /// expire together, with the last of them. Otherwise, each would take over from the previous one, although it is down too.
+    /// When the next sessions expire, unless their nodes are heard from. Nodes that lose power together miss the same pings, so their sessions all
+    /// expire when the last one does. Otherwise each node would take over the partitions of the previous one, although it is down too.
     pub(crate) fn sessions_end(&self, leading: &Leading) -> Option<Tick> {
         let timeout_ms = self.settings.session_timeout_ms as i64;
         let ping_ms = self.settings.ping_interval_ms as i64;
@@ -387,7 +388,8 @@ impl Peer {
             let last_contact = leading.last_contact.get(node).copied().unwrap_or_default();
             last_contact.plus_ms(timeout_ms).max(self.grace_until)
         });
-        // One of the failed nodes may have answered one more ping than the others. A live node has answered a later one.
+        // Allow two ping intervals, because one of the failed nodes may have answered one more ping than the others. A live node has answered a later
+        // ping.
         let together_ms = (2 * ping_ms).min(timeout_ms - 2 * ping_ms);
         let first = ends.clone().min()?;
         let ends = ends.filter(|end| *end <= first.plus_ms(together_ms));

@@ -68,7 +68,7 @@ impl Learner {
         matches!(self.stage, Stage::NewLeader { .. } | Stage::UpToDate)
     }
 
-    /// Whether the cursor shows which proposals the learner still needs.
+    /// Whether synchronization has begun, so that `cursor` shows which proposals the learner still needs.
     pub fn is_served(&self) -> bool {
         !matches!(self.stage, Stage::Discovery | Stage::EpochAcked { .. })
     }

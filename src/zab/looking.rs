@@ -21,7 +21,7 @@ pub struct Looking {
     deciding: Option<(NodeId, Tick)>,
     /// When to resend this node's vote.
     repeat_at: Tick,
-    /// The patience doubles after each abandoned round, so that slow nodes get enough time.
+    /// How often the wait for an unreachable candidate has been doubled. It doubles after each abandoned round, so that slow nodes get enough time.
     doublings: u32,
     /// The number of consecutive votes for an unreachable candidate.
     in_vain: u32,
@@ -70,8 +70,8 @@ impl Peer {
         self.consider_verdict();
     }
 
-    /// Whether this node is a voter, or a former voter whose removal may not be committed. If no other log has the removal, only this node can
-    /// lead and commit it. The previous configuration then applies, because it was committed when the newest was proposed.
+    /// Whether this node may lead. It must be a voter, or a former voter whose removal may not be committed yet. If no other log has the removal,
+    /// only this node can lead and commit it. The previous configuration then applies, because it was committed when the newest was proposed.
     fn may_lead(&self) -> bool {
         let newest = self.configurations.newest_zxid();
         let before = Zxid(newest.0.saturating_sub(1));
@@ -150,7 +150,8 @@ impl Peer {
             }
             Role::Following(following) if following.leader == from => {
                 let has_left = match notification.standing {
-                    // A vote that the leader sent before it led belongs to its winning round or an earlier one, and arrives before LEADERINFO.
+                    // Ignore a vote that the leader sent before it was elected. Such a vote belongs to its winning round or an earlier one, and
+                    // arrives before LEADERINFO.
                     Standing::Looking(_) => following.is_accepted() || notification.round > round,
                     Standing::Following { .. } => notification.round >= round,
                     Standing::Leading { .. } => false,
@@ -165,7 +166,7 @@ impl Peer {
                 Standing::Leading { epoch: epoch @ 1.. }
                     if self.votes_alone() && (epoch, from) > (leading.epoch, self.id) =>
                 {
-                    // No leader can be elected without this node, yet one was.
+                    // This node is the only voter, so the sender cannot have been elected within the same cluster.
                     self.end(Conflict::LedWithout(from));
                 }
                 Standing::Leading { epoch } if epoch > leading.epoch => self.elect(),
@@ -202,8 +203,8 @@ impl Peer {
         }
         let followers = self.early_infos.keys().copied();
         if self.may_lead() && !self.awaits_voters() && self.is_quorum(followers.chain([self.id])) {
-            // The others have decided under their own configuration. They may never hear of the candidate that this node would prefer and is
-            // waiting for.
+            // A quorum has already chosen this node under its own configuration, so start leading. Those nodes may never hear of the candidate that
+            // this node prefers and is waiting for.
             self.lead();
             return;
         }
@@ -251,7 +252,7 @@ impl Peer {
 
     fn decide(&mut self, candidate: NodeId) {
         if !self.may_support(candidate) {
-            // A report has raised the requirement since the verdict.
+            // Since the verdict, another node's report has raised the position that a candidate must have reached.
             self.elect();
         } else if candidate == self.id {
             self.lead();

@@ -1,16 +1,16 @@
-//! Elections involving a node whose log may have lost acknowledged proposals (Alagappan et al., "Protocol-Aware Recovery for
-//! Consensus-Based Storage", FAST 2018).
+//! Elections involving a node whose log may have lost acknowledged proposals (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based
+//! Storage", FAST 2018).
 //!
 //! ZAB relies on every voter keeping what it acknowledged. A node that cannot prove this starts with a `SuspectedLoss`, which holds the highest
-//! position that its history may have reached. Until it has synchronized with a leader, it votes only for a candidate (itself included) at
-//! or beyond that position. It follows any established leader.
+//! position that its history may have reached. Until it has synchronized with a leader, it votes only for a candidate (itself included) at or beyond
+//! that position. It follows any established leader.
 //!
-//! A torn tail is either an incomplete write or a corrupt last batch. If the batch was committed, another voter has it. So once every voter
-//! has reported, the best reported position is sufficient, and the ensemble can elect a leader after all nodes lose power. This exception
-//! does not apply to proven damage: the other copies may be damaged too, and the node may have lost the list of voters.
+//! A torn tail is either an incomplete write or a corrupt last batch. If the batch was committed, another voter has it. So once every voter has
+//! reported its position, a candidate needs to reach only the best reported position, and the ensemble can elect a leader after all nodes lose power.
+//! This exception does not apply to proven damage: the other copies may be damaged too, and the node may have lost the list of voters.
 //!
-//! A disk that was rolled back as a whole shows no damage. Every node therefore waits briefly for all voters at startup, so that an old
-//! copy loses the election to a node that starts at about the same time.
+//! A disk that was rolled back as a whole shows no damage. Every node therefore waits briefly for all voters at startup, so that an old copy loses
+//! the election to a node that starts at about the same time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,12 +43,12 @@ pub struct SuspectedLoss {
     pub limit: Position,
 }
 
-/// A doubt about this node's own history, and what the other nodes have reported since it started.
+/// A suspected loss in this node's own history, and what the other nodes have reported since this node started.
 #[derive(Debug)]
 #[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub(crate) struct Inquiry {
     doubt: SuspectedLoss,
-    /// Nodes seen in an election. They no longer count an acknowledgement from before this node's restart.
+    /// The nodes that have been seen in an election. They no longer count any acknowledgement that this node sent before its restart.
     seen_looking: BTreeSet<NodeId>,
     positions: BTreeMap<NodeId, Position>,
 }
@@ -64,12 +64,12 @@ impl Inquiry {
 }
 
 impl Peer {
-    /// `None` once the node has synchronized with a leader, or leads.
+    /// The suspected loss, if any. `None` once the node has synchronized with a leader, or leads.
     pub fn doubt(&self) -> Option<SuspectedLoss> {
         self.inquiry.as_ref().map(|inquiry| inquiry.doubt)
     }
 
-    /// The history in memory is only a prefix of the real one, so its voters may be stale.
+    /// Whether the log has proven damage. The history in memory is then only a prefix of the real one, so its list of voters may be stale.
     pub fn is_damaged(&self) -> bool {
         self.doubt()
             .is_some_and(|doubt| doubt.cause == Cause::Damage)
@@ -111,7 +111,7 @@ impl Peer {
         reported.fold(self.position(), Position::max).min(limit)
     }
 
-    /// Half of the time for which an elected leader waits for its followers.
+    /// Starts the wait for all voters at startup. It lasts half as long as an elected leader waits for its followers.
     pub(crate) fn begin_to_await_voters(&mut self) {
         let until = self.now.plus_ms((self.settings.timeout_ms / 2) as i64);
         self.awaits_voters_until = self.digests.is_some().then_some(until);
@@ -129,12 +129,12 @@ impl Peer {
         }
     }
 
-    /// Returns whether the report has made this node a candidate.
+    /// Records another node's election state. Returns whether this node has thereby become an eligible candidate.
     pub(crate) fn note_standing(&mut self, from: NodeId, standing: Standing) -> bool {
         let was_candidate = self.may_support(self.id);
         if let (Some(inquiry), Standing::Looking(vote)) = (&mut self.inquiry, standing) {
             inquiry.seen_looking.insert(from);
-            // A relayed vote may date from before its candidate's last restart.
+            // Use only a node's vote for itself, because a relayed vote may date from before its candidate's last restart.
             if let Some(vote) = vote.filter(|vote| vote.candidate == from) {
                 let (epoch, last) = (vote.current_epoch, vote.last_zxid);
                 inquiry.positions.insert(from, Position { epoch, last });

@@ -14,23 +14,23 @@
 pub enum Mutation {
     #[default]
     None,
-    /// 2845: proposals that are truncated on disk stay in memory, and count in the next election.
+    /// ZOOKEEPER-2845: proposals that are truncated on disk stay in memory, and count in the next election.
     TruncatedOnDiskOnly,
-    /// 3911, 3023, 4785: NEWLEADER is acknowledged before the history is durable.
+    /// ZOOKEEPER-3911, 3023 and 4785: NEWLEADER is acknowledged before the history is durable.
     NewLeaderAckedEarly,
-    /// 4643: currentEpoch is written before that epoch's history.
+    /// ZOOKEEPER-4643: currentEpoch is written before that epoch's history.
     EpochBeforeHistory,
-    /// 4646: a proposal is acknowledged before it is written.
+    /// ZOOKEEPER-4646: a proposal is acknowledged before it is written.
     AckBeforeWrite,
-    /// 4685: proposals are acknowledged during synchronization, and those ACKs are mistaken for the ACK of NEWLEADER.
+    /// ZOOKEEPER-4685: proposals are acknowledged during synchronization, and those ACKs are mistaken for the ACK of NEWLEADER.
     EarlyAckCounts,
-    /// 4925: the learner does not write the proposals between NEWLEADER and UPTODATE.
+    /// ZOOKEEPER-4925: the learner does not write the proposals between NEWLEADER and UPTODATE.
     HolesOnJoining,
-    /// 1277: the counter overflows into the epoch.
+    /// ZOOKEEPER-1277: the counter overflows into the epoch.
     CounterOverflow,
     /// PROPOSE is not sent to learners that have not received UPTODATE yet.
     ProposeToUpToDateOnly,
-    /// A duplicate proposal is appended twice. The leader sends one twice.
+    /// The leader sends a proposal twice, and the learner appends it twice.
     DuplicateProposeTaken,
     /// UPTODATE carries the commit point from the time of NEWLEADER, and pings carry none.
     UpToDateCarriesOldCommit,
@@ -66,15 +66,15 @@ pub enum Mutation {
     FoundingUnmarked,
     /// Nodes compare their clusters only at the handshake, when a bootstrapping node has none yet.
     LinksJudgedOnce,
-    /// A log that has lost its end passes for complete, because nothing records how long it was.
+    /// A log that has lost its tail is treated as complete, because nothing records how long it was.
     ExtentUnchecked,
-    /// An invalid last batch is always taken for a write that was never acknowledged.
+    /// An invalid last batch is always treated as a write that was never acknowledged.
     TornTailTrusted,
     /// The intact prefix of a damaged log counts in elections.
     DamagedHistoryVotes,
     /// A node with a damaged file refuses to start.
     DamageRefused,
-    /// Histories with equal zxids are taken for equal.
+    /// Histories with equal zxids are assumed to be equal.
     ChecksumsIgnored,
 }
 

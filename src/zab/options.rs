@@ -31,7 +31,7 @@ pub struct PeerOptions {
     pub wanted_cluster: Option<String>,
     /// `ensemble.voters`, which applies until the log has a configuration. A node that is not listed is an observer.
     pub voters: Voters,
-    /// Whether a node without a history, or a sole voter, hears from its peers before it participates (see `founding`). If false, the voters
+    /// Whether a node without a history, or a sole voter, waits to hear from its peers before it participates (see `founding`). If false, the voters
     /// are known to start together.
     pub asks: bool,
     pub settings: Settings,

@@ -56,7 +56,7 @@ pub struct Peer {
     pub id: NodeId,
     pub directory: Option<Uuid>,
     pub cluster_id: Option<String>,
-    /// The cluster id in the other log directories, regardless of this one's contents.
+    /// The cluster id recorded in the node's other log directories, regardless of what the ZAB directory contains.
     pub(crate) remembers: Option<String>,
     pub wanted_cluster: Option<String>,
     /// `ensemble.voters`.
@@ -97,15 +97,15 @@ pub struct Peer {
     /// Messages from this peer to itself.
     pub(crate) inbox: VecDeque<Message>,
     pub ready: Ready,
-    /// While this node may have lost proposals that it acknowledged.
+    /// Set while this node may have lost proposals that it acknowledged.
     pub(crate) inquiry: Option<Inquiry>,
-    /// Until then a node that has just started elects no leader without every voter.
+    /// Until this tick, a node that has just started elects a leader only if it has heard from every voter.
     pub(crate) awaits_voters_until: Option<Tick>,
     /// `None` until `enable_checks`.
     pub digests: Option<Digests>,
-    /// Connected nodes that read extensions.
+    /// The connected nodes that support protocol extensions.
     pub(crate) greeted_by: BTreeSet<NodeId>,
-    /// For `take_divergence`.
+    /// The leader whose history differs from this node's, until `take_divergence` returns it.
     pub diverged_from: Option<NodeId>,
     #[cfg(any(test, feature = "test-hooks"))]
     pub mutation: crate::mutation::Mutation,
@@ -209,7 +209,7 @@ impl Peer {
         self.history.delivered()
     }
 
-    /// The committed proposals after a delivered or committed one, whether or not they are on this node's disk.
+    /// The committed proposals after `zxid`, whether or not they are on this node's disk. `zxid` must be a delivered or committed proposal.
     pub fn committed_after(&self, zxid: Zxid) -> impl Iterator<Item = &Proposal> {
         let is_known = self.is_current() && self.history.reaches(zxid);
         let after = self.history.after(zxid);
@@ -231,7 +231,7 @@ impl Peer {
         self.voters_at(self.delivered())
     }
 
-    /// False for a cluster that this node has only heard of, because its voters are not known yet.
+    /// Whether this node is a voter. False if it has only heard of the cluster, because it does not know the cluster's voters yet.
     pub fn is_voter(&self) -> bool {
         self.votes_in(self.counting_voters())
             && (!self.is_new() || self.decision == Decision::Found || self.is_damaged())
@@ -305,7 +305,8 @@ impl Peer {
             Input::Durable(receipt) => self.on_durable(&receipt),
             Input::Connected(node) => self.on_connected(node),
             Input::Disconnected(node) => {
-                // Not in `on_disconnected`, which also runs when a new connection replaces the old one. The new one's answer must be kept.
+                // Forget the peer's bootstrap report here rather than in `on_disconnected`. That method also runs when a new connection replaces the
+                // old one, and the report from the new connection must be kept.
                 self.forget_answer(node);
                 self.on_disconnected(node);
             }

@@ -18,7 +18,7 @@ use dohle_base::types::{NodeId, Zxid};
 /// An event that the driver passes to a peer.
 #[derive(Debug)]
 pub enum Input {
-    /// Once, first.
+    /// The first input. Pass it exactly once.
     Start,
     /// Time has passed.
     Tick,

@@ -10,7 +10,7 @@ use crate::peer::Peer;
 use crate::voters::{MAX_HOST_BYTES, MAX_VOTERS, Voter, Voters};
 use dohle_base::types::{NodeId, Zxid};
 
-/// The directory id of a vote that no disk holds: the voter's old disk has lost it, and the new disk has not gained it yet.
+/// The directory id of a vote that no disk holds: the vote has been removed from the voter's old disk, but not yet given to the new one.
 pub const NOBODY: Uuid = Uuid::nil();
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -130,8 +130,8 @@ impl Peer {
         (known != *voters).then_some(known)
     }
 
-    /// Moves the vote of a voter that has returned with a new disk and has caught up. The old disk loses the vote before the new one gains it,
-    /// because any quorum without either disk overlaps any quorum with one of them.
+    /// Moves the vote of a voter that has returned with a new disk and has caught up. The old disk loses the vote in one step, and the new disk gains
+    /// it in the next. Quorums of consecutive configurations then always overlap.
     fn with_disk_exchanged(&self, voters: &Voters) -> Option<Voters> {
         voters.iter().find_map(|(node, voter)| {
             let (recorded, disk) = (voter.directory?, self.caught_up_disk(node)?);

@@ -59,7 +59,7 @@ impl Peer {
         let delivered = self.history.delivered();
         if let Some(learner) = self.leading().and_then(|l| l.learners.get_mut(&node)) {
             learner.stage = Stage::AwaitsSnapshot;
-            // The snapshot is of this zxid or a later one, so the history after it must stay in memory.
+            // The snapshot will be at this zxid or a later one, so the history after this zxid must stay in memory.
             learner.cursor = delivered;
             self.want_snapshot();
         }

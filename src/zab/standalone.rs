@@ -49,8 +49,8 @@ impl Recovered {
     }
 }
 
-/// The writes that make a node standalone, to be performed in order while it is stopped. `chance` distinguishes two survivors that are both
-/// made standalone. Returns `None` if the epochs are exhausted.
+/// The writes that make a node standalone, to be performed in order while it is stopped. The random `chance` distinguishes two surviving nodes that
+/// are both made standalone. Returns `None` if the epochs are exhausted.
 pub fn stand_alone(
     recovered: &Recovered,
     node: NodeId,
@@ -60,7 +60,7 @@ pub fn stand_alone(
     let newest = recovered.last_zxid().epoch();
     let newest = newest.max(recovered.accepted_epoch);
     let epoch = newest.checked_add(LEAP)?.checked_add(u32::from(chance))?;
-    // No address, like a node that started alone, so that the ensemble grows again once other nodes have caught up.
+    // The voter gets no address, like a node that started alone, so that the ensemble grows again once other nodes have caught up.
     let voter = Voter::default().with_directory(directory);
     let change = Proposal {
         zxid: Zxid::new(epoch, 1),

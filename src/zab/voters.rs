@@ -111,7 +111,7 @@ impl Voters {
         Self(voters)
     }
 
-    /// f+1 of 2f+1.
+    /// The size of a majority: f+1 of 2f+1 voters.
     pub fn majority(&self) -> usize {
         self.0.len() / 2 + 1
     }

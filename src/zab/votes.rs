@@ -26,7 +26,7 @@ impl Peer {
         }
         let past = hello.past();
         if past != Past::New && self.is_new() && self.cluster_id.is_none() {
-            // From now on, this node looks for that cluster.
+            // From now on, this node looks for the peer's cluster.
             self.cluster_id = hello.cluster_id.clone();
         }
         self.answers.insert(hello.node, Answer::Said(past));
@@ -36,7 +36,7 @@ impl Peer {
         }
     }
 
-    /// Records a failed attempt to connect to a peer. If the peer belongs to another cluster, that counts as an answer.
+    /// Records a failed attempt to connect to a peer. If the peer belongs to another cluster, that counts as its report for the bootstrap decision.
     pub fn miss(&mut self, node: NodeId, cluster: Option<String>) {
         if self.links.contains(&node) {
             return;
@@ -71,9 +71,9 @@ impl Peer {
         }
     }
 
-    /// Handles an interrupted bootstrap: the peer has the first proposal, but this node has started a later epoch without it, so it was never
-    /// committed. The peer cannot lead this node, which must not wait for it as for a cluster member. The same applies to a leader that stepped
-    /// down before its first proposal.
+    /// Handles an interrupted bootstrap. The peer has the cluster's first proposal, but this node has started a later epoch without it, so the
+    /// proposal was never committed. The peer cannot lead this node, so this node treats it as new instead of waiting for it as a cluster member. The
+    /// same applies to a leader that stepped down before its first proposal.
     pub(crate) fn learn_of_false_start(&mut self, node: NodeId, vote: Vote) {
         let has_no_claim = vote.current_epoch < self.epochs.current || vote.last_zxid == Zxid::ZERO;
         let is_passed_over = vote.candidate == node && has_no_claim;
@@ -105,8 +105,8 @@ impl Peer {
             .find(|voter| !voter.host.is_empty())
     }
 
-    /// Whether this node reports to its peers that it would bootstrap a cluster with them. A node that will start alone consults no peer and no
-    /// peer waits for it, so it counts as a member already.
+    /// Whether this node reports to its peers that it would bootstrap a cluster with them. A node that will start alone reports itself as a member
+    /// instead, because it consults no peer and no peer waits for it.
     pub(crate) fn would_found(&self) -> bool {
         self.is_new() && self.named.len() > 1 && !self.is_damaged()
     }
@@ -147,11 +147,12 @@ impl Peer {
         self.rival
     }
 
-    /// Whether this node follows `from` without an election. It does so if the voters on its disk no longer have authority, or have none until
-    /// it has heard from its rival.
+    /// Whether this node follows `from` without an election. This happens if the voters on its disk have lost their authority, if it suspects that it
+    /// has lost proposals, or while it waits for its rival.
     pub(crate) fn is_led_by(&self, from: NodeId, standing: Standing) -> bool {
         let Some(rival) = self.rival else {
-            // A node in doubt helps to elect few candidates, but an established leader has all that was committed.
+            // A node with a suspected loss may vote for only a few candidates. It can follow any established leader, which has every committed
+            // proposal.
             let joins = |epoch| self.is_overruled(epoch) || self.doubt().is_some();
             return self.takes_part()
                 && matches!(standing, Standing::Leading { epoch: epoch @ 1.. } if joins(epoch));
@@ -180,7 +181,8 @@ impl Peer {
         let cluster = self.cluster_id.as_deref();
         let mut answers = self.answers.clone();
         if self.votes_alone() {
-            // This node would otherwise lead immediately, alongside the leader that those peers follow.
+            // Ignore the peers that have not reported their leader yet. This node would otherwise lead immediately, alongside the leader that those
+            // peers follow.
             answers.retain(|node, _| !self.unheard.contains(node));
         }
         let own = if self.is_new() {
@@ -206,8 +208,8 @@ impl Peer {
         !self.is_new() && !self.is_damaged() && self.voters().nodes().eq([self.id])
     }
 
-    /// Handles the first notification of a newly connected peer, or any notification while this node waits for a rival. A sole voter that hears
-    /// of another leader would be a second cluster.
+    /// Handles the first notification of a newly connected peer, or any notification while this node waits for a rival. A sole voter that hears of
+    /// another leader has a conflict, because it would form a second cluster.
     pub fn hear(&mut self, from: NodeId, standing: Standing) -> Result<(), Conflict> {
         if !self.unheard.contains(&from) && self.rival.is_none() {
             return Ok(());

@@ -37,9 +37,10 @@ pub(crate) struct Extent {
     pub(crate) accepted_epoch: u32,
     pub(crate) current_epoch: u32,
     pub(crate) last: Zxid,
-    /// The newest ends of closed segments and zxids of snapshots. A gap before the first proposal of an epoch shows only here.
+    /// The last zxids of the newest closed segments, and the zxids of the newest snapshots. Only these can reveal a gap before the first proposal of
+    /// an epoch.
     pub(crate) landmarks: BTreeSet<Zxid>,
-    /// Kept until the node has synchronized with a leader.
+    /// A suspected loss of proposals. It is kept until the node has synchronized with a leader.
     pub(crate) doubt: Option<SuspectedLoss>,
 }
 
@@ -122,7 +123,7 @@ impl ExtentFile {
 }
 
 impl ZabLog {
-    /// Keeps the file `extent` up to date from now on. Returns the doubt that `repair` has recorded in it.
+    /// Keeps the file `extent` up to date from now on. Returns the suspected loss that `repair` has recorded in it.
     pub fn track_extent(
         &mut self,
         recovered: &Recovered,
@@ -161,7 +162,7 @@ impl ZabLog {
         }
     }
 
-    /// Before a write that takes something back.
+    /// Lowers the extent before a write that shortens the history or lowers the current epoch.
     pub(crate) fn lower_extent(&mut self, write: &Write) -> Result<(), ZabLogError> {
         let Some(ExtentFile { extent, .. }) = &mut self.extent else {
             return Ok(());
@@ -183,7 +184,7 @@ impl ZabLog {
         self.write_extent(true)
     }
 
-    /// After a write has become durable.
+    /// Raises the extent after a write has become durable.
     pub(crate) fn raise_extent(&mut self, write: &Write) -> Result<(), ZabLogError> {
         let Some(mut open) = self.extent.take() else {
             return Ok(());
@@ -196,7 +197,8 @@ impl ZabLog {
             }
             Write::CurrentEpoch(epoch) => {
                 open.extent.current_epoch = epoch;
-                // The node has a leader's whole history. Epoch 0 only marks a history that is about to be replaced.
+                // The node now has a leader's whole history, which resolves any suspected loss. Epoch 0 is an exception: it only marks a history that
+                // is about to be replaced.
                 epoch > 0 && open.extent.doubt.take().is_some()
             }
             _ => false,
@@ -220,7 +222,7 @@ impl ZabLog {
         is_displaced(&*open.file, &path).then_some(path)
     }
 
-    /// Whether a power cut would set the file back.
+    /// Whether a power failure could revert the extent file to an older state.
     pub fn has_unflushed_extent(&self) -> bool {
         self.extent.as_ref().is_some_and(|open| !open.is_flushed)
     }

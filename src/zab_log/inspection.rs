@@ -17,7 +17,7 @@ use dohle_base::types::Zxid;
 use dohle_zab::lost_proposals::{Cause, Position, SuspectedLoss};
 use dohle_zab::{Recovered, Rival, follows};
 
-/// The limit of a history whose end is unknown.
+/// The upper bound for a history whose end is unknown.
 const UNKNOWN: Zxid = Zxid(u64::MAX);
 
 /// A damaged file.
@@ -29,7 +29,7 @@ pub struct Finding {
 
 #[derive(Debug, Default)]
 pub struct Inspection {
-    /// The intact prefix of the history, with epochs that fit it.
+    /// The intact prefix of the history, with the epochs adjusted to match it.
     pub recovered: Recovered,
     /// The body of the snapshot that the prefix starts with.
     pub snapshot: Option<Bytes>,
@@ -37,13 +37,13 @@ pub struct Inspection {
     pub doubt: Option<SuspectedLoss>,
     /// Neither copy of `acceptedEpoch` is left, so the node does not know what it has promised.
     pub is_promise_lost: bool,
-    /// Before it was lowered to fit the prefix.
+    /// The current epoch before it was lowered to match the intact prefix.
     pub(crate) current_epoch_as_found: u32,
     /// The extent as it was found, if it is intact.
     pub(crate) extent: Option<Extent>,
     /// All segments and snapshots, oldest first.
     pub files: Vec<PathBuf>,
-    /// Those of `files` that hold nothing of the prefix, or cannot be read.
+    /// The entries of `files` that contain no part of the intact prefix, or cannot be read.
     pub(crate) unusable: Vec<PathBuf>,
     /// Segments of which only the beginning is usable.
     pub(crate) partly_usable: Vec<PathBuf>,
@@ -74,7 +74,7 @@ struct Inspector<'a> {
     landmarks: Vec<Zxid>,
     /// The highest zxid in any file, whether or not it is part of the prefix.
     highest: Zxid,
-    /// The intact prefix ends before the history did.
+    /// Whether the intact prefix is shorter than the original history.
     is_cut_short: bool,
     /// How many proposals an invalid last batch may hold.
     torn_proposals: Option<u32>,
@@ -101,7 +101,7 @@ pub fn inspect(storage: &dyn Storage, dir: &Path) -> Result<Inspection, ZabLogEr
     let rival = inspector.read_small(RIVAL, epoch_files::decode_rival)?;
     inspector.read_history()?;
     let is_extent_damaged = extent == Small::Damaged;
-    // An earlier release has accepted an epoch without updating the file, and may have truncated the log since.
+    // The extent is stale if an earlier release has accepted an epoch without updating it. That release may also have truncated the log since.
     let is_stale =
         |extent: &Extent| matches!(current, Small::Intact(epoch) if epoch > extent.accepted_epoch);
     if let Small::Intact(extent) = extent {
@@ -117,14 +117,14 @@ pub fn inspect(storage: &dyn Storage, dir: &Path) -> Result<Inspection, ZabLogEr
     };
     match rival {
         Small::Intact(rival) => inspector.report.recovered.rival = Some(rival),
-        // Without its rival the node could help to elect a second leader.
+        // If the `rival` file is damaged, the node could help to elect a second leader, so assume an unlimited loss.
         Small::Damaged => limit.last = UNKNOWN,
         Small::Missing => {}
     }
     Ok(inspector.conclude(limit, extent.and_then(|extent| extent.doubt)))
 }
 
-/// Errors of the process or of its permissions are no reason to discard a file.
+/// Errors that come from the process or its permissions do not indicate damage, and are no reason to discard a file.
 fn indicates_damage(error: &io::Error) -> bool {
     error.kind() != ErrorKind::PermissionDenied && !is_process_limit(error)
 }
@@ -204,7 +204,7 @@ impl Inspector<'_> {
             self.is_cut_short |= !is_intact && !is_in_snapshot;
         }
         if lacks_start {
-            // Files of older generations would count again.
+            // Discard all files. Otherwise the files of older generations would become valid again.
             self.report.unusable = self.report.files.clone();
             self.segments.clear();
         }
@@ -237,7 +237,7 @@ impl Inspector<'_> {
         Ok(())
     }
 
-    /// Returns whether the segment is intact. A torn tail of the last one is no damage.
+    /// Returns whether the segment is intact. A torn tail in the last segment does not count as damage.
     fn read_segment(
         &mut self,
         place: HistoryPosition,
@@ -315,7 +315,7 @@ impl Inspector<'_> {
         Ok(!is_damaged)
     }
 
-    /// Ends the prefix before the first zxid that was durable and is missing.
+    /// Ends the intact prefix before the first zxid that was once durable but is now missing.
     fn check_landmarks(&mut self, extent: Option<&Extent>) {
         let recorded = extent
             .into_iter()
@@ -399,7 +399,7 @@ impl Inspector<'_> {
     fn last_limit(&self, extent: Option<&Extent>) -> Zxid {
         let known = match extent {
             _ if !self.is_cut_short => self.last(),
-            // The extent covers the invalid batch.
+            // The extent already includes the invalid batch.
             Some(extent) if extent.last > self.highest => return extent.last,
             Some(_) => self.highest,
             None => UNKNOWN,
@@ -454,7 +454,7 @@ impl Inspector<'_> {
     }
 }
 
-/// Whether the snapshot or the log has the change.
+/// Whether the snapshot or the log contains the proposal with this zxid.
 pub(crate) fn contains(recovered: &Recovered, zxid: Zxid) -> bool {
     let in_log = || recovered.proposals.binary_search_by_key(&zxid, |p| p.zxid);
     zxid <= recovered.snapshot || in_log().is_ok()

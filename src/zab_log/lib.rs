@@ -1,14 +1,14 @@
-//! A ZAB peer's durable state: the segmented proposal log, snapshots, and the files `acceptedEpoch` and `currentEpoch`. All are in the
-//! `zab` subdirectory of the first log directory. This module does not know which proposals are committed.
+//! A ZAB peer's durable state: the segmented proposal log, snapshots, and the files `acceptedEpoch` and `currentEpoch`. All are in the `zab`
+//! subdirectory of the first log directory. This module does not know which proposals are committed.
 //!
-//! Every `persist` is durable when it returns. A batch of proposals takes one write and one `fdatasync`. The write bypasses the page cache
-//! and goes to space that was zeroed or used by an earlier segment, because a flush that does not grow the file is cheaper. After an error,
-//! all further writes are rejected: a failed flush is never retried.
+//! Every `persist` is durable when it returns. A batch of proposals takes one write and one `fdatasync`. The write bypasses the page cache and goes
+//! to space that was zeroed or used by an earlier segment, because a flush that does not grow the file is cheaper. After an error, all further writes
+//! are rejected: a failed flush is never retried.
 //!
 //! A crash leaves the history as it was before or after a write, except that an interrupted truncation may be only partly applied.
 //!
-//! At startup, `inspection` and `repair` handle any damage. The node then opens the log and tracks its `extent`. While it runs,
-//! `presence` notices deleted files. `salvage` and `rescue` serve `dohle standalone`.
+//! At startup, `inspection` and `repair` handle any damage. The node then opens the log and tracks its end in `extent`. While the node runs,
+//! `presence` detects deleted files. `salvage` and `rescue` are used by `dohle standalone`.
 
 mod epoch_files;
 mod extent;
@@ -52,8 +52,8 @@ const LOCK: &str = ".lock";
 const LOG_PREFIX: &str = "log.";
 /// A segment rolls once it exceeds this size.
 const SEGMENT_BYTES: u64 = 16 << 20;
-/// A file grows by this many bytes at a time. A long file grows by its length divided by `PREALLOCATED_SHARE`, but by at most
-/// `PREALLOCATED_MOST` times this size, because a commit waits for that flush.
+/// The minimum number of bytes by which a file grows at a time. A long file grows by its length divided by `PREALLOCATED_SHARE`. That step is limited
+/// to `PREALLOCATED_MOST` times this size, because a commit waits for its flush.
 const PREALLOCATED_BYTES: usize = 64 << 10;
 const PREALLOCATED_SHARE: u64 = 4;
 const PREALLOCATED_MOST: usize = 8;
@@ -193,7 +193,7 @@ impl ZabLog {
 
     /// Truncates the last segment after its last batch, because startup treats trailing bytes in a closed segment as damage.
     fn finish_last(&self) -> Result<(), ZabLogError> {
-        // The next snapshot makes up for a file that was deleted, and until then a restart notices the gap.
+        // Skip a segment whose file was deleted. The next snapshot covers its proposals, and until then a restart detects the gap.
         let Some(last) = self
             .segments
             .back()
@@ -276,7 +276,7 @@ impl ZabLog {
             return Ok(());
         };
         if self.snapshots.len() < KEPT_SNAPSHOTS {
-            // With only one snapshot, the log is the fallback.
+            // With only one snapshot, keep the whole log in case that snapshot becomes unreadable.
             return Ok(());
         }
         while self.segments.len() > 1
@@ -313,7 +313,7 @@ impl ZabLog {
             .join(HistoryPosition { generation, zxid }.name(snapshot::PREFIX))
     }
 
-    /// A file that is already missing is no error.
+    /// A file that is already missing is not an error.
     fn remove(&self, path: &Path) -> Result<(), ZabLogError> {
         match self.storage.remove_file(path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(ZabLogError::io(path, error)),

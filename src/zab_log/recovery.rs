@@ -245,7 +245,7 @@ impl Names {
                         body: Some(body),
                     });
                 }
-                // Reading the log will show whether it covers the missing snapshot.
+                // Continue with an older snapshot. Reading the log will show whether it has the proposals that the unreadable snapshot covered.
                 Err(reason) => {
                     dohle_base::warn!("cannot use metadata snapshot {}: {reason}", path.display());
                     unreadable = Some((path, reason));
@@ -356,7 +356,7 @@ impl LogReader<'_> {
             return Err(ZabLogError::damaged(path, reason));
         }
         if scanned.proposals.is_empty() && is_last {
-            // The next batch may start a new epoch, which would not match this segment's name.
+            // Do not reuse the empty segment. The next batch may start a new epoch, which would not match this segment's name.
             return Ok(None);
         }
         self.take(first, scanned.proposals, path)?;
@@ -405,7 +405,7 @@ impl LogReader<'_> {
         }
         for proposal in proposals {
             let zxid = proposal.zxid;
-            // Below the snapshot, an interrupted cleanup may have removed only some of the segments.
+            // Gaps are allowed below the snapshot, because an interrupted cleanup may have removed only some of the segments.
             let expected = self.last.max(self.recovered.snapshot);
             let in_order = if zxid <= self.recovered.snapshot {
                 zxid > self.last

@@ -1,7 +1,7 @@
 //! Repairs a damaged directory so that `ZabLog::open` accepts it. The result is the intact prefix of the history, and a `SuspectedLoss` that keeps
 //! this prefix from winning elections until the node has synchronized with a leader.
 //!
-//! The doubt is durable before any file changes, so a crash only causes the repair to run again. No data is discarded: affected files are
+//! The suspected loss is durable before any file changes, so a crash only causes the repair to run again. No data is discarded: affected files are
 //! moved or copied to `damaged.N` in the same directory.
 
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use dohle_zab::lost_proposals::Cause;
 const QUARANTINE_PREFIX: &str = "damaged.";
 const MAX_QUARANTINES: usize = 4;
 
-/// Where lost changes can come from.
+/// Where lost changes can be recovered from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
     /// Other voters have them.
@@ -30,7 +30,7 @@ pub enum Source {
 
 /// Returns the directory that holds the damaged files, if there were any.
 ///
-/// If the promise is lost and there are peers, no file of the ensemble remains. The node then needs a new directory id.
+/// If `acceptedEpoch` is lost and there are other voters, all ZAB files are moved to that directory. The node then needs a new directory id.
 pub fn repair(
     storage: &dyn Storage,
     dir: &Path,
@@ -49,7 +49,7 @@ pub fn repair(
         {
             return Err(ZabLogError::damaged(&finding.path, finding.why.clone()));
         }
-        // The only voter competes with no other history, so its epochs only have to rise.
+        // A sole voter competes with no other history, so it needs no suspected loss. Its epochs only have to keep increasing.
         doubt = None;
     }
     let found = inspection.extent.clone().unwrap_or_default();
@@ -62,7 +62,7 @@ pub fn repair(
     };
     repaired.landmarks.retain(|zxid| contains(recovered, *zxid));
     if inspection.findings.is_empty() {
-        // `ZabLog::open` truncates a torn tail, and with it the reason for the doubt.
+        // Record the suspected loss now, because `ZabLog::open` truncates the torn tail that is the evidence for it.
         if (doubt, &repaired.landmarks) != (found.doubt, &found.landmarks) {
             repaired.store(storage, dir)?;
         }
@@ -77,7 +77,8 @@ pub fn repair(
     if is_damaged(EXTENT) {
         quarantine.move_in(&dir.join(EXTENT))?;
     }
-    // Until the repair is complete the extent keeps its claims, and its epoch does not look stale.
+    // Until the repair is complete, the extent keeps its original log end and landmarks. Its accepted epoch is updated, so that it is not considered
+    // stale.
     let during = Extent {
         accepted_epoch: recovered.accepted_epoch,
         current_epoch: inspection.current_epoch_as_found,
@@ -104,10 +105,10 @@ pub fn repair(
     Ok(Some(quarantine.path))
 }
 
-/// Leaves no file of the ensemble.
+/// Moves all ZAB files to the quarantine directory.
 fn move_all(inspection: &Inspection, quarantine: &Quarantine<'_>) -> Result<(), ZabLogError> {
     let dir = quarantine.dir;
-    // A crash must not leave a directory that looks intact, so the evidence goes last.
+    // A crash must not leave a directory that looks intact, so the damaged files are moved last.
     let small = [RIVAL, CURRENT_EPOCH, ACCEPTED_EPOCH, EXTENT].map(|name| dir.join(name));
     let is_damaged = |path: &&PathBuf| inspection.findings.iter().any(|f| f.path == **path);
     let (damaged, intact): (Vec<_>, Vec<_>) = small.iter().partition(is_damaged);
@@ -115,7 +116,7 @@ fn move_all(inspection: &Inspection, quarantine: &Quarantine<'_>) -> Result<(), 
     all.try_for_each(|path| quarantine.move_in(path))
 }
 
-/// Leaves only the intact prefix.
+/// Removes everything but the intact prefix of the history.
 fn truncate_history(
     inspection: &Inspection,
     quarantine: &Quarantine<'_>,
@@ -139,7 +140,7 @@ fn write(storage: &dyn Storage, path: &Path, bytes: &[u8]) -> Result<(), ZabLogE
     write_privately(storage, path, bytes).map_err(|error| ZabLogError::io(path, error))
 }
 
-/// A directory `damaged.N`.
+/// A quarantine directory, `damaged.N`, which holds damaged files.
 struct Quarantine<'a> {
     storage: &'a dyn Storage,
     dir: &'a Path,
@@ -147,8 +148,8 @@ struct Quarantine<'a> {
 }
 
 impl<'a> Quarantine<'a> {
-    /// Deletes the oldest ones beyond the limit. While an earlier loss is unresolved they may hold the last copy, so the
-    /// newest ones go instead.
+    /// Creates a quarantine directory, and deletes the oldest ones beyond the limit. While an earlier loss is unresolved, the oldest may hold the
+    /// last copy of some changes, so the newest are deleted instead.
     fn create(
         storage: &'a dyn Storage,
         dir: &'a Path,
@@ -166,7 +167,7 @@ impl<'a> Quarantine<'a> {
         if !is_unresolved {
             numbers.reverse();
         }
-        // Without a doubt there is room for one more, which an interrupted repair can replace.
+        // If no loss is unresolved, leave room for one more directory, which a retry of an interrupted repair can replace.
         let kept = MAX_QUARANTINES - if is_unresolved { 1 } else { 2 };
         for old in numbers.into_iter().skip(kept).map(path_of) {
             let removed = storage.remove_dir_all(&old);

@@ -25,7 +25,7 @@ const POLYNOMIAL: u32 = 0x82f6_3b78;
 pub struct ReadableSnapshot {
     pub zxid: Zxid,
     pub body: Bytes,
-    /// Heavy damage can pass for one flipped bit, although rarely. The body is then unlikely to decode.
+    /// Whether a flipped bit was corrected. In rare cases, heavy damage is mistaken for one flipped bit. The body is then unlikely to decode.
     pub is_corrected: bool,
 }
 
@@ -38,9 +38,9 @@ pub struct Salvage {
     pub voters: Option<Voters>,
     /// The files in which a flipped bit was corrected.
     pub corrected: Vec<PathBuf>,
-    /// Zxids that were durable.
+    /// The zxids that are known to have been durable, which a complete history must contain.
     required: Vec<Zxid>,
-    /// The proposals that follow unreadable bytes. A gap before the first proposal of an epoch shows only here.
+    /// The proposals that follow unreadable bytes. Only this list can reveal a gap before the first proposal of an epoch.
     after_damage: Vec<Zxid>,
     /// Unreadable bytes follow the last proposal.
     is_in_damage: bool,
@@ -72,7 +72,7 @@ pub fn salvage(storage: &dyn Storage, dir: &Path) -> Result<Salvage, ZabLogError
         .max();
     let is_current = |place: &HistoryPosition| Some(place.generation) == generation;
     salvage.needs_snapshot = generation > Some(0);
-    // `inspect` has ruled out the errors that are not damage.
+    // Any read error means damage, because `inspect` has already ruled out other errors.
     let read = |path: &Path| snapshot::read_file(storage, path).ok();
     for place in snapshots.into_iter().filter(is_current) {
         let path = dir.join(place.name(snapshot::PREFIX));
@@ -89,7 +89,7 @@ pub fn salvage(storage: &dyn Storage, dir: &Path) -> Result<Salvage, ZabLogError
         Some(extent) => {
             salvage.required.extend(extent.landmarks);
             salvage.required.push(extent.last);
-            // An earlier repair has removed these changes.
+            // The changes that an earlier repair removed are required too.
             let removed = extent.doubt.filter(|doubt| doubt.cause == Cause::Damage);
             salvage
                 .required

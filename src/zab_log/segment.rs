@@ -27,7 +27,7 @@ pub(crate) const ALIGNMENT: usize = 8;
 pub const MAX_BODY_LEN: usize = (1 << KIND_SHIFT) - 1;
 const KIND_SHIFT: u32 = 30;
 
-/// The values by which a segment recognizes its own batches.
+/// The values that distinguish a segment's own batches from stale data in a reused file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
     pub(crate) salt: u32,
@@ -251,7 +251,7 @@ pub(crate) fn torn_proposals(segment: &[u8], position: usize, stamp: Stamp) -> O
     }
     let len = u32_at(segment, position + 4).unwrap_or(0) as usize;
     let stated = u32_at(segment, position + 8).unwrap_or(0);
-    // The stated count may be the damaged part, so the proposals are counted too.
+    // The count in the batch header may itself be damaged, so count the proposals too.
     let (mut at, mut counted) = (position + BATCH_HEADER_LEN, 0);
     let end = at.saturating_add(len);
     while at < end

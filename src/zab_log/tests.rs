@@ -478,7 +478,7 @@ fn an_installed_snapshot_is_all_there_is() {
     assert_eq!(counters(&opened.recovered.proposals), [(1, 6), (5, 1)]);
     drop(opened);
 
-    // Neither another history nor a part of one can replace the installed snapshot.
+    // If the installed snapshot is damaged or missing, opening fails instead of falling back to another history or a partial one.
     let installed = dir.join(expected[3]);
     let whole = std::fs::read(&installed).unwrap();
     flip(&installed, 50);

@@ -25,8 +25,8 @@ const ALTER_CLUSTER: &[Right] = &[(Operation::Alter, ResourceType::Cluster)];
 const CONFIGURE_CLUSTER: &[Right] = &[(Operation::AlterConfigs, ResourceType::Cluster)];
 const DELETE_TOPIC: &[Right] = &[(Operation::Delete, ResourceType::Topic)];
 
-/// The action with its query, the fields that the user types, the required ACLs, a JSON route, and a text that the route returns
-/// afterward. A leading `!` negates the text. `{x}` stands for the hostile name, and `{source}` for a source cluster.
+/// One test step: the action with its query, the fields that the user types, the required ACLs, a JSON route, and a text that the route must return
+/// afterward. A leading `!` means that the text must be absent. `{x}` stands for the hostile name, and `{source}` for a source cluster.
 type Step = (
     &'static str,
     &'static str,

@@ -210,7 +210,7 @@ async fn every_route_hides_the_names_that_the_acls_hide() {
     allow_bob(&broker, Describe, Cluster, "kafka-cluster").await;
     allow_bob(&broker, DescribeConfigs, Cluster, "kafka-cluster").await;
 
-    // Without these names, the walk would prove nothing.
+    // These routes must reveal the names to an authorized caller. Otherwise the test of all routes would prove nothing.
     let revealing = [
         "/links",
         "/metrics",

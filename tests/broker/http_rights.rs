@@ -197,7 +197,7 @@ async fn each_route_opens_with_the_right_that_a_client_needs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_writes_and_reads_no_faster_than_his_quotas_allow() {
     let broker = start(&LOGINS).await;
-    // The quota allows a burst of up to 11 seconds' worth. This is one second more.
+    // The quota allows a burst of up to 11 seconds' worth of data. This record is one second's worth larger.
     let message = format!(r#"{{"value":"{}"}}"#, "x".repeat(120_000));
     for (quota, request, body) in [
         ("producer_byte_rate", "POST /topics/t/messages", &*message),

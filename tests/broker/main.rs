@@ -1,4 +1,4 @@
-//! Tests of complete brokers, which run in this process. The modules share one binary, because linking takes longer than they do.
+//! Tests of complete brokers, which run in this process. The modules share one binary, because linking takes longer than running their tests.
 
 #![allow(
     clippy::unwrap_used,

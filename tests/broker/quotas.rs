@@ -156,7 +156,7 @@ async fn who_comes_too_often_is_turned_away_after_a_while() {
         }
         came_in += 1;
     }
-    // The rate is measured over 10 or 11 seconds, which were idle until now.
+    // The rate is measured over the last 10 or 11 seconds, in which there were no earlier connections.
     assert!((10..=12).contains(&came_in), "{came_in}");
 }
 
@@ -194,7 +194,7 @@ async fn brokers_are_not_held_back_by_what_clients_may_do() {
         assert_eq!(ask(&mut stream).await, Some(0));
         open.push(stream);
     }
-    // Client connections would take 18 seconds.
+    // If they were throttled like client connections, these connections would take 18 seconds.
     assert!(started.elapsed() < Duration::from_secs(9));
     let mut client = TcpStream::connect(broker.listeners[1].address)
         .await

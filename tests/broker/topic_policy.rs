@@ -17,7 +17,7 @@ async fn a_single_broker_starts_with_its_declared_topics_and_enforces_the_policy
     let image = broker.node.metadata();
     assert_eq!(image.topic("app-a").unwrap().partition_count(), 3);
     assert!(image.topic("app-b").is_some());
-    // Automatic creation follows the declaration, too.
+    // Automatic topic creation also uses the topic's declaration.
     assert_eq!(broker.node.creatable_topic("app-a").num_partitions, 3);
 
     let rejected = broker

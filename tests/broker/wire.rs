@@ -628,7 +628,8 @@ async fn a_shutdown_answers_what_is_due_first() {
         .unwrap();
 }
 
-/// A shutdown aborts requests that only wait, with errors that redirect the client. A container is killed after 10 s.
+/// A shutdown aborts requests that are only waiting, with errors that redirect the client. It must not wait for them, because a container is killed
+/// after 10 s.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shutdown_does_not_wait_for_who_only_waits() {
     const NOT_COORDINATOR: i16 = 16;

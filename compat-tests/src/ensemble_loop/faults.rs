@@ -344,7 +344,7 @@ impl Scene {
         if combined {
             let victim = self.node(random);
             let at = lasts.mul_f64(random.random());
-            // This is often after the network has recovered.
+            // The process often comes back only after the network has recovered.
             let back = at + ms(random, 0, 2500);
             let (harm, undo) = if random.random_ratio(2, 3) {
                 (Step::Kill(victim), Step::Restart(victim))
@@ -388,7 +388,7 @@ impl Fault {
         self.steps.last().map_or(Duration::ZERO, |(at, _)| *at)
     }
 
-    /// For people.
+    /// A human-readable description.
     pub fn summary(&self) -> String {
         let steps = self.steps.iter().map(|(at, step)| {
             let what = match step {

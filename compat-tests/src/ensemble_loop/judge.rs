@@ -36,7 +36,7 @@ fn applied(cluster: &dyn Nodes) -> Result<Vec<Zxid>> {
         .collect()
 }
 
-/// Waits until every node has reached the current position of one of them.
+/// Waits until every node has caught up with the zxid that one of them has currently applied.
 pub fn wait_until_caught_up(cluster: &dyn Nodes) -> Result<()> {
     let mut target = None;
     let caught_up = wait::until("every node has caught up", wait::SOON, || {

@@ -39,7 +39,7 @@ const AFTERMATH: Duration = Duration::from_secs(2);
 const DRIVERS: [&str; 2] = ["java-4.4.0", "go-franz"];
 /// Records per second for each of the three producers.
 const RATE: u32 = 400;
-/// A silent leader is replaced within this time.
+/// A leader that stops responding is replaced within this time.
 const SILENCE: Duration = Duration::from_millis(2500);
 
 #[derive(Debug, Clone)]
@@ -271,7 +271,7 @@ fn suffer(
     whole_again.entry(fault.kind).or_default().push(took);
     if fault.node == Some(leader) && !fault.combined {
         let until = over.max(started + AFTERMATH);
-        // A shorter silence may not cause a leader change.
+        // If the leader is silent for less than `SILENCE`, there may be no leader change.
         let briefly = fault.kind != Kind::Killed && over - started < SILENCE;
         let briefly = if briefly { "_briefly" } else { "" };
         let what = format!("leader_{}{briefly}", fault.kind.name());

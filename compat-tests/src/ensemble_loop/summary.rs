@@ -28,7 +28,7 @@ pub struct Summary {
     pub judged: u32,
     pub lost: Vec<String>,
     pub revived: Vec<String>,
-    /// Configs that have a value which was already overwritten.
+    /// Configs that have a stale value, which a later change had overwritten.
     pub stale: Vec<String>,
     /// Responses that contradict a client's history.
     pub wrong: Vec<String>,

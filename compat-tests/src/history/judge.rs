@@ -81,7 +81,7 @@ impl Verdict {
     }
 }
 
-/// `complain` gets a line for each finding.
+/// Calls `complain` with one line for each finding.
 pub fn judge(facts: &Facts, complain: &mut dyn FnMut(String)) -> Verdict {
     let mut verdict = Verdict {
         sent: facts.sent.values().sum(),
@@ -349,7 +349,7 @@ mod tests {
     #[test]
     fn compaction_may_take_what_a_later_record_replaces_and_nothing_else() {
         let mut facts = whole(true);
-        // Keys of 0..10 are n % 3: the last ones are 7, 8 and 9.
+        // Record n has the key n % 3, so records 7, 8 and 9 are the last of their keys.
         facts.found.remove(&2);
         facts.found.remove(&6);
         assert!(verdict(&facts).is_good());

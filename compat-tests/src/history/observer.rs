@@ -54,7 +54,7 @@ pub struct Observer<'a> {
     pub address: &'a str,
     pub topics: &'a [Topic],
     pub observed: &'a Mutex<Observed>,
-    /// Set after each crash, cleared when the last records are read again.
+    /// Set after each crash, and cleared when the observer rereads its latest records.
     pub crashed: &'a AtomicBool,
     pub stop: &'a AtomicBool,
 }

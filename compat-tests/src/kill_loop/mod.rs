@@ -79,7 +79,7 @@ fn topics(power_cut: bool) -> Vec<Topic> {
         },
     ];
     if !power_cut {
-        // Data in the page cache survives a process crash.
+        // Without power failures, also test `durable.acks=false`, because data in the page cache survives a process crash.
         topics.push(Topic {
             configs: &[("durable.acks", "false")],
             ..plain("kill-cached", 2, 2, 20, 200)

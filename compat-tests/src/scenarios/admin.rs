@@ -139,7 +139,7 @@ fn replaced_configs(run: &mut Run<'_>, topic: &str) -> Result<()> {
     replace(run, json!({"segment.bytes": "4194304"}))?;
     wait_for_config(run, topic, "segment.bytes", "4194304")?;
     wait_for_config(run, topic, "retention.ms", "604800000")?;
-    // The broker rejects this, but the `rdkafka` crate hides the error. So check only that nothing changed.
+    // The broker rejects this request, but the `rdkafka` crate hides the error, so check only that nothing changed.
     let _ = replace(
         run,
         json!({"retention.ms": "a week", "segment.bytes": "8388608"}),

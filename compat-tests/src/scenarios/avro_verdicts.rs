@@ -198,7 +198,8 @@ impl Generator {
         }
     }
 
-    /// Avoids the two uses of an enclosing record that Java's parser fails on: a default, and a name without a namespace inside one.
+    /// Refers to a defined type. Avoids the two kinds of reference to an enclosing record on which Java's parser fails: one with a default, and one
+    /// to a name without a namespace from inside a namespace.
     fn reference(&self, place: &str, namespace: &str) -> (String, &'static str) {
         let name = &self.defined[self.choose(place, "target", self.defined.len())];
         let simple = name.rsplit('.').next().unwrap_or_default();

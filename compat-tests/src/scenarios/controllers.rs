@@ -31,7 +31,7 @@ pub fn listed() -> Vec<Test> {
     tests.into()
 }
 
-/// Two controllers and no broker: Kafka's tools and ours find the leader from either one.
+/// With two controllers and no broker, Kafka's tools and dohle's find the leader through either controller.
 fn at_its_port(_shared: &str) -> Result<()> {
     let ports = [free_port()?, free_port()?].map(|port| format!("127.0.0.1:{port}"));
     let voters = format!("ensemble.voters=1@{},2@{}", ports[0], ports[1]);

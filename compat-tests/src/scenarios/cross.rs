@@ -10,7 +10,7 @@ use super::{Run, Test};
 use crate::client::{CLIENTS, Client};
 use crate::wire::Incoming;
 
-/// A topic of one partition that a client filled with one compression.
+/// A single-partition topic that one client has filled using one compression codec.
 struct Written {
     codec: &'static str,
     topic: String,

@@ -21,7 +21,7 @@ pub enum Fault {
 impl Fault {
     pub const ALL: [Self; 3] = [Self::Flipped, Self::Truncated, Self::Missing];
 
-    /// Flips or truncates in the middle. Returns false if there is nothing to damage.
+    /// Flips a bit in the middle of the file, or truncates the file there. Returns false if there is nothing to damage.
     pub fn apply(self, path: &Path) -> Result<bool> {
         if path.is_dir() {
             fs::remove_dir_all(path)?;
@@ -90,7 +90,7 @@ pub fn stop(cluster: &Cluster, node: u16, signal: Signal) -> Result<()> {
     })
 }
 
-/// Whether a command succeeded, and all that it printed.
+/// Whether a command succeeded, and its complete output.
 pub fn outcome(output: &Output) -> (bool, String) {
     let text = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     (output.status.success(), text.concat())

@@ -179,7 +179,7 @@ fn stopped() -> Result<()> {
         fill(&cluster, topic, &[1])?;
     }
     stop(&cluster, 1, Signal::KILL)?;
-    // An unfinished write is no damage.
+    // An unfinished write does not count as damage.
     let active = files(&folder(&cluster, 1, "new"), ".log")
         .pop()
         .context("no segment")?;
@@ -313,7 +313,7 @@ fn skip() -> Result<()> {
     skip_a_commit(&cluster)
 }
 
-/// A coordinator that cannot load its partition works again after the skip, with the other groups' offsets.
+/// After `dohle log skip`, a coordinator that could not load its partition works again, and still has the other groups' offsets.
 fn skip_a_commit(cluster: &Cluster) -> Result<()> {
     const OFFSETS: &str = "__consumer_offsets";
     let coordinator =
@@ -360,7 +360,8 @@ fn skip_a_commit(cluster: &Cluster) -> Result<()> {
     })
 }
 
-/// Two markers are destroyed after `kill -9`. The transaction index proves the abort, but not the last commit.
+/// Two transaction markers are destroyed after `kill -9`. The transaction index shows that one transaction was aborted, but cannot show that the last
+/// one was committed.
 fn skip_markers() -> Result<()> {
     use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer as _, ThreadedProducer};
     let cluster = Cluster::start(1, &[NO_SCRUBBER, "transaction.state.log.num.partitions=1"])?;
@@ -421,7 +422,7 @@ fn skip_markers() -> Result<()> {
     check_records(&cluster, "t", &values)
 }
 
-/// The older release opens our files and changes them; ours opens them again and finds no damage.
+/// An older release opens and modifies the current release's files. The current release then opens them again and finds no damage.
 fn rollback() -> Result<()> {
     let older = std::env::var_os(super::rolling::OLDER).context("no older binary")?;
     let cluster = Cluster::start(1, &[])?;

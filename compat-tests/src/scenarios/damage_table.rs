@@ -1,7 +1,8 @@
-//! Every kind of file in a log directory, damaged in every way: clients must notice nothing, and the node must heal without help.
+//! Damages every kind of file in a log directory in every way. Clients must notice nothing, and the node must repair itself without help.
 //!
-//! A round fills new topics, stops one of three nodes, damages its files and starts it again. Each cell of a partition's file has a topic of its
-//! own, so one round covers all of them. A file of the directory itself takes a round for each fault.
+//! A round fills new topics, stops one of three nodes, damages its files and starts it again. A cell is one combination of a file, a fault, and
+//! whether the damaged node is the leader. For the files of a partition, each cell has its own topic, so one round covers all cells. A file that
+//! belongs to the whole log directory needs one round for each fault.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -29,7 +30,7 @@ const TRANSACTIONS: usize = 8;
 const RECORDS_PER_TRANSACTION: usize = 3;
 const VALUE_BYTES: usize = 300;
 const SEGMENT_BYTES: &str = "2700";
-/// DeleteRecords removes the records below.
+/// DeleteRecords removes the records below this offset.
 const LOG_START: i64 = 6;
 
 const ACTIVE_SEGMENT: &str = "active .log";
@@ -198,7 +199,7 @@ fn round(cluster: &Cluster, cells: &mut [Cell], signal: Signal) -> Result<()> {
     let data = cluster.data_dir(VICTIM);
     let paths: Vec<_> = cells.iter().map(|cell| cell.path(&data)).collect();
     for (cell, path) in cells.iter_mut().zip(paths) {
-        // The two cells of a directory's file share it.
+        // A file that belongs to the whole log directory is shared by two cells, so damage it only once.
         let is_damaged = match path {
             Some(path) if damaged.contains_key(&path) => damaged[&path],
             Some(path) => *damaged
@@ -282,7 +283,7 @@ fn fill(cluster: &Cluster, cells: &[Cell]) -> Result<i64> {
         .set("linger.ms", "1000")
         .create()?;
     producer.init_transactions(wait::SOON)?;
-    // Later than the markers, so that the records decide the time index.
+    // Use timestamps later than those of the transaction markers, so that the records determine the time index.
     let later = SystemTime::now() + Duration::from_secs(600);
     let first_timestamp = i64::try_from(later.duration_since(UNIX_EPOCH)?.as_millis())?;
     for first in (0..TRANSACTIONS).map(|at| at * RECORDS_PER_TRANSACTION) {

@@ -195,8 +195,8 @@ fn broker_killed(client: &'static Client) -> Result<()> {
     })
 }
 
-/// The same scenario on three nodes. Kills the transaction coordinator, the group coordinator and the output's leader in turn. The last node
-/// hands over its leaderships and stops cleanly.
+/// The same scenario on three nodes. Kills the transaction coordinator, the group coordinator and the leader of the output topic in turn. The last
+/// node hands over its leaderships and stops cleanly.
 fn nodes_killed(client: &'static Client) -> Result<()> {
     let cluster = Cluster::start(3, &TRANSACTIONS_ON_THREE)?;
     cluster.wait_until_whole()?;

@@ -93,7 +93,7 @@ impl Asker {
             let asked = self.types(&format!("explain {words}"));
             told = asked.unwrap_or_else(|error| error.to_string());
             let first = told.lines().next().unwrap_or_default();
-            // The test machine's disk may be nearly full. That finding ranks below broker problems, so it hides none.
+            // The test machine's disk may be nearly full. That finding ranks below broker problems, so it cannot hide one.
             let is_full = cause == WELL && first.starts_with("the disk of ");
             let is_told = cause.split('…').all(|part| first.contains(part));
             let is_told = is_told || is_full && !told.contains("has no leader");

@@ -91,7 +91,7 @@ fn wrong_address(_shared: &str) -> Result<()> {
     Ok(())
 }
 
-/// As root, runs on another user's data, as with sudo. Other users run it on their own data.
+/// If the test runs as root, the command runs on another user's data, as with sudo. Otherwise it runs on the user's own data.
 fn standalone(_shared: &str) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (program, data) = (dir.path().join("dohle"), dir.path().join("data"));
@@ -193,7 +193,7 @@ fn start_script(_shared: &str) -> Result<()> {
     has(&["--config", "own.toml", "config"], "log.dirs", "own")?;
     has(&["KAFKA_CFG_LOG_DIRS=a,b", "config"], "log.dirs", "a,b")?;
 
-    // Testcontainers for Go formats with a new id at every start.
+    // Testcontainers for Go formats the storage with a new cluster id at every start.
     script(
         dir,
         "kafka-storage",
@@ -205,7 +205,7 @@ fn start_script(_shared: &str) -> Result<()> {
     fs::write(dir.join("mounted/meta.properties"), "")?;
     has(&["config"], "cluster.id", "")?;
 
-    // A command that does not work on a node would reject the node's configuration.
+    // A command that does not operate on a node must not be given the node's configuration, which it would reject.
     ensure!(script(dir, "run", &["completions", "bash"])?.contains("dohle"));
 
     // These commands share their names with system programs.

@@ -78,7 +78,7 @@ pub(super) fn spawn(cluster: &Cluster, node: u16) -> Result<()> {
         .stderr(log)
         .spawn()?;
     fs::write(dir.join("pid"), format!("{}\n", child.id()))?;
-    // The cluster kills the process by its id.
+    // The cluster later kills the process by its pid.
     std::thread::spawn(move || child.wait_with_output());
     Ok(())
 }

@@ -53,7 +53,7 @@ fn hostile_inputs() -> Vec<(&'static str, Vec<u8>)> {
     let noise: Vec<u8> = (0..4096).map(|_| random.random::<u8>() | 0x80).collect();
     let tls = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[0x5a; 506]].concat();
     let huge_array = 0x7fff_ffff_i32.to_be_bytes().to_vec();
-    // A compact array whose count is an unsigned varint of five 0xff-ish bytes.
+    // A compact array whose count is the largest five-byte unsigned varint.
     let huge_compact = [&[0][..], &[0xff, 0xff, 0xff, 0xff, 0x0f]].concat();
     vec![
         (

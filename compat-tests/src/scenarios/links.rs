@@ -205,7 +205,7 @@ fn by_link((version, count): Case, is_long: bool) -> Result<(KafkaRelease, Clien
         share_at(&old, SHARE_GROUP, "plain", 1)?;
     }
 
-    // One group moves ahead of its topics.
+    // Promote one group before its topics.
     let (early, others) = APPLICATIONS.split_at(1);
     clients.stop(early)?;
     link(&ours, &["promote", "old", "--group", "early"])?;

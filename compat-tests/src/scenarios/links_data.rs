@@ -68,7 +68,7 @@ fn init(broker: &Broker, transactional_id: Option<&str>) -> Result<Producer> {
     if let Some(id) = transactional_id {
         spoken::coordinator(&broker.address, 1, id)?;
     }
-    // `spoken` replaces producer ids with names that are valid on one connection only.
+    // Do not use `spoken` here, because it replaces producer ids with placeholders that are valid on only one connection.
     wait::until("InitProducerId succeeds", wait::SOON, || {
         let (error, id, epoch) = init_producer(&broker.address, transactional_id, wait::SOON)?;
         Ok((error == 0).then_some((id, epoch)))
@@ -143,7 +143,7 @@ fn old_producers() -> Result<()> {
     Ok(())
 }
 
-/// The first attempt advances the checkpoint past an aborted transaction, without writing to the source.
+/// The first failback advances the checkpoint past an aborted transaction, without writing to the source cluster.
 fn second_failback() -> Result<()> {
     let (old, new) = clusters(&[])?;
     migrate(&old, &new)?;
@@ -161,7 +161,7 @@ fn second_failback() -> Result<()> {
 
 const PARTITIONS: usize = 12;
 
-/// Commits offset 0 with 4,000 copies of `letter` in each partition of `wide`, one request each.
+/// Commits offset 0 for each partition of `wide`, in one request per partition. The commit metadata is `letter` repeated 4,000 times.
 fn commit_wide(address: &str, letter: &str) -> Result<()> {
     for index in 0..PARTITIONS {
         let partition = json!({"partition_index": index, "committed_leader_epoch": 1000, "committed_metadata": letter.repeat(4000)});
@@ -172,7 +172,7 @@ fn commit_wide(address: &str, letter: &str) -> Result<()> {
     Ok(())
 }
 
-/// Waits until every partition has that commit, without its leader epoch.
+/// Waits until every partition has the commit from `commit_wide`, without its leader epoch.
 fn has_wide(address: &str, letter: &str) -> Result<()> {
     let request = json!({"group_id": "g", "topics": null});
     wait::until("the commits are copied", wait::SOON, || {
@@ -286,7 +286,8 @@ fn restricted_user() -> Result<()> {
     spoken::commit(&old.address, "other-team", "t", 1)?;
     allow(old, "read,describe-configs", "topic/t")?;
 
-    // Without a login the broker closes the connection, which is retried, so only the file's change can end that.
+    // Without credentials, the broker closes the connection and the link retries. The link can therefore succeed only by noticing that the file has
+    // changed.
     let (new, file) = (Broker::start(&SMALL)?, tempfile::NamedTempFile::new()?);
     fs::write(&file, format!("bootstrap.servers={bootstrap}\n"))?;
     let path = file.path().display();

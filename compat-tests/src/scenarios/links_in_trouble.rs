@@ -152,7 +152,7 @@ fn stray_during_failback() -> Result<()> {
     Ok(())
 }
 
-/// Only the source moves a mirror's log start, and a group cannot be ahead of its log end.
+/// Only the source cluster advances a mirror topic's log start offset, and a group's offset cannot exceed the mirror topic's log end offset.
 fn log_bounds() -> Result<()> {
     let (old, new) = clusters()?;
     spoken::commit(&old.address, "ahead", "a", 500)?;
@@ -204,7 +204,7 @@ fn late_batch() -> Result<()> {
     Ok(())
 }
 
-/// A stray record leaves a gap in the numbering of the reverse link.
+/// A record that is written directly to the old cluster shifts the offsets of the records that the reverse link copies afterwards.
 fn behind_a_stray() -> Result<()> {
     let (old, new) = clusters()?;
     typed(&old, "topics create c --config cleanup.policy=compact")?;

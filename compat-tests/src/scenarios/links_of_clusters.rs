@@ -98,12 +98,12 @@ fn behind(_shared: &str) -> Result<()> {
         waits.and(promoted)
     })?;
     ensure!(read(&ours.address, "t")? == read(&first, "t")?);
-    // One broker suffices for the write here, whatever the source topic required.
+    // One broker is enough for a write to the promoted topic, regardless of how many replicas the source topic required.
     write(&ours.address, "t", -1, &values("own", 1))?;
     has(&ours.address, 5)
 }
 
-/// The log start offset is inside a batch, which is committed here shortly after it arrives. Also tests revoking permissions.
+/// The source's log start offset is inside a batch, which the destination commits shortly after it arrives. Also tests revoking permissions.
 fn trimmed(_shared: &str) -> Result<()> {
     const AUTHORIZER: &str =
         "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";

@@ -128,7 +128,7 @@ fn cases() -> Vec<Case> {
     let mut huge = vec![0; 61];
     huge[8..12].copy_from_slice(&0x7fff_0000_i32.to_be_bytes());
     huge[16] = 2;
-    // Version, producer, first, last and last stable offset: a transaction that ended before its segment.
+    // Version, producer id, first offset, last offset and last stable offset of a transaction that ended before its segment begins.
     let mut stray = vec![0; 34];
     stray[33] = 1;
     let mut cases = vec![
@@ -350,7 +350,7 @@ impl Edit {
             }
             Edit::Remove(which, suffix) => {
                 let path = segment(dir, *which)?.with_extension(suffix);
-                // A killed broker may not have written it.
+                // A killed broker may not have written the file.
                 if path.exists() {
                     fs::remove_file(path)?;
                 }

@@ -167,7 +167,7 @@ fn restored_producer_ids(_shared: &str) -> Result<()> {
     Ok(())
 }
 
-/// Rewrites the log as an early release would have written it. Returns the marks that it held.
+/// Rewrites the metadata log without cluster marks, as an early release would have written it. Returns the marks that the log contained.
 fn remove_marks(data: &Path) -> Result<Vec<u64>> {
     let dir = data.join("zab");
     let mut recovered = ZabLog::open(Arc::new(RealStorage), &dir, 1)?.recovered;
@@ -208,7 +208,7 @@ fn unmarked(_shared: &str) -> Result<()> {
     cluster.restart_all()?;
     cluster.wait_until_whole()?;
     for node in 1..=3 {
-        // A node responds after it has applied the topic, which follows the mark.
+        // A node responds only after it has applied the new topic, which comes after the cluster mark in the metadata log.
         create(&cluster.address(node), &format!("after-{node}"))?;
     }
     cluster.kill_all()?;

@@ -86,7 +86,7 @@ fn check_records(broker: &Broker) -> Result<()> {
     expect(broker, "groups describe readers", "orders")
 }
 
-/// Returns the log.
+/// Waits until the broker exits with an error, and returns its log.
 fn fails(broker: &mut Broker) -> Result<String> {
     let status = wait::until("the node exits", wait::SOON, || broker.exited())?;
     broker.end_anyhow(Signal::KILL)?;
@@ -154,7 +154,7 @@ fn lost(_shared: &str) -> Result<()> {
     check_records(&broker)
 }
 
-/// Neither the directories nor the option have the partition count of `__consumer_offsets`.
+/// Neither the log directories nor the option reveal the original partition count of `__consumer_offsets`.
 fn lost_partition_count(_shared: &str) -> Result<()> {
     let mut broker = Broker::unstarted(&["offsets.topic.num.partitions=3"])?;
     broker.launch()?;

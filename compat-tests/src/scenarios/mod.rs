@@ -126,7 +126,7 @@ impl Run<'_> {
         self.driver.get("consume", request, "records")
     }
 
-    /// The one offset that ListOffsets gives for `earliest`, `latest` or `max_timestamp`.
+    /// The offset that ListOffsets returns for `earliest`, `latest` or `max_timestamp`.
     pub fn list_offset(&mut self, topic: &str, partition: i32, spec: &str) -> Result<i64> {
         self.driver.get(
             "list_offset",

@@ -60,7 +60,7 @@ fn trouble() -> Result<()> {
     asker.types("topics create alone --partitions 3 --replicas 1")?;
     asker.types("groups reset idle --topic alone --to start --yes")?;
     logs(&cluster, "topics created: alone")?;
-    // Its coordinator holds one of the three partitions.
+    // The group's coordinator has one of the three partitions.
     for partition in 0..3 {
         asker.types(&format!("produce alone --partition {partition} v"))?;
     }

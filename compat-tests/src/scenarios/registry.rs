@@ -152,8 +152,7 @@ fn validation(_: &str) -> Result<()> {
     .map(drop)
 }
 
-/// The keys of Confluent, of old Karapace releases, and of Redpanda.
-/// The topic was created on a single broker.
+/// The registry's topic is created while the cluster has a single broker.
 fn growth(_: &str) -> Result<()> {
     use crate::ensemble::{Cluster, Nodes as _};
 

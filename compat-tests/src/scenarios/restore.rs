@@ -65,7 +65,7 @@ fn transact(driver: &mut Driver, base64: &str, commit: Option<bool>) -> Result<(
 
 /// Waits until the backup has everything that was written before the call.
 pub(super) fn wait_for_backup(broker: &Broker) -> Result<()> {
-    // A partition that the backup has only just noticed looks current, so this waits twice.
+    // Wait twice, because a partition that the backup has only just discovered appears to be up to date.
     for _ in 0..2 {
         let since = Instant::now();
         wait::until("the backup is current", wait::SOON, || {

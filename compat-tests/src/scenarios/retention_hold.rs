@@ -94,7 +94,7 @@ fn held(_shared: &str) -> Result<()> {
     let mut broker = node(&store, "log.retention.ms=1")?;
     broker.launch()?;
     broker.end(Signal::TERM)?;
-    // A cluster that only reads its bucket keeps its local segments.
+    // Take over the bucket, because a cluster with read-only access to its bucket keeps its local segments.
     broker.command(&["standalone", "--yes", "--take-over", "--force"])?;
     broker.launch()?;
     let options = [
@@ -106,7 +106,7 @@ fn held(_shared: &str) -> Result<()> {
     for (topic, option) in TOPICS.into_iter().zip(options) {
         fill(&broker, topic, option)?;
     }
-    // These deletions continue, and prove that retention has looked at the topics.
+    // These deletions are not affected by the retention hold, so they prove that the retention check has run on the topics.
     fill(&broker, "trimmed", "retention.ms=-1")?;
     run(&broker, "log trim trimmed --before end")?;
     for topic in ["trimmed", "tiered"] {
@@ -148,7 +148,7 @@ fn held(_shared: &str) -> Result<()> {
     Ok(())
 }
 
-/// The other broker's address may belong to the original cluster, which clients of the copy must not write to.
+/// The other broker's address may still belong to the original cluster. Clients of the copy must not write to that cluster.
 fn survivor(_shared: &str) -> Result<()> {
     let cluster = Cluster::start(2, &["broker.session.timeout.ms=4000"])?;
     let dohle = |line: &str| -> Result<String> {

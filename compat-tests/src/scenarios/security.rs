@@ -41,7 +41,7 @@ pub(super) fn certificates(dir: &Path) -> Result<(PathBuf, PathBuf)> {
 pub(crate) fn certificates_for(dir: &Path, hosts: &[&str]) -> Result<(PathBuf, PathBuf)> {
     let mut authority = CertificateParams::new(Vec::new())?;
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    // With the same name as the server, the CA would be mistaken for the server's certificate.
+    // Give the CA its own name. With the server's name, the CA would be mistaken for the server's certificate.
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, "an authority");
     authority.distinguished_name = name;

@@ -231,7 +231,7 @@ fn failures() -> Result<()> {
         Some(())
     })?;
     site.expect_failure("", "s ahead of the broker's")?;
-    // kinit would inherit the offset.
+    // Remove the ticket cache, or kinit would inherit the clock offset.
     fs::remove_file(kdc.path("tickets"))?;
 
     kdc.run("kinit", &format!("-l 3s -S kafka/localhost {KINIT}"))?;
@@ -248,7 +248,7 @@ fn failures() -> Result<()> {
     }
 
     fs::copy(kdc.path("other.keytab"), kdc.path("kafka.keytab"))?;
-    // All options are on the command line.
+    // The file can be empty, because all options are on the command line.
     let empty = kdc.path("empty.properties");
     fs::write(&empty, "")?;
     let checked = site.broker.command(&["check", &empty.to_string_lossy()]);

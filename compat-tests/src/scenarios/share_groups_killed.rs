@@ -27,7 +27,7 @@ const BROKER_KILLS: usize = 6;
 const HEARD_WITHIN: Duration = Duration::from_secs(3);
 /// Half of the 30-second record lock.
 const SURELY_HELD: Duration = Duration::from_secs(15);
-/// Only kills move leaders, and a killed member's partitions are reassigned quickly.
+/// Leaders change only when a broker is killed, and a killed member's partitions are reassigned quickly.
 const OPTIONS: [&str; 8] = [
     "auto.leader.rebalance.enable=false",
     "auto.rebalance.enable=false",
@@ -53,7 +53,7 @@ pub fn listed() -> Vec<Test> {
 
 type Place = (i32, i64);
 
-/// The acknowledgement type for a record. One in a thousand is rejected, and another one always fails.
+/// The acknowledgement type for a record. Of every thousand records, one is rejected and one is always released.
 fn word((_, offset): Place) -> &'static str {
     match offset % 1000 {
         333 => "REJECT",

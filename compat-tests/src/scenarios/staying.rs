@@ -312,7 +312,7 @@ fn follower_stops(_shared: &str) -> Result<()> {
     shown(&first, "t", |t| t.in_sync == 1).map(drop)
 }
 
-/// If a pending request failed, the producer's retry would duplicate its records.
+/// Replacing a follower must not fail pending produce requests, because the producer's retry would duplicate their records.
 fn follower_exchanged(_shared: &str) -> Result<()> {
     let cluster = brokers(3, &[])?;
     let at = cluster.address(1);

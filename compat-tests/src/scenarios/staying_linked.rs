@@ -90,7 +90,7 @@ fn restart(source: &mut Broker) -> Result<()> {
     shown(&source.address, "t", |t| t.epoch > before).map(drop)
 }
 
-/// A follower has records from an epoch of which the next leader has none. The follower is in sync, and may become the leader after that.
+/// An in-sync follower has records from a leader epoch in which the next leader has no records. That follower may later become the leader itself.
 fn led_from_behind(_shared: &str) -> Result<()> {
     let mut source = source()?;
     let cluster = linked_cluster(&source)?;

@@ -144,7 +144,7 @@ fn anew(_shared: &str) -> Result<()> {
     Ok(())
 }
 
-/// The log must keep the previous snapshot, in case the leader's latest one is lost.
+/// Pruning must keep the previous snapshot in the log, in case the leader's latest snapshot is lost.
 fn pruned(_shared: &str) -> Result<()> {
     let [offsets, states] = ONE_PARTITION_EACH;
     let often = "share.coordinator.state.topic.prune.interval.ms=50";

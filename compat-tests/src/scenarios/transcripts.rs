@@ -241,7 +241,7 @@ impl Terminal {
             text = pattern.replace_all(&text, *with).into_owned();
         }
         if matches!(self.servers, Servers::Apache(_)) {
-            // A record takes one more byte if the Java producer is slow to append it, and this broker lists mechanisms in arbitrary order.
+            // A record takes one more byte if the Java producer is slow to append it, and Apache Kafka lists SCRAM mechanisms in arbitrary order.
             text = text
                 .replace("size: 86 ", "size: 85 ")
                 .replace("\"size\":86,", "\"size\":85,");

@@ -18,7 +18,7 @@ use crate::netns::{self, NetworkCluster};
 use crate::switch::Policy;
 use crate::{requests, wait};
 
-/// Only a report of the disk can remove a replica from the ISR within a test.
+/// Disables the lag limit for the duration of a test, so that a replica leaves the ISR only if its disk is reported as unhealthy.
 const NO_LAG_LIMIT: &str = "replica.lag.time.max.ms=600000";
 const QUICK_PREFERRED_ELECTIONS: &str = "leader.imbalance.check.interval.seconds=1";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -110,7 +110,7 @@ fn avoids_first(partitions: &[(i32, Vec<i32>)]) -> bool {
     all.all(|(leader, isr)| *leader > 1 && isr.len() == 2 && !isr.contains(&1))
 }
 
-/// Until the leaders and ISRs that one node reports are as expected.
+/// Waits until the leaders and ISRs that one node reports are as expected.
 fn wait_for(
     cluster: &impl Nodes,
     node: u16,
@@ -247,7 +247,7 @@ fn cut_off_leader() -> Result<()> {
     producer.context().check_all_read(&bootstrap)
 }
 
-/// Stopped peers look like a network failure. Once they are dead, none of them can lead, and consumers may read again.
+/// Paused peers look like a network failure. Once they are killed, none of them can be the leader, so consumers may read from the last broker again.
 fn last_broker() -> Result<()> {
     let cluster = Cluster::start(3, &[])?;
     prepare(&cluster)?;
@@ -260,7 +260,7 @@ fn last_broker() -> Result<()> {
 }
 
 fn silent_followers() -> Result<()> {
-    // The stopped followers are not fenced, so nothing but the leader keeps them out.
+    // The paused followers are not fenced, so only the partition leader keeps them out of the ISR.
     let options = [
         "broker.session.timeout.ms=600000",
         "replica.lag.time.max.ms=1500",
@@ -305,7 +305,7 @@ fn planned_handovers() -> Result<()> {
         wait_for(&cluster, 2, "broker 1 leads again", is_balanced)?;
         let address = cluster.address(2);
         let asker = Asker { address };
-        // The first removes a leader at once, the second when broker 1 has caught up.
+        // The first reassignment removes a leader at once. The second removes one after broker 1 has caught up.
         for brokers in [[2, 3], [1, 3]] {
             let [first, second] = brokers;
             asker.types(&format!("reassign move {TOPIC} --to {first},{second}"))?;

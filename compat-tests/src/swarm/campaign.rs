@@ -35,12 +35,12 @@ pub struct Summary {
     /// The sum of the runs' durations, without shrinking.
     pub seconds: u64,
     pub records: usize,
-    /// How often each action applied, in the runs that passed.
+    /// How often each action was performed, in the runs that passed.
     pub actions: BTreeMap<&'static str, usize>,
     pub pairs_covered: usize,
     /// This includes pairs that exclude each other.
     pub pairs_not_covered: usize,
-    /// The first of those pairs.
+    /// The first few pairs that were not covered.
     pub not_covered: Vec<String>,
     pub failures: Vec<String>,
     #[serde(skip)]

@@ -27,7 +27,7 @@ const MAX_OPEN_FILES: usize = 3000;
 /// More than the largest record with its share of batch headers, markers and indexes.
 const BYTES_PER_RECORD: u64 = 1000;
 
-/// Retries until `attempt` succeeds. A `Violation` is final, and so is the last error after the deadline.
+/// Retries until `attempt` succeeds. Fails at once on a `Violation`, and with the last error once the deadline has passed.
 pub fn eventually<T>(
     shared: &Shared,
     kind: &'static str,
@@ -124,7 +124,7 @@ pub fn wait_for_transactions(shared: &Shared, client: &mut Client) -> Result<()>
     })
 }
 
-/// Pauses the workloads, and compares every replica and every register with the model.
+/// Pauses the workloads, and compares every replica and every register (committed offsets, ACLs and schema ids) with the model.
 pub fn safety(shared: &Shared, client: &mut Client) -> Result<()> {
     let _paused = shared.pause();
     let model = shared.model().clone();
@@ -266,7 +266,7 @@ pub fn liveness(shared: &Shared, client: &mut Client) -> Result<()> {
         );
     }
     wait_for_consumers(shared, client)?;
-    // The copy keeps running until here, so that it has had time to do harm.
+    // The cloned cluster has kept running until now, so that it had time to cause any damage that it can.
     cluster.remove(CLONE);
     wait_until_in_sync(shared, client)?;
     eventually(shared, "dohle explain reports a problem", || {
@@ -279,7 +279,8 @@ pub fn liveness(shared: &Shared, client: &mut Client) -> Result<()> {
     })
 }
 
-/// Keeps the cleaners at work until each replica has removed the overwritten values and the tombstones, which can hide revived keys.
+/// Keeps writing until compaction has removed the overwritten values and the tombstones on each replica. Until then, they could hide a deleted key
+/// that has reappeared.
 fn complete_compaction(shared: &Shared, client: &mut Client, topic: &Topic) -> Result<()> {
     let last_id = shared.model().new_id();
     let mut random = StdRng::seed_from_u64(last_id);

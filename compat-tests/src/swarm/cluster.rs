@@ -23,14 +23,14 @@ use crate::ensemble::{Nodes, log_tail};
 use crate::scenarios::security::certificates_for;
 use crate::{binary, wait};
 
-/// The slots of the cluster's nodes are their ids. These slots are for single nodes beside the cluster.
+/// A slot identifies one process of a run. A cluster node's slot is its id, and these slots are for standalone nodes outside the cluster.
 pub const LINK_SOURCE: u16 = 21;
 pub const CLONE: u16 = 22;
 pub const REHEARSAL: u16 = 23;
 pub const MAX_NODES: u16 = 6;
 pub const HTTP_TOKEN: &str = "a-token-for-the-swarm-test";
 
-/// Short intervals, so that the work of days happens within a run.
+/// Short intervals, so that background work that normally takes days happens within one run.
 const OPTIONS: &str = "auto.create.topics.enable=false group.initial.rebalance.delay.ms=0 replica.lag.time.max.ms=5000
     log.retention.check.interval.ms=500 log.segment.delete.delay.ms=200 log.cleaner.backoff.ms=300 log.cleaner.dedupe.buffer.size=2097152
     log.durable.journal.bytes=1048576 leader.imbalance.check.interval.seconds=5 worker.threads=2

@@ -53,7 +53,7 @@ pub struct Failure {
 pub struct Report {
     /// The number of steps that have begun.
     pub steps: usize,
-    /// The actions that applied to the cluster.
+    /// The actions that were performed on the cluster.
     pub actions: Vec<Action>,
     pub records: usize,
     pub duration: Duration,

@@ -89,7 +89,8 @@ fn relay(
                 let processes = lock(state).processes.clone();
                 owner(&processes, peer, proxy)
             });
-            // A connection without an owner belongs to a process that has exited, and must not outlast its isolation.
+            // A connection without an owner belongs to a process that has exited. Do not hold its data back, or the data would be delivered after the
+            // isolation ends.
             let Some(source) = source else { return false };
             source != target_slot && (isolated.contains(&source) || isolated.contains(&target_slot))
         };

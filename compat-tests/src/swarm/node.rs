@@ -16,7 +16,7 @@ use super::model::Violation;
 use crate::ensemble::log_tail;
 use crate::wait;
 
-/// The first port of each kind. A node adds its slot.
+/// The first port of each kind. A node's port is this number plus its slot.
 #[derive(Clone, Copy)]
 pub enum Port {
     Client = 19100,
@@ -135,7 +135,7 @@ impl Node {
             return Ok(());
         };
         kill_process(Pid::from_child(process), signal)?;
-        // Each thread continues until it has received the signal.
+        // Each thread keeps running until it has received the signal.
         wait::until("all threads are paused", wait::SOON, || {
             let threads = fs::read_dir(format!("/proc/{}/task", process.id()))
                 .into_iter()

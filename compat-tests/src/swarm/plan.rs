@@ -1,6 +1,6 @@
-//! The features and steps that a run can pick from, and the choice that a seed makes among them.
+//! The features and steps that a run can pick from, and how a seed selects among them.
 //!
-//! A run enables only a random subset. A feature that is always on would hide the faults that need its absence.
+//! A run enables only a random subset of the features. A feature that is always on would hide the bugs that occur only when it is off.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -42,7 +42,7 @@ named! {
         PreviousRelease = "previous-release",
         Compacted = "compacted",
         Tombstones = "tombstones",
-        /// The cleaners of all brokers but one run rarely.
+        /// On all brokers except one, the log cleaner runs rarely.
         LateCleaners = "late-cleaners",
         Tiered = "tiered",
         Validated = "validated",

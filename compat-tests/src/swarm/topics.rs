@@ -44,7 +44,7 @@ impl Topic {
             ));
         }
         if plan.has(Feature::Tiered) {
-            // With the longer time, many segments are in both tiers.
+            // With the longer local retention, many segments are in both tiers.
             let local = if plan.seed.is_multiple_of(3) {
                 "local.retention.ms=20000"
             } else {

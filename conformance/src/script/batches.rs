@@ -10,7 +10,7 @@ use super::decode::bytes_word;
 use super::encode::bytes_of;
 use super::names::Names;
 
-/// Records that a script writes are small.
+/// The size limit, which is generous because scripts write only small records.
 const MAX_BYTES: usize = 16 << 20;
 
 fn text<'a>(object: &'a Map<String, Value>, name: &str) -> Option<&'a str> {
@@ -53,7 +53,7 @@ const OF_A_BATCH: [&str; 8] = [
 ];
 const OF_A_RECORD: [&str; 4] = ["key", "value", "timestamp", "headers"];
 
-/// The bytes of a batch, or of several in a row.
+/// Encodes one batch, or several consecutive batches.
 pub fn encode(value: &Value, names: &mut Names) -> Result<Vec<u8>, ScriptError> {
     match value {
         Value::String(hex) => bytes_of(hex),

@@ -50,7 +50,7 @@ pub fn default_of(field: &Field) -> Value {
     }
 }
 
-/// Printable text as it is, else `0x…`.
+/// Returns printable text unchanged, and other bytes as hex (`0x…`).
 pub fn bytes_word(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.starts_with("0x") && !text.contains(char::is_control) => text.to_owned(),

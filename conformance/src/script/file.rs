@@ -298,7 +298,7 @@ fn parse_action(text: &str) -> Result<(Action, &str), ScriptError> {
     ))
 }
 
-/// Describes how dohle's responses differ from the expected ones. These are Kafka's, unless the script documents a difference.
+/// Describes how dohle's responses differ from the expected ones. The expected responses are Kafka's, unless the script documents a difference.
 pub fn difference(step: &Step, ours: &Answers) -> Option<String> {
     let (expected, whose) = match &step.differs {
         Some((_, instead)) if *instead == step.answers => {

@@ -44,7 +44,7 @@ pub use file::{Action, Answer, Answers, Item, Script, Step, difference};
 pub use line::Line;
 pub use run::{Ran, run};
 
-/// Why a script cannot be read, or run.
+/// Why a script cannot be parsed or run.
 #[derive(Debug, thiserror::Error)]
 pub enum ScriptError {
     #[error("{0}")]

@@ -72,7 +72,8 @@ struct TokenRequest {
     max_lifetime_ms: i64,
 }
 
-/// A login with a delegation token has no groups, and so escapes their deny ACLs. A user with groups therefore needs an explicit grant.
+/// Whether the requester may create a token for `owner` despite belonging to user groups. A login with a delegation token has no groups, so it
+/// bypasses their deny ACLs. A user with groups therefore needs an explicit grant.
 fn may_shed_groups(ctx: &RequestContext, owner: &str) -> bool {
     let user = Requester {
         principal: &ctx.principal,
@@ -85,7 +86,7 @@ fn may_shed_groups(ctx: &RequestContext, owner: &str) -> bool {
         || strict.allows(acls, user, Operation::CreateTokens, resource)
 }
 
-/// Also returns the token's password.
+/// Creates the token, and returns it with its password.
 async fn create(
     ctx: &RequestContext,
     requested: TokenRequest,
@@ -99,7 +100,7 @@ async fn create(
     {
         return Err(ErrorCode::DelegationTokenAuthorizationFailed.into());
     }
-    // A token for another owner escapes the requester's groups too.
+    // A token for another owner also bypasses the deny ACLs of the requester's groups.
     if !may_shed_groups(ctx, &owner) {
         ctx.report_denial(Operation::CreateTokens, ResourceType::User, &owner);
         return Err(ErrorCode::DelegationTokenAuthorizationFailed.into());

@@ -64,10 +64,12 @@ fn keeps_out(ctx: &RequestContext) -> bool {
     is_closed(&ctx.node.config(), &ctx.node.metadata())
 }
 
-/// All clients on this port are anonymous. If authentication alone protects the cluster, the port would bypass it.
+/// Whether the controller port rejects its clients. They are all anonymous, so the port would bypass the protection of a cluster that relies on
+/// authentication alone.
 fn is_closed(config: &BrokerConfig, image: &MetadataImage) -> bool {
     use SecurityProtocol::Plaintext;
-    // A dedicated controller has only the brokers' registrations, which do not show whether they require client certificates.
+    // A dedicated controller knows only the brokers' registrations, which do not show whether client certificates are required. It therefore assumes
+    // that any non-plaintext listener authenticates.
     let mut endpoints = image.brokers().flat_map(|broker| &broker.endpoints);
     let has_logins = match config.listeners.is_empty() {
         true => endpoints.any(|endpoint| endpoint.security_protocol != Plaintext),

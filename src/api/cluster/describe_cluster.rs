@@ -93,8 +93,8 @@ fn refusal(version: i16, endpoint_type: i8, at_controller: bool) -> Option<(Erro
     }
 }
 
-/// `ensemble.voters` overrides the logged address of a voter that has moved. A voter that started alone has no address in the log, and gets the
-/// one at which the tool reached it.
+/// The voters with the addresses to report. `ensemble.voters` overrides the address in the metadata log, in case a voter has moved. A voter that
+/// started alone has no address in the log, and is reported with the address at which the tool reached it.
 fn placed(voters: &Voters, config: &BrokerConfig, hosts: &BrokerHosts) -> Voters {
     let own = || {
         let host = match hosts {
@@ -114,7 +114,8 @@ fn placed(voters: &Voters, config: &BrokerConfig, hosts: &BrokerHosts) -> Voters
     Voters::new(placed)
 }
 
-/// The voters with their ensemble ports, and as the controller the first voter in `wanted`. Any voter forwards requests to the leader.
+/// Returns the controller's id, and the voters with their ensemble ports. The reported controller is the first node in `wanted` that is a voter. Any
+/// voter forwards requests to the leader.
 fn voters(voters: &Voters, wanted: [NodeId; 2]) -> (BrokerId, Vec<DescribeClusterBroker>) {
     let controller = wanted.into_iter().find(|id| voters.contains(*id));
     let shown = voters.iter().map(|(id, voter)| {

@@ -88,7 +88,7 @@ fn tiered(ctx: &RequestContext, query: &[u8]) -> Option<Vec<u8>> {
             return json(problems);
         }
     };
-    // Without a response, the client would not ask for problems, although the backup has one.
+    // Respond even without tiered topics if the backup has a problem. The client asks for problems only after it gets this response.
     let monitor = ctx.node.hooks.tier_monitor();
     let has_problem = || monitor.is_some_and(|one| !one.problems(&ctx.node, &query).is_empty());
     if usages.is_empty() && !has_problem() || !may(ResourceType::Cluster, CLUSTER) {

@@ -119,7 +119,7 @@ pub(crate) fn describe(
     }
 }
 
-/// Lists each logger under a dotted name as well, because Kafka's tool accepts no colons in a key, and only listed loggers.
+/// Lists each logger under a dotted name as well. Kafka's tool accepts only loggers that are listed, and rejects colons in a key.
 fn both_ways(levels: &LogLevels) -> BTreeMap<String, &'static str> {
     let loggers = levels.loggers().into_iter();
     let named = loggers.flat_map(|(name, level)| [(name.replace("::", "."), level), (name, level)]);

@@ -117,8 +117,8 @@ fn describe(
     }
 }
 
-/// Adds overrides of options that only Kafka has. They are stored and shown, but have no effect. An option that Kafka lacks too belongs to a
-/// plugin, and may be a secret.
+/// Adds overrides of options that only Kafka has. They are stored and shown, but have no effect. An option that Kafka does not have either belongs to
+/// a plugin, and may be a secret.
 fn add_unknown(entries: &mut Vec<ConfigEntry>, overrides: &ConfigOverrides, source: ConfigSource) {
     for (name, value) in overrides {
         if entries.iter().any(|entry| entry.name == name.as_str()) {
@@ -126,7 +126,7 @@ fn add_unknown(entries: &mut Vec<ConfigEntry>, overrides: &ConfigOverrides, sour
         }
         let own = option_of_listener(name).map(|spec| spec.config_type);
         let is_known = kafka_only(name).is_some();
-        // Only their names indicate which are secrets.
+        // For options that only Kafka has, the name is the only indication of a secret.
         let has_secret = ["password", "jaas.config", "secret", "certificate", ".key"]
             .iter()
             .any(|secret| name.contains(secret));

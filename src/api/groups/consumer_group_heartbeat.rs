@@ -48,7 +48,7 @@ pub(crate) fn is_enabled(ctx: &RequestContext) -> bool {
     ctx.node.metadata().feature(GROUP_VERSION) > 0 && protocols.any(|name| name == "consumer")
 }
 
-/// An error without a specific message has none in Kafka's response either.
+/// An error with an empty message. Kafka's response has no message for such errors either.
 fn plain(error: ErrorCode) -> Refusal {
     Refusal::new(error, "")
 }

@@ -89,7 +89,8 @@ async fn find(
             Err(ApiError::new(code, "Transactional Id authorization failed.").into())
         }
         GROUP => {
-            // Only group clients get the error for a full disk. Transactional producers would treat it as fatal.
+            // Only group clients get the original error if the topic cannot be created, for example on a full disk. Transactional producers would
+            // treat that error as fatal.
             ctx.node.make_internal_topic(CONSUMER_OFFSETS).await?;
             let index = ctx.node.groups.partition_of(key);
             Ok(find_leader(ctx, CONSUMER_OFFSETS, index)?)

@@ -46,7 +46,7 @@ pub(crate) fn check_filled(fields: &[(&str, Option<&str>)]) -> Result<(), Refusa
     }
 }
 
-/// An error without a specific message has none in Kafka's response either.
+/// An error with an empty message. Kafka's response has no message for such errors either.
 pub(crate) fn message(refusal: &Refusal) -> Option<StrBytes> {
     (!refusal.message.is_empty()).then(|| wire(&refusal.message))
 }

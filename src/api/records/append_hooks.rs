@@ -61,12 +61,14 @@ pub(super) fn select(ctx: &RequestContext, request: &ProduceRequest) -> Vec<Batc
     selected
 }
 
-/// No later request of the connection starts meanwhile. The caller must append before it waits again.
+/// Validates the batches against their schemas. No later request of the connection starts meanwhile. To preserve that order, the caller must append
+/// the batches before it awaits anything else.
 pub(super) async fn check(ctx: &RequestContext, batches: Vec<Batch>) -> Verdicts {
     let (_unsettled, mut verdicts) = (ctx.unsettled.hold(), Verdicts::default());
     for batch in batches {
         let (place, index) = (batch.place, batch.index);
-        // Rejected here, because this broker could become the leader before the append.
+        // If this broker is not the leader, reject the batch now. The broker could otherwise become the leader before the append, and store the batch
+        // unvalidated.
         let partition = ctx.node.partition_by_name(&batch.topic, index);
         let partition =
             match partition.and_then(|partition| partition.leader_epoch().map(|_| partition)) {

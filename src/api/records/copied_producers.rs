@@ -1,6 +1,6 @@
-//! Rejects produced batches whose producer id a cluster link's source has issued too, with an error from which clients recover.
+//! Rejects produced batches whose producer id was also issued by a cluster link's source cluster. The error is one from which clients recover.
 //!
-//! `replication::copied_producers` decides which batches those are.
+//! `replication::copied_producers` identifies those batches.
 
 use std::sync::Arc;
 

@@ -143,7 +143,7 @@ async fn everywhere(
     }
     let low = partition.deleted_below(start, |node| ctx.node.metadata().is_active(node));
     let low = tokio::time::timeout_at(deadline, low).await;
-    // The local logs of a tiered partition may start later than its log.
+    // Cap the result, because the local logs of a tiered partition may start after the partition's log start offset.
     low.map(|low| low.min(start))
         .map_err(|_| ErrorCode::RequestTimedOut)
 }

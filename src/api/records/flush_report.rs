@@ -21,7 +21,7 @@ pub fn apply_flush_report(ctx: &RequestContext, frame: &[u8]) -> Result<(), Requ
     let DurableOffsets { fetch, offsets } = report.durable;
     long_work::for_partitions(offsets.len(), || {
         for ((topic_id, index), offset) in offsets {
-            // The follower's fetch returns the error for a partition that is not here.
+            // Skip a partition that is not on this broker. The follower's fetch gets the error for it.
             if let Ok(partition) = ctx.node.partition_by_id(topic_id, index) {
                 partition.on_flush_report(report.follower, Durable { fetch, offset });
             }

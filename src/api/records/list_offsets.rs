@@ -191,7 +191,8 @@ fn find(
     }
     let epoch = LeaderEpoch(requested.current_leader_epoch);
     let certain = match bound.for_consumer && is_beginning(requested.timestamp) {
-        // If a newer leader has deleted more, the client finds out when it fetches there.
+        // The earliest offset needs no confirmation that this broker still leads. If a newer leader has deleted more records, the client finds out
+        // when it fetches from that leader.
         true => partition.leader_epoch().ok(),
         false => certain,
     };

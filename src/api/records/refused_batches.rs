@@ -1,11 +1,11 @@
 //! Tracks a connection's batches that failed with a retriable error (NOT_ENOUGH_REPLICAS, or a leader that is not ready yet).
 //!
-//! Batches that were already in flight behind a failed one are rejected with the same error. Kafka evaluates each batch on its own,
-//! with two bad outcomes. Either it returns OUT_OF_ORDER_SEQUENCE_NUMBER, after which librdkafka bumps its epoch and may duplicate
-//! records stored in the previous epoch; or, if the log does not know the producer yet, it appends the later batches before the first.
+//! Batches that were already in flight behind a failed one are rejected with the same error. Kafka instead evaluates each batch on its own, which has
+//! two bad outcomes. It may return OUT_OF_ORDER_SEQUENCE_NUMBER, after which librdkafka bumps its epoch and may duplicate records stored in the
+//! previous epoch. Or, if the log does not know the producer yet, it appends the later batches before the first.
 //!
-//! The error is repeated only once per batch, and only for batches that arrive soon after the failure. A batch that is resent without
-//! its predecessor goes through the log's normal checks.
+//! The error is repeated only once per batch, and only for batches that arrive soon after the failure. A batch that is resent without its predecessor
+//! goes through the log's normal checks.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -123,7 +123,8 @@ async fn acknowledge_one(
     let (topic, index): (TopicId, i32) = place;
     let key = ShareKey::new(speaker.group, topic, index);
     let Some(share) = ctx.node.shares.known(&key) else {
-        // A new leader does not know the member either, but this error makes the client find it.
+        // If this broker is no longer the leader, return that error. The new leader does not know the member either, but the error makes the client
+        // look it up.
         let led = ctx.node.partition_by_id(topic, PartitionId(index));
         let led = led.and_then(|partition| partition.reign());
         return led

@@ -52,7 +52,7 @@ pub(crate) async fn handle(
     answer(reply)
 }
 
-/// An error without a specific message has none in Kafka's response either.
+/// An error with an empty message. Kafka's response has no message for such errors either.
 fn plain(error: ErrorCode) -> Refusal {
     Refusal::new(error, "")
 }

@@ -112,7 +112,7 @@ async fn codes(ctx: RequestContext, asks: Asks) -> Vec<i16> {
     }
 }
 
-/// A denied question gets no answer, which is mapped to `silence`.
+/// A denied diagnostics query gets no response, which this function maps to the error code `silence`.
 fn told(ctx: &RequestContext, question: &Question, silence: ErrorCode) -> Vec<i16> {
     let asked = [(TAG, serde_json::to_vec(question).unwrap().into())].into();
     let is_silent = diagnostics::answer(ctx, &asked).is_empty();

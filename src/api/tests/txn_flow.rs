@@ -213,7 +213,7 @@ async fn an_older_client_adds_its_partitions_and_they_are_verified() {
     assert_eq!(produce(&node, 9, me, 1).await, ErrorCode::InvalidTxnState);
 }
 
-/// Whether its records were rejected or it had none, it blocks no consumer, and the next transaction proceeds.
+/// A transaction whose records were rejected, or that had none, blocks no consumer, and the next transaction proceeds.
 #[tokio::test]
 async fn a_transaction_without_a_record_ends_like_any_other() {
     let node = ready().await;

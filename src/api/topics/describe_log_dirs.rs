@@ -105,7 +105,7 @@ fn describe(
     let path = dir.path();
     let log_dir = StrBytes::from_string(path.display().to_string());
     let Ok(space) = ctx.node.partitions.logs().space(path) else {
-        // The directory is offline, at the latest after this error.
+        // The directory was already offline, or this error has taken it offline.
         return DescribeLogDirsResult {
             error_code: ErrorCode::KafkaStorageError.code(),
             log_dir,

@@ -64,7 +64,7 @@ pub(crate) async fn handle(
     }
     let (mut image, refused) = prepare(&ctx, &request, &wanted).await;
     if ctx.node.replicas.isolated.any() {
-        // A deposed leader may know its successor before it can apply the election.
+        // A deposed leader may learn of its successor before it can apply the metadata change.
         image = ctx.node.newest_metadata();
     }
     let size = |topic: Option<&Arc<TopicImage>>| topic.map_or(1, |topic| topic.partition_count());
@@ -145,8 +145,9 @@ fn describe_wanted(
     response
 }
 
-/// Clients keep asking the broker that they are connected to, and an isolated broker never learns of the new leaders. If it serves none of the requested
-/// partitions, it leaves itself out of the brokers. Older versions of librdkafka ignore that, so their connection is closed.
+/// Steers clients away from an isolated broker. Clients keep querying the broker that they are connected to, and an isolated broker never learns of
+/// the new leaders. If this broker serves none of the requested partitions, it omits itself from the broker list. Older versions of librdkafka ignore
+/// the omission, so their connection is closed.
 fn redirect(ctx: &RequestContext, image: &MetadataImage, response: &mut MetadataResponse) {
     let (me, is_producer) = (ctx.node.id, ctx.activity.was_refused());
     let (mut hides_any, mut serves_any) = (false, false);

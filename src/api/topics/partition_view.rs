@@ -55,8 +55,8 @@ pub(crate) fn leader(
     }
 }
 
-/// The same for producers and consumers: an isolated leader does not name itself. While its peers are down it still does, so that consumers can read,
-/// unless `is_producer`.
+/// Like `leader`, for producers and consumers: an isolated leader does not report itself as the leader. The exception is when its peers are down. It
+/// then still reports itself so that consumers can read, unless `is_producer` is set.
 pub(crate) fn serving_leader(
     ctx: &RequestContext,
     image: &MetadataImage,

@@ -127,7 +127,7 @@ fn check(
                 None => ErrorCode::UnknownTopicOrPartition,
                 // The transaction could not be ended until the topic is promoted. Clients retry on this error.
                 Some(state) if state.is_mirrored() => ErrorCode::ConcurrentTransactions,
-                // The client aborts and asks for a new epoch, which comes with a new id.
+                // On this error, the client aborts the transaction and requests a new epoch, which comes with a new producer id.
                 Some(_) if is_client && must_abort(&image, topic, producer) => {
                     ErrorCode::UnknownProducerId
                 }

@@ -48,7 +48,7 @@ pub(crate) async fn handle(
 
 struct Filter {
     producer_ids: BTreeSet<i64>,
-    /// `None`: any.
+    /// `None` matches any value.
     states: Option<BTreeSet<&'static str>>,
     /// Matches transactions that began before this time.
     started_before: Option<i64>,

@@ -22,8 +22,8 @@ const OMITTED_FIELDS: [&str; 4] = [
 
 /// Returns `Value::Null` if the message is malformed.
 ///
-/// Only the message's length limits the result, as it does for the handler's own copy. With a lower limit, a client could hide a change by
-/// padding its request.
+/// The size of the result is limited only by the message's length, as is the handler's own decoded copy. With a lower limit, a client could hide a
+/// change by padding its request.
 pub(super) fn read(message: &Message, version: i16, body: &[u8]) -> Value {
     let mut reader = Reader {
         rest: body,
@@ -75,7 +75,7 @@ impl<'a> Reader<'a> {
             let value = self.value(&field.kind, is_nullable)?;
             let is_omitted = matches!(field.kind, Kind::Bytes | Kind::Records)
                 || OMITTED_FIELDS.contains(&field.name)
-                // The response to CreateTopics lists every default.
+                // Omit the configs in a CreateTopics response, which lists every default.
                 || (definition.name, field.name) == ("CreatableTopicResult", "configs");
             if !is_omitted {
                 let name = match &value {

@@ -330,7 +330,7 @@ fn validate_each(overrides: &ConfigOverrides, per_broker: bool) -> Result<(), In
     Ok(())
 }
 
-/// Kafka's message when a component rejects a change. The reason appears in place of the value.
+/// Kafka's error message for a change that a component rejects. The reason appears in place of the value.
 pub fn refused_change(reason: impl std::fmt::Display) -> InvalidConfig {
     InvalidConfig::Other(format!(
         "Invalid value org.apache.kafka.common.config.ConfigException: {reason} for configuration Invalid dynamic configuration"

@@ -22,7 +22,7 @@ pub struct DeclaredTopic {
     pub partitions: Option<u16>,
     /// `None` means `default.replication.factor`.
     pub replication_factor: Option<u16>,
-    /// Without units.
+    /// The topic's configs, with units converted to plain numbers.
     pub configs: ConfigOverrides,
 }
 

@@ -67,7 +67,7 @@ impl HostPort {
     }
 }
 
-/// The error for text that should end in an address. It blames either the port or the whole text.
+/// The error for text that should end in an address. The message names either the port or the whole text as invalid.
 pub(super) fn malformed(text: &str, form: &str) -> Refusal {
     let port = text.rsplit_once(':').map_or("", |(_, port)| port);
     let is_number = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());

@@ -16,7 +16,7 @@ use super::{broker, image_users, jaas_file, kafka_only, security};
 /// The directory in which the Kafka images expect keys and their password files.
 const SECRETS: &str = "/etc/kafka/secrets";
 const PREFIX: &str = "KAFKA_";
-/// Bitnami's images add this after `KAFKA_`. As in those images, such a variable takes precedence.
+/// Bitnami's images add this prefix after `KAFKA_`. As in those images, a variable with it takes precedence.
 const BITNAMI: &str = "CFG_";
 /// The suffix for a value that is stored in a file, as with Docker's and Bitnami's secrets.
 const FILE: &str = ".file";
@@ -388,8 +388,8 @@ impl FromEnvironment {
     }
 }
 
-/// Drops stale advertised listeners from the file when the environment or the command line overrides the listeners. An image contains such a
-/// file, and its user may not know that.
+/// Drops the file's advertised listeners when the environment or the command line overrides the listeners, because they are then stale. A container
+/// image includes such a file, and its user may not know that.
 pub(super) fn forget_advertised(settings: &mut Settings) {
     const ADVERTISED: &str = "advertised.listeners";
     const PUBLISHED: &str = "advertised.published.host";
@@ -516,7 +516,7 @@ mod tests {
                 "CFG_LISTENER_NAME_SASL_SSL_SSL_CLIENT_AUTH",
                 "sasl_ssl.ssl.client.auth",
             ),
-            // These listeners are named SASL.
+            // In these variables, the listener's name is just SASL.
             (
                 "CFG_LISTENER_NAME_SASL_SSL_CLIENT_AUTH",
                 "sasl.ssl.client.auth",

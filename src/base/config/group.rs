@@ -178,7 +178,7 @@ pub fn describe(broker: &BrokerConfig, overrides: &ConfigOverrides) -> Vec<Confi
         });
         let mut defaults = describe::places(broker, spec.synonyms);
         if defaults.is_empty() {
-            // A broker option of this name exists only in Kafka, if at all, so nothing can set it here.
+            // dohle has no broker option for this default, although Kafka may have one, so report the built-in default.
             defaults.push(ConfigSynonym {
                 name: spec.synonyms.first().unwrap_or(&spec.name).to_string(),
                 value: Some(spec.default.to_owned()),

@@ -23,7 +23,7 @@ const PROTOCOLS: &str = "listener.security.protocol.map";
 /// An invalid configuration: the offending option, and the reason.
 pub(super) type OptionError = (&'static str, String);
 
-/// Aliases and their options. If both are set, the second applies, unless the first comes from a source with higher precedence.
+/// Pairs of an alias and its option. If both are set, the option applies, unless the alias comes from a source with higher precedence.
 const SYNONYMS: [(&str, &str); 3] = [
     ("broker.id", "node.id"),
     ("log.dir", "log.dirs"),
@@ -50,7 +50,7 @@ pub(super) fn translate(settings: &mut Settings) -> Result<(), OptionError> {
     }
     let roles = Roles::of(settings)?;
     if !roles.broker {
-        // Compose files set this on every node, but a controller-only node replicates no records.
+        // Ignore this option on a controller-only node, which replicates no records. Compose files often set it on every node.
         settings.take("inter.broker.listener.name");
     }
     let names = settings.get(NAMES).cloned();
@@ -242,7 +242,7 @@ fn is_secured(settings: &Settings) -> bool {
     secured.iter().any(|name| settings.text(name).is_some())
 }
 
-/// A broker without a controller listener secures its connections to the controllers with its options for that listener.
+/// A broker without a controller listener of its own still secures its connections to the controllers, using its options for that listener name.
 fn reach_controllers(settings: &mut Settings, names: &Setting) {
     let controllers = names.value.to_ascii_uppercase();
     let Some(name) = items(&controllers).first().copied() else {
@@ -404,7 +404,7 @@ fn shared_password(jaas: &str) -> Option<String> {
 fn protocol(settings: &Settings, name: &str) -> Result<SecurityProtocol, OptionError> {
     if let Some(map) = settings.text(PROTOCOLS) {
         let Ok(map) = ProtocolMap::parse(map) else {
-            // The map is rejected later, when the option is parsed.
+            // An invalid map is rejected later, when the option is parsed.
             return Ok(SecurityProtocol::Plaintext);
         };
         let missing = || {

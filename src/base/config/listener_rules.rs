@@ -123,8 +123,8 @@ impl BrokerConfig {
         names.filter(|name| has_capitals(name))
     }
 
-    /// Whether this is the inter-broker listener and clients have another one. It is then exempt from the broker-wide limits, so that clients
-    /// cannot block connections between brokers.
+    /// Whether this is the inter-broker listener and clients have another one. The listener is then exempt from the broker-wide connection limits, so
+    /// that clients cannot block connections between brokers.
     pub fn is_kept_free(&self, listener: &str) -> bool {
         self.listeners.len() > 1 && self.is_for_brokers(listener)
     }

@@ -149,7 +149,8 @@ pub fn examine(
     (config, faults)
 }
 
-/// Whether a message concerns a rejected option. It may then be spurious, because the option's default was checked instead.
+/// Whether a message mentions an option that was rejected. Such a message may be spurious, because the option's default was checked in place of the
+/// rejected value.
 pub fn follows(line: &str, refused: &[ConfigError]) -> bool {
     let mut keys = refused.iter().map(ConfigError::key);
     keys.any(|key| !key.is_empty() && line.contains(key))
@@ -243,7 +244,7 @@ fn apply(config: &mut BrokerConfig, setting: &Setting, format: Format) -> Result
     if spec(name).is_none() && security::own_option(name).is_none() {
         let is_kafkas = format == Format::Properties && *origin == Origin::File;
         let option = without_effect(name, is_kafkas).map_err(refused)?;
-        // An empty value enables no protection, so it needs no report.
+        // An empty value would not enable anything in Kafka either, so it needs no report.
         if !value.trim().is_empty() && !kafka_only::is_as_here(name, value) {
             config.note_without_effect(option);
         }

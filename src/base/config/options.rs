@@ -78,7 +78,7 @@ impl UpdateMode {
     }
 }
 
-/// A row.
+/// One row of an option table.
 #[derive(Debug, Clone, Copy)]
 pub struct OptionSpec {
     pub name: &'static str,

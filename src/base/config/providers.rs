@@ -178,7 +178,7 @@ mod tests {
         for (written, expected) in [
             (format!("${{file:{at}/a.properties:pw}}"), "a:bö"),
             (format!("${{dir:{at}:rack}}"), "r1\n"),
-            // Cargo sets it for every test.
+            // Cargo sets this variable for every test.
             ("${env:CARGO_PKG_NAME}".to_owned(), "dohle-base"),
             (
                 "a-${env:CARGO_PKG_NAME}${env:CARGO_PKG_NAME}-b".to_owned(),

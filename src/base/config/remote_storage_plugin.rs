@@ -27,7 +27,7 @@ const EQUIVALENTS: [(&str, &str); 13] = [
     ("storage.gcs.credentials.json", "gcs.credentials.json"),
 ];
 
-/// Options that cannot be ignored safely: the name, the harmless value, and the next step.
+/// Options that cannot be ignored safely. Each entry has the name, the only harmless value, and advice for the operator.
 const UNSUPPORTED: [(&str, &str, &str); 5] = [
     (
         "segment.format",
@@ -56,7 +56,8 @@ const UNSUPPORTED: [(&str, &str, &str); 5] = [
     ),
 ];
 
-/// Removes the plugins' options from `settings`, and adds their equivalents unless those are set. Notes the rest in `config`.
+/// Removes the plugins' options from `settings`, and adds dohle's equivalents unless those are already set. Options without an equivalent are
+/// recorded in `config` as having no effect.
 pub(super) fn translate(settings: &mut Settings, config: &mut BrokerConfig) -> Option<ConfigError> {
     let prefix_of =
         |option: &str, default: &str| settings.text(option).unwrap_or(default).to_owned();
@@ -151,7 +152,7 @@ impl Plugin<'_> {
             .take("key.prefix")
             .map(|(prefix, _)| prefix)
             .unwrap_or_default();
-        // The plugin puts no slash after its prefix, so the prefix can end with the start of a name.
+        // The plugin adds no slash after its prefix, so the part after the last slash is the start of the object names.
         let prefix = prefix.trim_start_matches('/');
         let (directory, name) = prefix.split_at(prefix.rfind('/').map_or(0, |at| at + 1));
         if !name.is_empty() {

@@ -1,13 +1,13 @@
-//! The retention hold: after a restore or an import, nothing expires until an operator has seen what would.
+//! The retention hold: after a restore or an import, nothing expires until an operator has reviewed what would be deleted.
 //!
-//! The hold is a cluster-wide dynamic option. Changing it is therefore authorized and audited like any other option, and releases that do not know
-//! it store it without effect. No file and no single broker can override it.
+//! The hold is a cluster-wide dynamic option. Changing it is therefore authorized and audited like any other option, and releases that do not know it
+//! store it without effect. No file and no single broker can override it.
 
 use super::{ConfigOverrides, InvalidConfig, TopicConfig};
 
 pub const OPTION: &str = "log.retention.hold.enable";
 
-/// In `local.retention.*`: the same as `retention.*`.
+/// The value of `local.retention.*` that means "the same as `retention.*`".
 const AS_TOTAL: i64 = -2;
 const UNLIMITED: i64 = -1;
 
@@ -16,7 +16,7 @@ pub fn is_on(value: &str) -> bool {
     value.trim().eq_ignore_ascii_case("true")
 }
 
-/// `cluster_wide` are the dynamic options of all brokers.
+/// Whether the hold is set. `cluster_wide` has the dynamic options that apply to all brokers.
 pub fn is_set(cluster_wide: &ConfigOverrides) -> bool {
     cluster_wide.get(OPTION).is_some_and(|value| is_on(value))
 }
@@ -27,7 +27,7 @@ pub(super) fn not_cluster_wide() -> InvalidConfig {
     ))
 }
 
-/// Changes a topic's options so that no record expires or is compacted. Local segments that are in the object store are still released.
+/// Changes a topic's options so that no record expires or is compacted. Local segments that are already in the object store are still deleted.
 pub fn apply(config: &mut TopicConfig) {
     for (total, local) in [
         (&mut config.retention_ms, &mut config.local_retention_ms),
@@ -41,7 +41,7 @@ pub fn apply(config: &mut TopicConfig) {
         }
         *total = UNLIMITED;
     }
-    // The cleanup policy stays, because it also decides how a log is recovered and which records are valid.
+    // Leave the cleanup policy unchanged, because it also decides how a log is recovered and which records are valid.
     config.min_compaction_lag_ms = i64::MAX;
     config.max_compaction_lag_ms = i64::MAX;
 }

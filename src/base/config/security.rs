@@ -188,7 +188,8 @@ pub(super) fn for_listener<'a>(
     let protocol = options.listener_security_protocol_map.get(listener);
     let is_pages = protocol.is_none() && listener == PAGES;
     if protocol == Some(SecurityProtocol::SaslSsl) || is_pages {
-        // SASL clients need no certificate and health probes have none, so only a per-listener setting requires one.
+        // SASL clients need no certificate and health probes have none, so these listeners require a certificate only if their own per-listener
+        // setting says so.
         options.ssl_client_auth = ClientAuth::None;
     }
     for with_mechanism in [false, true] {

@@ -1,7 +1,7 @@
 //! Keeps secrets out of error messages when a malformed file has moved them into another option's value or into a key.
 //!
-//! Messages quote keys, and the values of options that are not secrets. An extra backslash joins a secret's line to the value before
-//! it, and a missing backslash turns the rest of a secret into keys.
+//! Error messages quote keys, and the values of options that are not secrets. An extra backslash joins a secret's line to the value before it, and a
+//! missing backslash turns the rest of a secret into keys.
 
 use super::broker::spec;
 use super::broker_options::BROKER_OPTIONS;
@@ -11,7 +11,7 @@ use super::security::own_option;
 use super::settings::Settings;
 use super::value::ConfigType;
 
-/// The endings of the names of secrets that only clients and plug-ins have.
+/// The name suffixes of secret options that only clients and plug-ins have.
 const SECRET_ENDINGS: [&str; 4] = [".password", ".passphrase", ".secret", ".user.info"];
 
 /// The other options of librdkafka and of Kafka's Java clients that can hold a password or a private key.
@@ -28,7 +28,7 @@ const CLIENT_SECRETS: [&str; 10] = [
     "ssl.truststore.certificates",
 ];
 
-/// The beginnings of the client options whose values may be quoted in an error.
+/// The name prefixes of the client options whose values may be quoted in an error.
 const CLIENT_PREFIXES: [&str; 9] = [
     "bootstrap.",
     "client.",
@@ -61,7 +61,8 @@ fn assigns(text: &str, name: &str) -> bool {
     text.match_indices(name).any(|(start, _)| {
         let before = text.get(..start).unwrap_or("");
         let rest = text.get(start + name.len()..).unwrap_or("");
-        // An ending and a space also occur in valid values, such as the scopes `read.secret write`.
+        // A secret suffix followed by a space also occurs in valid values, such as the scopes `read.secret write`. So a space counts as a separator
+        // only after something that looks like an option name.
         let stem = before.rsplit(|c| !is_name_char(c)).next().unwrap_or("");
         let is_option = !name.starts_with('.')
             || ["sasl", "ssl", ".auth"]
@@ -120,7 +121,7 @@ fn is_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || ['.', '_', '-'].contains(&c)
 }
 
-/// The option name at the start of an argument. The rest may be a secret after a wrong separator.
+/// The option name at the start of an argument. The rest is omitted, because it may be a secret that follows a mistyped separator.
 pub(super) fn leading_name(argument: &str) -> &str {
     argument.split(|c| !is_name_char(c)).next().unwrap_or("")
 }

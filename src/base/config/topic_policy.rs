@@ -84,7 +84,7 @@ struct ConfigRule {
 #[derive(Debug, Clone, PartialEq)]
 enum Allowed {
     Numbers(Ranges),
-    /// In the spelling of `TopicConfig::get`. Every item of a list must be one of them.
+    /// The allowed values, spelled as `TopicConfig::get` returns them. Every item of a list value must be one of them.
     Words(Vec<String>),
 }
 

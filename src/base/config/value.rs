@@ -149,13 +149,13 @@ fn ms_in(suffix: &str) -> Option<i64> {
 /// Why a text is not a valid option value, as the parts of Kafka's message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// "Invalid value *original text* for configuration …: *this*".
+    /// The reason in the message "Invalid value *original text* for configuration …: *reason*".
     Text(String),
-    /// The same message, with the parsed value.
+    /// Like `Text`, but the message shows the parsed value.
     Value { value: String, reason: String },
     /// "Invalid value *value* for configuration X: X *form*".
     Form { value: String, form: &'static str },
-    /// "Configuration 'X' *this*".
+    /// The reason in the message "Configuration 'X' *reason*".
     Of(&'static str),
 }
 

@@ -64,7 +64,7 @@ impl BlockWriter {
         self.buffer.get_mut(self.written)
     }
 
-    /// Forgets it.
+    /// Discards the bytes that were pushed since the last write.
     pub fn discard(&mut self) {
         self.buffer.resize(self.written);
     }

@@ -47,7 +47,7 @@ impl Disk {
         let mut state = self.state.lock();
         let thread = std::thread::current();
         let name = thread.name().unwrap_or_default().to_owned();
-        // Any other thread would hang, and so would the test.
+        // Only a cold-read thread may wait for the stalled disk. Any other thread would hang, and so would the test.
         assert!(
             !state.held || name == "cold-read",
             "{name} waits for the disk"

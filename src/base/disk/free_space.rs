@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::storage::Space;
 use crate::types::AppendOrigin;
 
-/// The default threshold is the smaller of these two.
+/// The default threshold is the smaller of this constant and the next.
 const DEFAULT_BYTES: u64 = 1 << 30;
 const DEFAULT_PERCENT: f64 = 1.0;
 

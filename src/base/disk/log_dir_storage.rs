@@ -61,7 +61,7 @@ pub fn is_process_limit(error: &io::Error) -> bool {
     error.kind() == ErrorKind::OutOfMemory || matches!(error.raw_os_error(), Some(EMFILE | ENFILE))
 }
 
-/// Whether a read has failed because of the bytes that it asked for: a bad sector, or a file system's checksum.
+/// Whether a read failed because the requested bytes are unreadable, due to a bad sector or a file system checksum error.
 pub fn is_unreadable(error: &io::Error) -> bool {
     use rustix::io::Errno;
     let codes = [
@@ -82,7 +82,8 @@ pub fn is_damage(error: &io::Error) -> bool {
     ) || is_unreadable(error)
 }
 
-/// An unreadable range is repaired from other replicas. If the whole disk has failed, the repair's first write takes it offline.
+/// Whether a read error indicates a disk failure. An unreadable range does not, because it is repaired from other replicas. If the whole disk has
+/// failed, the repair's first write takes it offline.
 fn is_failed_read(error: &io::Error) -> bool {
     is_broken_disk(error) && !is_unreadable(error)
 }
@@ -266,7 +267,7 @@ impl Storage for LogDirStorage {
         let found = self.watch(dir, "cannot open the directory", is_broken_disk, |s| {
             s.file_system(dir)
         })?;
-        // Open a separate handle, because an error is reported once per handle.
+        // Open a separate handle, because the kernel reports a write error only once per handle.
         if let Some(own) = self.file_system_of(dir).filter(|own| own.get().is_none())
             && let Ok(whole) = self.inner.file_system(dir)
         {

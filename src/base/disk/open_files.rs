@@ -116,7 +116,7 @@ impl OpenFiles {
             let Some(oldest) = ring.pop_front() else {
                 break;
             };
-            // This may be the file that the caller is opening.
+            // Use `try_lock`, because this may be the file that the caller is opening and has locked.
             let taken = oldest.file.try_lock().map(|mut file| file.take());
             match taken {
                 Some(file) => closed.push(file),

@@ -37,7 +37,7 @@ struct Stat {
 
 fn read_stat() -> Option<Stat> {
     let text = fs::read_to_string("/proc/self/stat").ok()?;
-    // The process name can contain any character, so count the fields from its end.
+    // The process name can contain any character, so count the fields from the end of the name.
     let (_, rest) = text.rsplit_once(')')?;
     let fields: Vec<f64> = rest
         .split_whitespace()

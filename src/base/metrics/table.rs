@@ -2,7 +2,7 @@
 
 use super::MetricKind::{self, Counter, Gauge, Histogram};
 
-/// A row.
+/// One row of an option table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MetricSpec {
     pub name: &'static str,

@@ -58,7 +58,7 @@ pub(super) fn read(dirs: &[PathBuf]) -> Result<KafkaDirs> {
     let mut newest: Option<KraftLog> = None;
     let identities = dirs.iter().map(|dir| identity(dir));
     let identities = identities.collect::<Result<Vec<_>>>()?;
-    // Checked first, so that nobody stops a cluster that cannot be imported.
+    // Check this first, so that the operator does not stop a Kafka cluster that cannot be imported.
     if !dirs.iter().any(|dir| dir.join(METADATA).is_dir()) {
         return Err(without_metadata());
     }

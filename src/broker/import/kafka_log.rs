@@ -35,7 +35,7 @@ pub(super) struct KafkaLog {
     pub(super) id: Option<TopicId>,
     /// The epoch of the last leader that wrote to the log, or -1 if none has.
     pub(super) last_epoch: i32,
-    /// Each leader epoch with its first offset. The first one starts where the log does, in either tier.
+    /// Each leader epoch with its first offset. The first epoch starts at the log start offset, which may be in the remote tier.
     pub(super) epochs: Vec<(i32, i64)>,
     /// The log's entry in each of `CHECKPOINTS`.
     pub(super) offsets: [Option<i64>; 4],
@@ -109,7 +109,8 @@ impl KafkaLog {
         start.or(first).unwrap_or(0)
     }
 
-    /// Verifies every batch. `may_have_gaps`: the topic is compacted. If it is tiered, `kafka_tier` checks the offsets before the first segment.
+    /// Verifies every batch. `may_have_gaps` means that the topic is compacted. For a tiered topic, `kafka_tier` checks the offsets before the first
+    /// segment.
     pub(super) fn check(&mut self, may_have_gaps: bool, is_tiered: bool) -> Result<()> {
         let (files, mut transactions) = (entries(&self.dir)?, Transactions::default());
         for file in files.iter().filter(|file| name_of(file).ends_with(".log")) {
@@ -125,7 +126,7 @@ impl KafkaLog {
         let first = self.segments.first().map(|first| first.base);
         let mut next = self.start().max(first.filter(|_| is_tiered).unwrap_or(0));
         for (index, segment) in self.segments.iter().enumerate() {
-            // The cleaner keeps the log's first offset as the name of the first segment.
+            // Compaction cannot cause a gap before the first segment, because the cleaner keeps the log's first offset as that segment's name.
             let is_cleaned = index > 0 && (may_have_gaps || cleaned.is_some());
             if segment.base > next && !is_cleaned {
                 return missing(next, segment.base);

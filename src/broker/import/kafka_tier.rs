@@ -28,7 +28,7 @@ pub(super) struct KafkaTier {
     pub(super) local_aborted: Vec<Aborted>,
 }
 
-/// Fills `found.tiers`, and removes Kafka's remote log metadata from the topics to import. The logs have been checked.
+/// Fills `found.tiers`, and removes Kafka's remote log metadata from the topics to import. The logs must already have been checked.
 pub(super) fn find(found: &mut KafkaDirs) -> Result<()> {
     let mut metadata = RemoteMetadata::default();
     let is_metadata = |name: &str| name == remote_metadata::TOPIC;
@@ -96,7 +96,7 @@ fn select(log: &mut KafkaLog, key: TierKey, mut stored: Vec<KafkaSegment>) -> Re
             remote_metadata::TOPIC
         )
     })?;
-    // dohle's checkpoint has the local log start offset, and the tier's head has Kafka's.
+    // dohle's checkpoint stores the local log start offset. Kafka's log start offset goes into the tier's head.
     let [_, _, checkpointed_start, _] = &mut log.offsets;
     *checkpointed_start = Some(start.max(local_start));
     stored.retain(|one| one.state != SegmentState::DeleteFinished);

@@ -13,7 +13,7 @@ pub(super) type Entity = Vec<(String, Option<String>)>;
 
 #[derive(Debug, Default)]
 pub(super) struct KraftImage {
-    /// By id.
+    /// Sorted by id.
     pub(super) topics: BTreeMap<Uuid, KraftTopic>,
     /// Topics that were deleted since the snapshot.
     pub(super) removed: BTreeSet<Uuid>,

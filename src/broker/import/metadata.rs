@@ -90,7 +90,7 @@ pub(super) async fn create(node: &Node, found: &KafkaDirs, config: &BrokerConfig
     }
     let next = LinkCommand::ImportProducerIds(ProducerId(image.next_producer_id));
     pending.push(submit(node, Command::Link(next), "producer ids"));
-    // Topics must be complete first, because cluster-wide options can restrict the options of new topics.
+    // Finish creating the topics first, because cluster-wide options can restrict the options of new topics.
     let results = stream::iter(std::mem::take(&mut pending)).buffered(MAX_IN_FLIGHT);
     results.try_collect::<()>().await?;
     for (resource, options) in configs::of_other_resources(image, config) {

@@ -1,7 +1,7 @@
 //! `dohle restore`: creates a cluster from a backup in an object store.
 //!
-//! As in an import, a temporary node creates the topics in a staging directory. After it has stopped, the logs are downloaded, and the remaining
-//! metadata is appended in the way of `dohle standalone`, which also raises the leader epochs. The new cluster has a cluster mark of its own, and thus
+//! As in an import, a temporary node creates the topics in a staging directory. After it has stopped, the logs are downloaded. The remaining metadata
+//! is then appended with the mechanism of `dohle standalone`, which also raises the leader epochs. The new cluster has its own cluster mark, and thus
 //! its own directory in the bucket.
 //!
 //! Every step after the creation of the topics can be repeated, so the same command resumes an interrupted restore.
@@ -45,8 +45,8 @@ use dohle_tiered::restore::{Original, TopicPlan};
 use dohle_tiering::backup::progress::{Progress, Start, Step};
 use dohle_tiering::backup::saved;
 
-/// More than the temporary node has issued, and than `stand_alone_with` skips after those. The first controller of the restored cluster skips a random
-/// number in addition.
+/// The number of producer ids to skip. It exceeds the ids that the temporary node has issued plus those that `stand_alone_with` skips. The first
+/// controller of the restored cluster also skips a random number of ids.
 const SKIPPED_PRODUCER_IDS: i64 = 1 << 32;
 /// How often, and at which interval, to check whether the temporary node has unlocked its directories.
 const UNLOCK_ATTEMPTS: u32 = 100;
@@ -106,7 +106,8 @@ async fn command_digest(
     cluster: &str,
     request: Request<'_>,
 ) -> Result<Vec<u8>> {
-    // If the original cluster has run again, it may have deleted the segments that a takeover has listed.
+    // For a takeover, include the original cluster's last heartbeat. If that cluster has run again, it may have deleted segments that the takeover
+    // has already listed.
     let heartbeat = match request.take_over {
         true => Some(archive.heartbeat(cluster).await?.map(|last| last.time.0)),
         false => None,
@@ -423,7 +424,8 @@ async fn create_topics(
     for TopicPlan { topic, partitions } in &plan.topics {
         let epochs = topic.partitions.iter().zip(partitions);
         let epochs = epochs.map(|(saved, plan)| saved.leader_epoch.max(plan.last_epoch()));
-        // The policy decides how a log is opened. The other options are appended later, because this node would reject some.
+        // Set only `cleanup.policy` now, because it determines how a log is opened. The other options are appended later, because the temporary node
+        // would reject some of them.
         let policy = topic_config(configs, &topic.name).into_iter();
         let policy = policy.filter(|(name, _)| name.as_str() == "cleanup.policy");
         let import = LinkCommand::ImportTopic(MirrorTopic {
@@ -450,7 +452,7 @@ async fn create_topics(
     created.map(|()| image)
 }
 
-/// The metadata that the temporary node, whose metadata is `image`, has not created.
+/// The metadata records that the temporary node has not created. `image` is that node's metadata.
 fn remaining_records(
     plan: &RestorePlan,
     image: &MetadataImage,

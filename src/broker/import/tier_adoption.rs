@@ -1,6 +1,7 @@
-//! Adopts Kafka's remote segments: reads their manifests and indexes, and then writes dohle's tables, lists and heads. Kafka's objects are only read.
+//! Adopts Kafka's remote segments: reads their manifests and indexes, and then writes dohle's segment tables, segment lists and tier heads. Kafka's
+//! objects are only read.
 //!
-//! Every attempt founds a new cluster, with its own directory in the bucket, so the objects of a failed attempt never affect a later one.
+//! Every attempt bootstraps a new cluster, with its own directory in the bucket, so the objects of a failed attempt never affect a later one.
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
@@ -105,7 +106,7 @@ impl Adoption {
         })?;
         let parsed =
             Manifest::parse(&json).map_err(|error| format!("{bucket}/{manifest}: {error}"))?;
-        // The last byte proves that the log exists and is complete.
+        // Reading the last byte proves that the segment's log object exists and is complete.
         let stored = parsed.stored_bytes();
         let last_byte = bucket.get_range(&log, stored.saturating_sub(1)..stored);
         let both = futures_util::future::try_join(bucket.get(&indexes), last_byte).await;
@@ -215,7 +216,8 @@ impl Adoption {
         Ok(())
     }
 
-    /// The directory of the objects that `write` creates. `None` if it has no cluster mark, so that another cluster may use it too.
+    /// The directory of the objects that `write` creates. `None` if the cluster has no cluster mark, because another cluster may then use the same
+    /// directory.
     pub(super) fn own_directory(node: &Node) -> Option<String> {
         let image = node.metadata();
         image.founding().map(|_| cluster_directory(&image))

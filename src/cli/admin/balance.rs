@@ -10,7 +10,7 @@ use crate::connection::admin_http;
 use crate::{print_text, println_line};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Poll several times, because a partition without a leader may soon get a new one.
+/// How many polls must confirm that a drain is blocked. One is not enough, because a partition without a leader may soon get a new one.
 const CONFIRMING_POLLS: usize = 3;
 
 /// Shows the rebalance plan and its progress, or pauses or resumes rebalancing.
@@ -27,10 +27,10 @@ pub(crate) fn balance(
     Ok(())
 }
 
-/// Returns when the broker is empty. The drain continues if the command is interrupted.
+/// Drains a broker, and returns when it has no replicas. The drain continues if the command is interrupted.
 ///
-/// The node rejects a drain that cannot finish. The loop handles a drain that becomes blocked later, and a node of an
-/// earlier release, which accepts every drain.
+/// The node rejects a drain that cannot finish. The polling loop still checks for a blocked drain, because a drain can become blocked later, and
+/// nodes of earlier releases accept every drain.
 pub(crate) fn drain(
     config: &BrokerConfig,
     node: i32,
@@ -42,7 +42,7 @@ pub(crate) fn drain(
     let find = |shown: Spread| shown.brokers.into_iter().find(|broker| broker.id == node);
     let was_draining = find(fetch(config)?).is_some_and(|broker| broker.draining);
     if cancel {
-        // Sent in any case, because the node's view may be stale.
+        // Send the request even if the node reports no drain, because its metadata may be stale.
         admin_http::changed(config, &format!("DELETE {path}"), user)?;
         println_line(&match was_draining {
             true => format!("drain canceled; node {node} accepts replicas again"),

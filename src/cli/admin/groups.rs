@@ -273,7 +273,7 @@ async fn reset(
     yes: bool,
     output: OutputArgs,
 ) -> Result<(), Failure> {
-    // Committing offsets creates a group that does not exist yet.
+    // The group need not exist: committing offsets creates it.
     let (committed, reads) = match client.any_group(name).await {
         Ok((group, _)) if !group.members.is_empty() => {
             let members = group.members.len();

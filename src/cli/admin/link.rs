@@ -279,7 +279,7 @@ fn creation_message(link: &LinkStatus, name: &str) -> String {
     )
 }
 
-/// The manual's name for a state. JSON keeps the released value.
+/// Converts a state to the name that the manual uses. JSON output keeps the original value for compatibility.
 fn state_name(state: &str) -> &str {
     if state == "own" { "promoted" } else { state }
 }
@@ -349,7 +349,7 @@ fn remarks(shown: &[LinkStatus]) -> String {
     text
 }
 
-/// Formats a topic name and a count of other topics, followed by "is" or "are" and `rest`.
+/// Formats "`first` is" or "`first` and N other topics are", followed by `rest`.
 fn named(first: &str, others: usize, rest: &str) -> String {
     match others {
         0 => format!("{first} is{rest}"),
@@ -429,7 +429,7 @@ fn promote(
     Ok(())
 }
 
-/// The outcome of `promote --cancel`. `before` has no name if the status could not be read.
+/// The message for `promote --cancel`. `before` is the link's previous status; its name is empty if the status could not be fetched.
 fn canceled(before: &LinkStatus, what: &Promotion) -> &'static str {
     let is_everything = what.topic.is_empty() && what.group.is_empty();
     let mut topics = before.topics.iter().filter(|it| what.means(&it.name));
@@ -447,7 +447,7 @@ fn canceled(before: &LinkStatus, what: &Promotion) -> &'static str {
     }
 }
 
-/// The outcome of `reverse --stop`. `before` has no name if the status could not be read.
+/// The message for `reverse --stop`. `before` is the link's previous status; its name is empty if the status could not be fetched.
 fn stopped(before: &LinkStatus) -> &'static str {
     let was_running = matches!(before.returns, Some(Returns::Running | Returns::Finishing));
     match was_running || before.name.is_empty() {
@@ -456,7 +456,7 @@ fn stopped(before: &LinkStatus) -> &'static str {
     }
 }
 
-/// The link's blockers and errors in one line. An error may be the cause of a blocker, so neither hides the other.
+/// Formats the link's blockers and errors as one line. Both are shown, because an error may be the cause of a blocker.
 fn blockers(link: &LinkStatus) -> Option<String> {
     let waiting = link.waiting.iter().take(MAX_BLOCKERS);
     let all = waiting.chain(link.errors.iter().take(MAX_BLOCKERS));
@@ -562,7 +562,7 @@ fn reverse(
     let path = format!("PUT /links/{}/reverse?on={on}", quoted(name));
     admin_http::changed(config, &path, user)?;
     if finish {
-        // The reverse link's remarks disappear from the status when it stops.
+        // Print the remarks while waiting, because they disappear from the status when the reverse link stops.
         let mut printed = BTreeSet::new();
         wait(config, name, |link| {
             for remark in &link.remarks {

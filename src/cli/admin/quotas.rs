@@ -84,7 +84,7 @@ struct Quota {
     value: f64,
 }
 
-/// Unlike a config, a quota is a floating-point number, so it may have an exponent before its unit.
+/// Parses a number with the unit KiB, MiB or GiB. Unlike a config value, a quota is a floating-point number, so it may have an exponent.
 fn with_binary_unit(text: &str) -> Option<f64> {
     let units = [("KiB", 1_u32 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30)];
     units.into_iter().find_map(|(unit, factor)| {

@@ -232,7 +232,7 @@ fn list(
     Ok(rows)
 }
 
-/// A version that is selected by its number may be soft-deleted.
+/// Fetches a schema by id or by version. A version that is selected by number is returned even if it is soft-deleted.
 fn get(
     registry: &RegistryClient,
     subject: &str,
@@ -316,7 +316,7 @@ fn check(
         subject: Some(subject.to_owned()),
         ..schema
     };
-    // A registry may accept any text for a subject without versions.
+    // Parse the schema locally, because a registry may report any text as compatible with a subject that has no versions.
     let parsed = schema.parse(registry, Strictness::New);
     parsed.map_err(|error| match &error {
         RegistryError::Invalid(cause) => format!("invalid schema: {}", plain(cause)),
@@ -426,7 +426,7 @@ fn delete(
         encode(subject)
     );
     if let Err(error) = registry.request::<Value>("DELETE", &path, None) {
-        // A registry also reports "not found" if the two steps of a deletion are out of order.
+        // A registry also reports "not found" for a repeated soft deletion, and for a permanent deletion that no soft deletion preceded.
         let exists = || {
             let numbers = snapshot::versions(registry, subject, !permanent).unwrap_or_default();
             let is_selected = |one: &i32| version.is_none_or(|own| own == one.unsigned_abs());

@@ -278,7 +278,7 @@ async fn describe(client: &Client, topics: &[String], output: OutputArgs) -> Res
     for (at, topic) in found.iter().enumerate() {
         if !output.json {
             let gap = if at > 0 { "\n" } else { "" };
-            // A user who may not describe the configs still sees the rest.
+            // A user without permission to describe the configs still gets the rest of the description.
             let configs = configs::describe(client, &Resource::topic(name_of(topic))).await;
             let configs = configs.unwrap_or_default();
             print_text(&format!("{gap}{}\n", head(topic, &configs)));

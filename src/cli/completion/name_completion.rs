@@ -1,7 +1,8 @@
 //! Completes topic and group names for the scripts of `dohle completions`, which run `dohle __complete BEFORE LINE [REPLACED]`.
 //!
-//! `BEFORE` is the command line up to the cursor, `LINE` is all of it, and `REPLACED` is the end of the current word that the shell
-//! replaces, if not the whole word. The exit status is 0 if a name belongs at the cursor, even if the cluster is unavailable.
+//! `BEFORE` is the command line up to the cursor, and `LINE` is the whole command line. `REPLACED` is given if the shell replaces only the end of the
+//! current word, and is that part of the word. The exit status is 0 if a topic or group name is expected at the cursor, even if the cluster is
+//! unavailable.
 //!
 //! Nothing on the line is evaluated. Other users choose the names, so a name that a shell would interpret is never printed.
 
@@ -40,7 +41,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     let kept = replaced.and_then(|replaced| current.strip_suffix(replaced.as_str()));
     let flags = Position::after(&root, &line).cluster_flags;
     let (sender, receiver) = mpsc::channel();
-    // A thread also limits the steps that block, such as name resolution and reading a file.
+    // Use a thread, so that the timeout also covers blocking steps such as name resolution and reading a file.
     std::thread::spawn(move || sender.send(fetch(names, &flags)));
     let found = receiver.recv_timeout(TIMEOUT).ok().flatten();
     let mut text = String::new();
@@ -55,7 +56,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     Some(ExitCode::SUCCESS)
 }
 
-/// Whether the name is an ordinary argument without quoting.
+/// Whether the name is safe to use as a shell argument without quoting.
 fn is_inert(name: &str) -> bool {
     let is_plain = |c: char| c.is_alphanumeric() || "._-:/@+".contains(c);
     !name.is_empty() && !name.starts_with('-') && name.chars().all(is_plain)
@@ -108,7 +109,7 @@ struct Position<'a> {
     positionals: usize,
     /// The option whose value is the next word.
     pending: Option<&'a Arg>,
-    /// Each as `--name=value`.
+    /// The flags that select the cluster, each as `--name=value`.
     cluster_flags: Vec<String>,
 }
 

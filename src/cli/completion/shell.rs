@@ -56,8 +56,8 @@ fn script(shell: Shell) -> String {
     }
 }
 
-/// `dohle` and `dohle explain` take an optional argument or a command. The generated zsh script expects both, so it would take the
-/// command for the argument and complete nothing after it.
+/// Patches the generated zsh script. `dohle` and `dohle explain` take either an optional argument or a subcommand. The generated script expects both,
+/// so it would mistake the subcommand for the argument and complete nothing after it.
 fn with_commands_first(script: &str) -> String {
     let mut lines: Vec<&str> = Vec::new();
     for line in script.split_inclusive('\n') {

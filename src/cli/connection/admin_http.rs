@@ -28,7 +28,7 @@ pub(crate) fn page(config: &BrokerConfig, path: &str) -> Result<HttpResponse, St
     if !config.http_tls || asks_for == ClientAuth::None {
         return ask_node(config, &request, None, https::dial_to_read);
     }
-    // The data owner needs no client certificate, so retry without one. The node may reject the one in the key store.
+    // The node may reject the client certificate in the key store. The owner of the node's data needs no certificate, so retry without one.
     let shown = owners_token(config)?.map(|token| format!("Bearer {token}"));
     let asked = ask_node(config, &request, shown.as_deref(), https::dial_to_read);
     asked.or_else(|error| {
@@ -40,7 +40,7 @@ pub(crate) fn page(config: &BrokerConfig, path: &str) -> Result<HttpResponse, St
 /// The `Authorization` header for `--user`. A command reads the password once, however many requests it sends.
 static LOGIN: OnceLock<String> = OnceLock::new();
 
-/// Reads the password of `user`, if there is one, for this command's calls of `change` and `page_with_names`.
+/// If `user` is given, reads that user's password and stores it for later calls to `change` and `page_with_names`.
 pub(crate) fn log_in(config: &BrokerConfig, user: Option<&str>) -> Result<(), String> {
     if let Some(user) = user.filter(|_| LOGIN.get().is_none()) {
         let header = http_login::basic(user, &password(config, user)?);
@@ -49,18 +49,18 @@ pub(crate) fn log_in(config: &BrokerConfig, user: Option<&str>) -> Result<(), St
     Ok(())
 }
 
-/// Like `page`, with the credentials of `change`. Without them, the node may hide the names of topics and groups.
+/// Like `page`, but authenticates as `change` does. Without credentials, the node may hide the names of topics and groups.
 pub(crate) fn page_with_names(config: &BrokerConfig, path: &str) -> Result<HttpResponse, String> {
     let has_secret = LOGIN.get().is_some() || config.http_token.is_some();
     let asks_for = config.for_listener(PAGES, None).ssl_client_auth;
     let request = format!("GET {path}");
     let mut response = match !has_secret && config.http_tls && asks_for != ClientAuth::None {
-        // This sends the owner's token, and also works with a key store that the node rejects.
+        // `page` sends the owner's token, and works even if the node rejects the certificate in the key store.
         true => page(config, path)?,
         false => Session::open(config, None)?.send(&request)?,
     };
     if response.status == 401 && !has_secret {
-        // The user did not choose the token in the log directory, which may be stale or belong to another node.
+        // Retry without credentials. The token came from the log directory, not from the user, and may be stale or belong to another node.
         response = ask_node(config, &request, None, https::dial_to_read)?;
     }
     match response.status {
@@ -73,7 +73,7 @@ pub(crate) fn page_with_names(config: &BrokerConfig, path: &str) -> Result<HttpR
     }
 }
 
-/// Explains the placeholders in `output`, if it has any. A command prints the hint at most once.
+/// If `output` contains placeholders for hidden names, prints a hint that explains them. A command prints the hint at most once.
 pub(crate) fn hint_at_hidden_names(output: &str) {
     static HINT: Once = Once::new();
     if output.contains(HIDDEN_NAME) {
@@ -100,8 +100,8 @@ fn ask_node(
     }
 }
 
-/// Reads the token that a local node stores in a file readable only by the owner of its data. Sending it is safe: it is invalid once the node
-/// exits, and until then no other process can bind the node's port.
+/// Reads the owner's token, which a local node stores in a file that only the owner of its data can read. The token is safe to send: it becomes
+/// invalid when the node exits, and until then no other process can bind the node's port.
 fn owners_token(config: &BrokerConfig) -> Result<Option<String>, String> {
     let is_here = is_here(&config.http_listen)?;
     let dir = config.log_dirs.first().filter(|_| is_here);
@@ -117,7 +117,7 @@ pub(crate) fn change(
     Session::open(config, user)?.send(request)
 }
 
-/// Several requests with the credentials of `change`. The password is read only once.
+/// Sends several requests, each authenticated as in `change`. The password is read only once.
 pub(crate) struct Session<'a> {
     config: &'a BrokerConfig,
     authorization: Option<String>,
@@ -248,7 +248,7 @@ fn ask<S: Stream>(
     let stream = connect(address)?;
     stream.set_read_timeout(Some(WITHIN)).map_err(failed)?;
     let stream = Box::new(open(stream).map_err(failed)?);
-    // A header, because release 0.1 rejects a promotion with an unknown query parameter.
+    // This is a header rather than a query parameter, because release 0.1 rejects a promotion request that has an unknown query parameter.
     let mut headers = vec![(AUTHENTICATED_READS_HEADER, "true")];
     headers.extend(authorization.map(|value| ("authorization", value)));
     open_connection::send(stream, address, request, &headers).map_err(failed)

@@ -1,7 +1,7 @@
 //! Finds the schema registry of a cluster, and the credentials for it.
 //!
-//! The URL comes from `--schema-registry`, from the client properties, or from a broker's configuration, in this order. A broker's
-//! `http.listen` may mean another node on this machine, so it is used only if the cluster id there matches.
+//! The URL comes from `--schema-registry`, from the client properties, or from a broker's configuration, in this order. A broker's `http.listen`
+//! address may reach a different node on this machine, so it is used only if the node at that address reports the same cluster id.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -58,7 +58,7 @@ fn property<'a>(properties: &'a Properties, name: &str) -> Option<&'a str> {
     Some(value.trim()).filter(|value| !value.is_empty())
 }
 
-/// Java clients accept the registry's options with and without the prefix.
+/// Looks up a registry option with or without the `schema.registry.` prefix, because Java clients accept both forms.
 fn registry_property<'a>(properties: &'a Properties, name: &str) -> Option<&'a str> {
     property(properties, &format!("{PREFIX}{name}")).or_else(|| property(properties, name))
 }
@@ -215,7 +215,8 @@ impl Locator<'_> {
         outcome
     }
 
-    /// The registry's own port has no health route, and reports the cluster id only after a login.
+    /// Checks that the registry at `endpoint` belongs to this cluster. A dedicated registry port has no health endpoint, and reports the cluster id
+    /// only to authenticated clients.
     fn verify(
         &self,
         endpoint: &Endpoint,

@@ -295,7 +295,7 @@ fn split_configs(text: &str) -> Vec<String> {
     parts
 }
 
-/// The keys and values of `--add-config` that may be part of a secret that was split at a comma: those of the unknown options after it.
+/// The keys and values in `--add-config` that may be fragments of a secret that contains a comma. These are the unknown options that follow a secret.
 fn secret_fragments(text: &str) -> Vec<String> {
     let has_credentials = url_credentials::find(text).next().is_some();
     let starts_secret =
@@ -349,7 +349,7 @@ impl Change {
         }
         let is_odd = |letter: char| !(letter.is_ascii_alphanumeric() || "$._-".contains(letter));
         if let Some(key) = added.keys().find(|key| key.contains(is_odd)) {
-            // A comma or a wrong separator turns part of a secret into a key.
+            // The invalid key may be part of a secret that contains a comma or a wrong separator. If so, hide the key.
             let text = args.text("add-config").unwrap_or("");
             let has_secret = secrets::split(text).is_some() || secret_fragments(text).contains(key);
             let key = if has_secret { secrets::HIDDEN } else { key };

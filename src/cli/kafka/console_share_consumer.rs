@@ -115,7 +115,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
 }
 
 impl Printer<'_> {
-    /// Signals are handled between rounds, so that the printed records are still acknowledged.
+    /// Signals are handled only between fetch rounds, so that the records already printed are still acknowledged.
     async fn consume(&mut self, member: &mut ShareMember<'_>) -> Result<(), ToolExit> {
         let catch = |kind| signal(kind).map_err(|error| ToolExit::failed(error.to_string()));
         let mut interrupt = catch(SignalKind::interrupt())?;
@@ -242,7 +242,7 @@ impl Printer<'_> {
     }
 }
 
-/// A broker that is unreachable from the start is reported at once. A coordinator that is still loading is waited for.
+/// Whether to retry after `error`. A broker that has never been reachable is reported at once, but a coordinator that is still loading is retried.
 fn is_retried(error: &ClientError, last_success: Option<Instant>, started: Instant) -> bool {
     error.is_retriable()
         && (last_success.is_some() || error.code().is_some())

@@ -336,7 +336,7 @@ fn offsets(group: &Group, progress: &[Progress<'_>], is_verbose: bool) -> String
     text + "\n"
 }
 
-/// `a:0,1;b:2`.
+/// Formats an assignment as `a:0,1;b:2`.
 pub fn assignment(partitions: Option<&BTreeSet<TopicPartition>>) -> String {
     let mut topics: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for partition in partitions.into_iter().flatten() {

@@ -153,7 +153,7 @@ struct Progress {
     records: u64,
 }
 
-/// MiB/s and records/s over the whole interval, then both again without the time `joined` that preceded the first fetch.
+/// Returns MiB/s and records/s over the whole interval, followed by the same two rates excluding `joined`, the time spent before the first fetch.
 fn rates(from: Progress, to: Progress, joined: Duration) -> [f64; 4] {
     let all = to.at.duration_since(from.at).as_secs_f64();
     let fetched = all - joined.as_secs_f64();

@@ -89,7 +89,7 @@ fn period_ms(args: &ToolArgs, option: &str) -> Result<i64, ToolExit> {
     Ok(args.number(option)?.unwrap_or(-1))
 }
 
-/// The HMAC as it was typed, and decoded.
+/// Returns the HMAC argument both as typed and as decoded bytes.
 fn hmac(args: &ToolArgs) -> Result<(&str, Bytes), ToolExit> {
     args.needs(&[HMAC])?;
     let text = args.text(HMAC).unwrap_or_default();

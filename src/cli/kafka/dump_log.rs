@@ -313,7 +313,7 @@ fn entries<const SIZE: usize>(bytes: &[u8]) -> impl Iterator<Item = [u8; SIZE]> 
     entries.map(|(_, entry)| entry)
 }
 
-/// The checks of a broker at startup: the entries are complete, and none precedes the segment's base offset.
+/// Runs the index checks that a broker runs at startup: the entries are complete, and none precedes the segment's base offset.
 fn check_sanity(path: &Path, bytes: &[u8], size: usize) -> DumpResult {
     if !bytes.len().is_multiple_of(size) {
         return Err(damaged(format!(

@@ -10,7 +10,7 @@ use crate::terminal::secrets;
 pub enum Arity {
     Nothing,
     Value,
-    /// The next argument, unless it is an option.
+    /// The value is optional: the next argument is the value unless it is an option.
     Perhaps,
     /// All arguments up to the next option.
     Many,
@@ -84,7 +84,7 @@ impl ToolArgs {
         Ok(parsed)
     }
 
-    /// A copy in which the first option of each pair counts as the second.
+    /// Returns a copy in which the first option of each pair is treated as the second.
     pub fn with_synonyms(&self, synonyms: &[(&str, &str)]) -> Self {
         let mut args = self.clone();
         for &(synonym, name) in synonyms {
@@ -155,7 +155,7 @@ impl ToolArgs {
         }
     }
 
-    /// Fails if an option is combined with its replacement.
+    /// Fails if an option is used together with the option that replaces it.
     pub fn either(&self, one: &str, other: &str) -> Result<(), ToolExit> {
         match self.has(one) && self.has(other) {
             true => Err(ToolExit::usage(format!(

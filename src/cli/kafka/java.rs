@@ -128,7 +128,7 @@ pub fn error(error: &ClientError) -> String {
 pub fn error_message(error: &ClientError) -> String {
     match error {
         ClientError::Refused { refusal, .. } => message(refusal),
-        // Scripts search for the broker's own words.
+        // Keep the broker's own message, because scripts search for it.
         ClientError::Login {
             address,
             who,

@@ -105,13 +105,13 @@ impl ToolExit {
         }
     }
 
-    /// For the errors that Kafka's tools print without their exception class.
+    /// Removes the exception class from the message, for errors that Kafka's tools print without it.
     pub fn without_class(mut self) -> Self {
         self.told = self.broker_message.take().unwrap_or(self.told);
         self
     }
 
-    /// The error has already been printed.
+    /// Exits with `status` and no message, for an error that has already been printed.
     pub fn quietly(status: u8) -> Self {
         Self {
             told: String::new(),
@@ -234,7 +234,7 @@ fn topic_pattern(wanted: &str) -> Result<Regex, ToolExit> {
     pattern.map_err(|_| ToolExit::failed(format!("{wanted} is an invalid regex.")))
 }
 
-/// `a, b`.
+/// Joins the items with the separator `by`, for example `a, b`.
 fn joined(items: impl IntoIterator<Item: ToString>, by: &str) -> String {
     let items = items.into_iter().map(|item| item.to_string());
     items.collect::<Vec<_>>().join(by)
@@ -341,7 +341,7 @@ mod tests {
 
     #[test]
     fn every_tool_in_the_manual_is_provided() {
-        // `dohle` itself replaces these scripts, and the container image has its own.
+        // These scripts are not provided as tools: `dohle` itself replaces them, and the container image has its own versions.
         const BROKER_SCRIPTS: [&str; 2] = ["kafka-server-start", "kafka-storage"];
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let pages = std::fs::read_dir(root.join("docs")).unwrap();

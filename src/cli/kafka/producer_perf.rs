@@ -43,7 +43,7 @@ fn usage(message: &str) -> ToolExit {
 enum Payload {
     Random(usize),
     Lines(Vec<Vec<u8>>),
-    /// 0, 1, 2, …
+    /// Consecutive numbers: 0, 1, 2, …
     Numbers,
 }
 
@@ -150,7 +150,7 @@ struct Stats {
     window: Sums,
     every: Duration,
     latencies: Vec<u64>,
-    /// One latency is kept per this many records.
+    /// The sampling interval: the latency of one in this many records is kept.
     sampling: u64,
     is_steady: bool,
     prints: bool,

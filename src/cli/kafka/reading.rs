@@ -111,7 +111,7 @@ impl<'a> ReadSession<'a> {
             let coordinator = self.client.coordinator(group).await?;
             let ends = self.positions(Moment::End).await?;
             for (partition, at) in self.client.committed(group, coordinator).await? {
-                // An offset past the log end belongs to a log that no longer exists.
+                // A committed offset beyond the log end offset refers to a log that no longer exists.
                 if ends
                     .get(&partition)
                     .is_some_and(|end| self.options.committed || at.offset <= end.next)
@@ -147,7 +147,7 @@ impl<'a> ReadSession<'a> {
         }
     }
 
-    /// Returns the fetched records, or none after half a second. The caller reports its progress with `seen`.
+    /// Returns the fetched records, or an empty list after half a second. The caller reports its progress by calling `seen`.
     pub async fn next(&mut self) -> Result<Vec<Fetched>, ToolExit> {
         if self.has_changed().await? {
             self.commit().await?;

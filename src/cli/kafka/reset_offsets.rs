@@ -182,7 +182,7 @@ pub async fn apply<'a>(
     Ok(all)
 }
 
-/// Clamps offsets to their logs. An out-of-range offset would make a consumer start over or skip everything.
+/// Clamps each offset to the range of its partition's log. An out-of-range offset would make a consumer start over or skip all records.
 async fn within_logs(
     client: &Client,
     plan: &BTreeMap<TopicPartition, i64>,
@@ -223,7 +223,7 @@ fn cells(line: &str) -> Vec<String> {
     cells
 }
 
-/// Quotes a cell as Kafka's tool does: if it is long, or contains a comma or a lower ASCII character.
+/// Quotes a cell as Kafka's tool does: if it is long, or contains a comma or a character that precedes the comma in ASCII.
 fn cell(text: &str) -> String {
     match text.len() > 24 || text.contains(|letter: char| letter <= ',') {
         true => format!("\"{}\"", text.replace('"', "\"\"")),

@@ -226,7 +226,7 @@ async fn reset(client: &Client, id: &str, args: &ToolArgs) -> Result<(), ToolExi
     }
     let target = reset_offsets::target(args)?;
     let topics = reset_offsets::named(args.all("topic"))?;
-    // Setting offsets creates a group that does not exist yet.
+    // The group need not exist: setting offsets creates it.
     let group = find(client, id).await?.unwrap_or_default();
     if !group.members.is_empty() {
         return Err(ToolExit::usage(format!("Share group '{id}' is not empty.")));

@@ -23,7 +23,8 @@ const FINAL_EPOCH: i32 = -1;
 /// How long one round of fetches from all leaders waits for records.
 const ROUND_WAIT_MS: i32 = 200;
 const MAX_FETCH_BYTES: i32 = 50 << 20;
-/// The first assignment arrives with a later heartbeat, so a member without one does not wait for the full interval.
+/// The heartbeat interval of a member that has no assignment. It is short, because the first assignment arrives only in the response to a later
+/// heartbeat.
 const UNASSIGNED_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]

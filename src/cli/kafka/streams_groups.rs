@@ -160,7 +160,7 @@ impl StreamsGroup {
             changelogs.chain(&part.repartition_source_topics)
         });
         let mut topics: BTreeSet<String> = topics.map(|topic| topic.name.to_string()).collect();
-        // An input topic can also serve as a changelog, and must survive.
+        // An input topic can also serve as a changelog topic, but must not be deleted.
         topics.retain(|topic| !self.is_input(topic) && has_internal_name(id, topic));
         if args.has(DELETE_ALL_INTERNAL) {
             return Ok(topics);
@@ -175,7 +175,7 @@ impl StreamsGroup {
     }
 }
 
-/// Whether Kafka Streams generates this name for the application.
+/// Whether `topic` is a name that Kafka Streams generates for the application's internal topics.
 fn has_internal_name(application: &str, topic: &str) -> bool {
     const ENDINGS: [&str; 4] = [
         "-changelog",

@@ -348,7 +348,7 @@ impl PartitionFilter<'_> {
         self.moving.get(at.ok()?)
     }
 
-    /// Replicas that are being added do not count yet.
+    /// The partition's replication factor, excluding replicas that a reassignment is still adding.
     fn factor(&self, topic: &str, state: &Partition) -> usize {
         let adding = self.moves(topic, state).map(|moves| &moves.adding);
         let replicas = state.replica_nodes.iter();
@@ -380,7 +380,7 @@ async fn describe(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
     let wanted = PartitionFilter {
         given: args,
         live: brokers.iter().map(|broker| broker.node_id.0).collect(),
-        // A user who may not list reassignments still sees the rest.
+        // A user without permission to list reassignments still gets the rest of the description.
         moving: soon(moving(client)).await.unwrap_or_default(),
     };
     let names: Vec<&str> = names.iter().map(String::as_str).collect();

@@ -15,7 +15,7 @@ const ACTIONS: [&str; 5] = [
 ];
 
 pub struct GroupType {
-    /// As in a ListGroups response.
+    /// The name of the group type, as in a ListGroups response.
     pub name: &'static str,
     pub states: &'static [&'static str],
 }

@@ -83,7 +83,7 @@ enum Action {
     Status,
 }
 
-/// The contents of `cluster.toml`, which are binding once any node has data.
+/// The contents of `cluster.toml`. The node counts and ports cannot change once any node has data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Layout {
     /// The number of brokers. Their ids start at 1.
@@ -121,7 +121,7 @@ impl ClusterArgs {
         self.action.is_none()
     }
 
-    /// One of the given flags that apply only when the cluster starts.
+    /// Returns the name of a flag on the command line that applies only when starting the cluster, if there is such a flag.
     pub(crate) fn layout_flag(&self) -> Option<&'static str> {
         let flags = [
             ("--nodes", self.nodes),
@@ -153,7 +153,7 @@ fn layout_file(dir: &Path) -> PathBuf {
 fn read_layout(dir: &Path) -> Result<Option<Layout>, String> {
     let path = layout_file(dir);
     match fs::read_to_string(&path) {
-        // The parser's error quotes the file, whose options may be secrets.
+        // Do not show the parser's full error: it quotes the file, which may contain secrets.
         Ok(text) => toml::from_str(&text).map(Some).map_err(|error| {
             let start = error.span().map_or(0, |span| span.start);
             let line = text.bytes().take(start).filter(|byte| *byte == b'\n');
@@ -382,7 +382,7 @@ impl Node {
         format!("localhost:{}", self.port)
     }
 
-    /// Fails if another program uses one of this node's ports. Its responses could be mistaken for the node's.
+    /// Fails if another program uses one of this node's ports, because that program's responses could be mistaken for the node's.
     fn check_ports(&self) -> Result<(), String> {
         let offsets = [0, ENSEMBLE_OFFSET, HTTP_OFFSET];
         for offset in offsets.iter().skip(usize::from(!self.serves)) {
@@ -425,13 +425,13 @@ impl Node {
         let child = Command::new(&program)
             .arg("--config")
             .arg(self.config())
-            // The node's options are in its file. Options from the environment would be the same for every node.
+            // Each node takes its options from its own file. Do not pass on options in the environment, which would be the same for every node.
             .env_clear()
             .envs(std::env::vars_os().filter(|(name, _)| !is_kafkas(name)))
             .stdin(Stdio::null())
             .stdout(log)
             .stderr(both)
-            // Only the cluster command receives Ctrl-C, and it stops the nodes cleanly.
+            // Use a separate process group, so that Ctrl-C reaches only `dohle cluster`, which then stops the nodes cleanly.
             .process_group(0)
             .spawn()
             .map_err(|error| at(&program, &error))?;
@@ -819,7 +819,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let other = TcpListener::bind("127.0.0.1:0").unwrap();
         let taken = other.local_addr().unwrap().port();
-        // Make the taken port the second node's ensemble port.
+        // Choose the first port so that the second node's ensemble port is the one already in use.
         let first = taken - ENSEMBLE_OFFSET - 1;
         let told = start(dir.path(), &args(Some(2), Some(first)), &[]).unwrap_err();
         assert!(told.contains("is in use by another program"), "{told}");

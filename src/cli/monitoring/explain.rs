@@ -198,7 +198,7 @@ fn partitions(asked_for: &str, context: &ExplainContext<'_>) -> Result<(), Strin
     })
 }
 
-/// Reports a lost quorum first, because the frozen metadata makes the cluster look healthy.
+/// Reports a lost quorum first, because metadata cannot change without a quorum, which makes the cluster look healthy.
 async fn behind_quorum(client: &Client, findings: Vec<Finding>, all_clear: String) -> Answer {
     let health = facts::health(client).await;
     let lost = health.as_ref().and_then(broker::without_quorum);

@@ -120,7 +120,7 @@ async fn watch(client: &Client, top: &Top, servers: &str) -> Result<(), Failure>
                         header.extend(history.warnings());
                         tables = history.tables();
                     }
-                    // Stale figures would look current.
+                    // Clear the tables, because stale values would look current.
                     Err(error) => {
                         header.push(format!("{error}; retrying"));
                         tables.clear();

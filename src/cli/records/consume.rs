@@ -28,7 +28,7 @@ use layout::{Entry, Layout};
 use subscription::Subscription;
 
 const CHUNK_BYTES: usize = 64 << 10;
-/// A group member writes this many records one at a time, so that `| head` commits only the records that it reads.
+/// A group member prints this many initial records one at a time, so that with `| head` it commits only the records that `head` reads.
 const SINGLE_RECORDS: u64 = 1000;
 /// The interval of heartbeats during a blocked write, and how long Ctrl-C waits for the write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -67,7 +67,7 @@ pub fn run(consume: Consume, cluster: &Cluster) -> Result<(), String> {
     })
 }
 
-/// Ctrl-C, SIGTERM and a closed terminal.
+/// The signals that stop the command: SIGINT (Ctrl-C), SIGTERM and SIGHUP (a closed terminal).
 struct Signals {
     stop: StopSignals,
     /// `None` once the terminal has been closed.
@@ -97,7 +97,7 @@ async fn interrupted(signals: &mut Option<Signals>) {
     signals.hangup = None;
 }
 
-/// The output for whole records, and the offset that follows them.
+/// The formatted output of one or more complete records, and the offset after the last of them.
 struct Chunk {
     bytes: Vec<u8>,
     next: i64,
@@ -107,7 +107,7 @@ struct Session<'a> {
     subscription: Subscription<'a>,
     signals: Option<Signals>,
     notation: Notation,
-    /// A chunk counts as printed only when the reader of the pipe has read it.
+    /// If true, a chunk counts as printed only after the process at the other end of the pipe has read it.
     waits_for_reader: bool,
     is_stopping: bool,
 }
@@ -191,7 +191,7 @@ struct Renderer<'a> {
     decoding: Decoding<'a>,
     /// The number of records until `--limit` is reached.
     remaining: u64,
-    /// The number of further records that get a chunk of their own.
+    /// How many more records are printed one per chunk.
     single_records: u64,
     /// The number of aborted records in the output.
     aborted: u64,
@@ -217,7 +217,8 @@ impl<'a> Renderer<'a> {
     async fn chunks(&mut self, client: &Client, fetched: &Fetched) -> Result<Vec<Chunk>, String> {
         let (mut chunks, mut bytes, mut first) = (Vec::new(), Vec::new(), i64::MIN);
         let partition = &fetched.partition;
-        // The first record with a schema id interrupts the pass, at most once per command.
+        // At the first record with a schema id, the loop stops to locate the schema registry, and then resumes. This happens at most once per
+        // command.
         loop {
             let mut must_locate = false;
             let next = each_marked_record(fetched, |record, outcome| {

@@ -20,7 +20,7 @@ use crate::selection::Cluster;
 use crate::terminal::progress::{Progress, records};
 use crate::terminal::{print_error, println_line};
 
-/// Fewer records may be typed, even if they come through a pipe, as in `cat | dohle produce`.
+/// Progress is shown only after this many records. With fewer, the user may be typing them, even through a pipe, as in `cat | dohle produce`.
 const MIN_RECORDS_FOR_PROGRESS: u64 = 1000;
 
 #[derive(Debug, Args)]
@@ -145,7 +145,7 @@ impl Produce {
         }
         let is_json = self.json || self.encoding.encodes_values();
         if is_json {
-            // Concatenated files have a mark on later lines too.
+            // If several files were concatenated, later lines can also start with a byte order mark.
             line = input::without_byte_order_mark(line);
         }
         let separator = self.separator.as_ref().filter(|_| is_input);

@@ -60,7 +60,8 @@ impl<'a> Decoding<'a> {
         }
     }
 
-    /// Whether this is the first record with a schema id. Topics without any cause no requests.
+    /// Whether the registry must be located now, because this is the first record with a schema id. A topic without such records causes no registry
+    /// requests.
     pub fn must_locate(&self, record: &Record<'_>) -> bool {
         self.locator.is_some()
             && (frame(Field::Key, record).is_some() || frame(Field::Value, record).is_some())
@@ -217,7 +218,7 @@ impl Encoder {
         })
     }
 
-    /// A string needs no quotation marks, as in `--key alice`.
+    /// Encodes JSON text with the schema. A string may be given without quotation marks, as in `--key alice`.
     fn encode(&self, data: &[u8]) -> Result<Vec<u8>, String> {
         let text = std::str::from_utf8(data).ok();
         let text = text.filter(|text| !text.contains('\0'));

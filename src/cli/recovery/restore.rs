@@ -89,7 +89,7 @@ fn print_plan(plan: &RestorePlan, output: OutputArgs) {
     print_notes(&notes, output);
 }
 
-/// The restore creates the first users, so `scram.first.users` has no effect when the node starts.
+/// Warns if the restored cluster has no SCRAM users. The restore creates the first users, so setting `scram.first.users` afterwards has no effect.
 fn warn_of_missing_users(config: &BrokerConfig, plan: &RestorePlan, output: OutputArgs) {
     if config.scram_first_users.is_none() && plan.metadata.saved.omits_scram_users() {
         let note = "the new cluster has no SCRAM users. If you need one to log in, run the restore with scram.first.users; setting that option afterward has no effect";
@@ -135,7 +135,7 @@ pub(crate) fn run(config: &BrokerConfig, args: &RestoreArgs) -> Result<(), Strin
         check_target(config)?;
     }
     let archive = Archive::open(config)?;
-    // The archive's connections may depend on this runtime, so it lives until the end.
+    // The archive's connections may depend on this runtime, so keep the runtime until the restore has finished.
     let runtime = dohle_runtime::build(1).map_err(|error| error.to_string())?;
     let request = Request {
         cluster: args.cluster.as_deref(),

@@ -10,7 +10,7 @@ use crate::terminal::progress::{Progress, grouped};
 use crate::terminal::{eprint_text, plain, stderr_is_terminal};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The intervals between lines double from the first to the last.
+/// The initial and the maximum interval between progress lines. The interval doubles after each line.
 const LINE_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(16));
 
 fn line(report: &Report, elapsed: Duration) -> String {

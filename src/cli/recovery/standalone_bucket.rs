@@ -1,4 +1,5 @@
-//! The part of `dohle standalone` that concerns the bucket. The node may be a copy, so it only reads the bucket unless the operator hands it over.
+//! The part of `dohle standalone` that handles the bucket. The node may be a copy of a running node, so it gets read-only access unless the operator
+//! requests a takeover.
 
 use clap::Args;
 use dohle_base::config::BrokerConfig;
@@ -24,7 +25,7 @@ pub(crate) struct BucketPlan {
     /// `None` if the cluster has no bucket.
     recovery: Option<Recovery>,
     take_over: bool,
-    /// Always set, except while the plan is dropped.
+    /// `None` only during `drop`.
     runtime: Option<Runtime>,
 }
 

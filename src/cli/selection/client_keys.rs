@@ -34,7 +34,7 @@ pub(super) fn node_option(properties: &Properties) -> Option<&str> {
         advertised.listeners broker.id controller.listener.names controller.quorum.bootstrap.servers controller.quorum.voters \
         default.replication.factor inter.broker.listener.name listener.security.protocol.map listeners log.dir log.dirs node.id \
         process.roles";
-    // Clients have options with these prefixes too, such as librdkafka's `log.queue`.
+    // A prefix alone does not identify a node option, because clients use these prefixes too, as in librdkafka's `log.queue`.
     const PREFIXES: [&str; 4] = ["ensemble.", "http.", "log.", "num."];
     let mut keys = properties.iter().map(|(key, _)| key.as_str());
     keys.find(|&key| {
@@ -43,20 +43,20 @@ pub(super) fn node_option(properties: &Properties) -> Option<&str> {
     })
 }
 
-/// An error for the first key that is a near miss of a known option.
+/// An error for the first key that looks like a misspelling of a known option.
 pub(super) fn misspelling(properties: &Properties) -> Option<String> {
     let mut keys = properties.iter();
     keys.find_map(|(key, _)| Some(unknown(key, intended(key)?)))
 }
 
-/// An error for the first key that was probably meant to hold the address.
+/// An error for the first key that was probably meant to be `bootstrap.servers`.
 pub(super) fn misspelled_address(properties: &Properties) -> Option<String> {
     let is_meant = |key: &&String| {
         let normalized = normalized(key);
         let mut words = normalized.split('.');
         let resembles = normalized.contains("bootstrap")
             || words.any(|word| strsim::osa_distance(word, "bootstrap") <= 2);
-        // `bootstrap.resolve.timeout.ms` is a valid option.
+        // Exclude keys that end in `.ms`, because `bootstrap.resolve.timeout.ms` is a valid option.
         intended(key).is_some_and(is_address)
             || resembles && !normalized.ends_with(".ms")
             || ["broker", "brokers", "broker.list", "server", "servers"].contains(&&*normalized)
@@ -81,6 +81,6 @@ fn intended(key: &str) -> Option<&'static str> {
     let distances = KEYS.split(' ');
     let distances = distances.map(|known| (strsim::osa_distance(known, &key), known));
     let (distance, known) = distances.min()?;
-    // Short names are easily similar by accident.
+    // Allow fewer differences in short names, which often resemble each other by chance.
     (distance <= (known.len() / 7).min(2)).then_some(known)
 }

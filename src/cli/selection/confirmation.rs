@@ -11,12 +11,13 @@ use super::{Inputs, Invocation, wildcard};
 pub struct RespondingNode {
     /// `None` until the node has joined a cluster.
     pub cluster_id: Option<String>,
-    /// `None` for an earlier release.
+    /// `None` if the node runs an earlier release.
     pub identity: Option<Identity>,
 }
 
-/// Whether the command has a file, and an address that reaches a different node on every machine. An address from `--set` or from
-/// the environment is the user's own choice, for example of a tunnel.
+/// Whether the responding node must be checked against the configuration file. That is the case if the command was given a file and the HTTP address
+/// is a wildcard or loopback address, which reaches a different node on every machine. An address from `--set` or from the environment is not
+/// checked, because the user chose it deliberately, for example to use a tunnel.
 pub fn is_needed(invocation: &Invocation, config: &BrokerConfig) -> bool {
     let address = config.http_listen.to_ascii_lowercase();
     let is_relative = wildcard::local_address(&address).is_some()
@@ -74,7 +75,8 @@ fn other_cluster(
     let configured = configured.filter(|id| !id.is_empty() && !is_overridden);
     let configured = configured.map(|id| (id, origin_of(config, "cluster.id")));
     let (expected, origin) = configured.or_else(|| {
-        // An absolute path has already been compared. In a container, it may name another directory than it does here.
+        // Read `meta.properties` only for a relative path. An absolute path has already been compared with the node's, and inside a container it may
+        // refer to a different directory.
         let dir = config.log_dirs.first().filter(|dir| dir.is_relative());
         let dir = dir.filter(|_| config.origin("log.dirs").is_some())?;
         identity?.get("log.dirs")?;

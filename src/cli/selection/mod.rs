@@ -1,7 +1,7 @@
-//! Decides which cluster or node a command acts on. [`decide`] is the only place that does; commands receive its result.
+//! Decides which cluster or node a command acts on. Only [`decide`] makes this decision; commands receive its result.
 //!
-//! The command line takes precedence over the environment. An option or variable that selects a cluster, and that the command would
-//! ignore, is an error: the command would otherwise act on a cluster that the user did not name.
+//! The command line takes precedence over the environment. It is an error to select a cluster with an option or variable that the command would
+//! ignore, because the command would then act on a cluster that the user did not name.
 
 mod client_keys;
 pub mod confirmation;
@@ -21,7 +21,7 @@ const SELECT_CLUSTER: &str =
 const SELECT_NODE: &str =
     "select a node with --set http.listen=HOST:PORT, or with the node's own file: --config FILE";
 
-/// The commands that can delete data, change access or quotas, or move replicas. They name their target before they act.
+/// The commands that can delete data, change access or quotas, or move replicas. They print which cluster they will change before they act.
 const DESTRUCTIVE: &[&str] = &[
     "acls allow",
     "acls deny",
@@ -79,7 +79,7 @@ pub struct Invocation {
     pub contexts: Vec<String>,
     /// One of the flags that describe a new `dohle cluster`, such as `--port`.
     pub layout_flag: Option<&'static str>,
-    /// A flag such as `--apply` makes a read-only command change the cluster.
+    /// Whether the command line has a flag, such as `--apply`, that makes an otherwise read-only command change the cluster.
     pub has_change_flag: bool,
     /// `log verify --offline`, which connects to no node.
     pub is_offline: bool,
@@ -101,7 +101,7 @@ pub trait Inputs {
 pub enum Target {
     Cluster(Cluster),
     RunningNode(Box<BrokerConfig>),
-    /// Not loaded yet, because `dohle check` reports on invalid options too.
+    /// The configuration is not loaded yet, because `dohle check` must also be able to report invalid options.
     LocalNode {
         file: Option<PathBuf>,
         set: Vec<String>,
@@ -117,7 +117,7 @@ pub enum Target {
 pub struct Cluster {
     /// Comma-separated `HOST:PORT` pairs.
     pub servers: String,
-    /// Where `servers` comes from, for the user.
+    /// Where `servers` was configured, for messages to the user.
     origin: String,
     pub properties: Properties,
     /// The source of `properties`.
@@ -129,7 +129,7 @@ impl Target {
     pub fn announcement(&self, invocation: &Invocation) -> Option<String> {
         let target = match self {
             Self::Cluster(cluster) => {
-                // An invalid address may contain a password. Connecting reports the error.
+                // Do not print an invalid address, which may contain a password. The error is reported when the command connects.
                 dohle_client::servers(&cluster.servers).ok()?;
                 format!("at {} ({})", cluster.servers, cluster.origin)
             }
@@ -167,7 +167,7 @@ pub fn decide(invocation: &Invocation, inputs: &dyn Inputs) -> Result<Target, St
     })
 }
 
-/// An option that the parser accepts but the command would ignore, and the next step.
+/// Returns an option that the parser accepts but the command would ignore, together with advice for the user.
 fn ignored_option(invocation: &Invocation) -> Option<(String, &'static str)> {
     let file = invocation.files.first();
     let file = file.map(|file| format!("the broker configuration file {}", file.display()));
@@ -258,7 +258,8 @@ fn running_node(
     }
 }
 
-/// The host of a node that has no listener on this machine. `advertised.listeners` is no evidence, because it may name a load balancer.
+/// Returns the node's host if none of its listeners is on this machine. `advertised.listeners` is not considered, because it may name a load
+/// balancer.
 fn other_host<'a>(config: &'a BrokerConfig, inputs: &dyn Inputs) -> Option<&'a str> {
     // `KAFKA_*` variables always describe a node on this machine.
     let is_here = config.origin("listeners") == Some(Origin::Environment)
@@ -278,7 +279,8 @@ fn is_local_host(host: &str, inputs: &dyn Inputs) -> bool {
     host == "localhost" || (!is_loopback_alias(host) && inputs.is_this_machine(host))
 }
 
-/// Addresses such as 127.0.0.2 stand in for separate hosts, whose nodes cannot all have the default HTTP port.
+/// Whether `host` is a loopback address other than 127.0.0.1. Such addresses simulate separate hosts on one machine, where the nodes cannot all use
+/// the default HTTP port.
 fn is_loopback_alias(host: &str) -> bool {
     let address = host.parse::<Ipv4Addr>();
     address.is_ok_and(|ip| ip.is_loopback() && ip != Ipv4Addr::LOCALHOST)
@@ -339,7 +341,8 @@ fn cluster(invocation: &Invocation, inputs: &dyn Inputs) -> Result<Cluster, Stri
     })
 }
 
-/// Why properties without an address cannot mean the default broker. Only a client's file in `--command-config` can.
+/// Returns the error for properties that lack `bootstrap.servers`, or `None` if the default broker may be used. The default is allowed only for a
+/// client properties file given with `--command-config`.
 fn missing_address(
     properties: &Properties,
     is_context: bool,

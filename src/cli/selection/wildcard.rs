@@ -1,4 +1,4 @@
-//! Decides whether a wildcard `http.listen`, such as `:9404`, may stand for this machine.
+//! Decides whether a wildcard `http.listen`, such as `:9404`, can be taken to mean the node on this machine.
 
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_net::http_access::path_of_owners_token;
@@ -17,7 +17,7 @@ pub(super) fn local_address(address: &str) -> Option<String> {
     Some(format!("{host}:{port}"))
 }
 
-/// The host of the node that `config` describes, unless the node may be on this machine.
+/// Returns the host of the node that `config` describes, or `None` if that node may be on this machine.
 pub(super) fn remote_host<'a>(config: &'a BrokerConfig, inputs: &dyn Inputs) -> Option<&'a str> {
     // `KAFKA_*` variables always describe a node on this machine.
     let is_from_environment = |name: &str| config.origin(name) == Some(Origin::Environment);
@@ -27,12 +27,14 @@ pub(super) fn remote_host<'a>(config: &'a BrokerConfig, inputs: &dyn Inputs) -> 
     let has_data = has_data_here(config, inputs);
     let mut listeners = config.listeners.iter();
     if let Some(listener) = listeners.find(|listener| !is_local(listener, inputs)) {
-        // A node cannot bind another machine's address, but machines often use the same path for their log directories.
+        // A node cannot bind another machine's address, so the node is remote unless the address is a loopback alias. Local data alone proves
+        // nothing, because machines often use the same path for their log directories.
         let is_here =
             is_loopback_alias(&listener.host) && config.origin("log.dirs").is_some() && has_data;
         return (!is_here).then_some(listener.host.as_str());
     }
-    // Behind NAT or in a container, a node advertises an address that its machine does not have.
+    // The advertised address does not prove that the node is remote: behind NAT or in a container, a node advertises an address that its machine does
+    // not have.
     if has_data || is_from_environment("advertised.listeners") {
         return None;
     }
@@ -46,7 +48,8 @@ pub(super) fn remote_host<'a>(config: &'a BrokerConfig, inputs: &dyn Inputs) -> 
     (!is_local_host(host, inputs)).then_some(host)
 }
 
-/// Looks for the token's directory, because only the owner of the data can see the token itself.
+/// Whether this machine has the node's data. Checks for the directory of the owner's token, because only the owner of the data can see the token file
+/// itself.
 fn has_data_here(config: &BrokerConfig, inputs: &dyn Inputs) -> bool {
     config.log_dirs.first().is_some_and(|log_dir| {
         let token = path_of_owners_token(log_dir);

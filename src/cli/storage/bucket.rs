@@ -119,14 +119,14 @@ fn show(status: &BucketStatus, output: OutputArgs) {
     notes.into_iter().flatten().for_each(println_line);
 }
 
-/// The refusal of a takeover from an owner that may be running.
+/// The error message for a takeover that is refused because the owner may still be running.
 pub(crate) fn refusal(obstacle: &str) -> String {
     format!(
         "{obstacle}\nnothing was changed: a takeover can destroy records of a running cluster. Stop that cluster and retry, or add --force if it will never be used again"
     )
 }
 
-/// Prints the effects of a takeover, and the previous owner's data that it hides.
+/// Prints the effects of a takeover, and lists the previous owner's data that this cluster will not have.
 pub(crate) fn describe_takeover(losses: &Losses) {
     print_text(TAKEOVER_EFFECTS);
     if !losses.lines.is_empty() {
@@ -155,7 +155,7 @@ fn put_owner(config: &BrokerConfig, query: &str) -> Result<String, String> {
     }
 }
 
-/// Once the backup is saved, the takeover continues if the command is interrupted.
+/// Takes over the bucket. Once the previous owner's backup has been saved, the takeover continues even if the command is interrupted.
 fn take_over(config: &BrokerConfig, force: bool, yes: bool) -> Result<(), String> {
     let status = fetch(config)?;
     let directory = &status.directory;

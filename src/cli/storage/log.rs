@@ -269,7 +269,7 @@ async fn trim(
     fail_if_any(&failed)
 }
 
-/// A DeleteRecords response has no error message, and `POLICY_VIOLATION` has two causes.
+/// Adds a message to a `POLICY_VIOLATION` error, which has two possible causes. A DeleteRecords response carries no error message.
 fn explain_trim(mut refusal: Refusal) -> Refusal {
     if refusal.code == ErrorCode::PolicyViolation {
         let reason = "the topic is a mirror topic, or its cleanup.policy does not include delete. \

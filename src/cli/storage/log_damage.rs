@@ -20,7 +20,7 @@ use crate::terminal::progress::Progress;
 use crate::{NodeArgs, lines, print_error, println_line};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
-/// How long a command waits for repairs in progress, after the last one has ended.
+/// How long a command waits for the remaining repairs, counted from the end of the most recent repair.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
@@ -73,13 +73,15 @@ impl Verify {
     }
 }
 
-/// Releases the lock at once, so that a verification never keeps a broker from starting.
+/// Whether a broker has locked this log directory. The check releases its own lock at once, so that a verification never keeps a broker from
+/// starting.
 fn is_in_use(dir: &Path) -> bool {
     let lock = File::open(dir.join(".lock"));
     lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
-/// Whether the options describe a stopped broker on this machine. An `http.listen` that overrides the source of `log.dirs` names another broker.
+/// Whether the options describe a stopped broker on this machine. If `http.listen` is set at a higher precedence than `log.dirs`, it is taken to
+/// refer to a different broker.
 fn is_stopped_here(config: &BrokerConfig) -> bool {
     let origin = |names: &[&str]| {
         let mut origins = [Origin::CommandLine, Origin::Environment, Origin::File].into_iter();

@@ -21,7 +21,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::FileType;
 use rustix::termios::{self, LocalModes, OptionalActions};
 
-/// The first error that lost some of standard output.
+/// The first error that caused text for standard output to be lost.
 static LOST_OUTPUT: OnceLock<String> = OnceLock::new();
 static ESCAPES_PIPED_TEXT: AtomicBool = AtomicBool::new(true);
 
@@ -34,7 +34,7 @@ pub enum Notation {
     Json,
 }
 
-/// For the `kafka-*` tools, whose output in a pipe must match Kafka's.
+/// Disables escaping for piped output. The `kafka-*` tools use this, because their piped output must match Kafka's.
 pub fn leave_piped_text_unchanged() {
     ESCAPES_PIPED_TEXT.store(false, Ordering::Relaxed);
 }
@@ -134,7 +134,7 @@ pub fn wait_until_read() -> io::Result<()> {
     Ok(())
 }
 
-/// A closed pipe is not an error, because `| head` closes it on purpose. A full disk is one.
+/// Records a failed write to standard output, for example on a full disk. A closed pipe is not an error, because `| head` closes it on purpose.
 pub fn note_lost_output(error: &io::Error) {
     if error.kind() != io::ErrorKind::BrokenPipe {
         LOST_OUTPUT.get_or_init(|| format!("cannot write to standard output: {error}"));
@@ -233,7 +233,7 @@ pub fn is_status_line_free() -> bool {
     if !settings.local_modes.contains(usual_modes) || has_input() {
         return false;
     }
-    // The kernel counts an unfinished line only in noncanonical mode.
+    // Switch briefly to noncanonical mode, the only mode in which the kernel counts the bytes of an unfinished input line.
     let mut noncanonical = settings.clone();
     noncanonical.local_modes.remove(LocalModes::ICANON);
     let _ = termios::tcsetattr(&terminal, OptionalActions::Now, &noncanonical);
@@ -247,7 +247,8 @@ pub fn replace_status_line(line: &str) {
     let _ = write!(io::stderr(), "\r\x1b[K{}", plain(line));
 }
 
-/// Prints the help or the usage error, and exits. An error quotes arguments, which may be names from another command's output.
+/// Prints the help or the usage error, and exits. The error is escaped because it quotes arguments, which may be names copied from another command's
+/// output.
 pub fn exit_with_usage(error: &clap::Error) -> ! {
     if !error.use_stderr() {
         error.exit();

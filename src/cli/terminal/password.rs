@@ -75,7 +75,7 @@ fn handle_signals() -> io::Result<()> {
                     _ = interrupt.recv() => break Signal::INT,
                     _ = quit.recv() => break Signal::QUIT,
                     _ = terminate.recv() => break Signal::TERM,
-                    // The shell enables echo when Ctrl-Z suspends the command.
+                    // Disable echo again on resume, because the shell enables it when Ctrl-Z suspends the command.
                     _ = resume.recv() => drop(disable_echo()),
                 }
             }

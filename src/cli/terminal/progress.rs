@@ -1,7 +1,7 @@
 //! Shows a progress line for long-running commands, on standard error if that is a terminal.
 //!
-//! Updating the line erases it, so the line is drawn only while nothing else can be on it: the command is in the foreground, no pager
-//! or prompt is using the terminal, and the user has not typed anything.
+//! An update erases the terminal's current line, so progress is drawn only while that line cannot contain other text: the command is in the
+//! foreground, no pager or prompt is using the terminal, and the user has not typed anything.
 
 use std::time::{Duration, Instant};
 
@@ -44,7 +44,8 @@ impl Progress {
         }
     }
 
-    /// If the line is in use, leaves it as it is, disables further updates and returns false.
+    /// Replaces the progress line. If the terminal's current line may contain other text, leaves it unchanged, disables further updates and returns
+    /// false.
     fn replace(&mut self, line: &str) -> bool {
         self.is_enabled = is_status_line_free();
         if self.is_enabled {

@@ -21,7 +21,8 @@ const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
 const LEAVE: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
 const DEFAULT_SIZE: (usize, usize) = (80, 24);
 const QUIT_SIGNALS: [Signal; 4] = [Signal::INT, Signal::TERM, Signal::QUIT, Signal::HUP];
-/// How long the process runs in the background before it stops again. `kill %1` sends SIGTERM and SIGCONT together.
+/// How long the process keeps running in the background before it is suspended again. This leaves time to handle `kill %1`, which sends SIGTERM and
+/// SIGCONT together.
 const BACKGROUND_PAUSE: Duration = Duration::from_millis(200);
 
 /// The terminal's original settings, while the screen is open.
@@ -132,7 +133,7 @@ fn is_in_background() -> bool {
 fn read_keys(sender: &mpsc::Sender<Message>) {
     let (input, mut buffer) = (io::stdin(), [0_u8; 256]);
     loop {
-        // A read in the background would stop the process before it can handle SIGTERM.
+        // Poll before reading, because a read in the background would suspend the process before it can handle SIGTERM.
         let ready = poll(&mut [PollFd::new(&input, PollFlags::IN)], None);
         if is_in_background() {
             std::thread::sleep(BACKGROUND_PAUSE);
@@ -158,7 +159,7 @@ fn enter() -> io::Result<()> {
     settings.local_modes.remove(line_editing);
     settings.special_codes[SpecialCodeIndex::VMIN] = 1;
     settings.special_codes[SpecialCodeIndex::VTIME] = 0;
-    // In the background, this call stops the process until it is in the foreground again.
+    // If the process is in the background, this call suspends it until it is in the foreground again.
     tcsetattr(io::stdin(), OptionalActions::Now, &settings)?;
     let mut saved = SAVED.lock().unwrap_or_else(PoisonError::into_inner);
     if saved.is_none() {

@@ -5,7 +5,7 @@ use dohle_base::url_credentials;
 
 pub const HIDDEN: &str = "[hidden]";
 
-/// The endings of the names of secrets that only clients and plug-ins have.
+/// The name suffixes of secret options that only clients and plug-ins have.
 const ENDINGS: [&str; 7] = [
     "passphrase",
     "secret",
@@ -20,7 +20,7 @@ fn is_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || ['.', '_', '-'].contains(&c)
 }
 
-/// Includes misspellings of `password`, because a misspelled name is what causes an error.
+/// Also matches misspellings of `password`, because a misspelled name is likely to be quoted in an error.
 fn is_secret_name(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let last_word = name.rsplit(['.', '_', '-']).next().unwrap_or("");
@@ -32,13 +32,13 @@ fn is_secret_name(name: &str) -> bool {
         || endings.any(|ending| name.ends_with(ending))
 }
 
-/// The name of the first secret in an argument, with its separator, and the rest of the argument. A secret may contain any character,
-/// so all of the rest counts as its value.
+/// Finds the first secret option in an argument, and returns its name (including the separator) and its value. A secret may contain any character, so
+/// the value is the entire rest of the argument.
 pub fn split(argument: &str) -> Option<(&str, &str)> {
     let mut separators = argument.match_indices(['=', ':', ' ']);
     separators.find_map(|(index, separator)| {
         let name = argument.get(..index)?.rsplit(|c| !is_name_char(c)).next()?;
-        // Host names and topic names are followed by a colon too.
+        // A colon also follows host names and topic names, so it counts as a separator only if the name contains a dot.
         let is_option = separator == "=" || name.contains('.');
         let label = argument.get(index - name.len()..=index)?;
         let value = argument.get(index + 1..)?;
@@ -75,7 +75,7 @@ pub fn hide(text: &str, arguments: &[String]) -> String {
         replacements.extend(urls.map(|found| (format!("//{found}@"), format!("//{HIDDEN}@"))));
     }
     for window in arguments.windows(3) {
-        // `--set NAME SECRET` makes the secret a file name, which starts an error.
+        // With `--set NAME SECRET` (no `=`), the secret is parsed as a file name, which then appears at the start of an error message.
         if let [flag, name, value] = window
             && ["--set", "--override"].contains(&flag.as_str())
             && !name.contains('=')
@@ -85,7 +85,7 @@ pub fn hide(text: &str, arguments: &[String]) -> String {
             replacements.push((format!("{value}: "), format!("{HIDDEN}: ")));
         }
     }
-    // One secret may be the beginning of another.
+    // Replace longer secrets first, because one secret may be a prefix of another.
     replacements.sort_by_key(|(secret, _)| std::cmp::Reverse(secret.len()));
     let replace = |text: String, (secret, shown): &(String, String)| text.replace(secret, shown);
     replacements.iter().fold(text.to_owned(), replace)

@@ -73,7 +73,7 @@ pub fn ask_brokers(client: &Client, brokers: Vec<BrokerFacts>) -> BoxFuture<'_, 
     })
 }
 
-/// One of them.
+/// The facts about one broker.
 pub async fn broker(client: &Client, id: i32) -> Result<BrokerFacts, ClientError> {
     let found = brokers(client)
         .await?

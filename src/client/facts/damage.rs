@@ -48,7 +48,7 @@ fn ask_all(client: &Client, brokers: BTreeSet<i32>) -> BoxFuture<'_, Vec<Damaged
     })
 }
 
-/// `None` from Apache Kafka and from earlier releases.
+/// Returns `None` if the broker runs Apache Kafka or an earlier dohle release.
 async fn ask(client: &Client, broker: i32) -> Option<Vec<DamagedReplica>> {
     let request = DescribeClusterRequest::default()
         .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));

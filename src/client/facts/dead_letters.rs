@@ -62,7 +62,7 @@ async fn topic_state(client: &Client, topic: &str, group: &GroupFacts) -> Option
     }
     let of_topic = topic_configs(client, topic).await.unwrap_or_default();
     let mut partitions = partitions(client, topic).await.ok()?;
-    // A dead letter goes to its source partition's index, modulo the partition count.
+    // The dead-letter partition is the source partition number modulo the dead-letter topic's partition count.
     let count = i32::try_from(partitions.len()).ok()?.max(1);
     let sources = group.partitions.iter();
     let used: BTreeSet<i32> = sources.map(|it| it.partition.partition.0 % count).collect();

@@ -63,7 +63,8 @@ async fn dirs_of(
     Ok(dirs.collect())
 }
 
-/// For a check of the whole cluster. Partition sizes are requested only if a disk is full. A user without permission gets an empty result.
+/// Collects the disk facts for a check of the whole cluster. Partition sizes are requested only if a disk is full. A user without permission gets an
+/// empty result.
 pub fn troubled_disks(client: &Client) -> BoxFuture<'_, Disks> {
     Box::pin(async move {
         let dirs = dirs(client, false).await.unwrap_or_default();
@@ -113,7 +114,8 @@ async fn topic(client: &Client, name: &str) -> Result<TopicFacts, ClientError> {
     } else {
         WEEK_MS * 2
     } / 2;
-    // Most old records of a tiered topic are not on the disk, and a lookup by time would wait for the object store.
+    // Skip the lookup by timestamp for a tiered topic: most of its old records are not on the local disk, and the lookup would wait for the object
+    // store.
     if is_enabled(&configs, "remote.storage.enable") {
         return Ok(TopicFacts {
             retention_ms,

@@ -1,4 +1,5 @@
-//! Collects the state of a consumer group. If one sample does not explain its lag, a second one shows whether it is making progress.
+//! Collects the state of a consumer group. If one sample does not explain the group's lag, a second sample shows whether the group is making
+//! progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +17,7 @@ use dohle_protocol::messages::{ListTransactionsRequest, ProducerId};
 
 /// The time between two samples. It exceeds Kafka's `auto.commit.interval.ms`, so any consumer that makes progress has committed.
 pub const LOOK_FOR: Duration = Duration::from_secs(6);
-/// A timestamp this far in the future does not show when the record arrived.
+/// A record timestamp this far in the future is not trusted as the time at which the record arrived.
 const CLOCKS_MS: i64 = 60_000;
 
 type Ends = BTreeMap<TopicPartition, i64>;
@@ -95,7 +96,7 @@ fn look<'a>(
         for (at, member) in now.members.iter().enumerate() {
             owners.extend(member.owns.iter().map(|partition| (partition, at)));
         }
-        // Offsets may outlive their topic.
+        // A group may still have committed offsets for a deleted topic.
         let all: Vec<&TopicPartition> = leaders.keys().collect();
         let held = all
             .iter()
@@ -155,7 +156,8 @@ async fn leaders_of_group(
     Ok(leaders)
 }
 
-/// The committed offsets. In an empty partition without a commit, the group's position can only be the end offset.
+/// The committed offsets, plus the end offset of each empty partition that has no committed offset. In an empty partition, the group can be at no
+/// other position.
 async fn with_empty_partitions(
     client: &Client,
     group: &Group,
@@ -170,7 +172,7 @@ async fn with_empty_partitions(
     Ok(positions)
 }
 
-/// Includes what the member's connections have fetched from its assigned topics.
+/// The facts about a member, including how much its connections have fetched from its assigned topics.
 fn facts_of(member: &GroupMember, known: Option<&[ClientActivity]>) -> MemberFacts {
     let host = member.host.trim_start_matches('/');
     let own = known.into_iter().flatten();
@@ -199,7 +201,8 @@ fn facts_of(member: &GroupMember, known: Option<&[ClientActivity]>) -> MemberFac
     }
 }
 
-/// A dohle coordinator reports the cause. With other coordinators, infer which members still own partitions that are assigned to others.
+/// Determines why the group is rebalancing. A dohle coordinator reports the cause. For other coordinators, this function infers which members still
+/// own partitions that are assigned to others.
 async fn rebalance(client: &Client, group: &Group) -> Option<Rebalance> {
     let question = Question::Rebalance(group.group.clone());
     let diagnostics = query_diagnostics(client, To::Broker(group.coordinator), &question).await;

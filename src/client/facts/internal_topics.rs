@@ -23,7 +23,7 @@ pub fn missing_replicas<'a>(
     })
 }
 
-/// `None` from Apache Kafka and from earlier releases.
+/// Returns `None` if the broker runs Apache Kafka or an earlier dohle release.
 async fn ask(client: &Client) -> Option<Vec<MissingReplicas>> {
     let request = DescribeClusterRequest::default()
         .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));

@@ -13,9 +13,10 @@ use dohle_explain::disk::DirFacts;
 use dohle_explain::low_space::{LowSpace, TAG, explain};
 use dohle_protocol::messages::DescribeClusterRequest;
 
-/// Puts the directories that lack space before the other findings, which are often their effects. It asks `brokers`, and the brokers of `dirs`.
+/// Adds findings for log directories that are low on space. They come before the other findings, which low space often causes. Queries `brokers` and
+/// the brokers that appear in `dirs`.
 ///
-/// A nearly full disk in `dirs` has a more detailed finding already, so its directory comes last.
+/// If a disk in `dirs` is nearly full, it already has a more detailed finding, so the new finding for its directory comes last.
 pub async fn with_low_space(
     client: &Client,
     brokers: &[BrokerFacts],
@@ -40,7 +41,7 @@ pub async fn with_low_space(
     first.into_iter().chain(findings).chain(last).collect()
 }
 
-/// `None` from Apache Kafka and from earlier releases.
+/// Returns `None` if the broker runs Apache Kafka or an earlier dohle release.
 async fn ask(client: &Client, broker: i32) -> Option<Vec<LowSpace>> {
     let request = DescribeClusterRequest::default()
         .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));

@@ -84,7 +84,7 @@ pub fn health(client: &Client) -> BoxFuture<'_, Option<Health>> {
 pub struct ClientReports {
     /// `None` if no broker reports its clients.
     pub clients: Option<Vec<ClientActivity>>,
-    /// The clients of these brokers are missing.
+    /// The brokers that did not report their clients.
     pub silent_brokers: Vec<i32>,
 }
 

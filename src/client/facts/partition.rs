@@ -43,7 +43,7 @@ pub fn partitions<'a>(
     })
 }
 
-/// The metadata does not show every reason why a leader cannot serve.
+/// Queries each partition's leader, because the metadata does not show every reason why a leader cannot serve requests.
 async fn ask_leaders(client: &Client, mut found: Vec<PartitionFacts>) -> Vec<PartitionFacts> {
     let leaders = found
         .iter()

@@ -30,7 +30,7 @@ pub fn retention<'a>(
         let ends = client.offsets(&leaders, When::End, false).await?;
         let oldest = When::Time(now_ms.saturating_sub(retention_ms.max(0)).max(0));
         let mut kept = client.offsets(&leaders, oldest, false).await?;
-        // While the object store is down, a failed lookup would read as "all records have expired".
+        // Fail on a lookup error. Otherwise an object store outage would be reported as "all records have expired".
         if is_enabled(&configs, "remote.storage.enable") {
             for (partition, found) in &kept {
                 if let Err(refusal) = found {

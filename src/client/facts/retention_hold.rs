@@ -1,6 +1,6 @@
 //! Collects whether retention is on hold, and what each topic's settings would delete.
 //!
-//! Each broker applies the defaults of its own file, so all are asked, and the setting that keeps the least counts.
+//! Each broker applies the defaults from its own configuration file, so all brokers are queried, and the setting that retains the least data is used.
 
 use std::collections::BTreeMap;
 

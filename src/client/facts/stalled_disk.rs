@@ -12,7 +12,7 @@ use dohle_explain::broker::{BrokerFacts, State};
 use dohle_explain::stalled_disk::{StalledDisk, TAG, explain};
 use dohle_protocol::messages::DescribeClusterRequest;
 
-/// Puts the stalled disks of these brokers before the other findings, which are often their effects.
+/// Adds findings for the stalled disks of these brokers. They come before the other findings, which a stalled disk often causes.
 pub fn with_stalled_disks<'a>(
     client: &'a Client,
     brokers: &'a [BrokerFacts],
@@ -31,7 +31,7 @@ pub fn with_stalled_disks<'a>(
     })
 }
 
-/// `None` from Apache Kafka and from earlier releases.
+/// Returns `None` if the broker runs Apache Kafka or an earlier dohle release.
 async fn ask(client: &Client, broker: i32) -> Option<Vec<StalledDisk>> {
     let request = DescribeClusterRequest::default()
         .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));

@@ -94,7 +94,7 @@ pub(super) fn is_enabled(configs: &BTreeMap<String, String>, option: &str) -> bo
     value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
-/// The largest topics of full disks whose local segments can move to a remote tier. This also works with Apache Kafka.
+/// The largest topics on full disks that can offload local segments to a remote tier. This also works with Apache Kafka.
 pub async fn offloading_topics(client: &Client, dirs: &[DirFacts]) -> BTreeSet<String> {
     let mut largest = BTreeSet::new();
     for dir in dirs {

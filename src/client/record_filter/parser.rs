@@ -7,7 +7,7 @@ const MAX_CHARACTERS: usize = 2000;
 /// Limits both the nesting of expressions and the steps of a path.
 const MAX_DEPTH: usize = 32;
 
-/// A symbol precedes its own prefixes. The flag negates the comparison.
+/// The comparison operators. A longer symbol comes before any symbol that is its prefix. The flag negates the comparison.
 const OPERATORS: [(&str, Operator, bool); 7] = [
     ("==", Operator::Equal, false),
     ("!=", Operator::Equal, true),

@@ -139,7 +139,7 @@ pub(super) fn prepare_grant(fields: &Fields) -> Result<Change, PageError> {
 
 pub(super) fn add_page(form: Form<'_>) -> Markup {
     let mut all = operations();
-    // The first choice is the default, which should not be the broadest.
+    // List `All` last, because the first choice is the default, and the default should not be the broadest permission.
     all.sort_by_key(|operation| *operation == Operation::All);
     let operations: Vec<_> = all
         .iter()

@@ -1,4 +1,4 @@
-//! The list of actions, with their names and their places in the console.
+//! The list of actions, with their names and the console pages on which they appear.
 
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, segment};

@@ -50,7 +50,8 @@ pub(super) enum Effect {
     Draining(NodeId, bool),
 }
 
-/// The only way in which an action changes the cluster. Every attempt passes through here, whether it is denied, fails or succeeds.
+/// Applies an action. This is the only function through which an action changes the cluster, so it sees every attempt, whether denied, failed or
+/// successful.
 pub(super) async fn apply(viewer: Viewer, action: Action, fields: Fields) -> Result<(), PageError> {
     let form = Form {
         viewer: &viewer,
@@ -75,7 +76,7 @@ pub(super) async fn apply(viewer: Viewer, action: Action, fields: Fields) -> Res
     }
     log_outcome(form, &details, outcome.as_ref().err());
     if let (true, Ok(ensemble)) = (outcome.is_ok(), viewer.state().ensemble()) {
-        // Another broker may have submitted the change, and the next page reads this node's metadata.
+        // Wait until this node's metadata includes the change. The next page reads that metadata, and another broker may have submitted the change.
         let _ = tokio::time::timeout(SYNC_TIMEOUT, ensemble.sync()).await;
     }
     outcome
@@ -221,7 +222,7 @@ pub(super) fn message_of(error: ApiError) -> String {
     error.message.unwrap_or_else(|| code.to_string())
 }
 
-/// A broker's rejection is not a gateway error.
+/// Converts a client error. A broker's rejection is reported as a conflict, not as a gateway error.
 pub(super) fn rejected(error: ClientError) -> PageError {
     match error {
         ClientError::Refused { .. } => PageError::Conflict(error.to_string()),
@@ -229,7 +230,8 @@ pub(super) fn rejected(error: ClientError) -> PageError {
     }
 }
 
-/// The error for a `reason` that can name any topic or group.
+/// Converts `reason` to an error. The reason may name any topic or group, so it is only logged, not shown, unless the viewer may describe all of
+/// them.
 pub(super) fn conceal(viewer: &Viewer, reason: String) -> PageError {
     if viewer.caller().may_describe_all() {
         return PageError::Conflict(reason);

@@ -8,7 +8,7 @@ use dohle_audit_events::{Value, redaction};
 use dohle_base::url_credentials;
 use dohle_net::http_audit;
 
-/// `change` is `None` until the form has been validated. The form's own fields are never recorded, because they can hold a password.
+/// `change` is `None` until the form has been validated. The raw form fields are never recorded, because they can contain a password.
 pub(super) fn describe(form: Form<'_>, change: Option<&Change>) {
     http_audit::describe_change(|| {
         let name = Some(form.name()).filter(|name| !name.is_empty());

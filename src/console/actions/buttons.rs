@@ -38,7 +38,7 @@ pub(super) fn button(
     html! { a class=(class) href=(href) { (label) } }
 }
 
-/// The style sheet hides a bar without buttons.
+/// A row of buttons. The style sheet hides the row if it is empty.
 pub(super) fn bar(viewer: &Viewer, actions: &[Action], name: &str) -> Markup {
     html! { div.buttons { @for &action in actions { (button(viewer, action, action.label(), name, &[])) } } }
 }

@@ -92,7 +92,7 @@ pub(super) fn stale_preview() -> PageError {
     PageError::Conflict(message.to_owned())
 }
 
-/// Detects concurrent changes. A version is not a secret and grants no permission.
+/// Hashes `state` into a version, which is used to detect concurrent changes. A version is not a secret and grants no permission.
 pub(super) fn version_of(state: &impl Hash) -> String {
     let mut hasher = DefaultHasher::new();
     state.hash(&mut hasher);

@@ -124,7 +124,8 @@ impl<'a> Form<'a> {
         }
     }
 
-    /// Shows `preview`, and posts the fields that it was made from. `pins` are the `VERSION` or `OFFSETS` that the user sees.
+    /// The confirmation form. It shows `preview` and posts the fields from which the preview was built. `pins` are the `VERSION` or `OFFSETS` fields
+    /// that identify the state shown to the user.
     pub(super) fn confirmation(self, pins: &[(&str, &str)], preview: Markup) -> Markup {
         let mut hidden = self.fields.pairs();
         hidden.retain(|(field, _)| ![VERSION, OFFSETS, CONFIRM].contains(field));
@@ -137,7 +138,7 @@ impl<'a> Form<'a> {
     }
 }
 
-/// The preview, or the reason why the inputs above it have none.
+/// The preview, or the error that explains why the form's inputs cannot be previewed.
 pub(super) fn preview_or_error(preview: Result<Markup, PageError>) -> Markup {
     preview.unwrap_or_else(|error| {
         let (_, message) = error.status_and_message();

@@ -1,6 +1,7 @@
 //! Resets the offsets of consumer, streams and share groups, and deletes groups.
 //!
-//! A confirmed reset commits the offsets of its preview, even if the same position would resolve to other offsets by then.
+//! A confirmed reset commits the offsets shown in its preview, even if the requested position resolves to different offsets by the time of the
+//! confirmation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +35,8 @@ struct GroupState {
     members: usize,
     /// The committed offsets, or a share group's start offsets, in the topics that the viewer may describe.
     offsets: Offsets,
-    /// The end offsets minus the lag. A share group can have completed any number of records after its start offset.
+    /// The end offsets minus the lag. For a share group, these can differ from `offsets`, because it can have completed any number of records after
+    /// its start offset.
     positions: Offsets,
 }
 
@@ -76,7 +78,7 @@ impl GroupState {
         }
     }
 
-    /// Covers the group's offsets in `partitions`, and the ids of their topics.
+    /// A version that changes if the group's offsets in `partitions`, or the ids of their topics, change.
     fn version(&self, image: &MetadataImage, partitions: &Offsets) -> String {
         let mut state = Vec::new();
         for partition in partitions.keys() {
@@ -340,7 +342,7 @@ pub(super) async fn prepare_reset(form: Form<'_>) -> Result<Change, PageError> {
     let (image, client) = (form.image()?, form.client()?);
     let leaders = readable_leaders(form, &image, &offsets)?;
     let ranges = offset_ranges(&client, &leaders).await;
-    // Retention may have deleted the new position. A consumer would then fall back to auto.offset.reset.
+    // Retention may have deleted the records at the new offsets since the preview. A consumer would then fall back to `auto.offset.reset`.
     for (partition, offset) in &offsets {
         let range = ranges.get(partition);
         if !range.is_some_and(|(start, end)| (*start..=*end).contains(offset)) {

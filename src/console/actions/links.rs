@@ -96,7 +96,7 @@ fn state_badge(state: &str) -> Markup {
 
 fn topic_table(topics: &[&TopicStatus]) -> Markup {
     let mut topics = topics.to_vec();
-    // Topics with problems must not be among the rows that are left out.
+    // Sort topics with problems first, so that they are not among the omitted rows.
     topics.sort_by_key(|topic| topic.stopped.is_none() && topic.troubles.is_empty());
     html! {
         div.wide.scroll { table {
@@ -148,7 +148,7 @@ pub(super) async fn prepare_create(form: Form<'_>) -> Result<Change, PageError> 
     }
     form.viewer.state().node()?;
     let (links, image) = (&form.viewer.state().services.links, form.image()?);
-    // A source that does not respond is accepted, because it may start later.
+    // Accept a source cluster that does not respond, because it may start later.
     let checked = tokio::time::timeout(SOURCE_TIMEOUT, links.check_source(&image, &link)).await;
     if let Ok(Err(reason)) = checked {
         return Err(conceal(form.viewer, reason));
@@ -178,7 +178,7 @@ fn is_selected(promote: &Promote, topic: &str) -> bool {
     promote.is_of_everything() || promote.topics.iter().any(|selected| selected == topic)
 }
 
-/// Authorizes the promotion, and returns a version that covers the source and the affected topics.
+/// Authorizes the promotion, and returns a version that changes if the source cluster or the affected topics change.
 fn authorized_version(form: Form<'_>, promote: &Promote) -> Result<String, PageError> {
     let image = form.image()?;
     let link = image.links().link(&promote.link);
@@ -252,7 +252,7 @@ pub(super) async fn prepare_promotion(form: Form<'_>) -> Result<Change, PageErro
     let node = form.viewer.state().node()?;
     let links = &form.viewer.state().services.links;
     let checked = tokio::time::timeout(SOURCE_TIMEOUT, links.check_promotion(node, &promote)).await;
-    // The link may have created more mirror topics during the check.
+    // Compare the version again, because the link may have created more mirror topics during the check.
     form.fields
         .require_version(&authorized_version(form, &promote)?)?;
     let Ok(checked) = checked else {

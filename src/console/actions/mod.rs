@@ -75,7 +75,7 @@ async fn submit(
         return unknown_action(&viewer, &slug);
     };
     let fields = Fields::new(crate::form::fields(&body));
-    // In a task of its own, a change completes and is logged even if the browser disconnects.
+    // Use a separate task, so that the change completes and is logged even if the browser disconnects.
     let applied = apply::apply(viewer.clone(), action, fields.clone());
     let task = tokio::spawn(dohle_net::http_audit::in_current_request(applied));
     match task.await.unwrap_or(Err(PageError::Internal)) {
@@ -116,7 +116,7 @@ async fn respond(
 }
 
 async fn page(form: Form<'_>) -> Result<Markup, PageError> {
-    // After a rejected name, the user needs the form to try another.
+    // Ignore the topic name when authorizing the creation form, so that the user can try another name after one is rejected.
     let name = match form.action {
         Action::CreateTopic => "",
         _ => form.name(),

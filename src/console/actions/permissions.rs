@@ -1,7 +1,7 @@
-//! Decides whether a viewer may perform an action. The ACL checks are those of the corresponding Kafka API or HTTP route.
+//! Decides whether a viewer may perform an action. The ACL checks are the same as those of the corresponding Kafka API or HTTP route.
 //!
-//! Buttons, forms and `apply` all use `authorize`. The checks that depend on a form's content are with the action: `Read` on the topics of
-//! an offset reset, and `Describe` on the topics and groups of a promotion.
+//! Buttons, forms and `apply` all use `authorize`. Checks that depend on a form's content are in the action's own module: `Read` on the topics of an
+//! offset reset, and `Describe` on the topics and groups of a promotion.
 
 use super::action::Action;
 use crate::admission::read_only;
@@ -76,7 +76,7 @@ pub(super) fn authorize(viewer: &Viewer, action: Action, name: &str) -> Result<(
         Action::SetQuota | Action::DeleteQuota => {
             let may_alter = may_on_cluster(viewer, Operation::AlterConfigs);
             require(may_alter, "AlterConfigs on the cluster")?;
-            // The forms show the current limits.
+            // DescribeConfigs is also required, because the forms show the current quotas.
             let may_describe = may_on_cluster(viewer, Operation::DescribeConfigs);
             require(may_describe, "DescribeConfigs on the cluster")
         }
@@ -129,7 +129,7 @@ fn authorize_topic(
     match action {
         Action::ConfigureTopic => {
             require(may(Operation::AlterConfigs), "AlterConfigs on the topic")?;
-            // The form shows the current options.
+            // DescribeConfigs is also required, because the form shows the current options.
             return require(
                 may(Operation::DescribeConfigs),
                 "DescribeConfigs on the topic",

@@ -89,7 +89,7 @@ fn parse_time(text: &str, zone: &str, now_ms: i64) -> Result<i64, String> {
         None => Err(format!(
             "invalid time '{text}': expected 9:00, 2026-12-23 09:00, or an age such as 15m"
         )),
-        // A mistyped date would otherwise skip all records.
+        // Reject a time in the future. Otherwise a mistyped date would skip all records.
         Some(time) if time > now_ms => Err(format!(
             "{text} is in the future; to skip all records, reset to the latest offset"
         )),

@@ -77,7 +77,7 @@ pub(super) fn entered(fields: &Fields) -> Result<BTreeMap<String, Option<String>
     Ok(options)
 }
 
-/// The options that are set on the topic itself, and the version that covers them.
+/// The options that are set on the topic itself, and a version that changes when they do.
 fn overrides(form: Form<'_>) -> Result<(Options, String), PageError> {
     let (image, topic) = (form.image()?, topics::find(form)?);
     let set = image.configs(ConfigResourceType::Topic, form.name());

@@ -49,12 +49,12 @@ pub(super) async fn offset_ranges(
         .collect()
 }
 
-/// DeleteRecords rejects topics with such a `cleanup.policy`.
+/// Whether this `cleanup.policy` only compacts. DeleteRecords rejects such topics.
 fn is_compact_only(policy: &str) -> bool {
     policy.contains("compact") && !policy.contains("delete")
 }
 
-/// Considers only the topic's own options, which needs no request.
+/// Considers only the options set on the topic itself, so that no request is needed.
 pub(super) fn is_set_to_compact_only(viewer: &Viewer, topic: &str) -> bool {
     viewer.state().node().is_ok_and(|node| {
         let image = node.metadata();
@@ -120,7 +120,7 @@ async fn consumer_groups(viewer: &Viewer, client: &Client, topic: &str) -> (Vec<
                 names.push(group.group.clone());
             }
         }
-        // Each further batch would wait for the same unresponsive coordinator.
+        // Stop, because each remaining batch would wait for the same unresponsive coordinator.
         if results.contains(&None) {
             is_complete = false;
             break;

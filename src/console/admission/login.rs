@@ -35,7 +35,7 @@ pub(crate) fn routes() -> Router<ConsoleState> {
         .route("/console/logout/provider", get(log_out_of_provider))
 }
 
-/// Replaces the 401 for a browser without credentials with a way to log in.
+/// If a browser sends no credentials, replaces the 401 response with one that lets the user log in.
 pub(crate) async fn prompt(
     State(state): State<ConsoleState>,
     request: Request,
@@ -100,7 +100,7 @@ async fn start(
         return disabled();
     };
     let next = next_path(&query);
-    // The marker prevents a loop behind a proxy that rewrites the Host header.
+    // The `redirected` parameter prevents a redirect loop behind a proxy that rewrites the Host header.
     if let Some(origin) = sign_on.other_origin(&headers)
         && !query.contains_key("redirected")
     {
@@ -145,7 +145,7 @@ async fn choose_password(
     redirect(next_path(&query).to_owned(), cookies.unwrap_or_default())
 }
 
-/// Shows a page instead of redirecting: the provider would log the user in again at once.
+/// Logs the user out. Shows a page instead of redirecting, because the identity provider would log the user in again at once.
 async fn log_out(State(state): State<ConsoleState>, headers: HeaderMap) -> Response {
     http_audit::declare_no_change();
     if !is_of_own_page(&headers) {

@@ -59,7 +59,8 @@ impl Viewer {
         self.0.may(operation, kind, name)
     }
 
-    /// For errors of requests that may involve topics that are hidden from the viewer.
+    /// Converts the error of a request that may involve topics hidden from the viewer. Error details are removed unless the viewer may describe
+    /// everything.
     pub(crate) fn filter_error(&self, error: ClientError) -> PageError {
         match PageError::from(error) {
             PageError::Cluster(ClientError::Refused { .. } | ClientError::Other(_))

@@ -105,7 +105,7 @@ async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Vec<Broker>, Page
     let (image, client) = (state.node()?.metadata(), state.client()?);
     let found = tokio::task::spawn_blocking(move || brokers(&image)).await;
     let mut found = found.map_err(|_| PageError::Internal)?;
-    // Without a quorum, unreachable brokers are not fenced.
+    // Also mark unreachable brokers as down, because they cannot be fenced while there is no quorum.
     let unreachable = state.node()?.unreachable();
     for broker in found
         .iter_mut()
@@ -148,7 +148,7 @@ async fn show_all(
     Ok(template(viewer, &found, &ensemble, &spread))
 }
 
-/// The JSON field stays `draining` for an empty broker, because scripts compare it.
+/// The state to display. In JSON, an emptied broker's state remains `draining`, because scripts compare that value.
 fn label(broker: &Broker) -> &'static str {
     match (broker.state, broker.replicas) {
         ("draining", 0) => "drained",

@@ -1,8 +1,8 @@
 //! The findings of `dohle explain`: as JSON, as a separate page, and embedded in other pages.
 //!
-//! A page immediately shows the findings that follow from this node's own state. The rest require requests to other brokers, or watching a
-//! group for a few seconds, so `live.js` fetches them; without scripts, a link leads to them. Facts that the viewer is not authorized to see
-//! are removed before the analysis.
+//! A page immediately shows the findings that follow from this node's own state. The other findings require requests to other brokers, or observing a
+//! group for a few seconds, so `live.js` fetches them; without JavaScript, the page links to them. Facts that the viewer is not authorized to see are
+//! removed before the analysis.
 
 use std::collections::BTreeMap;
 
@@ -109,7 +109,7 @@ async fn of_metadata(
 ) -> Result<(Vec<BrokerFacts>, Vec<PartitionFacts>), PageError> {
     viewer.needs_cluster()?;
     let (image, viewer) = (state.node()?.metadata(), viewer.clone());
-    // This is slow with 100,000 partitions.
+    // Use a blocking thread, because the scan is slow with 100,000 partitions.
     let found = tokio::task::spawn_blocking(move || remembered(&image, &viewer));
     found.await.map_err(|_| PageError::Internal)
 }
@@ -284,7 +284,7 @@ fn with_tiers(viewer: &Viewer, mut problems: Vec<Problem>, findings: Vec<Finding
     tiers::explain(problems, findings)
 }
 
-/// Reports a lost quorum first, because the frozen metadata makes the cluster look healthy.
+/// Reports a lost quorum first, because metadata cannot change without a quorum, which makes the cluster look healthy.
 fn behind_quorum(state: &ConsoleState, viewer: &Viewer, findings: Vec<Finding>) -> Vec<Finding> {
     let node = state.node().ok().filter(|_| viewer.may_describe_cluster());
     let lost = node.and_then(|node| broker::without_quorum(&node.health()));

@@ -38,7 +38,7 @@ struct Overview {
     under_replicated: usize,
 }
 
-/// Without a quorum no broker is fenced, so `unreachable` is used instead.
+/// Builds the overview. Brokers cannot be fenced without a quorum, so `unreachable` then identifies the brokers that are down.
 fn overview(
     image: &MetadataImage,
     leader: Option<NodeId>,
@@ -79,7 +79,7 @@ fn overview(
 async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Overview, PageError> {
     let (image, leader) = (state.node()?.metadata(), state.ensemble()?.leader());
     let (viewer, unreachable) = (viewer.clone(), state.node()?.unreachable());
-    // This is slow with 100,000 partitions.
+    // Use a blocking thread, because the scan is slow with 100,000 partitions.
     let found =
         tokio::task::spawn_blocking(move || overview(&image, leader, &unreachable, &viewer));
     found.await.map_err(|_| PageError::Internal)

@@ -31,7 +31,7 @@ const SHARE: &str = "share";
 struct Partition {
     topic: String,
     partition: i32,
-    /// For a share group, the offset that would give the same lag.
+    /// The committed offset. For a share group, the offset at which a consumer group would have the same lag.
     committed: Option<i64>,
     /// A share group has completed all records before this offset.
     #[serde(skip_serializing_if = "Option::is_none")]

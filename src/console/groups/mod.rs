@@ -162,7 +162,7 @@ pub(crate) fn path(group: &str) -> String {
     }
 }
 
-/// A browser removes such a name from a path, even if it is percent-encoded.
+/// Whether the name is `.` or `..`. A browser removes such a segment from a path, even if it is percent-encoded.
 fn is_dot_segment(group: &str) -> bool {
     matches!(group, "." | "..")
 }

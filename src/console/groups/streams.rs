@@ -99,7 +99,7 @@ fn convert(group: &DescribedGroup, may_describe: &dyn Fn(&str) -> bool) -> Strea
             &member.assignment.warmup_tasks,
         );
     }
-    // Subtopology ids are numbers, so 10 follows 9.
+    // Sort subtopology ids as numbers, so that 10 follows 9.
     tasks.sort_by_cached_key(|task| {
         (
             task.subtopology.len(),

@@ -1,7 +1,8 @@
-//! The cursors that page through a topic.
+//! The cursors for paging through a topic.
 //!
-//! A cursor is written as `0.17-2.40`. The HTTP port rejects URLs above 64 KiB, and a link can contain two cursors, so a cursor of many
-//! partitions is packed instead: `z`, then each partition's difference to the previous offset as a variable-length number.
+//! A cursor is written as `0.17-2.40`, a list of `partition.offset` pairs. The HTTP port rejects URLs above 64 KiB, and a link can contain two
+//! cursors, so a cursor with many partitions is packed instead: `z`, followed by one variable-length number per partition, which is the difference
+//! from the previous partition's offset.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
@@ -10,7 +11,8 @@ use std::str::FromStr;
 /// A cursor with more partitions is packed.
 const MAX_PLAIN_PARTITIONS: usize = 64;
 const PACKED_PREFIX: char = 'z';
-/// Each digit holds five bits, lowest first. The second half of the alphabet means that another digit follows.
+/// The digits of the packed form. Each holds five bits, least significant first. A digit from the second half of the alphabet means that another
+/// digit follows.
 const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 /// An offset for each partition. A partition that is not listed is at offset 0, so a cursor stays valid when partitions are added.
@@ -22,7 +24,8 @@ impl Cursor {
         self.0.get(&partition).copied().unwrap_or(0)
     }
 
-    /// The last partition of the packed form, if that form is worthwhile. It has a digit for every partition up to this one.
+    /// The highest partition number, or `None` if the packed form is not worthwhile. The packed form needs at least one digit for every partition up
+    /// to that number.
     fn packed_until(&self) -> Option<i32> {
         let count = self.0.values().filter(|offset| **offset != 0).count();
         let last = *self.0.last_key_value()?.0;
@@ -97,7 +100,7 @@ impl fmt::Display for Cursor {
         if let Some(last) = self.packed_until() {
             return self.pack(last, formatter);
         }
-        // An empty parameter would mean that there is no cursor.
+        // Always write partition 0, because an empty parameter would mean that there is no cursor.
         write!(formatter, "0.{}", self.offset(0))?;
         for (partition, offset) in &self.0 {
             if *partition != 0 && *offset != 0 {

@@ -20,14 +20,14 @@ use crate::state::ConsoleState;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const PAGE_TIMEOUT: Duration = Duration::from_secs(8);
-/// Decoded values can be much larger than stored ones.
+/// Limits the decoded text of one page, because decoded values can be much larger than stored ones.
 const MAX_PAGE_TEXT_BYTES: usize = 64 << 20;
 const UNKNOWN_SCHEMA: u32 = 40403;
 
 pub(crate) enum Registry {
     BuiltIn(View),
     External(Box<RegistryClient>, Arc<Decoder>),
-    /// Holds the reason.
+    /// The registry is unavailable for the given reason.
     Unavailable(String),
 }
 
@@ -78,7 +78,7 @@ impl Registry {
     }
 
     fn decode_into(&self, shown: &mut ShownField, subject: &str, framed: Framed<'_>) {
-        // A long key usually starts with a zero byte, like a schema id.
+        // A key of type `long` usually starts with a zero byte, just like data that carries a schema id.
         let may_be_plain = framed.message_indexes.is_none()
             && matches!(
                 shown.encoding,
@@ -93,7 +93,7 @@ impl Registry {
                 shown.encoding = Encoding::Schema;
             }
             Err(_) if may_be_plain => {}
-            // The built-in registry is always on, so an unknown id is no sign that the topic uses schemas.
+            // Do not report an unknown id. The built-in registry is always enabled, so its presence does not imply that the topic uses schemas.
             Err(DecodeError::UnknownSchema(_)) if matches!(self, Self::BuiltIn(_)) => {}
             Err(error) => shown.error = Some(error.to_string()),
         }

@@ -1,11 +1,10 @@
 //! Selects one page of records from several partitions, in either direction. Performs no I/O.
 //!
-//! A page covers one contiguous range of offsets in each partition and contains every matching record in those ranges. Adjacent pages
-//! therefore have no gaps and no repeats, even if timestamps are out of order or reading stops early. Timestamps only decide how the
-//! partitions are interleaved.
+//! A page covers one contiguous range of offsets in each partition and contains every matching record in those ranges. Adjacent pages therefore have
+//! no gaps and no duplicates, even if timestamps are out of order or reading stops early. Timestamps only decide how the partitions are interleaved.
 //!
-//! Logs can only be read forwards, so the pager requests windows of offsets. They grow while they yield little data, which bridges
-//! compacted ranges, transaction markers and records that do not match.
+//! Logs can only be read forwards, so the pager requests ranges of offsets, called windows. The windows grow as long as they yield little data, so
+//! that the pager quickly gets past compacted ranges, transaction markers and records that do not match.
 
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::ops::{ControlFlow, Range};
@@ -13,7 +12,7 @@ use std::ops::{ControlFlow, Range};
 use crate::records::record::StoredRecord;
 
 const MAX_PAGE_BYTES: usize = 16 << 20;
-/// Shared by the windows of one round. Each window can hold at least one record.
+/// The total size of the records that the windows of one round may hold. Each window can still hold at least one record.
 const MAX_ROUND_BYTES: usize = 16 << 20;
 const MAX_WINDOWS: usize = 256;
 /// A window that has fetched more than this stops growing, because an interrupted window may have to be discarded.
@@ -49,7 +48,7 @@ pub(crate) struct Window {
     max_bytes: usize,
     matches: VecDeque<StoredRecord>,
     bytes: usize,
-    /// The timestamp at the far end of the range.
+    /// The timestamp of the record that is farthest into the range, in the direction of paging.
     edge: Option<i64>,
 }
 
@@ -88,14 +87,14 @@ impl Window {
     }
 }
 
-/// The progress in one partition.
+/// The pager's progress in one partition.
 #[derive(Debug)]
 struct Lane {
     /// The offsets that the page may cover.
     span: Range<i64>,
-    /// The offsets that it does cover.
+    /// The offsets that the page covers so far.
     covered: Range<i64>,
-    /// In the direction of reading.
+    /// The matching records, in the direction of reading.
     records: VecDeque<StoredRecord>,
     /// The partition's next match does not fit on the page.
     is_closed: bool,
@@ -186,14 +185,14 @@ impl Pager {
         windows.collect()
     }
 
-    /// Takes back the windows of a round, including unfinished ones.
+    /// Adds the results of one round of windows, including unfinished windows.
     pub(crate) fn add(&mut self, windows: BTreeMap<i32, Window>) {
         for (partition, window) in windows {
             let Some(lane) = self.lanes.get_mut(&partition) else {
                 continue;
             };
             match self.direction {
-                // The part that was read does not adjoin the covered range.
+                // Discard an unfinished window. It was read from its start, so the part that was read is not adjacent to the covered range.
                 Direction::Older if !window.is_finished() => continue,
                 Direction::Older => {
                     lane.covered.start = window.range.start;

@@ -36,13 +36,13 @@ pub(crate) fn routes() -> Router<ConsoleState> {
 }
 
 fn require_write(state: &ConsoleState, viewer: &Viewer, topic: &str) -> Result<(), PageError> {
-    // The audit log records a write as an access to the topic.
+    // The audit log records a write as an access to the topic, not as a change to the cluster.
     http_audit::declare_no_change();
     require_topic(state, viewer, topic)?;
     if !viewer.may_write(topic) {
         return Err(PageError::Forbidden("Write"));
     }
-    // The brokers return a retriable error for a mirror topic, so the producer would wait until it times out.
+    // Reject a mirror topic here. The brokers would return a retriable error, and the producer would retry until it times out.
     let image = state.node()?.metadata();
     if image.topic(topic).is_some_and(|found| found.is_mirrored()) {
         return Err(PageError::Conflict(format!(
@@ -85,7 +85,8 @@ fn partitions(
     Ok(chosen.collect())
 }
 
-/// Each partition's records are written in order, so the written ones are a prefix of them.
+/// The index of the first record that was not written. Each partition's records are written in order, so its written records always precede its
+/// unwritten ones.
 fn first_unwritten(partitions: &[i32], placed: &[Placed]) -> Option<usize> {
     let mut written: BTreeMap<i32, i32> = BTreeMap::new();
     for batch in placed {
@@ -205,7 +206,7 @@ async fn submit_form(
     (status, page).into_response()
 }
 
-/// The lines that are not blank, numbered from 1 and without byte order marks. Concatenated files can have several.
+/// The non-blank lines, numbered from 1. A byte order mark is stripped from every line, because concatenated files can contain several.
 fn numbered_lines(body: &[u8]) -> Vec<(usize, &[u8])> {
     let mut lines = Vec::new();
     for (index, line) in body.split(|byte| *byte == b'\n').enumerate() {

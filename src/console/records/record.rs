@@ -50,7 +50,7 @@ impl StoredRecord {
         len(self.key.as_deref()) + len(self.value.as_deref()) + headers
     }
 
-    /// `None` if a `read_committed` consumer receives the record.
+    /// The label for an aborted or pending record. `None` if a `read_committed` consumer would receive the record.
     pub(crate) fn mark(&self) -> Option<&'static str> {
         match self.outcome {
             Outcome::Committed => None,

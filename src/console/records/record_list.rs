@@ -17,9 +17,9 @@ use crate::topics::topic_pages::{Tab, ids, of_topic, path};
 use dohle_client::log_position;
 use dohle_client::record_format::Format;
 
-/// The part of a key or value that a row contains.
+/// The maximum number of bytes of a key or value that a row shows.
 const ROW_BYTES: usize = 400;
-/// If no key is longer, the key column is narrow.
+/// The key column is narrow if no key is longer than this.
 const SHORT_KEY_BYTES: usize = 12;
 
 pub(crate) const FORMAT_PARAMS: &[&str] = &["as", "key_as"];
@@ -246,7 +246,7 @@ fn cell(field: Option<&ShownField>) -> Markup {
         return html! { small { "null" } };
     };
     let (text, is_cut) = truncated(&field.text, ROW_BYTES);
-    // The label tells a binary number from the same digits as text.
+    // The type label distinguishes a binary number from the same digits stored as text.
     let is_labeled = matches!(
         field.encoding,
         Encoding::Plain(Format::Int | Format::Long | Format::Double)

@@ -27,10 +27,10 @@ use crate::topics::topic_routes::require_topic;
 use dohle_client::record_format::Format;
 
 const PAGE_TIME: Duration = Duration::from_secs(3);
-/// An export may have to repeat a search that was continued several times.
+/// The time limit for an export. It is long, because an export may have to repeat a search that took several requests.
 const EXPORT_TIME: Duration = Duration::from_secs(30);
 
-/// The broker waits this long before each response of a tail, while it holds one of the `MAX_TAILS` slots.
+/// How long the broker waits before each response to a live tail request. The request occupies one of the `MAX_TAILS` slots during the wait.
 const TAIL_INTERVAL: Duration = Duration::from_secs(1);
 const TAIL_COUNT: usize = 100;
 const TAIL_BUDGET: Budget = Budget {

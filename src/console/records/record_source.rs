@@ -29,7 +29,7 @@ use dohle_client::{
 use dohle_net::http_audit;
 use dohle_security::Operation;
 
-/// A page exceeds its budget by up to this much to finish one window, so that continuing makes progress.
+/// How long a page may exceed its time budget to finish its first window. This ensures that every request makes progress.
 const FIRST_WINDOW_TIMEOUT: Duration = Duration::from_secs(10);
 const START_TIMED_OUT: &str = "timed out while finding the starting position; start at an offset, at a time, or fewer records before the end";
 const LISTING_FETCH_BYTES: i32 = 256 << 10;
@@ -73,7 +73,7 @@ impl PageRequest {
 
 #[derive(Debug, Default)]
 pub(crate) struct Page {
-    /// In the direction of reading.
+    /// The matching records, in the direction of reading.
     pub(crate) records: Vec<ListedRecord>,
     /// The page covers the offsets from `older` up to `newer`.
     pub(crate) older: Cursor,
@@ -102,7 +102,7 @@ struct Log {
     leader: i32,
     start: i64,
     last_stable: i64,
-    /// Depends on the isolation level.
+    /// The end offset for the query's isolation level.
     end: i64,
 }
 
@@ -179,7 +179,7 @@ impl RecordSource {
         let client = self.state.client()?;
         let mut page = Page::default();
         let logs = self.logs(&client, &mut page).await?;
-        // Finding the last N records reads them all.
+        // This needs a timeout, because finding the last N records requires reading all of them.
         let after = self.lower_bound(&client, request, &logs);
         let after = timeout(budget.time + FIRST_WINDOW_TIMEOUT, after).await;
         let after = after.map_err(|_| ClientError::Other(START_TIMED_OUT.to_owned()))??;
@@ -205,7 +205,7 @@ impl RecordSource {
         page.older = origin.unwrap_or_default();
         page.newer = page.older.clone();
         if request.direction == Direction::Older && request.before.is_none() {
-            // Its position is the unknown end of its log, so older pages list all of its records.
+            // The end offset of an unavailable partition is unknown. Use the maximum offset, so that older pages list all of the partition's records.
             let ends = page.unavailable.iter().map(|index| (*index, i64::MAX));
             page.older.0.extend(ends);
         }
@@ -454,7 +454,7 @@ impl RecordSource {
         }
     }
 
-    /// Opening the built-in registry can take a request, so listings do it only for records with schema ids.
+    /// Opening the built-in registry can require a request, so a listing opens it only if a record has a schema id.
     async fn open_registry(&self) {
         let open = || Registry::open(&self.state, &self.viewer);
         self.registry.get_or_init(open).await;
@@ -476,7 +476,7 @@ impl RecordSource {
     }
 }
 
-/// The offsets between two cursors that each log contains.
+/// For each partition, the range of offsets between the two cursors, clamped to the partition's log.
 fn spans(
     logs: &BTreeMap<i32, Log>,
     after: Option<&Cursor>,

@@ -8,8 +8,8 @@ const FORMULA_PREFIXES: [char; 8] = [
     '=', '+', '-', '@', '\u{ff1d}', '\u{ff0b}', '\u{ff0d}', '\u{ff20}',
 ];
 
-/// A spreadsheet that splits at semicolons or tabs ignores the quotes of a comma-separated file. A cell can then start after any
-/// semicolon, tab or line break, so each of those places is guarded with an apostrophe too.
+/// Escapes one cell. A spreadsheet that splits at semicolons or tabs ignores the quotes in a comma-separated file. A cell can then start after any
+/// semicolon, tab or line break, so formulas at those positions are escaped with an apostrophe too.
 fn cell(text: &str) -> String {
     let mut guarded = String::with_capacity(text.len());
     if text.starts_with(['\t', '\r', '\n']) {

@@ -1,7 +1,7 @@
 //! The form that writes a record: its page, and the conversions between its fields and records.
 //!
-//! A copy of a record must survive the form unchanged. Browsers normalize line ends and replace some control characters, so such data is
-//! edited as hex or base64, and a header that does not fit `name=value` as a line of JSON.
+//! Copying a record through the form must not change it. Browsers normalize line endings and replace some control characters, so data that contains
+//! them is edited as hex or base64. A header that cannot be written as `name=value` is edited as a line of JSON.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use dohle_registry_client::Field;
 
 /// The format that encodes JSON with the schema of the copied record.
 const SCHEMA: &str = "schema";
-/// Longer binary data is edited as base64, and longer JSON is not indented.
+/// Binary data longer than this is edited as base64, and JSON longer than this is not indented.
 const SHORT_BYTES: usize = 16 << 10;
 
 pub(crate) type Form = BTreeMap<String, String>;
@@ -91,7 +91,7 @@ fn editable(stored: &[u8], shown: &ShownField) -> (String, &'static str) {
                 SCHEMA,
             );
         }
-        // The displayed JSON has lost its whitespace.
+        // Use the stored bytes, because the displayed JSON has had its whitespace removed.
         Encoding::Plain(Format::Json) => {
             (String::from_utf8_lossy(stored).into_owned(), Format::Json)
         }

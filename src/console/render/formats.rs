@@ -1,8 +1,8 @@
-//! Renders users' data as harmless text: escapes for control characters, hex dumps and highlighted JSON.
+//! Renders user data safely as text: escapes for control characters, hex dumps and highlighted JSON.
 
 use maud::{Markup, html};
 
-/// Each token of highlighted JSON is an element, so longer texts are not highlighted.
+/// Longer JSON is not highlighted, because each highlighted token needs its own HTML element.
 const MAX_HIGHLIGHTED_BYTES: usize = 256 << 10;
 
 /// Escapes control characters other than whitespace, and the characters that change the direction of text.

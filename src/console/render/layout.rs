@@ -92,7 +92,7 @@ pub(crate) fn badge(tone: Tone, text: &str) -> Markup {
     html! { span class=(tone.class()) { (text) } }
 }
 
-/// A figure with its label below. `field` names the value in the page's JSON that the live module uses to update it.
+/// A number with a label below it. `field` names the value in the page's JSON from which `live.js` updates the number.
 pub(crate) fn tile(name: &str, value: &str, tone: Tone, field: &str) -> Markup {
     let class = match tone {
         Tone::Plain => "tile",
@@ -143,7 +143,7 @@ pub(crate) fn more(find: &str, next: Option<&String>) -> Markup {
     }
 }
 
-/// `1,234,567`
+/// Formats a number with thousands separators: `1,234,567`.
 pub(crate) fn grouped(number: impl ToString) -> String {
     let digits = number.to_string();
     let (sign, digits) = match digits.strip_prefix('-') {
@@ -164,7 +164,7 @@ pub(crate) fn or_dash<T: ToString>(number: Option<T>) -> String {
     number.map_or_else(|| "–".to_owned(), grouped)
 }
 
-/// `1.4 GB`
+/// Formats a size: `1.4 GB`.
 pub(crate) fn bytes(count: f64) -> String {
     const UNITS: [&str; 5] = ["B", "kB", "MB", "GB", "TB"];
     let mut left = count;

@@ -19,7 +19,7 @@ pub(crate) struct Point {
     /// Milliseconds since 1970.
     pub(crate) at: i64,
     pub(crate) value: Option<f64>,
-    /// The known part of an unknown value.
+    /// A lower bound, if the exact value is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) at_least: Option<f64>,
 }
@@ -171,7 +171,7 @@ fn percent(value: f64) -> String {
     format!("{value:.2}%")
 }
 
-/// `points` are sorted by time. The caption has the time of the last sample, because other figures on the page may be newer.
+/// Renders a chart. `points` must be sorted by time. The caption shows the time of the last sample, because other values on the page may be newer.
 pub(crate) fn plot(title: &str, unit: Unit, points: &[Point]) -> Markup {
     let Some(latest) = points.last() else {
         return html! { figure.plot {

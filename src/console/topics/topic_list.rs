@@ -27,7 +27,7 @@ use dohle_explain::tiers::Usage;
 
 const PAGE_SIZE: usize = 200;
 
-/// A column of figures.
+/// A numeric column.
 #[derive(Debug, Clone, Copy)]
 struct Column {
     /// The value of the `sort` parameter.

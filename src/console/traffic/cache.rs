@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
-/// A request for an older value starts a refresh.
+/// If the cached value is older than this, a request starts a refresh.
 const FRESH_FOR: Duration = Duration::from_secs(2);
-/// An older value is not returned.
+/// A cached value that is older than this is not returned.
 const USABLE_FOR: Duration = Duration::from_secs(15);
 
 type Entry<T> = Option<(Instant, Arc<T>)>;
@@ -29,7 +29,8 @@ impl<T> Default for Cache<T> {
 }
 
 impl<T: Send + Sync + 'static> Cache<T> {
-    /// Returns a usable value immediately. Without one, waits up to `max_wait` for `collect`, which continues after a timeout.
+    /// Returns the cached value immediately if it is still usable. Otherwise waits up to `max_wait` for `collect`, which keeps running after a
+    /// timeout.
     pub(super) async fn get(
         &self,
         max_wait: Duration,

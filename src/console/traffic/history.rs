@@ -1,4 +1,5 @@
-//! Merges the brokers' last hour of traffic. Brokers sample at different moments, so their intervals are read at common times.
+//! Merges the brokers' last hour of traffic. Brokers take their samples at different times, so their intervals are resampled at common points in
+//! time.
 
 use serde::Serialize;
 
@@ -29,7 +30,8 @@ impl History {
         now_ms: i64,
     ) -> Self {
         let mut history = Self::default();
-        // The series end where every broker has completed its interval. A broker whose sampling is late does not hold them back.
+        // End the series at the latest time that all brokers have sampled. The delay is capped, so that a broker whose sampling is late does not hold
+        // back the series.
         let newest = brokers.iter().filter_map(|intervals| intervals.last());
         let delay_ms = newest.map(|interval| interval.end_age_ms).max();
         let end_ms = now_ms - delay_ms.unwrap_or(0).clamp(0, 2 * STEP_MS);
@@ -59,7 +61,7 @@ impl History {
         self.bytes_out.push(point(|one| one.throughput.bytes_out));
         self.replicated.push(point(|one| one.replicated_bytes));
         self.requests.push(point(|one| one.requests));
-        // A mean over some of the brokers is no lower bound, and there is no mean without requests.
+        // The mean latency is unknown if a broker is missing, because a partial mean is not a lower bound. It is also undefined without requests.
         let produces = sum(|one| one.produce_requests);
         self.produce_ms.push(match is_exact && produces > 0.0 {
             true => Point::new(at, sum(|one| one.produce_ms) / produces, true),

@@ -33,9 +33,9 @@ pub(crate) use history::History;
 pub(crate) use snapshot::Snapshot;
 pub(crate) use view::{LagFields, TopicFigures, Visible};
 
-/// The wait of a request that is useless without the traffic. It outlasts the timeout for one broker.
+/// How long to wait for traffic data in a request that cannot do without it. This is longer than the timeout for one broker.
 pub(crate) const FULL_WAIT: Duration = Duration::from_secs(5);
-/// The wait of a page that can fill in the traffic later.
+/// How long to wait for traffic data on a page that can load it later.
 pub(crate) const BRIEF_WAIT: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
@@ -102,7 +102,7 @@ pub(crate) async fn lag_history(node: &Node, group: &str, coordinator: i32) -> O
     Some(points.collect())
 }
 
-/// Names the brokers whose figures are missing from a page.
+/// A notice that names the brokers whose data is missing from a page.
 pub(crate) fn missing_notice(missing: &[MissingBroker]) -> Markup {
     html! { @if !missing.is_empty() { p.incomplete role="status" {
         "Some figures are incomplete."

@@ -59,7 +59,7 @@ struct TopicView {
     figures: TopicFigures,
 }
 
-/// Brokers count only bytes for each client.
+/// A client's traffic. Brokers count only bytes per client, not records.
 #[derive(Debug, Serialize)]
 struct ClientView {
     client_id: String,
@@ -80,7 +80,7 @@ struct ClientTopicView {
     bytes_out: Option<u64>,
 }
 
-/// A group's rates come from its offsets, so they count only records.
+/// A group's traffic. The rates are derived from its offsets, so they count only records, not bytes.
 #[derive(Debug, Serialize)]
 struct GroupView {
     group: String,

@@ -1,10 +1,11 @@
-//! The health of log directories in the metadata, and what the controller does about a slow, hanging or full one.
+//! The health of log directories in the metadata, and how the controller responds to a slow, hanging or full directory.
 //!
-//! A broker reports only what it measures (`replication/stall_detector.rs`). The controller compares the replicas of each partition, so equally bad
-//! disks change nothing. Leadership moves only to an in-sync replica with a better disk, and the ISR never shrinks below `min.insync.replicas`.
+//! A broker reports only what it measures (`replication/stall_detector.rs`). The controller compares the replicas of each partition, so nothing
+//! changes if their disks are equally impaired. Leadership moves only to an in-sync replica with a better disk, and the ISR never shrinks below
+//! `min.insync.replicas`.
 //!
-//! Format: a report is an extra entry in the broker's `cordoned_directories`, the directory's id rotated left by 16 bits, XOR `MARK`, XOR a 16-bit code.
-//! The entry names no directory, so earlier releases store it and ignore it. A new process of the broker registers without reports.
+//! A report is encoded as an extra entry in the broker's `cordoned_directories`. The entry is the directory's id rotated left by 16 bits, XOR `MARK`,
+//! XOR a 16-bit code. It matches no directory, so earlier releases store it and ignore it. A restarted broker registers without reports.
 
 use uuid::Uuid;
 
@@ -18,18 +19,18 @@ use dohle_base::types::{NodeId, PartitionId};
 
 /// "dohle.diskstat" in ASCII. The low 16 bits hold the code.
 const MARK: u128 = 0x646f_686c_652e_6469_736b_7374_6174_0000;
-/// A disk is far slower than another from this difference of levels on: a factor of four to eight.
+/// A disk counts as far slower than another if their levels differ by at least this much, which is a factor of four to eight.
 const FAR_SLOWER_LEVELS: u8 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Speed {
     #[default]
     Normal = 0,
-    /// Reported early, so that a stalled peer with an equally slow disk does not look worse.
+    /// Flushes are slow, but the disk is not stalled yet. Reporting this early keeps an equally slow disk that stalls first from looking worse.
     Slow = 1,
     /// Fast again, but not yet for long enough to rejoin the ISR or to lead.
     Recovering = 2,
-    /// A flush missed its deadline, or every flush has been slow for that long.
+    /// A flush missed its deadline, or all flushes have been slow for the length of that deadline.
     Stalled = 3,
 }
 
@@ -37,7 +38,7 @@ pub enum Speed {
 pub enum Room {
     #[default]
     Enough = 0,
-    /// Producers are refused. A follower still replicates.
+    /// Produce requests are rejected. A follower still replicates.
     Low = 1,
     /// Writes fail, or are about to.
     Exhausted = 2,
@@ -57,7 +58,7 @@ impl DiskHealth {
         (self.speed as u16) << 12 | (self.room as u16) << 8 | u16::from(self.level)
     }
 
-    /// Values of a later release read as healthy.
+    /// Unknown codes from a later release are treated as healthy.
     fn from_code(code: u16) -> Self {
         Self {
             speed: match code >> 12 {
@@ -75,7 +76,7 @@ impl DiskHealth {
         }
     }
 
-    /// As the broker last reported it.
+    /// The directory's health, as the broker last reported it.
     pub(crate) fn of_directory(broker: &BrokerRegistration, directory: DirectoryId) -> Self {
         let mut entries = broker.cordoned_directories.iter();
         let reported = entries.find_map(|entry| decode(*entry, directory));
@@ -94,7 +95,7 @@ impl DiskHealth {
         }
     }
 
-    /// With the other directory's speed, if that is worse.
+    /// Returns this health with the speed of `other`, if `other` is slower.
     pub fn no_faster_than(self, other: Self) -> Self {
         let (speed, level) = (self.speed, self.level).max((other.speed, other.level));
         Self {
@@ -127,7 +128,8 @@ impl DiskHealth {
             || self.room == Room::Exhausted && leader.room == Room::Enough
     }
 
-    /// A recovering disk keeps the duties that it has. Otherwise the first of several slow disks to recover would take them all.
+    /// The health to use when deciding whether to move work away. A recovering disk counts as merely slow, so it keeps its leaderships and ISR
+    /// memberships. Otherwise the first of several slow disks to recover would take over all of them.
     fn for_eviction(self) -> Self {
         match self.speed {
             Speed::Recovering => Self {
@@ -139,7 +141,7 @@ impl DiskHealth {
     }
 }
 
-/// Rotated, so that ids that differ only in their last bits are not taken for each other.
+/// The id is rotated, so that directories whose ids differ only in their last bits get distinct entries.
 fn marked(directory: DirectoryId) -> u128 {
     directory.0.as_u128().rotate_left(16) ^ MARK
 }
@@ -184,8 +186,8 @@ pub fn any_impaired(image: &MetadataImage) -> bool {
     reported.any(|broker| directories(broker).any(DiskHealth::is_impaired))
 }
 
-/// Whether clients are better off without this broker: in-sync replicas on far faster disks can serve its slow partitions. A partition
-/// whose other in-sync replicas are all slow too rules that out, because each of those brokers would otherwise conclude the same.
+/// Whether in-sync replicas on far faster disks can serve this broker's slow partitions, so that clients would be served better without it. False if
+/// a slow partition's other in-sync replicas are all slow too, because each of those brokers would otherwise reach the same conclusion.
 pub fn has_faster_peer(image: &MetadataImage, node: NodeId) -> bool {
     let states = image.topics().flat_map(|topic| topic.partitions());
     let held = states.filter(|(_, state)| state.replicas.contains(&node));
@@ -213,7 +215,7 @@ pub(crate) fn is_stalled(image: &MetadataImage, state: &PartitionState, node: No
     others.any(|other| own.is_far_slower_than(DiskHealth::of_replica(image, state, *other)))
 }
 
-/// The replicas that have reported anything; usually none.
+/// The replicas whose disks have a health report. Usually there are none.
 pub(crate) fn of_replicas(
     image: &MetadataImage,
     state: &PartitionState,
@@ -224,7 +226,7 @@ pub(crate) fn of_replicas(
         .collect()
 }
 
-/// Whether a replica outside the ISR must stay there because of its disk. A replica that `min_isr` needs may always join.
+/// Whether a replica outside the ISR must stay out because of its disk. A replica that is needed to reach `min_isr` may always join.
 pub fn is_sidelined(
     image: &MetadataImage,
     state: &PartitionState,

@@ -1,12 +1,14 @@
 //! A node's lease: how long it may act as the leader of its partitions without confirmation from the ensemble.
 //!
-//! The node renews the lease with ZAB's SYNC. The response proves that a quorum still followed the ensemble leader after the request
-//! arrived, and names the last committed zxid. The controller reassigns a node's duties only after `broker.session.timeout.ms` without
-//! contact (`sessions`), and the last contact cannot be earlier than the request. So the lease lasts for that timeout from the moment the
-//! request was *sent*, by the node's own clock, and takes effect once the node has applied the named zxid. A node that was paused
-//! therefore knows the current leaders before it holds a lease again.
+//! The node renews the lease with ZAB's SYNC. The response proves that a quorum still followed the ensemble leader after the request arrived, and
+//! contains the last committed zxid. The controller moves a node's leaderships only after `broker.session.timeout.ms` without contact (`sessions`),
+//! and the last contact cannot be earlier than the request.
 //!
-//! Pure. `now` must come from a clock that keeps running while the machine is suspended.
+//! The lease therefore starts when the request was *sent*, by the node's own clock. Its duration is that timeout, capped at 2 seconds, minus 1/32 to
+//! allow for clock drift. It takes effect once the node has applied the zxid in the response. A node that was paused therefore knows the current
+//! leaders before it holds a lease again.
+//!
+//! This module is pure. `now` must come from a clock that keeps running while the machine is suspended.
 
 use std::collections::VecDeque;
 
@@ -23,7 +25,8 @@ const SHARE_FOR_CLOCKS: i64 = 32;
 /// active controller may still use the shorter value.
 const LONGEST_MS: i64 = 2_000;
 
-/// The lease duration of a broker with this `broker.session.timeout.ms`. The broker reports it in its registration.
+/// The upper bound on the lease of a broker with this `broker.session.timeout.ms`, before the allowance for clock drift. The broker reports it in its
+/// registration.
 pub fn longest_ms(session_timeout_ms: i64) -> i64 {
     session_timeout_ms.min(LONGEST_MS)
 }
@@ -96,7 +99,7 @@ impl Lease {
         }
     }
 
-    /// Until when the lease would last if everything committed were applied.
+    /// When the lease would expire if the node had applied all committed proposals.
     pub fn heard_until(&self) -> Tick {
         self.heard_until
     }
@@ -112,7 +115,7 @@ impl Lease {
         Some(since?.plus_ms(self.lasts_ms))
     }
 
-    /// Called when this node has closed a peer connection, which other nodes interpret as the exit of its process.
+    /// Called when this node has closed a peer connection, because other nodes then assume that its process has exited.
     pub fn give_up(&mut self) {
         self.open.clear();
         self.answered.clear();
@@ -137,7 +140,7 @@ mod tests {
     }
     use Step::*;
 
-    /// The timeout is 3200 ms, so a renewal lasts 3100 ms.
+    /// The lease is created with an uncapped timeout of 3200 ms, so a renewal lasts 3100 ms.
     #[test]
     fn an_answer_is_good_from_its_question_on() {
         let table: [(&str, &[(u64, Step)]); 6] = [

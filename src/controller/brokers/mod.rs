@@ -213,7 +213,7 @@ pub fn change(
     Ok(records)
 }
 
-/// The event's changes, then those that the health of the disks calls for.
+/// Returns the partition changes for the event, followed by the changes that disk health requires.
 fn on_change(mut after: MetadataImage, event: Event<'_>, settings: &Settings) -> Vec<Record> {
     let mut records = on_event(&after, event, settings);
     if disk_health::any_impaired(&after) {
@@ -223,7 +223,7 @@ fn on_change(mut after: MetadataImage, event: Event<'_>, settings: &Settings) ->
     records
 }
 
-/// Marks brokers as draining or unsettled.
+/// Marks brokers as draining, or as unsettled, which means that they do not have their share of replicas yet.
 pub fn mark(image: &MetadataImage, command: &MarkBrokers) -> Result<Vec<Record>, ApiError> {
     let mut records = Vec::new();
     for id in &command.ids {

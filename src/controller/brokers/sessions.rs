@@ -1,15 +1,16 @@
 //! Broker sessions: the ensemble leader decides from its peer connections which brokers are alive.
 //!
-//! If the peer closes the connection, its process has exited and the session ends at once. If the connection is silent or fails in another
-//! way, the session ends after `broker.session.timeout.ms`, because the process may still be running and holding its `lease`.
+//! If the peer closes the connection, its process has exited and the session ends at once. If the connection is silent or fails in another way, the
+//! session ends after `broker.session.timeout.ms`, because the process may still be running and holding its `lease`.
 //!
-//! Brokers that lose power together must be fenced together. Otherwise each would take over from the previous one, and only the last would
-//! be known to have all records. Fencing therefore waits briefly for further failures.
+//! Brokers that lose power together must be fenced together. Otherwise each would take over from the previous one, and only the last would be known
+//! to have all records. Fencing therefore waits briefly for further failures.
 //!
-//! A new leader fences the brokers whose connections had already closed. The others must send a message within the timeout, because a hung
-//! process keeps its connections open. The previous leader's timeout is reduced by the time for which it was already unresponsive.
+//! A new ensemble leader fences the brokers whose connections had already closed. The others must send a message within the timeout, because a hung
+//! process keeps its connections open. The previous ensemble leader gets a shorter timeout, reduced by the time for which it was already
+//! unresponsive.
 //!
-//! Pure: the output is controller commands, which are repeated until the image shows their effect.
+//! This module is pure. Its output is controller commands, which are repeated until the image shows their effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -273,7 +274,7 @@ mod tests {
         }
         sessions.on_lost(NodeId(2), Tick(5000));
         assert_eq!(sessions.next_deadline(Tick(3000)), Some(Tick(5010)));
-        // Nor is it fenced together with a broker that has died.
+        // The unreachable broker is not fenced early together with another broker that has died.
         sessions.on_closed(NodeId(3), Tick(3000));
         assert_eq!(changes(&sessions, &image, 3010), [(3, true)]);
         fence(&mut image, 3);

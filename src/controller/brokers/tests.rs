@@ -205,7 +205,7 @@ fn a_directory_that_fails_takes_the_leaders_in_it_until_a_restart_has_it_again()
     let before = image.applied();
     fail(&mut image, &[1011]);
     assert_eq!(image.applied(), before, "said twice, it is said once");
-    // The broker does not lead after it is unfenced, nor after a restart without the directory.
+    // The broker does not become the leader after it is unfenced, or after a restart without the directory.
     fence(&mut image, 1);
     let unfence = Command::ChangeBroker(ChangeBroker {
         id: NodeId(1),
@@ -219,7 +219,7 @@ fn a_directory_that_fails_takes_the_leaders_in_it_until_a_restart_has_it_again()
     run(&mut image, unfence);
     restarted(&mut image, 1, vec![dir(1001)]);
     assert_eq!(state(&image), (-1, 1));
-    // Nor after another broker restarts.
+    // Another broker's restart does not make it the leader either.
     restarted(&mut image, 2, vec![dir(1002)]);
     assert_eq!(state(&image), (-1, 1));
     restarted(&mut image, 1, vec![dir(1001), dir(1011)]);
@@ -259,7 +259,7 @@ fn an_unclean_election_prefers_who_lacks_a_little_to_an_empty_disk() {
             let level = FeatureLevelRecord { name, level: 0 };
             commit(&mut image, &[Record::FeatureLevel(level)]);
         }
-        // Broker 2 is only known to lack records.
+        // Broker 2 is out of sync, so it is known to lack records.
         partition_of(&mut image, &[1, 2], &[1], 1);
         fence(&mut image, 1);
         restarted(&mut image, 1, vec![DirectoryId(Uuid::from_u128(2001))]);

@@ -1,8 +1,8 @@
-//! Allocates blocks of producer ids to brokers (KIP-730), which hand out the ids themselves. An id is never issued twice.
-//! The unused part of a block is lost when its broker stops.
+//! Allocates blocks of producer ids to brokers (KIP-730), which hand out the ids themselves. An id is never issued twice. The unused part of a block
+//! is lost when its broker stops.
 //!
-//! A restore resets the epochs of transactional ids, but running clients and remote tiers remember later ones. It therefore *retires* all issued ids,
-//! and the transaction coordinator replaces a retired id instead of raising its epoch.
+//! A restore resets the epochs of transactional ids, but running clients and remote tiers remember later epochs. A restore therefore *retires* all
+//! issued producer ids. The transaction coordinator replaces a retired id instead of raising its epoch.
 
 use crate::brokers;
 use crate::command::{AllocateProducerIds, ApiError, ProducerIdBlock};
@@ -13,8 +13,8 @@ use dohle_base::types::ProducerId;
 
 pub const BLOCK_SIZE: i32 = 1000;
 
-/// Every cluster counts from 0, and mirror topics contain the source cluster's producer ids. A cluster with a link therefore moves to
-/// one of a million ranges of 2^40 ids.
+/// Every cluster allocates producer ids from 0, and mirror topics contain the source cluster's ids. To avoid collisions, a cluster with a link moves
+/// to one of a million ranges of 2^40 ids.
 const BITS_OF_RANGE: u32 = 40;
 const RANGES: u128 = (1 << 20) - 1;
 
@@ -26,13 +26,15 @@ pub(crate) fn leave_to_others(image: &MetadataImage, chance: uuid::Uuid) -> Opti
     is_common.then(|| advance_to(image, next)).flatten()
 }
 
-/// More ids than a cluster issues under one leader.
+/// The minimum number of ids to skip. It exceeds the number that a cluster issues under one active controller.
 const MIN_SKIPPED: i64 = 1 << 32;
 const BITS_OF_SKIP: u32 = 36;
 
-/// Precedes the first block of every leader but the founder. The metadata may have been restored from a backup, which
-/// nothing in it shows, and producers may still use ids that were issued after the backup. The skip is random, because the
-/// leaders after the backup have skipped from the same id.
+/// Skips a random number of producer ids. Every active controller except the one that bootstrapped the cluster does this before it allocates its
+/// first block.
+///
+/// The metadata may have been restored from a backup, which cannot be detected, and producers may still use ids that were issued after the backup.
+/// The distance is random, because the controllers that ran after the backup also skipped ahead from the same id.
 pub fn skip_ahead(image: &MetadataImage, chance: u64) -> Option<Record> {
     let blocks = (chance % (1 << BITS_OF_SKIP)) as i64 / i64::from(BLOCK_SIZE);
     let skipped = (MIN_SKIPPED / i64::from(BLOCK_SIZE) + blocks) * i64::from(BLOCK_SIZE);
@@ -49,7 +51,8 @@ pub(crate) fn advance_to(image: &MetadataImage, next: ProducerId) -> Option<Reco
     }))
 }
 
-/// The lowest id that is not retired is a config of a broker with this name, which no client can address. The previous release keeps it unchanged.
+/// The lowest id that is not retired is stored as a config of a pseudo-broker with this name, which no client can address. The previous release
+/// preserves the config unchanged.
 const FLOOR: &str = "producer.id.floor";
 
 pub(crate) fn floor_record(floor: i64) -> Record {
@@ -62,7 +65,7 @@ pub(crate) fn floor_record(floor: i64) -> Record {
 }
 
 impl MetadataImage {
-    /// `None` if the record is about something else.
+    /// Returns `None` if the record does not set the producer id floor.
     pub(crate) fn replay_producer_id_floor(&mut self, record: &ConfigRecord) -> Option<()> {
         let is_own = record.resource_type == ConfigResourceType::Broker
             && record.resource_name.as_str() == FLOOR;
@@ -78,7 +81,8 @@ pub fn retire_issued(image: &MetadataImage) -> Vec<Record> {
     skip.map_or_else(Vec::new, |skip| vec![floor_record(floor), skip])
 }
 
-/// Whether `id` must no longer be used, because it is retired or left to other clusters. If any id is obsolete, 0 is.
+/// Whether `id` must no longer be used, because it is retired or lies in the range that other clusters use. If any id is obsolete, then id 0 is
+/// obsolete too.
 pub fn is_obsolete(image: &MetadataImage, id: i64) -> bool {
     id < image.producer_id_floor || is_left_to_others(image, id)
 }
@@ -92,7 +96,7 @@ fn has_left_common_range(fresh: ProducerId, old: ProducerId) -> bool {
     old.0 >> BITS_OF_RANGE == 0 && fresh.0 >> BITS_OF_RANGE > 0
 }
 
-/// Whether a skip or the move to the cluster's own range lies between `old` and `fresh`, as between an obsolete id and its replacement.
+/// Whether `fresh` could be the replacement of the obsolete id `old`: a skip, or the move to the cluster's own range, lies between them.
 pub fn supersedes(fresh: ProducerId, old: ProducerId) -> bool {
     has_left_common_range(fresh, old) || fresh.0.saturating_sub(old.0) >= MIN_SKIPPED / 2
 }

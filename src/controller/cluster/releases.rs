@@ -10,7 +10,7 @@ use crate::records::services::ServiceCommand;
 use dohle_base::config::schema_options::is_schema_option;
 use dohle_base::types::NodeId;
 
-/// Replicas, elections, reassignments, logins, ACLs and quotas. Earlier releases reported no format.
+/// The format that adds replication, elections, reassignments, logins, ACLs and quotas. Earlier releases reported no format.
 const REPLICAS: u32 = 2;
 /// Cluster links.
 const LINKS: u32 = 3;
@@ -25,7 +25,7 @@ const TIERED_STORAGE: u32 = 7;
 /// The topic options of the schema registry.
 const SCHEMA_REGISTRY: u32 = 7;
 
-/// The newest kind that this release reads.
+/// The newest format that this release can read.
 pub const NEWEST: u32 = TIERED_STORAGE;
 
 impl Command {
@@ -46,7 +46,7 @@ impl Command {
             | Self::AllocateProducerIds(_)
             | Self::AssignReplicasToDirs(_)
             | Self::UpdateFeatures(_) => 1,
-            // Older nodes would not replicate.
+            // An older node would not replicate a topic that has several replicas.
             Self::CreateTopics(create) => {
                 let several = create.topics.iter().any(|topic| {
                     let mut assigned = topic.assignments.iter();

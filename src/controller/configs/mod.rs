@@ -46,7 +46,7 @@ pub fn replace(
                 let value = config.value.clone();
                 changes.push((config.name.clone(), value));
             }
-            // A tool that replaces all options must not end the hold by omission.
+            // A tool that replaces all options must not end the retention hold by omitting its option.
             let removable = |key: &&ConfigText| key.as_str() != retention_hold::OPTION;
             for key in existing.keys().filter(removable) {
                 if !request.configs.iter().any(|config| config.name == *key) {
@@ -237,7 +237,8 @@ fn check_min_insync_replicas(
     Err(ApiError::new(ErrorCode::InvalidConfig, reason))
 }
 
-/// Checks a change of `remote.storage.enable`: disabling needs consent, and enabling needs a release on every node that supports it.
+/// Checks a change of `remote.storage.enable`. Disabling it needs explicit confirmation, and enabling it requires that every node run a release that
+/// supports tiered storage.
 pub(crate) fn check_tiering(
     image: &MetadataImage,
     before: &ConfigOverrides,

@@ -28,7 +28,7 @@ use dohle_base::types::{NodeId, PartitionId, ProducerId, TopicId, Zxid};
 
 static NO_OVERRIDES: ConfigOverrides = ConfigOverrides::new();
 
-/// See the module documentation.
+/// The cluster's committed metadata. See the module documentation.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MetadataImage {
     pub cluster_id: Option<Arc<str>>,
@@ -168,7 +168,7 @@ impl MetadataImage {
         self.topic(topic)?.partition(partition)
     }
 
-    /// By name.
+    /// The topics whose state is being deleted, with their names.
     pub fn topics(&self) -> impl Iterator<Item = &Arc<TopicImage>> {
         let ids = self.topic_ids.values();
         ids.filter_map(|id| self.topics.get(id))
@@ -243,7 +243,7 @@ impl MetadataImage {
         self.brokers.get(&id)
     }
 
-    /// By id.
+    /// Sorted by id.
     pub fn brokers(&self) -> impl Iterator<Item = &Arc<BrokerRegistration>> {
         self.brokers.values()
     }
@@ -274,8 +274,8 @@ impl MetadataImage {
         self.is_active(id) && self.is_in_online_dir(state, id)
     }
 
-    /// Whether replicas are spread over racks. Racks are configured one broker at a time, and the first broker with a rack must not be given a
-    /// replica of every partition.
+    /// Whether replicas are spread over racks, which requires that all brokers except draining and observing ones have a rack. Racks are configured
+    /// one broker at a time, and the first broker with a rack must not be given a replica of every partition.
     pub fn has_racks(&self) -> bool {
         let mut members = self.brokers().filter(|one| !one.draining && !one.observes);
         members.all(|broker| broker.rack.is_some())

@@ -35,7 +35,7 @@ pub struct PartitionState {
     pub partition_epoch: i32,
     /// Elected uncleanly and not yet recovered.
     pub recovering: bool,
-    /// What its replicas have acknowledged may be in memory only, though `durable.acks` is on by now (`durability.rs`).
+    /// Whether acknowledged records may exist only in memory, although `durable.acks` has since been enabled (`durability.rs`).
     pub volatile: bool,
     /// The number of earlier epochs in the current leadership term.
     past_epochs: u16,
@@ -312,7 +312,7 @@ impl PartitionState {
         if let Some(directories) = directories {
             rare.directories.clone_from(directories);
         }
-        // A controller that does not know `throttled` ends a reassignment without clearing it.
+        // A controller of an earlier release does not know `throttled`, and ends a reassignment without clearing that flag.
         let is_reassigned = !rare.adding_replicas.is_empty() || !rare.removing_replicas.is_empty();
         rare.mirrored = mirrored.unwrap_or(rare.mirrored);
         rare.throttled = is_reassigned && throttled.unwrap_or(rare.throttled);

@@ -122,7 +122,7 @@ pub enum Note {
     /// What a promotion, or the completion of the reverse link, is waiting for.
     #[n(1)]
     Waits(#[n(0)] String),
-    /// Something that the link does not copy.
+    /// Describes something in the source cluster that the link does not copy.
     #[n(2)]
     Lacks(#[n(0)] String),
 }
@@ -212,7 +212,8 @@ pub enum Trouble {
     /// The source has batches that cannot be stored unchanged.
     #[n(3)]
     Unreadable,
-    /// The reverse link wrote after unknown records on the source. Their offsets are known only if the range is not empty.
+    /// The reverse link appended after records on the source that it did not write. The offsets of those records are known only if the trouble's
+    /// range is not empty.
     #[n(4)]
     Passed,
 }
@@ -304,9 +305,9 @@ impl LinkedTopic {
 pub struct LinksImage {
     links: OrdMap<Arc<str>, Arc<Link>>,
     topics: OrdMap<Arc<str>, Arc<LinkedTopic>>,
-    /// By link.
+    /// Each link's other state, by link name.
     beside: OrdMap<Arc<str>, LinkState>,
-    /// By topic.
+    /// The replication factor that each imported topic should reach, by topic name.
     copies: OrdMap<Arc<str>, i16>,
     /// These ids are kept after their topics and links are deleted.
     pub(super) taken_ids: OrdSet<TopicId>,
@@ -327,7 +328,7 @@ impl LinksImage {
         self.links.get(name)
     }
 
-    /// By name.
+    /// The topics whose state is being deleted, with their names.
     pub fn links(&self) -> impl Iterator<Item = &Arc<Link>> {
         self.links.values()
     }

@@ -18,7 +18,7 @@ pub enum Fate {
 }
 
 pub fn fate(key: &str, value: &str) -> Fate {
-    // The operator hands `_schemas` over in each cluster.
+    // The operator sets `schema.registry.writable` on `_schemas` separately in each cluster, so that option is not copied.
     if OF_BROKERS.contains(&key) || key == dohle_base::config::schema_options::WRITABLE {
         return Fate::Dropped;
     }
@@ -30,8 +30,8 @@ pub fn fate(key: &str, value: &str) -> Fate {
     }
 }
 
-/// Whether a cluster-wide config is only a default. Kafka 4 stores this default as if a user had set it, and it must not override dohle's own
-/// configuration.
+/// Whether a cluster-wide config only has Kafka's default value. Kafka 4 stores this default as if a user had set it, and it must not override
+/// dohle's own configuration.
 pub fn is_no_choice(key: &str, value: &str) -> bool {
     (key, value) == ("min.insync.replicas", "1")
 }

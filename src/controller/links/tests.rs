@@ -226,7 +226,7 @@ fn a_promoted_topic_that_is_deleted_does_not_come_back() {
     let old = Arc::clone(image.links().link("old").unwrap());
     assert!(source::news(&image, &old, &there).is_empty());
     assert!(ask(&mut image, orders(&[0])).is_err() && image.links().has_promoted("old"));
-    // A later topic with the same name is not reported as one to delete.
+    // A later local topic with the same name is not reported as a name conflict.
     make(&mut image, vec![topic("orders", 1, 1)]);
     let absent = source::absent(&image, &old, &there);
     assert_eq!(absent, source::Absent::default());
@@ -235,7 +235,8 @@ fn a_promoted_topic_that_is_deleted_does_not_come_back() {
     assert!(!image.links().was_deleted("old", "orders"));
 }
 
-/// Otherwise a node that was down in the meantime would mistake its old log and offsets for those of the new topic.
+/// A topic that is mirrored again gets a new id. Otherwise a node that was down in the meantime would mistake its old log and offsets for those of
+/// the new topic.
 #[test]
 fn a_topic_that_comes_anew_has_another_id() {
     let mut image = linked(&[0]);
@@ -266,7 +267,8 @@ fn what_goes_wrong_during_a_promotion_stops_it() {
     }
 }
 
-/// A source producer has the id that this cluster would allocate next. The local producer's batches would then be mistaken for the source producer's.
+/// A source producer has the id that this cluster would allocate next. If a local producer got that id, its batches would be mistaken for the source
+/// producer's.
 #[test]
 fn producers_of_both_clusters_are_told_apart() {
     let mut image = cluster_of(&[(1, None)]);

@@ -1,10 +1,10 @@
-//! Plans the reassignments that spread replicas evenly with as few moves as possible. A plan depends only on the metadata image, so any
-//! controller can resume another's rebalance. A balanced cluster gets an empty plan.
+//! Plans the reassignments that spread replicas evenly with as few moves as possible. A plan depends only on the metadata image, so any controller
+//! can resume another's rebalance. A balanced cluster gets an empty plan.
 //!
-//! The steps, in order: move replicas off draining brokers; move replicas that share a rack to a rack that their partition does not use;
-//! equalize replica counts; equalize preferred leaders, which moves no data. No step undoes an earlier one or makes any topic less
-//! balanced. Partitions without a leader are skipped until they have one. A plan that only empties brokers spreads the preferred
-//! leaderships of those brokers, and changes no others.
+//! The steps, in order: move replicas off draining brokers; move replicas that share a rack to a rack that their partition does not use; equalize
+//! replica counts; equalize preferred leaders, which moves no data. No step undoes an earlier one or makes any topic less balanced. Partitions
+//! without a leader are skipped until they have one. A plan that only drains brokers redistributes the preferred leaderships of those brokers, and
+//! changes no other preferred leaders.
 
 pub mod coordinators;
 pub mod drain_blockers;

@@ -1,11 +1,11 @@
 //! Tracks whether a replica's acknowledgements are durable, so that it still has every committed record after a crash.
 //!
-//! Without `durable.acks`, a replica acknowledges from memory, and only a clean shutdown guarantees a flush. What matters is the setting
-//! that was in force when the replica acknowledged. Brokers may be configured differently, so each reports its setting when it registers.
+//! Without `durable.acks`, a replica acknowledges from memory, and only a clean shutdown guarantees a flush. The setting that counts is the one in
+//! force when the replica acknowledged. Brokers may be configured differently, so each reports its setting when it registers.
 //!
-//! When the option is enabled, earlier records may not be on disk yet. The partition is therefore marked as volatile and gets a new leader
-//! epoch. A replica fetches in that epoch only after it has seen the option and flushed its log. Once every in-sync replica has done so,
-//! the leader reports it and the mark is cleared.
+//! When the option is enabled, earlier records may not be on disk yet. The partition is therefore marked as volatile and gets a new leader epoch. A
+//! replica fetches in that epoch only after it has seen the option and flushed its log. Once every in-sync replica has fetched in that epoch, the
+//! leader notifies the controller, which clears the volatile flag.
 
 use crate::command::RegisterBroker;
 use crate::decide::Settings;

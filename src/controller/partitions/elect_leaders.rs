@@ -128,8 +128,8 @@ fn decide(
     change.decide(topic.id, partition, &|node| image.may_lead(state, node))
 }
 
-/// Handles the case where all brokers are active but none still has the log's directory: the first ISR or ELR member starts an empty log. That
-/// broker does so only if none of its directories is offline. Otherwise it reports the log as lost.
+/// Handles the case where all brokers are active but none still has the log's directory. The first ISR or ELR member is elected and starts an empty
+/// log. That broker starts one only if none of its directories is offline. Otherwise it reports the log as lost.
 fn restart_empty(
     image: &MetadataImage,
     topic: &TopicImage,
@@ -177,8 +177,8 @@ pub fn without_candidates(image: &MetadataImage) -> BTreeMap<TopicId, Vec<Partit
     stuck
 }
 
-/// Elects leaders for leaderless partitions where possible, uncleanly if allowed. Then moves up to `most` other partitions back to their
-/// preferred leaders. If `most` is 0, moves work away from impaired disks instead.
+/// Elects leaders for leaderless partitions where possible, uncleanly if allowed. Then moves up to `most` other partitions back to their preferred
+/// leaders. If `most` is 0, moves leaderships and ISR memberships away from impaired disks instead.
 pub fn rebalance(image: &MetadataImage, settings: &Settings, most: usize) -> Vec<Record> {
     let mut records = elect_uncleanly(image, settings);
     if most == 0 {

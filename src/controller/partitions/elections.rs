@@ -166,9 +166,9 @@ fn without_eligible(after: &MetadataImage, settings: &Settings) -> Vec<Record> {
     records
 }
 
-/// Whether a broker has restarted without the replica's directory, or without a directory that may have held the replica, while another replica
-/// has all records. ELR members count as having all records, and lead only when the ISR is empty. If only this replica has all records, the
-/// partition waits for it.
+/// Whether the replica counts as lost after its broker has restarted. Two conditions must hold: the broker lacks a directory that held or may have
+/// held the replica, and another replica has all records. ELR members count as having all records, and lead only when the ISR is empty. If only this
+/// replica has all records, the partition waits for it.
 fn is_lost(
     image: &MetadataImage,
     state: &PartitionState,
@@ -194,7 +194,7 @@ fn decide(
         _ => false,
     };
     let leaves = match event {
-        // The whole ISR fails at once. No leader has committed without any member, so all members have all records.
+        // The whole ISR fails at once. No leader has committed records without any of these members, so each of them has all records.
         Event::Left(..) if state.isr.iter().all(|node| is_gone(*node)) => {
             change.isr.clear();
             None
@@ -206,7 +206,7 @@ fn decide(
             change.emptied = is_lost.then_some(broker);
             let is_whole = past.ended_cleanly || of_topic.kept_its_word && !state.volatile;
             change.lossy = (!is_whole).then_some(broker);
-            // Otherwise the replica stays in the ISR. The other members may be down too, as after a cluster-wide power failure.
+            // A replica that has all its records stays in the ISR. The other members may be down too, as after a cluster-wide power failure.
             (is_lost || !is_whole).then_some(broker)
         }
         Event::Emptied(broker) => {

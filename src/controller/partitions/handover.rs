@@ -48,9 +48,11 @@ pub fn is_planned(command: &Command) -> bool {
     }
 }
 
-/// Checks the records that were decided for a command. The error lists the reigns to drain first; nothing may be proposed then.
+/// Checks the records that were decided for a command. An error lists the leadership terms that must be drained first, and nothing may then be
+/// proposed.
 ///
-/// The balancer's elections are independent of each other and are repeated, so the drained ones proceed and the others are removed from `records`.
+/// The balancer's elections are an exception, because they are independent of each other and are retried. Those with a drained leader proceed, and
+/// the others are removed from `records`.
 pub fn check_drained(
     image: &MetadataImage,
     command: &Command,
@@ -76,7 +78,7 @@ pub fn check_drained(
     }
 }
 
-/// The leadership term that a record ends, unless its leader cannot finish its pending produce requests.
+/// The leadership term that a record ends. Returns `None` if the leader cannot be drained, because it cannot complete its pending produce requests.
 fn ending_reign(
     image: &MetadataImage,
     command: &Command,
@@ -131,7 +133,7 @@ mod tests {
             (Command::UnregisterBroker(NodeId(2)), &[2]),
             (Command::UnregisterBroker(NodeId(1)), &[]),
             (reassign(&[1]), &[2]),
-            // A new epoch of the same reign.
+            // Only the leader epoch changes, within the same leadership term.
             (reassign(&[2]), &[]),
             // Broker 3 has to catch up first.
             (reassign(&[1, 3]), &[]),

@@ -115,7 +115,7 @@ impl<'a> PartitionChange<'a> {
         }
     }
 
-    /// An election then avoids a slow or full disk if another candidate has a better one.
+    /// Adds the health of the replicas' disks, so that an election avoids a slow or full disk if another candidate has a better one.
     pub fn with_disk_health(mut self, image: &MetadataImage) -> Self {
         self.disks = disk_health::of_replicas(image, self.state);
         self

@@ -227,7 +227,7 @@ pub struct PartitionRecord {
     /// One entry per replica. `None` if no broker has reported its directory yet.
     #[n(11)]
     pub directories: Option<Vec<DirectoryId>>,
-    /// A leader elected uncleanly that has not yet recovered.
+    /// Whether the leader was elected uncleanly and has not yet recovered.
     #[n(12)]
     pub recovering: Option<bool>,
     /// Copying for a reassignment is limited to `auto.rebalance.throttled.rate`.

@@ -190,7 +190,7 @@ fn the_bytes_of_every_kind_are_pinned() {
     let pinned: Vec<String> = PINNED.iter().map(|row| row.replace(' ', "")).collect();
     assert_eq!(got, pinned);
     for record in &records {
-        // A kind without a row would not be pinned.
+        // This exhaustive match ensures that every record kind has a row in `PINNED`.
         match record {
             Record::Cluster(_)
             | Record::FeatureLevel(_)

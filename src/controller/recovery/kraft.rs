@@ -454,7 +454,8 @@ mod tests {
             let bytes = bytes.concat();
             assert_eq!(KraftRecord::decode(&bytes).as_ref(), Ok(&expected));
             if expected != KraftRecord::Other(27) {
-                // A topic record may lack its tagged fields, which are not needed.
+                // A truncated record must be rejected. Remove two bytes, because the last byte alone may be the count of tagged fields, which is not
+                // read for record types such as topics.
                 let cut = &bytes[..bytes.len() - 2];
                 assert_eq!(KraftRecord::decode(cut), Err(Unreadable), "{expected:?}");
             }

@@ -9,10 +9,11 @@ use crate::tiers::{TierHead, TierKey};
 use dohle_base::config::retention_hold;
 use dohle_base::types::LeaderEpoch;
 
-/// More leader changes than a partition sees between two backups.
+/// Exceeds the number of leader changes that a partition has between two backups.
 const SKIPPED_LEADER_EPOCHS: i32 = 1 << 16;
 
-/// `chance` keeps two restores of the same backup apart. Mirrored partitions keep the epochs of their source.
+/// Advances each partition's leader epoch far beyond the one in the backup. The random `chance` gives two restores of the same backup different
+/// epochs. Mirrored partitions keep the epochs of their source.
 pub fn skip_leader_epochs(image: &MetadataImage, chance: u16) -> Vec<Record> {
     let skipped = SKIPPED_LEADER_EPOCHS + i32::from(chance);
     let mut records = Vec::new();

@@ -1,7 +1,7 @@
 //! Builds usable metadata from a history with gaps and from the partition directories on a disk, for `dohle standalone` and `dohle log adopt`.
 //!
-//! A missing record must never cause a deletion or open the cluster. So an adopted topic keeps all of its records, a remote tier is neither retired nor
-//! purged without the record that asked for it, and a resource does not become public because its ACLs are lost.
+//! A missing metadata record must never cause a deletion or grant access. An adopted topic therefore keeps all of its records. A remote tier is
+//! neither retired nor purged without the metadata record that requested it. A resource does not become public because its ACLs are lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -118,7 +118,8 @@ impl Draft {
         }
     }
 
-    /// Creates the topic or its missing partitions, with `node` as their only replica. No leader epoch stays below that of its log.
+    /// Creates the topic or its missing partitions, with `node` as their only replica. Raises each partition's leader epoch to at least the last
+    /// epoch in its log.
     pub fn adopt(&mut self, node: NodeId, topic: &TopicOnDisk) {
         let (topic_id, name) = (topic.id, &topic.name);
         if self.image.topic_by_id(topic_id).is_none() {
@@ -157,7 +158,8 @@ impl Draft {
         }
     }
 
-    /// Registers `node` with these log directories, unless the metadata knows one of them. Its replicas would otherwise count as emptied.
+    /// Registers `node` with these log directories, unless the metadata already has one of them. Otherwise the controller would assume that the
+    /// node's replicas have lost their data.
     pub fn register(&mut self, node: NodeId, directories: Vec<DirectoryId>) {
         let known = self.image.broker(node);
         if known.is_some_and(|broker| {
@@ -190,19 +192,19 @@ impl Draft {
         })]);
     }
 
-    /// After a loss, and after the adoptions: resolves the references to topics and options whose records are missing.
+    /// Resolves references to topics and options whose records are missing. Call it after metadata was lost, once the topics have been adopted.
     pub fn resolve_dangling_references(&mut self) {
         let (image, mut records) = (&self.image, Vec::new());
         let mut tiered = BTreeSet::new();
         for (key, head) in image.tiers() {
             match image.topic_by_id(key.0) {
                 Some(topic) if !head.is_retired => drop(tiered.insert(&topic.name)),
-                // The head of an unknown topic would start a purge.
+                // Remove the tier head of an unknown topic, because it would trigger a purge of the topic's objects.
                 None if !self.was_deleted(key.0) => records.push(tiers::record(key, None)),
                 _ => {}
             }
         }
-        // Without this option, the leader would delete the tier.
+        // Without `remote.storage.enable`, the leader would delete the remote tier.
         tiered.retain(|name| {
             !tiered_topic::is_enabled(image.configs(ConfigResourceType::Topic, name))
         });

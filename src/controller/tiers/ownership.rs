@@ -11,19 +11,19 @@ use crate::records::Record;
 use crate::records::services::ServiceRecord;
 use dohle_base::error::ErrorCode;
 
-/// Names an object by which a cluster claims its directory. The greatest claim in the bucket is the owner's.
+/// Identifies an object by which a cluster claims its directory. The greatest claim in the bucket belongs to the owner.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Claim {
     /// Counts the takeovers.
     #[n(0)]
     pub era: u32,
-    /// Counts the starts at which the cluster had to assume that its previous run had ended.
+    /// Counts the cluster starts at which the cluster had to assume that its previous run had ended.
     #[n(1)]
     pub term: u32,
     /// Random for each term.
     #[n(2)]
     pub token: u64,
-    /// Counts the heartbeats. 0 only stops the previous owner, and permits no writes.
+    /// Counts the heartbeats. A claim with sequence 0 only stops the previous owner, and permits no writes.
     #[n(3)]
     pub sequence: u64,
 }
@@ -39,17 +39,17 @@ impl Claim {
 /// Distinguishes a node's metadata directory from its copies. A field is `None` if the system does not provide it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct DiskIdentity {
-    /// The directory's creation time. A copy of the files has another one, but a snapshot of the volume does not.
+    /// The directory's creation time. It differs in a copy of the files, but not in a volume snapshot.
     #[n(0)]
     pub created: Option<u64>,
-    /// A hash of the kernel's boot id, the device and the inode. No two running nodes have the same, because a node locks its directory.
+    /// A hash of the kernel's boot id, the device and the inode. No two running nodes have the same hash, because a node locks its directory.
     #[n(1)]
     pub mount: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Ownership {
-    /// The last claim that was announced. It is written to the bucket afterward.
+    /// The last claim that was announced, which means recorded in the metadata. The claim is written to the bucket afterward.
     #[n(0)]
     pub claim: Option<Claim>,
     /// The claim that the current term replaces.
@@ -58,13 +58,14 @@ pub struct Ownership {
     /// The time between two heartbeats.
     #[n(2)]
     pub interval_ms: i64,
-    /// The highest broker epoch at the announcement. Brokers up to this epoch belong to the same run as the announcer.
+    /// The highest broker epoch when the claim was announced. Brokers up to this epoch belong to the same run of the cluster as the broker that
+    /// announced it.
     #[n(3)]
     pub broker_epoch: u64,
     /// The disk with which each broker last announced a claim.
     #[n(4)]
     pub disks: BTreeMap<i32, DiskIdentity>,
-    /// `dohle standalone` has run, and no takeover since.
+    /// Whether `dohle standalone` has run since the last takeover of the bucket.
     #[n(5)]
     pub is_held: bool,
     /// A broker has run read-only since the announcement, so clients may have reused offsets that the owner has uploaded.
@@ -112,7 +113,8 @@ impl OwnershipCommand {
         }
         let is_changed = self.new != self.expected;
         let mut records = Vec::from_iter(is_changed.then(|| self.new.record()));
-        // The cluster may be a copy whose original has issued further producer epochs, which a takeover adopts with the tiers.
+        // Retire the producer ids after a takeover or a read-only run. The cluster may be a copy whose original has issued later producer epochs, and
+        // a takeover adopts those epochs with the remote tiers.
         let state = |one: &Ownership| {
             (
                 one.claim.map_or(0, |claim| claim.era),
@@ -131,7 +133,8 @@ impl MetadataImage {
         &self.ownership
     }
 
-    /// Orders the writers of the backup. It is the zxid, unless the cluster has taken the bucket over from one with higher zxids.
+    /// The number that orders the writers of the backup. It is the zxid, unless the cluster has taken over the bucket from a cluster with higher
+    /// zxids.
     pub fn backup_term(&self) -> u64 {
         self.applied().0.saturating_add(self.ownership.zxid_offset)
     }

@@ -52,7 +52,7 @@ impl Policy {
         })
     }
 
-    /// A count that is not an increase passes, because it has its own error.
+    /// Checks a new partition count. A count that is not an increase passes this check, because it is rejected elsewhere with its own error.
     pub(crate) fn check_new_partitions(
         &self,
         image: &MetadataImage,
@@ -68,8 +68,8 @@ impl Policy {
         }
     }
 
-    /// A partition may keep its replication factor. During a reassignment, that is the target factor. The original factor is unknown,
-    /// because the replicas of a superseded reassignment count as original ones.
+    /// Checks a reassignment. A partition may always keep its current replication factor, which during a reassignment is the target factor. The
+    /// original factor is unknown, because the replicas of a superseded reassignment count as original ones.
     pub(crate) fn check_reassignment(
         &self,
         topic: &str,

@@ -1,8 +1,8 @@
 //! Runs coordinators: pure state machines whose state is stored in the partitions of an internal topic.
 //!
-//! [`shards`] follows committed metadata and keeps one shard for each partition that this node leads. [`loader`] rebuilds a shard's state
-//! from the log, [`shard`] executes its state machine's decisions, and `hearing` determines when deadlines may expire. [`ShardMachine`]
-//! defines what they need from a state machine beyond its rules.
+//! [`shards`] follows committed metadata and keeps one shard for each partition that this node leads. [`loader`] rebuilds a shard's state from the
+//! log, [`shard`] executes its state machine's decisions, and `reachability` determines when deadlines may expire. [`ShardMachine`] defines the
+//! additional operations that these modules need from a state machine.
 
 pub mod loader;
 mod reachability;
@@ -46,7 +46,7 @@ pub trait ShardMachine:
     /// The topic whose partitions hold the state.
     const TOPIC: &'static str;
 
-    /// The initial soft state, before loading, for the leadership term that began in epoch `reign`.
+    /// The initial soft (in-memory only) state, before loading, for the leadership term that began in epoch `reign`.
     fn begin(config: &BrokerConfig, reign: LeaderEpoch) -> Self::Soft;
     fn options(config: &BrokerConfig) -> ShardOptions;
     /// The partition count for mapping keys while the topic does not exist.

@@ -1,16 +1,17 @@
-//! Tracks how long a coordinator has been continuously reachable, so that a deadline never expires while the client could not reach it.
+//! Tracks how long a coordinator has been continuously reachable, so that a client's deadline never expires while the client could not reach the
+//! coordinator.
 //!
-//! A coordinator counts as reachable while no other broker can have taken over. Without a lease, this holds as long as the in-sync
-//! replicas, which are the candidates for leadership, keep confirming it. If the coordinator handles a deadline late, it was paused and has
-//! not yet read the requests that arrived in the meantime.
+//! A coordinator counts as reachable while no other broker can have taken over. Without a lease, that is the case as long as the in-sync replicas,
+//! which are the candidates for leadership, keep confirming the coordinator's leadership. A coordinator that handles a deadline late was paused, and
+//! has not yet read the requests that arrived in the meantime.
 //!
-//! Pure.
+//! This module does no I/O.
 
 use dohle_base::state_machine::Tick;
 
 /// A timer that fires this late means that the process was paused.
 const PAUSED_MS: i64 = 2_000;
-/// How long a confirmation by the in-sync replicas, or a failed one, stays valid.
+/// How long the result of a leadership confirmation by the in-sync replicas stays valid, whether it succeeded or failed.
 const ANSWER_COUNTS_MS: i64 = 1_000;
 const PROBE_INTERVAL_MS: i64 = 100;
 
@@ -54,8 +55,9 @@ impl Reachability {
         self.since = now;
     }
 
-    /// Handles a due deadline. Returns since when clients have been able to reach this coordinator, or `None` if the replicas must first
-    /// confirm its leadership. `sole_since` is the start of the current period, if any, in which no other node can have been the coordinator.
+    /// Handles a due deadline. Returns the time since which clients have been able to reach this coordinator, or `None` if the replicas must first
+    /// confirm its leadership. `sole_since` is the time since which no other node can have been the coordinator, or `None` if another node may be the
+    /// coordinator now.
     pub(super) fn on_due(
         &mut self,
         due: Tick,

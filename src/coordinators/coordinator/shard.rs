@@ -73,7 +73,7 @@ pub struct ShardOptions {
 #[derive(Debug)]
 enum Commit {
     Waiting(oneshot::Receiver<Result<(), ErrorCode>>),
-    /// The task holds the receiver.
+    /// The shard's task has taken the commit receiver and is waiting on it.
     Watched,
     Done,
 }
@@ -327,7 +327,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         Ok(commit)
     }
 
-    /// Appends the marker that ends a client's transaction here.
+    /// Appends the marker that ends a client's transaction in this partition.
     fn append_end(
         &self,
         state: &mut State<M>,
@@ -401,7 +401,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
                 last.replies.extend(replies);
                 return;
             }
-            // Loaded records, and records whose commit timed out, may still be lost.
+            // Wait for the log end to be committed: records that were loaded from the log, and records whose commit timed out, may still be lost.
             commit = self.log.committed().map(Commit::Waiting);
             if commit.is_none() {
                 for (token, reply) in replies {
@@ -513,12 +513,13 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
             return;
         }
         let now = self.now();
-        // Also needed without follow-up work: later appends may have committed together with this one.
+        // Continue even if there is no follow-up work, because later appends may have committed together with this one.
         let decision = state.release_head(outcome, now).unwrap_or_default();
         self.carry_out(&mut state, decision, now);
     }
 
-    /// Expiry scans run as long work: shards that were loaded together scan at the same time, and each scan can be large.
+    /// Fires the due timers. If an expiry scan is due, uses `long_work`, because each scan can be large and shards that were loaded together scan at
+    /// the same time.
     async fn fire_in_its_place(self: &Arc<Self>) {
         let expiry = self.look(|_, soft| M::next_expiry(soft));
         if expiry.is_none_or(|due| due > self.now().tick) {
@@ -575,7 +576,7 @@ impl<M: ShardMachine> State<M> {
         }
     }
 
-    /// Whether something waits for a commit, and when the next deadline is.
+    /// Whether any queue entry is waiting for a commit, and when the next deadline is.
     fn next_events(&self) -> (bool, Option<Tick>) {
         let deadline = M::next_deadline(&self.soft);
         (!self.held.is_empty(), deadline)

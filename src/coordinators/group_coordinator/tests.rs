@@ -231,7 +231,7 @@ async fn a_new_leader_knows_what_was_committed() {
     assert_eq!(node.offsets("a").await, [201]);
 }
 
-/// This happens when a follower is replaced, for example.
+/// A leader gets a new epoch when a follower is replaced, for example.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_epoch_of_the_same_leader_loads_nothing_again() {
     let mut node = TestNode::start().await;

@@ -14,7 +14,7 @@ pub(super) struct Sample {
     pub(super) is_exact: bool,
 }
 
-/// The samples of one group, oldest first. The first value is stored with a count, so a constant lag needs no allocation.
+/// The samples of one group, oldest first. The first value is stored with a repeat count, so a constant lag needs no allocation.
 #[derive(Debug, Default)]
 struct Series {
     first: Sample,

@@ -30,7 +30,7 @@ pub(super) struct TopicEnds {
 }
 
 impl TopicEnds {
-    /// Takes the start and end offset of the next partition.
+    /// Adds the next partition, given its start and end offset.
     pub(super) fn push(&mut self, start: Option<i64>, end: Option<i64>) {
         let is_empty = partition_lag(None, start, end).is_some();
         self.empty_count += u32::from(is_empty);
@@ -103,7 +103,7 @@ impl Progress {
 mod tests {
     use super::*;
 
-    /// Each partition is its committed offset, start offset and end offset.
+    /// Each partition is given as (committed offset, start offset, end offset).
     fn progress(partitions: &[(Option<i64>, i64, Option<i64>)]) -> Progress {
         let (mut rows, mut ends) = (Vec::new(), TopicEnds::default());
         for (partition, (committed, start, end)) in (0..).zip(partitions) {

@@ -13,7 +13,7 @@ use dohle_client::{Fetched, each_record};
 use dohle_replicas::partition::{Isolation, Partition, ReadRequest};
 
 const READ_BYTES: usize = 1 << 20;
-/// The most decompressed bytes kept per read. A batch is decompressed again for its remaining records.
+/// The maximum number of decompressed bytes kept per read. A later read decompresses the batch again for its remaining records.
 const UNPACKED_BYTES: usize = 8 << 20;
 /// The prefix of dead letter headers.
 const OURS: &[u8] = b"__dlq.errors.";

@@ -63,7 +63,7 @@ impl DeadLetterError {
             Self::Internal(_) | Self::Prefix(..) | Self::Missing(_) | Self::NoQueue(_) => false,
             Self::NoWay(_) => false,
             Self::CreateFailed(_, refusal) => refusal.error.is_retriable(),
-            // A broker that has just restarted has a new key.
+            // A login can fail temporarily, because a broker that has just restarted has a new process key.
             Self::Client(ClientError::Connection { .. } | ClientError::Login { .. }) => true,
             Self::Client(error) => error.is_retriable(),
             Self::Unread(_) | Self::TooLong => true,
@@ -110,7 +110,7 @@ struct Queue<'a> {
 }
 
 impl Queue<'_> {
-    /// Sends the letters as one batch.
+    /// Sends the dead letters as one batch.
     async fn send(&mut self, letters: &[DeadLetter], has_copies: bool) -> Result<(), ClientError> {
         for letter in letters {
             let copy = letter.copy.as_ref().filter(|_| has_copies);
@@ -135,7 +135,7 @@ impl Queue<'_> {
         self.producer.flush(&mut Vec::new()).await
     }
 
-    /// Returns `None` if the letters must be split up, so that one rejected letter does not fail the others.
+    /// Returns `None` if the dead letters must be sent in smaller batches, so that one rejected record does not fail the others.
     async fn take(
         &mut self,
         letters: &[DeadLetter],
@@ -278,7 +278,7 @@ impl LedShare {
         Ok(self.post(context, &mut queue, &letters).await?)
     }
 
-    /// Sends the letters in order, and archives each record as soon as its letter is written.
+    /// Sends the dead letters in order, and archives each record as soon as its dead letter is written.
     async fn post(
         &self,
         context: &ShareContext,

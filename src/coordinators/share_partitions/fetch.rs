@@ -1,7 +1,7 @@
 //! Executes a share fetch: acquires records for a member from its partitions, and waits if none are available.
 //!
-//! A member waits on two lists per partition: the log's, for new records, and the share partition's, for released records. Unlike a regular
-//! fetch, a share fetch inspects the data: it sends whole batches, and only those in which the member acquired records.
+//! A waiting member is on two waiter lists per partition: the log's list, for new records, and the share partition's list, for released records.
+//! Unlike a regular fetch, a share fetch inspects the data: it sends whole batches, and only those in which the member acquired records.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use dohle_protocol::record_batch::Batches;
 use dohle_replicas::fetch_waiter::FetchWaiter;
 use dohle_replicas::partition::{Isolation, NotRead, Partition, ReadOutcome, ReadRequest};
 
-/// The most bytes read from one partition at a time. A member fetches again before it has processed this much.
+/// The maximum number of bytes read from one partition at a time. A member fetches again before it has processed this much.
 const PARTITION_BYTES: usize = 1 << 20;
 /// The smallest read. Reading less saves nothing.
 const LEAST_BYTES: usize = 64 << 10;
@@ -32,7 +32,7 @@ const READS: usize = 16;
 
 pub struct ShareFetch {
     pub group: Arc<str>,
-    /// In the order in which they are served.
+    /// The partitions, in the order in which they are served.
     pub places: Vec<Place>,
     pub wanted: Wanted,
     pub max_wait: Duration,
@@ -131,7 +131,8 @@ impl Reader<'_> {
         let led: Vec<(&str, PartitionId)> = led.collect();
         let certain = self.context.replicas.led_for_certain(&led).await;
         for Target { place, share } in targets {
-            // Another leader may already have delivered these records and received their acknowledgements.
+            // Check that this broker is certainly still the leader. Otherwise another leader may already have delivered these records and received
+            // their acknowledgements.
             let share = share.as_ref().map_err(|code| *code).and_then(|share| {
                 let partition = &share.partition;
                 let epoch = certain.epoch_of(&partition.topic, partition.index);
@@ -162,7 +163,7 @@ impl Reader<'_> {
         for _ in 0..READS {
             let taken = self.take_some(share, request, left, &mut record_bytes);
             let taken = taken.await?;
-            // The task must schedule the expiry of the new locks, and store the offsets that were skipped.
+            // Wake the share partition's task, which must schedule the expiry of the new locks and store the offsets that were skipped.
             if !matches!(taken, Some(AcquireOutcome::Nothing(_))) {
                 share.look_again();
             }
@@ -201,7 +202,7 @@ impl Reader<'_> {
         let Some((from, end)) = span?.flatten() else {
             return Ok(Some(AcquireOutcome::Nothing(None)));
         };
-        // Records to redeliver are interleaved with records that other members hold.
+        // Read the whole range, because the records to redeliver are interleaved with records that other members hold.
         let max_bytes = left.min(worth_reading(end - from + request.records, *record_bytes));
         let outcome = match self.read(&share.partition, from, max_bytes).await {
             Ok(outcome) => outcome,

@@ -58,7 +58,7 @@ pub struct LedShare {
     pub(super) partition: Arc<Partition>,
     reign: LeaderEpoch,
     state: Mutex<State>,
-    /// Signals state to store, an earlier lock expiry, or that no member remains.
+    /// Wakes the task when there is state to store, when a lock expires earlier than scheduled, or when no member remains.
     changed: Notify,
     /// Serializes reads, because concurrent ones would read the same records. Holds the record size seen by the last read, if known.
     pub(super) turn: Turn<Option<usize>>,
@@ -99,8 +99,8 @@ impl LedShare {
         self.changed.notify_one();
     }
 
-    /// Fences the share partition if the group's offsets were reset, or the group was deleted, since the load. There is no notification of
-    /// either, and a hung member keeps the share partition in memory.
+    /// Fences the share partition if, since it was loaded, the group's offsets were reset or the group was deleted. This broker is not notified of
+    /// either event, and a hung member keeps the share partition in memory.
     pub(super) async fn end_if_stale(&self, context: &ShareContext) {
         let (state_epoch, stored) = {
             let state = self.state.lock();
@@ -221,7 +221,7 @@ impl LedShare {
             }
             Err(refused) => {
                 let group = &*self.key.group;
-                // A member of a deleted group retries immediately, until its next heartbeat.
+                // Rate-limit the warning: a member of a deleted group keeps retrying without a delay until its next heartbeat.
                 if let Some(unlogged) = shares.unloaded.admit(std::time::Instant::now()) {
                     dohle_base::warn!(group, partition = %self.partition, error = %refused.error, unlogged, "failed to load share partition");
                 }
@@ -231,7 +231,8 @@ impl LedShare {
         while let Some(step) = self.next_step(&shares, &context) {
             match step {
                 Step::Store(write, said) => {
-                    // The group may have no local members left, and a new group with the same id may have the same epoch.
+                    // Check for stale state before the write. The group may have no members left on this broker, and a new group with the same id may
+                    // have the same state epoch.
                     if said.is_empty() && !shares.sessions.lock().has_group(&self.key.group) {
                         self.end_if_stale(&context).await;
                     }
@@ -284,7 +285,7 @@ impl LedShare {
                 Step::WriteDeadLetters(machine.to_bury().collect())
             }
             None => {
-                // Any lock acquired in the meantime expires after this.
+                // A lock that is acquired while the task sleeps cannot expire before this time.
                 let latest = shares.now().plus_ms(limits.lock_ms);
                 Step::Wait(machine.next_deadline().map_or(latest, |at| at.min(latest)))
             }

@@ -190,7 +190,7 @@ impl BrokerConnection {
         connection.await?.authenticate(caller, broker, image).await
     }
 
-    /// Connects to the caller's own broker through memory, and authenticates.
+    /// Opens an in-process connection to the caller's own broker, and authenticates.
     pub(super) async fn in_process(
         caller: Caller<'_>,
         client_id: String,

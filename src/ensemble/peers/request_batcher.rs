@@ -1,7 +1,7 @@
-//! Batches small requests to another broker: everything submitted while a batch waits for its turn is sent as one request.
+//! Batches small requests to another broker: all items that are submitted while a batch is waiting to be sent go into one request.
 //!
-//! Only a few requests per broker are in flight at a time, so that their connections can be reused. A batch has no owner: one of its
-//! waiters sends it, and if that waiter is canceled, the next one does. Requests must therefore be safe to repeat.
+//! Only a few requests per broker are in flight at a time, so that their connections can be reused. No task owns a batch: one of the waiting callers
+//! sends it, and if that caller is canceled, the next one sends it again. Requests must therefore be safe to repeat.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -13,7 +13,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use super::broker_pool::IDLE;
 use dohle_base::types::NodeId;
 
-/// The limit per request.
+/// The maximum number of items per batched request.
 const MOST_QUESTIONS: usize = 500;
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ struct Request<Q, A> {
 #[derive(Debug)]
 struct BrokerQueue<K, Q, A> {
     turns: Arc<Semaphore>,
-    /// The requests that still accept questions, by batching key.
+    /// The batches that still accept items, by batching key.
     open: HashMap<K, Weak<Request<Q, A>>>,
 }
 
@@ -40,7 +40,8 @@ impl<K, Q, A> Default for RequestBatcher<K, Q, A> {
 }
 
 impl<K: Clone + Eq + Hash, Q: Clone, A: Clone> RequestBatcher<K, Q, A> {
-    /// `send` returns the answers to questions of one kind, in order. The result is `None` if it omits this one.
+    /// Submits one item and waits for its result. `send` sends a batch of items of one kind, and returns their results in order. Returns `None` if
+    /// `send` returns no result for this item.
     pub async fn ask<F: Future<Output = Vec<A>>>(
         &self,
         (to, kind): (NodeId, K),
@@ -58,7 +59,7 @@ impl<K: Clone + Eq + Hash, Q: Clone, A: Clone> RequestBatcher<K, Q, A> {
         answers.await.get(at).cloned()
     }
 
-    /// Adds the question to a request. Returns that request, the question's index, and the semaphore to wait on.
+    /// Adds the item to a batch. Returns the batch, the item's index in it, and the semaphore to wait on.
     fn join(&self, to: NodeId, kind: &K, question: Q) -> Joined<Q, A> {
         let mut ways = self.0.lock();
         let way = ways.entry(to).or_insert_with(|| BrokerQueue {

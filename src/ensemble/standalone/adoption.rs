@@ -1,4 +1,4 @@
-//! Adds the partition directories that the metadata does not know to the metadata: logs for `dohle standalone`, and strays for `dohle log adopt`.
+//! Adds unknown partition directories to the metadata. `dohle standalone` adopts regular logs, and `dohle log adopt` adopts strays.
 
 use std::collections::BTreeMap;
 
@@ -90,12 +90,13 @@ fn by_topic<'a>(folders: impl Iterator<Item = &'a LogFolder>) -> Vec<Vec<&'a Log
     topics
 }
 
-/// The original options are unknown, so the topic gets those that delete nothing more.
+/// The topic's original configs are unknown, so it gets configs under which no further data is deleted.
 fn lossless_options(is_compacted: bool) -> Vec<ConfigEntry> {
     let never = i64::MAX.to_string();
     let mut options = vec![("retention.ms", "-1"), ("retention.bytes", "-1")];
     match is_compacted {
-        // The topic may have been compacted only in the past. The maximum is set because it must not be below the minimum.
+        // Keep compaction from running, because the topic may have been compacted only in the past. The maximum compaction lag is set because it must
+        // not be below the minimum.
         true => options.extend([
             ("cleanup.policy", "compact"),
             (MIN_LAG, never.as_str()),
@@ -114,10 +115,10 @@ fn lossless_options(is_compacted: bool) -> Vec<ConfigEntry> {
 struct Evidence {
     /// The last leader epoch of each partition that has a directory.
     epochs: BTreeMap<PartitionId, LeaderEpoch>,
-    /// An empty partition leaves no stray, so the last partitions may be missing.
+    /// Whether any directory is a stray. An empty partition leaves no stray, so the highest partitions may then be missing.
     has_strays: bool,
     was_compacted: bool,
-    /// Empty unless the topic is a coordinator's, and unknown to the metadata.
+    /// Empty unless this is a coordinator's topic that the metadata does not know.
     placements: Placements,
 }
 
@@ -134,7 +135,8 @@ impl Evidence {
         let mut configs = lossless_options(self.was_compacted && !draft.has_tier(id));
         if let Some(internal) = dohle_base::internal_topics::find(name) {
             let internal = creatable_internal(internal, config, 1);
-            // Another count would hide the state of groups and transactions, so that of a known topic is never guessed.
+            // A wrong partition count would hide the state of groups and transactions, so the count is inferred only if the metadata does not know
+            // the topic.
             if draft.image.topic_by_id(id).is_none() {
                 let configured = internal.num_partitions;
                 let is_complete =
@@ -206,7 +208,7 @@ impl RecoveredNode {
                 && draft.image.topic_by_id(folder.topic_id).is_none()
                 && let Ok(store) = self.logs.store_of(&folder.path)
             {
-                // An unreadable log only makes the sample smaller. The start reports it.
+                // An unreadable log only makes the sample smaller. The error is reported at startup.
                 let _ = store.sample_keys(folder, |key| {
                     let id = partition_count::hashed_id(topic, key);
                     placements.extend(id.ok().map(|id| (*partition, id)));
@@ -283,7 +285,7 @@ impl RecoveredNode {
             renames: Vec::new(),
         };
         let image = &self.history.draft.image;
-        // The next start would rename the others to strays.
+        // A directory that fails this test is a stray already, or would be renamed to one at the next start.
         let is_in_use = |one: &LogFolder| {
             let TopicPartition { topic, partition } = &one.name;
             !one.is_stray
@@ -317,7 +319,8 @@ impl RecoveredNode {
         let (old_name, old_id) = (&*first.name.topic, first.topic_id);
         let name = new_name.unwrap_or(old_name);
         let is_known = draft.image.topic_by_id(old_id).is_some();
-        // Committed offsets refer to the id, so it is kept if possible. The tier of a deleted topic is being purged.
+        // Keep the topic id if possible, because committed offsets refer to it. A deleted tiered topic needs a new id, because its remote tier is
+        // being purged.
         let id = match old_id.is_zero() || name != old_name || !is_known && draft.has_tier(old_id) {
             // Kafka's tools would take an id that starts with a dash for a flag.
             true => TopicId(uuid::Uuid::from_u128(rand::random::<u128>() >> 1)),

@@ -35,7 +35,7 @@ pub(super) struct History {
     pub(super) voters: Option<Voters>,
     pub(super) last: Zxid,
     pub(super) corrected: Vec<PathBuf>,
-    /// The cluster mark is lost, and with it the cluster's directory in the bucket.
+    /// The cluster mark was lost and a new one was generated, so the cluster no longer uses its old directory in the bucket.
     pub(super) has_new_mark: bool,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Sources<'a> {
     pub(super) logs: &'a LogManager,
     pub(super) dir: &'a Path,
     pub(super) inspection: &'a Inspection,
-    /// According to `meta.properties`.
+    /// The cluster id in `meta.properties`.
     pub(super) cluster: Option<&'a str>,
 }
 
@@ -64,7 +64,7 @@ impl History {
         } else {
             Self::intact(inspection)
         };
-        // Records that match their checksum and cannot be decoded are from a newer release.
+        // If records match their checksum but cannot be decoded, a newer release wrote them.
         let mut history =
             history.map_err(|error| ZabLogError::io(sources.dir, std::io::Error::other(error)))?;
         if let Some(cluster) = sources.cluster {
@@ -135,7 +135,7 @@ impl History {
     fn ensure_cluster(&mut self, cluster: &str, config: &BrokerConfig) {
         let image = &self.draft.image;
         let is_unnamed = image.cluster_id().is_empty();
-        // Earlier releases bootstrapped another, empty cluster after they had lost the metadata.
+        // After losing the metadata, earlier releases bootstrapped a new, empty cluster. Discard the history of such a cluster.
         let is_accidental =
             !is_unnamed && image.cluster_id() != cluster && image.topic_count() == 0;
         if is_accidental || is_unnamed && *image == MetadataImage::default() {
@@ -154,7 +154,7 @@ impl History {
             founding: Some(rand::random()),
         };
         let settings = zab_settings::controller_settings(config);
-        // It fails only for a cluster that has an id.
+        // `format` fails only if the cluster already has an id.
         let records = features::format(&self.draft.image, &format, &settings).unwrap_or_default();
         self.draft.add(records);
         self.has_new_mark = true;

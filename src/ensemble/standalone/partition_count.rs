@@ -11,7 +11,7 @@ use dohle_group::partition_for;
 use dohle_group::share::coordinator::ShareKey;
 use dohle_protocol::record_bytes::{Malformed, Reader};
 
-/// The search for a count ends here.
+/// The highest partition count that is tried.
 const MAX_SEARCHED: i32 = 10_000;
 
 /// The ids that the logs contain, each with its partition.
@@ -28,7 +28,8 @@ pub(super) fn hashed_id(topic: &str, key: &[u8]) -> Result<String, Malformed> {
     })
 }
 
-/// The first count under which every id is found: `likely`, `configured`, or else the lowest. It is never below `minimum`.
+/// Returns a partition count under which every id hashes to the partition that contains it. Tries `likely`, then `configured`, then all counts in
+/// ascending order. The result is never below `minimum`.
 pub(super) fn recover(placements: &Placements, minimum: i32, likely: i32, configured: i32) -> i32 {
     let finds_all = |count: &i32| {
         let mut all = placements.iter();
@@ -60,7 +61,7 @@ mod tests {
                 assert_eq!(recover(&placements(count), 4, likely, 50), count);
             }
         }
-        // A divisor of the original count finds the same groups.
+        // With a divisor of the original count, the same groups hash to the same partitions.
         assert_eq!(recover(&placements(64), 4, 4, 50), 4);
         assert_eq!(recover(&Placements::new(), 4, 50, 50), 50);
     }

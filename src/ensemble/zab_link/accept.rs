@@ -78,7 +78,8 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
     let mut connections = JoinSet::new();
     let not_accepted = LogLimit::seldom();
     let logged = Arc::new(Mutex::new(LoggedRejections::default()));
-    // An unsecured listener that other machines can reach trusts every peer. A warning about this is logged at startup.
+    // The peer's operating system user is checked only on an unsecured loopback listener. An unsecured listener that other machines can reach trusts
+    // every peer, and a warning about that is logged at startup.
     let is_local = socket.local_addr().is_ok_and(|own| own.ip().is_loopback());
     let knows_accounts = is_local && !shared.options.is_secured();
     loop {
@@ -156,7 +157,7 @@ async fn welcome<E: From<LinkEvent> + Send + 'static>(
             true => owner::check(ends.0, ends.1).await,
             false => Ok(Owner::Trusted),
         };
-        // Only nodes have the secret or a certificate, so a secured port accepts no tools.
+        // A secured port accepts no command-line tools, because only nodes have the secret or a certificate.
         if account == Ok(Owner::Trusted) && !shared.options.is_secured() && is_tool(&tcp).await? {
             // If the driver's queue is full, the connection is closed and the tool retries.
             let _ = (shared.events).try_send(LinkEvent::Tool(tcp.into_std()?).into());

@@ -39,7 +39,7 @@ pub struct Room(#[expect(dead_code, reason = "held only for its Drop")] OwnedSem
 
 /// Makes TCP detect a dead machine or a broken network after about `silence`, even on an idle connection.
 pub(super) fn configure(tcp: &TcpStream, silence: Duration) -> io::Result<()> {
-    // Group commit has already batched the writes.
+    // Disable Nagle's algorithm, because group commit has already batched the writes.
     tcp.set_nodelay(true)?;
     let probe = (silence / 3).max(Duration::from_secs(1));
     rustix::net::sockopt::set_socket_keepalive(tcp, true)?;

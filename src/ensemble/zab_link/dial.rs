@@ -17,7 +17,7 @@ use super::outbound::Closed;
 use super::{Address, LinkEvent, LinkOptions, Shared, owner, pairs};
 use dohle_base::types::NodeId;
 
-/// From the first byte until the connection is established.
+/// The time allowed from the first byte until the connection is established.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
@@ -70,7 +70,8 @@ impl Failure {
         matches!(self, Failure::Refused(refusal) if refusal.is_passing())
     }
 
-    /// Ranks how much the failure reveals about the dialed node. Its old address may now belong to another node.
+    /// Ranks how much the failure reveals about the dialed node. A response from a different node ranks lowest, because an old address may have been
+    /// reassigned.
     fn weight(&self) -> u8 {
         match self {
             Failure::Refused(Refusal::WrongNode { .. }) => 0,
@@ -319,7 +320,7 @@ pub(super) async fn introduce(
         let (dialer, opening) = Dialer::new(terms);
         write_short(&mut stream, &opening).await?;
         let answer = read_short(&mut stream).await?;
-        // Check only after the response: a socket has no owner until it is accepted.
+        // Check the socket's owner only after the response, because a socket has no owner until it is accepted.
         if knows_accounts && let Err(refusal) = owner::check(ends.0, ends.1).await {
             return Err(refuse(own, refusal, &mut stream).await);
         }

@@ -23,21 +23,21 @@ const RULES: &str = "ssl.principal.mapping.rules";
 
 #[derive(Debug, Clone)]
 pub struct Gate {
-    /// This node.
+    /// This node's id.
     node: NodeId,
     /// `ensemble.tls.hosts`
     hosts: Vec<String>,
     /// `ensemble.voters`, which may have a newer address for a node than the metadata log.
     voters: Voters,
     users: PrincipalMapping,
-    /// Also `AllowAll` if the secret authenticates nodes.
+    /// The configured authorizer, or `AllowAll` if the secret authenticates nodes.
     authorizer: Authorizer,
 }
 
 #[derive(Debug)]
 pub(super) struct Rejections {
     pub(super) why: NoServer,
-    /// The reason, for both sides.
+    /// The reason for the rejection, which both nodes report.
     pub(super) message: String,
 }
 
@@ -353,7 +353,7 @@ mod tests {
             ("kafka", "eight.example", true),
             ("other", "eight.example", false),
             ("kafka", "one.internal", true),
-            // A voter's certificate must first be seen at its address.
+            // A voter is admitted only after a probe of its address has returned the same certificate.
             ("other", "nine.example", false),
             ("other", "nine.internal", false),
             // The host of node 2, but the peer claims to be node 9.

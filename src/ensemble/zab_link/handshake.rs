@@ -39,13 +39,13 @@ const WELCOME: u8 = 4;
 const REFUSAL: u8 = 5;
 const VOTERS: u8 = 6;
 
-/// Flags of an opening. Unknown flags are ignored.
+/// Flags of the opening frame. Unknown flags are ignored.
 const HAS_SECRET: u8 = 1;
 const IS_VOTER: u8 = 2;
-/// The next flag is meaningful. Earlier releases do not set it.
+/// Indicates that `IS_NEW` is valid. Earlier releases do not set this flag.
 const HAS_NEW_FLAG: u8 = 4;
 const IS_NEW: u8 = 8;
-/// The nonce starts with the cluster mark. It is placed there because earlier releases cannot parse a longer opening.
+/// The nonce starts with the cluster mark. The mark is placed in the nonce because earlier releases cannot parse a longer opening frame.
 const HAS_FOUNDING: u8 = 16;
 
 /// The secret that the nodes of an ensemble share.
@@ -420,7 +420,8 @@ fn admit(theirs: &Opening, terms: &Terms) -> Result<(), admission::Refusal> {
     admission::is_of_same_founding(&theirs.hello, own)
 }
 
-/// The checks that need no authentication. A different cluster id is accepted only from an authenticated peer, because a starting node acts on it.
+/// Runs the checks that need no authentication. A cluster id mismatch is reported only after the peer is authenticated, because a starting node acts
+/// on that report.
 fn judge(theirs: &Opening, secret: bool, terms: &Terms) -> Result<(), Refusal> {
     match admit(theirs, terms) {
         Ok(()) | Err(admission::Refusal::Cluster { .. }) => {}

@@ -26,9 +26,10 @@ pub(super) struct Links {
 struct Slot {
     up: Option<ActiveConnection>,
     ended: LinkId,
-    /// The incarnation whose connection the current one replaced. That process is gone, unless two processes use the same node id.
+    /// The incarnation id of the process whose connection the current one replaced. That process has exited, unless two processes use the same node
+    /// id.
     replaced: Option<Uuid>,
-    /// Held by the connection whose events are being delivered, so that its successor's events come after all of them.
+    /// Held by the connection whose events are being delivered, so that the next connection's events are delivered only afterward.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -38,7 +39,7 @@ struct ActiveConnection {
     outbound: Outbound,
 }
 
-/// Keeps a connection registered as up until it is dropped.
+/// Keeps a connection registered as established until this value is dropped.
 #[derive(Debug)]
 pub(super) struct Claim {
     links: Arc<Links>,
@@ -60,7 +61,7 @@ impl Claim {
         let slot = slots.entry(node).or_default();
         if slot.up.take_if(|up| up.standing.link == link).is_some() {
             slot.ended = link;
-            // The replacing process may have exited while the replaced one is still running.
+            // Admit the replaced process again: it may still be running, while the process that replaced it has exited.
             slot.replaced = None;
             drop(slots);
             self.outbound.end(Closed::Stopping);
@@ -71,7 +72,7 @@ impl Claim {
 }
 
 impl Slot {
-    /// A replaced process that reconnects must be running alongside its replacement.
+    /// Rejects a process whose connection was replaced. If it reconnects, two processes are running with the same node id.
     fn refuse_replaced(&self, theirs: &Opening) -> Result<(), Refusal> {
         if self.replaced == Some(theirs.hello.incarnation) {
             return Err(Refusal::Twice(theirs.hello.node));
@@ -114,7 +115,8 @@ impl Links {
         while self.is_up(node) != up && changed.changed().await.is_ok() {}
     }
 
-    /// Checks early enough for the peer to receive the reason. Once it considers the connection established, it expects only messages.
+    /// Rejects a replaced process during the handshake, while the peer can still receive the reason. After the handshake, the peer expects only ZAB
+    /// messages.
     pub(super) fn admit(&self, theirs: &Opening) -> Result<(), Refusal> {
         let slots = self.slots.lock();
         let slot = slots.get(&theirs.hello.node);

@@ -77,14 +77,15 @@ pub enum LinkEvent {
     Refused {
         /// The id that the peer claimed, if any. Not authenticated.
         node: Option<NodeId>,
-        /// The peer's cluster id, if that is the reason.
+        /// The peer's cluster id, if the peer was rejected because it belongs to another cluster.
         cluster: Option<String>,
         /// A connection with this peer already exists.
         is_duplicate: bool,
         address: String,
         reason: String,
     },
-    /// A Kafka client has connected from a place where any node would be trusted. Nothing has been read from it.
+    /// A Kafka client has connected, and its origin is one from which a node would be trusted without authentication. Nothing has been read from the
+    /// socket.
     Tool(std::net::TcpStream),
 }
 
@@ -112,7 +113,7 @@ pub struct Identity {
     pub hello: Hello,
     /// The latest voter configuration. A voter with a recorded directory id is admitted only with that id.
     pub voters: Voters,
-    /// This node has a leader's metadata, so an unknown peer is certainly not a cluster node.
+    /// Whether this node is up to date with a leader. If so, a peer that is missing from its metadata is certainly not a cluster node.
     pub is_current: bool,
 }
 

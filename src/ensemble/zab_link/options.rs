@@ -49,7 +49,7 @@ pub struct LinkOptions {
     /// Allows connections from other machines without a secret or TLS.
     pub plaintext: bool,
     pub limits: Limits,
-    /// A peer counts as gone after this long without a sign of life from its machine, or without its process reading a byte.
+    /// A peer counts as lost if its machine does not respond, or its process reads nothing, for this long.
     pub silence: Duration,
 }
 
@@ -83,7 +83,7 @@ impl LinkOptions {
         faults
     }
 
-    /// Why peers would reject this node, as far as its options can be loaded.
+    /// Returns why peers would reject this node, or `None` if they would not or the options cannot be loaded.
     pub fn doubt(config: &BrokerConfig) -> Option<String> {
         let tls = tls(config).ok()??;
         let by_gate = || Gate::of(config).ok()?.doubt(&tls.own());
@@ -135,8 +135,8 @@ fn listener(config: &BrokerConfig) -> Option<Address> {
     })
 }
 
-/// Whether voters on other machines could not reach a node that listens on `host`. Debian and Ubuntu resolve a machine's own name to 127.0.1.1.
-/// Such a node listens on every address instead.
+/// Whether voters on other machines could not reach a node that listens on `host`, in which case the node listens on all addresses instead. This
+/// happens on Debian and Ubuntu, which resolve a machine's own name to 127.0.1.1.
 fn is_hidden(
     host: &str,
     machine: &str,
@@ -170,7 +170,7 @@ fn read_secret(path: &Path) -> Result<Secret, LinkError> {
         why: reason,
     };
     let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
-    // Editors end a file with a line break.
+    // Trim the text, because editors add a trailing newline.
     match text.trim() {
         "" => Err(failed("the file is empty".to_owned())),
         secret => Ok(Secret::new(secret.as_bytes())),

@@ -10,20 +10,20 @@ use super::handshake::Refusal;
 /// The kernel's tables of connections, IPv4 and IPv6.
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 const ROOT: u32 = 0;
-/// The state of a connection that neither side has closed. A socket in any other state is soon attributed to root.
+/// The state of a connection that neither side has closed. For a socket in any other state, the kernel soon reports root as the owner.
 const ESTABLISHED: &str = "01";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Owner {
     /// The owner is this node's user or root, or the system does not report owners.
     Trusted,
-    /// The tables do not show the peer's socket. A tool is then rejected because, unlike a handshake, its request takes effect even if it never
-    /// reads the response.
+    /// The kernel's tables do not show the peer's socket. A command-line tool is then rejected, because its request would take effect even if it
+    /// never read the response. A node's handshake cannot complete that way.
     Unknown,
 }
 
 pub(super) async fn check(ours: SocketAddr, theirs: SocketAddr) -> Result<Owner, Refusal> {
-    // The tables of a busy broker are long.
+    // Use a blocking thread, because the kernel's connection tables are long on a busy broker.
     let looked = tokio::task::spawn_blocking(move || {
         let own = rustix::process::geteuid().as_raw();
         // Retry once: a line can be missed if the table changes during the read.

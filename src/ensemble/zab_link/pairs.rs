@@ -1,9 +1,10 @@
-//! Decides which of two connections between the same pair of nodes to keep. Pure.
+//! Decides which of two connections between the same pair of nodes to keep. Does no I/O.
 //!
-//! Both nodes dial, so that a returning node reconnects immediately, and their attempts may cross. The node with the higher id decides for
-//! both once it has identified the peer. Neither side therefore has two connections at once, and both use the same connection number. The
-//! node with the lower id reports the last connection that closed on its side. This distinguishes a crossed attempt, where the existing
-//! connection is kept, from the replacement of a connection that only one side knows is dead.
+//! Both nodes dial, so that a restarted node reconnects immediately. Two attempts can therefore overlap. The node with the higher id decides for
+//! both, once it has identified the peer. As a result, neither side has two connections at once, and both use the same connection number.
+//!
+//! The node with the lower id reports the last connection that closed on its side. This distinguishes two cases: after overlapping attempts, the
+//! existing connection is kept; if only one side knows that the existing connection is dead, it is replaced.
 
 use uuid::Uuid;
 

@@ -372,7 +372,7 @@ async fn who_does_not_belong_is_refused_on_both_sides_with_the_reason() {
     for (who, options, what) in cases {
         let mut stranger = Server::with(who, options).await;
         let mut two = Server::start(2).await;
-        // The stranger must dial a node id other than its own.
+        // The rejected node must dial a node id other than its own.
         let looked_for = if stranger.node == NodeId(2) { 3 } else { 2 };
         stranger
             .link
@@ -462,7 +462,7 @@ async fn garbage_is_thrown_out() {
     linked(&mut two, &mut server).await;
 }
 
-/// A hand-driven dialer, which can misbehave in ways that the real one cannot.
+/// A manually driven dialer, which can misbehave in ways that the real dialer cannot.
 async fn by_hand(server: &Server, who: Hello) -> (Stream, LinkId) {
     let terms = Terms {
         own: Opening {
@@ -882,7 +882,7 @@ async fn a_voter_is_who_shows_the_same_subject_at_the_voters_address() {
     one.refused_for(reason).await;
     beside.link.close().await;
     assert!(two.events.try_recv().is_err(), "a look is no failure there");
-    // No node dials the voter, and its subject is not registered.
+    // The voter can connect even though no node dials it and its subject is not registered.
     two.dial(&[&one]);
     linked(&mut one, &mut two).await;
 }

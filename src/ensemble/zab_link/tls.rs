@@ -103,7 +103,7 @@ impl Tls {
 
     async fn sides(&self) -> Sides {
         let made = Arc::clone(&self.0);
-        // The metadata thread must not block on disk I/O.
+        // Use a blocking thread, because the metadata thread must not block on disk I/O.
         let looked = tokio::task::spawn_blocking(move || made.refresh()).await;
         looked.unwrap_or_else(|_| self.0.now.lock().1.clone())
     }
@@ -148,7 +148,8 @@ impl Tls {
 }
 
 impl LoadedTls {
-    /// If the files are unusable, keeps the current configuration until one of them changes again, because they are written one at a time.
+    /// Reloads changed files. If they are unusable, keeps the current configuration until one of them changes again, because the files are replaced
+    /// one at a time.
     fn refresh(&self) -> Sides {
         let stamps = stamps(&self.files);
         let mut now = self.now.lock();

@@ -1,6 +1,7 @@
 //! Requests the voter list from a node whose address is known but whose id is not.
 //!
-//! The requester must prove the secret or present a certificate, as for a peer connection. Releases that predate this request reject it.
+//! The requester must prove that it knows the secret or present a certificate, as for a peer connection. Releases that predate this request reject
+//! it.
 
 use super::connection::{read_short, write_short};
 use super::dial::{Failure, connect, in_time, introduce};
@@ -33,7 +34,7 @@ pub async fn ask(options: &LinkOptions, hello: Hello, address: &Address) -> Resu
     let (asked, voters) = asked
         .await
         .map_err(|failure: Failure| failure.to_string())?;
-    // Use the address that worked, whatever other nodes call it. A node that started alone has no recorded address.
+    // Use the address that just worked, even if the voter list has a different one. A node that started alone has no recorded address.
     let here = Voter::at(address.host.clone(), address.port);
     Ok(match voters.contains(asked) {
         true => voters.with(asked, here),

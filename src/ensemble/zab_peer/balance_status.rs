@@ -1,4 +1,5 @@
-//! The data for `dohle balance`: how evenly the cluster is balanced and which moves are in progress, plus the command's two switches.
+//! The data for `dohle balance`: how evenly the cluster is balanced and which moves are in progress. Also implements the command's pause and drain
+//! operations.
 
 use std::collections::BTreeSet;
 
@@ -125,7 +126,8 @@ fn is_enabled(image: &MetadataImage, leader: Option<NodeId>, by_file: bool) -> b
     set.map_or(by_file, |value| value.trim().eq_ignore_ascii_case("true"))
 }
 
-/// Resuming removes the override if the config file enables rebalancing. Otherwise an override is set.
+/// The config change that pauses or resumes rebalancing. Resuming removes the dynamic override if the config file enables rebalancing. In all other
+/// cases, an override is set.
 fn switch(paused: bool, by_file: bool) -> AlterConfigOp {
     let (op, value) = match (paused, by_file) {
         (true, _) => (OpType::Set, Some("false".into())),

@@ -31,7 +31,7 @@ impl Driver {
         i64::try_from(self.options.zab.session_timeout_ms).unwrap_or(i64::MAX)
     }
 
-    /// After this long without contact, a broker no longer considers itself the leader of any partition.
+    /// After this long without contact with the ensemble, a broker no longer considers itself the leader of any partition.
     pub(super) fn patience_ms(&self) -> i64 {
         lease::patience_ms(&self.committed, self.session_timeout_ms())
     }
@@ -85,7 +85,8 @@ impl Driver {
         seq: u64,
         leader_request: &LeaderRequest,
     ) -> Result<(), ZabPeerError> {
-        // A handover is never applied, so a later command of its node must not hide it.
+        // Handover requests are exempt from duplicate detection. They never enter the log, so a later command from the same node would make them look
+        // already applied.
         let is_handover = matches!(
             leader_request,
             LeaderRequest::Handover { .. } | LeaderRequest::HandoverServed { .. }

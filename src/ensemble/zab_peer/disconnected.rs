@@ -10,7 +10,8 @@ use arc_swap::ArcSwap;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 
-/// By then, either the controller has acted, or the node is alive and only the connection failed.
+/// How long a disconnected node counts as lost. After this time, either the controller has acted, or the node is alive and only the connection
+/// failed.
 const LOST_FOR_MS: i64 = 500;
 
 #[derive(Debug, Default)]
@@ -27,7 +28,7 @@ impl LostServers {
         });
     }
 
-    /// How many times a node was lost, however briefly.
+    /// The total number of times that any node was lost, however briefly.
     pub(super) fn losses(&self) -> u64 {
         self.losses.load(Ordering::SeqCst)
     }

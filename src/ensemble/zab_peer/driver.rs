@@ -1,9 +1,9 @@
 //! The metadata thread: drives the ZAB peer, executes its actions, and decides commands while this node is the leader.
 //!
-//! A command is decided against the speculative image (everything proposed so far), so commands do not wait for each other's flush or
-//! quorum. A committed change is replayed into the committed image, passed to the listener (the broker's partitions), published, and only
-//! then acknowledged. A response without records of its own still waits until everything that it was based on is committed. Command
-//! sequence numbers are replayed too, so a command that is resent to a new leader is recognized and not decided twice.
+//! A command is decided against the speculative image (everything proposed so far), so commands do not wait for each other's flush or quorum. A
+//! committed change is replayed into the committed image, passed to the listener (the broker's partitions), published, and only then acknowledged. A
+//! response without records of its own still waits until the state that it was based on is committed. Command sequence numbers are replayed too, so a
+//! new leader recognizes a resent command and does not decide it twice.
 //!
 //! The driver makes no decisions about the ensemble. It stops permanently if the disk fails or a record contradicts the image.
 
@@ -44,7 +44,8 @@ use dohle_security::token_bucket::Buckets;
 use dohle_zab::{Event, Hello, Input, Peer, Proposal, ProposalKind, Ready};
 use dohle_zab_log::ZabLogError;
 
-/// The limits on the input of one round. All of it is then written and sent together, so it shares one flush on each node.
+/// The limits on the input that one round of the driver processes. The round's output is written and sent together, so it needs only one flush on
+/// each node.
 const ROUND_MESSAGES: usize = 4096;
 const STATUS_EVERY_MS: i64 = 100;
 /// How long a stopping node waits for replies to its pending requests.
@@ -89,14 +90,14 @@ pub(super) struct Driver {
     pub(super) founding: Option<u64>,
     /// This leader has not issued producer ids yet, and did not bootstrap the cluster.
     pub(super) must_skip_producer_ids: bool,
-    /// The leader whose snapshot is being written over a different history.
+    /// Set while the leader's snapshot is replacing a local history that diverged. Holds that leader's id.
     pub(super) diverged_from: Option<NodeId>,
-    /// The rest of the node has seen the image.
+    /// This node has joined at least once, so its other components have seen the metadata image.
     pub(super) has_ever_joined: bool,
     /// Since when there has been no leader.
     pub(super) looking_since: Option<Instant>,
     pub(super) outage: Outage,
-    /// The status for observers in other threads. Updated only periodically, because that has a cost.
+    /// The status that other threads read. It is updated only periodically, because building it has a cost.
     pub(super) status: Arc<super::published_state::Watched>,
     pub(super) status_due: Tick,
     pub(super) waiting: Arc<ArcSwapOption<Waiting>>,
@@ -173,7 +174,7 @@ impl Driver {
                 return Ok(());
             }
             let due = self.started + Duration::from_millis(self.next_deadline().0);
-            // An early alarm is harmless, so avoid resetting it on every iteration.
+            // A timer that fires early is harmless, so avoid resetting it on every iteration.
             if alarm.is_elapsed() || alarm.deadline() > due.into() {
                 alarm.as_mut().reset(due.into());
             }
@@ -535,7 +536,7 @@ impl Driver {
     /// Replaces all applied state with the leader's snapshot.
     fn restore(&mut self, zxid: Zxid, body: &[u8]) -> Result<(), ZabPeerError> {
         if self.diverged_from.take().is_some() && self.has_ever_joined {
-            // Partitions and coordinators have acted on the other history, and their epochs cannot go back.
+            // Require a restart: partitions and coordinators have already acted on the discarded history, and their epochs cannot go backward.
             let reason = "this node's metadata history differed from the leader's and was replaced. Restart this node";
             let (path, source) = (self.options.dir.clone(), std::io::Error::other(reason));
             return Err(ZabLogError::Io { path, source }.into());

@@ -15,27 +15,27 @@ use dohle_controller::handover::{LeadershipTerm, TermsByLeader};
 use dohle_controller::{Command, Reply};
 use dohle_replication::admission::HandoverId;
 
-/// Relayed requests that wait for this broker. Beyond this they are dropped, and their drains time out.
+/// The maximum number of relayed requests queued for this broker. Further requests are dropped, and their drains time out.
 pub(super) const QUEUED_HANDOVERS: usize = 256;
 
-/// CBOR, under the rules of `controller::records`.
+/// Encoded as CBOR, under the rules of `controller::records`.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct HandoverRequest {
     #[n(0)]
     pub reigns: Vec<LeadershipTerm>,
-    /// How long to wait for produces. `None` cancels the handover.
+    /// How long to wait for pending produce requests. `None` cancels the handover.
     #[n(1)]
     pub drain_ms: Option<u32>,
     #[n(2)]
     pub id: HandoverId,
-    /// The position of the submitter's metadata. A leader that is behind it may not know of its leadership term yet.
+    /// The last zxid that the submitter has applied. A partition leader that has applied less may not know of its leadership term yet.
     #[n(3)]
     pub applied: Zxid,
 }
 
 impl MetadataHandle {
-    /// Like `submit`, but the command may end only the `drained` leadership terms. The inner error lists any others that it would end, in which
-    /// case nothing was changed.
+    /// Like `submit`, but the command may end only the leadership terms in `drained`. If it would end others, nothing is changed and the inner error
+    /// lists them.
     pub async fn submit_if_drained(
         &self,
         command: Command,
@@ -70,7 +70,7 @@ impl MetadataHandle {
     }
 
     pub async fn complete_handover(&self, submitter: Submitter) {
-        // The submitter reports a timeout.
+        // Ignore errors: if the response is lost, the submitter reports a timeout.
         let _ = self
             .ask_leader(LeaderRequest::HandoverServed(submitter))
             .await;

@@ -19,7 +19,8 @@ use dohle_zab::{Status, Voters};
     reason = "almost every request is a command"
 )]
 pub(super) enum LeaderRequest {
-    /// With the drained leadership terms, if the command may end no others (`controller::handover`). An earlier release ignores them.
+    /// A controller command. If a set of drained leadership terms is given, the command may end no other terms (`controller::handover`). Earlier
+    /// releases ignore the set.
     #[n(0)]
     Command(#[n(0)] Command, #[n(1)] Option<BTreeSet<LeadershipTerm>>),
     #[n(1)]
@@ -44,7 +45,8 @@ pub(super) enum LeaderResponse {
     Quorum(#[n(0)] Quorum),
     #[n(2)]
     VotersChanged(#[n(0)] Result<(), ApiError>),
-    /// Nothing was proposed. Only for a command that lists its drained leadership terms, so an earlier release never receives it.
+    /// Nothing was proposed, because the command would end these undrained leadership terms. Sent only for a command that lists its drained terms, so
+    /// an earlier release never receives this response.
     #[n(3)]
     Undrained(#[n(0)] TermsByLeader),
     /// Not a response: the leader relays another node's request.
@@ -107,7 +109,7 @@ pub struct Quorum {
     pub committed: Zxid,
     #[n(3)]
     pub elections: u64,
-    /// By id.
+    /// Sorted by id.
     #[n(4)]
     pub members: Vec<QuorumMember>,
 }

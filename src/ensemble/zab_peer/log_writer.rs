@@ -16,9 +16,9 @@ use dohle_zab_log::{SnapshotWriter, ZabLog, ZabLogError};
 /// The approximate size limit of one flush. The log rejects writes larger than 1 GiB.
 const FLUSH_BYTES: usize = 16 << 20;
 
-/// The file `extent` is flushed after this long without a write, so that commits rarely wait for it.
+/// The `extent` file is flushed after this long without a write, so that commits rarely wait for that flush.
 const EXTENT_IDLE: Duration = Duration::from_millis(100);
-/// Under constant load it lags no longer than this.
+/// Under constant load, the `extent` file is flushed at least this often.
 const EXTENT_MAX_LAG: Duration = Duration::from_secs(1);
 /// How often the files are checked for deletion.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ enum Work {
     Persist(Persist),
     BeforeSnapshot(Sender<SnapshotWriter>),
     AfterSnapshot(Zxid),
-    /// This leader's history is about to replace a different one.
+    /// The history of the given leader is about to replace a local history that diverged.
     Quarantine(NodeId),
 }
 
@@ -64,8 +64,10 @@ impl LogWriter {
         self.send(Work::Persist(persist));
     }
 
-    /// Starts a new segment, so that later writes are separate from the log that a snapshot taken now covers. The snapshot writer arrives once
-    /// all earlier writes are on disk, because a leader's snapshot among them starts a new history, which determines the file name.
+    /// Starts a new segment, so that later writes are separate from the part of the log that a snapshot taken now covers.
+    ///
+    /// The returned channel delivers the snapshot writer once all earlier writes are on disk. This wait is needed because one of those writes may
+    /// install a leader's snapshot, which starts a new history, and the snapshot's file name depends on the history.
     pub(super) fn before_snapshot(&self) -> Receiver<SnapshotWriter> {
         let (writer, comes) = channel();
         self.send(Work::BeforeSnapshot(writer));
@@ -153,7 +155,8 @@ fn run(mut log: ZabLog, queue: &Receiver<Work>, metrics: &Metrics, on_written: i
     }
 }
 
-/// `None` once the queue is closed. Flushes the file `extent` and checks the files while it waits.
+/// Returns the next work item, or `None` once the queue is closed. While waiting, flushes the `extent` file and checks that the log's files still
+/// exist.
 fn next_work(
     log: &mut ZabLog,
     queue: &Receiver<Work>,
@@ -204,8 +207,8 @@ fn flush(
         return Ok(());
     };
     let started = Instant::now();
-    // Check before the write, so that no file is created in a directory that has replaced this one. Check after it, so that no lost write is
-    // acknowledged.
+    // Check before the write, so that no file is created in a directory that has replaced the log's directory. Check again after the write, so that a
+    // lost write is not acknowledged.
     log.check_open_file()?;
     log.persist(writes)?;
     log.check_open_file()?;
@@ -243,7 +246,7 @@ mod tests {
     use dohle_base::disk::storage::RealStorage;
     use dohle_zab::{Snapshot, Voter, Voters};
 
-    /// This happens on a node that joined with an empty disk and then runs for a long time.
+    /// Covers a node that joined with an empty disk, and then runs long enough to take its own snapshot.
     #[test]
     fn snapshots_are_of_the_history_that_a_leader_has_installed() {
         let temp = tempfile::tempdir().unwrap();

@@ -102,7 +102,8 @@ pub struct ZabPeerOptions {
     pub metrics: Arc<Metrics>,
 }
 
-/// `ensemble.open.requests` and `ensemble.request.max.bytes`. Callers wait when the first is reached. A command larger than the second is rejected.
+/// `ensemble.open.requests` and `ensemble.request.max.bytes`. Callers wait while the number of open requests is at its limit. A command that exceeds
+/// the size limit is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenLimits {
     pub requests: usize,
@@ -230,7 +231,7 @@ enum Message {
     Link(LinkEvent),
     Written(Written),
     SnapshotWritten(Zxid, std::io::Result<u64>),
-    /// For a learner that is far behind.
+    /// A snapshot that was taken for a learner that is far behind.
     SnapshotTaken(Zxid, Vec<u8>),
     Attach(Box<dyn MetadataListener>, oneshot::Sender<()>),
     Status(oneshot::Sender<Status>),
@@ -269,7 +270,7 @@ impl MetadataHandle {
         self.tools.lock().await.recv().await
     }
 
-    /// How many times a node was lost, however briefly.
+    /// The total number of times that any node was lost, however briefly.
     pub fn losses(&self) -> u64 {
         self.lost.losses()
     }
@@ -484,7 +485,7 @@ fn compare_voters(peer: &Peer, options: &ZabPeerOptions) -> Result<(), Conflict>
     Ok(())
 }
 
-/// The cluster mark, if the log has it: among the first records, or in its own short proposal after an upgrade.
+/// The cluster mark, if the log has it. It is among the first records or, in an upgraded cluster, in a short proposal of its own.
 fn founding_in(proposals: &[zab::Proposal]) -> Option<u64> {
     const FIRST: usize = 8;
     const SHORT_BYTES: usize = 128;
@@ -518,7 +519,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
     let incarnation = Uuid::new_v4();
     let cluster_id = Some(committed.cluster_id()).filter(|id| !id.is_empty());
     let cluster_id = cluster_id.map(str::to_owned);
-    // Only a node that has joined knows that the first records of its log were committed.
+    // Use the log's cluster mark only if this node has joined before. Otherwise the first records of its log may not have been committed.
     let founding = options.cluster_id.as_ref().and_then(|_| {
         committed
             .founding()
@@ -626,8 +627,8 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
                 return;
             }
             let _ = told_linked.send(Ok(()));
-            // Run the driver as a task, like the connection tasks that wake it. Before it resumes the future of `block_on` itself, tokio polls
-            // all sockets.
+            // Run the driver as a task, like the connection tasks that wake it. If it were the future passed to `block_on`, tokio would poll all
+            // sockets each time before resuming it.
             let served = runtime.spawn(async move {
                 let ended = driver.run(messages, asked).await;
                 driver.unlink().await;

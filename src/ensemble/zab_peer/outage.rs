@@ -21,7 +21,8 @@ enum Change {
 }
 
 impl Outage {
-    /// `is_led` means that this node is up to date with a leader. After `patience_ms` without one, other brokers may have taken over its partitions.
+    /// `is_led` means that this node is up to date with a leader. After `patience_ms` without a leader, other brokers may have taken over this node's
+    /// partitions.
     fn look(&mut self, is_led: bool, now: Tick, patience_ms: i64) -> Option<Change> {
         if is_led {
             self.has_joined = true;

@@ -38,7 +38,8 @@ impl Driver {
         let now = self.now();
         match event {
             LinkEvent::Connected { hello, outbound } => {
-                // Flush the output first, so that messages for the previous connection are dropped.
+                // Process the ZAB peer's pending output first, so that messages meant for the previous connection are dropped instead of being sent
+                // on the new one.
                 self.take_ready()?;
                 if let Some(cause) = self.disconnect_reason(&hello) {
                     outbound.close(cause);
@@ -69,7 +70,8 @@ impl Driver {
                     self.sessions.on_lost(node, now.plus_ms(self.patience_ms()));
                 }
                 self.peer.step(Input::Disconnected(node), now);
-                // The leader may consider this node gone. A firewall can reset both ends of a connection.
+                // Give up the lease if the leader may consider this node dead. That is possible even if the peer appears to have closed the
+                // connection, because a firewall can reset both ends.
                 if !by_other || self.peer.is_cut_off() {
                     self.lease.give_up();
                     self.held.set(Tick(0));
@@ -121,9 +123,10 @@ impl Driver {
         }
     }
 
-    /// Dials every voter, at its address in `ensemble.voters` or else in the log. An observer finds the leader among them. If there is only one
-    /// voter, or a voter has no address because it started alone, also dials the nodes in `ensemble.voters`. While this node is waiting for
-    /// their bootstrap responses, it dials only those.
+    /// Dials every voter, at its address in `ensemble.voters` or else at its address in the log. An observer finds the leader among the voters.
+    ///
+    /// Also dials all nodes in `ensemble.voters` if there is only one voter, or if a voter has no address because it started alone. While this node
+    /// is waiting for bootstrap responses, it dials only the nodes in `ensemble.voters`.
     pub(super) fn dial(&self) {
         let Some(links) = &self.links else { return };
         let status = self.peer.status();
@@ -157,7 +160,8 @@ impl Driver {
         disconnect_reason(theirs, own)
     }
 
-    /// Rechecks the connections before anything is sent: every time while this node does not know its cluster, and once more when it does.
+    /// Rechecks the peer connections before anything is sent. The check runs on every call while this node does not know its cluster id, and one last
+    /// time after it learns the id.
     pub(super) fn recheck_connections(&mut self) {
         if std::mem::replace(&mut self.are_links_judged, self.cluster_known) {
             return;

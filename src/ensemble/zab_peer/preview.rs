@@ -16,7 +16,8 @@ impl Driver {
         self.held.set_preview(preview, self.lease.heard_until());
     }
 
-    /// `None` if nothing waits for the disk. A record that cannot be replayed stops the node later, when it is applied.
+    /// Returns `None` if no committed proposal is waiting for the local flush. If a record cannot be replayed, the node stops later, when that record
+    /// is applied.
     fn preview(&self) -> Option<Arc<MetadataImage>> {
         let mut preview = self.held.preview_after(&self.committed);
         let from = preview.as_deref().unwrap_or(&self.committed).applied();

@@ -1,9 +1,10 @@
-//! Tracks this node's commands until the leader responds. Pure: `T` stands for the waiter.
+//! Tracks this node's commands until the leader responds. Does no I/O; `T` represents the waiting caller.
 //!
-//! Commands are numbered in arrival order and sent to the leader in that order. A failed leader may have committed some of them, so all
-//! pending commands are resent to the next leader, which detects duplicates by number. The count and total size of pending commands are
-//! bounded. A response is accepted once this node has applied everything that the leader decided before it. If the leader fails before
-//! then, the response is discarded, because the state that it was based on may be lost.
+//! Commands are numbered in arrival order and sent to the leader in that order. A failed leader may have committed some of them, so all pending
+//! commands are resent to the next leader, which detects duplicates by number. The count and total size of pending commands are bounded.
+//!
+//! A response is accepted once this node has applied everything that the leader decided before sending it. If the leader fails before then, the
+//! response is discarded, because the state that it was based on may be lost.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -63,7 +64,7 @@ impl<T> Requests<T> {
             && self.bytes <= (LONGEST_AT_ONCE - 1) * self.limits.request_bytes
     }
 
-    /// Returns `to` if the command is too large.
+    /// Returns the waiter `to` to the caller if the command is too large.
     pub(super) fn ask(
         &mut self,
         command: LeaderRequest,
@@ -128,7 +129,8 @@ impl<T> Requests<T> {
         if let Some(waiting) = self.waiting.get_mut(&seq).filter(|waiting| waiting.sent) {
             let granted = LeaderResponse::VotersChanged(Ok(()));
             waiting.was_granted |= reply == granted;
-            // A leader that removes itself steps down as soon as that commits. The next leader finds the change already made.
+            // A leader that removes itself steps down as soon as the removal commits. The next leader then rejects the resent request because the
+            // change is already made, so treat that rejection as success.
             let is_done = matches!(&reply, LeaderResponse::VotersChanged(Err(refusal))
                 if [ErrorCode::VoterNotFound, ErrorCode::DuplicateVoter].contains(&refusal.error));
             waiting.answer = Some(if is_done && waiting.was_granted {
@@ -158,7 +160,7 @@ impl<T> Requests<T> {
         due
     }
 
-    /// A snapshot replaced the proposals up to this command, so their replies are unknown.
+    /// Called when a snapshot has replaced the proposals up to command `seq`. The replies to those commands are unknown.
     pub(super) fn on_skipped(&mut self, seq: u64) -> Vec<T> {
         let skipped: Vec<u64> = self.waiting.range(..=seq).map(|(seq, _)| *seq).collect();
         self.take(skipped)

@@ -1,6 +1,7 @@
 //! Snapshots of the metadata image, used to bound the log and to catch up a learner that is too far behind.
 //!
-//! Both kinds are built on a separate thread from an immutable image. The first kind is not urgent, so its thread runs at low priority.
+//! Both kinds are built on a separate thread from an immutable image. A snapshot that bounds the log is not urgent, so its thread runs at low
+//! priority.
 
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
@@ -48,7 +49,7 @@ impl Snapshots {
         let to_itself = self.to_itself.clone();
         let work = move || {
             lower_priority();
-            // A failed log sends no writer.
+            // The log thread sends no writer if the log has failed.
             let Ok(writer) = writer.recv() else {
                 return;
             };
@@ -59,7 +60,7 @@ impl Snapshots {
             };
             let written = writer.write(&snapshot).map(|()| snapshot.body.len() as u64);
             if let Some(queue) = to_itself.upgrade() {
-                // A closed peer finds the snapshot when it reopens.
+                // If the peer is already closed, it finds the snapshot on disk when it reopens.
                 let _ = queue.blocking_send(Message::SnapshotWritten(snapshot.zxid, written));
             }
         };
@@ -145,7 +146,7 @@ mod tests {
             panic!("no snapshot was written");
         };
         assert!(snapshots.on_written(&written));
-        // The size from a flush that happened before the log learned of the snapshot.
+        // A stale log size, reported by a flush that happened before the log was shortened.
         snapshots.log_bytes = 1002;
         assert!(!snapshots.is_due());
         snapshots.on_log_shortened(300);

@@ -351,7 +351,7 @@ async fn commands_go_on_through_an_election_for_new_counters() {
         create(&handle, &format!("t{n}"), 1).await;
     }
     assert_eq!(handle.image().topic_count(), 4);
-    // Format, registration and two topics; then the others.
+    // The format record, the registration and two topics are in the first epoch. The other two topics are in the second.
     assert_eq!(handle.image().applied(), Zxid::new(2, 2));
     handle.close().await;
 }

@@ -180,12 +180,12 @@ fn a_partition_without_a_commit_is_named() {
     let no_members = "g has a lag of 7 or more because it has no members";
     assert_eq!(causes(&stopped), [no_members, unknown]);
 
-    // Recent records are no finding, but the group is not reported as keeping up either.
+    // Recent records produce no finding, but the group is not reported as keeping up either.
     facts.partitions[1].recent = Some(0);
     assert_eq!(causes(&facts), [""; 0]);
     assert!(well(&facts).starts_with("the lag of g is unknown"));
 
-    // The first commit between the two samples is progress.
+    // A first commit between the two samples counts as progress.
     facts.partitions[1].recent = None;
     facts.partitions[1].committed = [None, Some(500)];
     assert_eq!(causes(&facts), [""; 0]);

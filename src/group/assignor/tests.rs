@@ -78,7 +78,7 @@ fn small_groups() {
         ),
         (Assignor::Uniform, "", &["m/", "n/"], &["", ""]),
         (Assignor::Uniform, "a1", &["m/a", "n/a"], &["a0", ""]),
-        // Only m can have b, so n has all of a.
+        // Only member m subscribes to topic b, so member n gets all of topic a.
         (
             Assignor::Uniform,
             "a2 b2",

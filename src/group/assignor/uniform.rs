@@ -1,6 +1,7 @@
 //! The `uniform` assignor for identical subscriptions: partition counts differ by at most one, with minimal movement.
 //!
-//! The remainder partitions stay with members that already have more than the others. A member gives up only the partitions above its quota.
+//! If the partitions do not divide evenly, the extra ones stay with members that already have more than the others. A member gives up only the
+//! partitions above its quota.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +44,7 @@ pub(super) fn assign(group: &GroupSpec) -> Assignment {
     assignment
 }
 
-/// The number of partitions for each member. The remainder goes to members that already have that many.
+/// The number of partitions for each member. The remainder goes first to members that already have more than `share` partitions.
 fn quotas(assignment: &Assignment, share: usize, odd: usize) -> Vec<usize> {
     let mut quotas = vec![share; assignment.len()];
     let has_more = |assigned: &TopicPartitions| size(assigned) > share;

@@ -1,10 +1,10 @@
-//! A live classic group: its members, its state and its parked requests.
+//! A live classic group: its members, its state and its parked requests, which are waiting for a response.
 //!
-//! This is soft state. The durable part is the GroupMetadata record, written once a generation's assignment is known. Timers and records
-//! are handled by `rebalance.rs` and the request modules.
+//! This is soft state. The durable part is the GroupMetadata record, written once a generation's assignment is known. Timers and records are handled
+//! by `rebalance.rs` and the request modules.
 //!
-//! Invariants: the leader, if there is one, is a member; every static instance id maps to a member; pending members are not members; the
-//! counts of parked joins and supported protocols match the members; only members have parked requests, at most one join and one sync each.
+//! Invariants: The leader, if there is one, is a member. Every static instance id maps to a member. Pending members are not members. The counts of
+//! parked joins and supported protocols match the members. Only members have parked requests, at most one join and one sync each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -399,8 +399,8 @@ impl ClassicGroup {
         }
     }
 
-    /// Whether the member may use this generation in a request. This is the group's generation or, until the first rebalance after a downgrade,
-    /// the member's epoch in the consumer group. Until then, its partitions have no other owner.
+    /// Whether the member may use this generation in a request. The group's generation is always valid. Until the first rebalance after a downgrade,
+    /// the member's epoch in the consumer group is also valid, because its partitions cannot have another owner yet.
     pub fn is_generation_of(&self, member_id: &str, generation: i32) -> bool {
         let before = self.member(member_id).and_then(|one| one.epoch_before);
         generation == self.generation

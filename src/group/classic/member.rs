@@ -20,22 +20,22 @@ pub struct ClassicGroupMember {
     pub rebalance_timeout_ms: i32,
     pub session_timeout_ms: i32,
     pub protocol_type: Arc<str>,
-    /// Best first.
+    /// In the member's order of preference.
     pub protocols: Vec<Protocol>,
     pub assignment: Bytes,
     /// A join that is answered when the rebalance completes.
     pub(super) awaiting_join: Option<ReplyToken>,
     /// A sync that is answered when the leader's assignment is committed.
     pub(super) awaiting_sync: Option<ReplyToken>,
-    /// The member has not yet completed a rebalance. Its waiting join does not prove that it is alive, because its client could disappear
-    /// unnoticed, so its first deadline applies.
+    /// Whether the member has yet to complete its first rebalance. A new member's waiting join does not prove that it is alive, because its client
+    /// could disappear unnoticed. Its initial deadline therefore still applies.
     pub is_new: bool,
     /// For a member of a downgraded consumer group: the generation at the downgrade, and the member's epoch at that time.
     pub epoch_before: Option<(i32, i32)>,
 }
 
 impl ClassicGroupMember {
-    /// For people.
+    /// A human-readable description.
     pub(super) fn shown(&self) -> String {
         format!(
             "{} on {}",

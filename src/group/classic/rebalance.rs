@@ -207,8 +207,8 @@ pub(crate) fn expire_join(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
     turn.schedule(TimerKey::Join(group.group_id.clone()), i64::from(delay_ms));
 }
 
-/// A member that has just received its id rejoins immediately. Waiting for it puts members that start together into the same generation.
-/// Otherwise the others would learn of it only at their next heartbeats.
+/// Whether to keep waiting for a pending member. A member that has just received its id rejoins immediately, so waiting for it puts members that
+/// start together into the same generation. Otherwise the others would learn of the new member only at their next heartbeats.
 fn has_pending_join(group: &ClassicGroup, waited: InitialRebalance) -> bool {
     let has_just_come = waited.waited_on_ms > 0 && group.new_member_added;
     waited.waited_on_ms < PENDING_JOIN_MS && (has_just_come || !group.pending_join.is_empty())

@@ -57,7 +57,8 @@ pub fn sync(group: &mut ClassicGroup, turn: &mut Turn<'_>, token: ReplyToken, re
                 .member(member_id)
                 .map(|member| member.assignment.clone());
             let reply = group.sync_reply(assignment.unwrap_or_default());
-            // A newly loaded generation may be uncommitted, so it could still be lost along with its number.
+            // Delay the reply until the log is committed. A newly loaded generation may be uncommitted, so it could still be lost and its number
+            // reused.
             let reply = Reply::SyncGroup(reply);
             turn.out.reply(token, reply, Release::WhenCommitted);
         }

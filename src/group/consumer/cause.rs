@@ -1,5 +1,5 @@
-//! Records why a consumer group is rebalancing, for `dohle explain`. The cause is kept only in memory, so after a coordinator change only
-//! the members that the group is waiting for are known.
+//! Records why a consumer group is rebalancing, for `dohle explain`. The cause is kept only in memory. After a coordinator change, the new
+//! coordinator can report only which members the group is waiting for.
 
 use super::group::ConsumerGroup;
 use super::records::{ConsumerRecord, MemberMetadata, MemberState};
@@ -16,7 +16,7 @@ pub(crate) struct Cause {
 }
 
 impl Cause {
-    /// `by_member` is the last result of `of_record`. If it is `None`, the cause is a change in the cluster.
+    /// `by_member` is the last result of `of_record`. If it is `None`, the cause is a change in the group's subscribed topics.
     pub(super) fn new(at: TimestampMs, by_member: Option<String>) -> Self {
         let what = by_member.unwrap_or_else(|| "its subscribed topics changed".to_owned());
         Self { at, what }

@@ -1,4 +1,5 @@
-//! The draft of a decision about a consumer group, and the inputs and errors that all group types share.
+//! The draft of a decision about a consumer group: a working copy of the group, with the records written so far. This file also has the inputs and
+//! errors that all group types share.
 
 use std::sync::Arc;
 
@@ -71,8 +72,8 @@ impl Draft {
 
     /// The delay until the member's next heartbeat.
     ///
-    /// The interval of a large group has a minimum that grows with its size. That minimum would delay each step of a handover, so it
-    /// does not apply to a member that waits for a particular event.
+    /// A large group has a minimum heartbeat interval that grows with its size. That minimum would delay each step of moving a partition between
+    /// members, so it does not apply to a member that is waiting for a particular event.
     pub fn next_heartbeat_ms(&mut self, member: &Member) -> i32 {
         let configured_ms = self.settings.heartbeat_interval_ms;
         let spacing_ms = heartbeats::spacing_ms(self.group.size());
@@ -80,7 +81,8 @@ impl Draft {
         if spacing_ms <= heartbeats::MIN_INTERVAL_MS {
             self.heartbeat_interval_ms()
         } else if delay_ms > 0 && i64::from(self.settings.assignment_interval_ms) >= spacing_ms {
-            // One heartbeat per assignment. Owners go first, so that the other members find their partitions released.
+            // Schedule one heartbeat for when the next assignment is due. Members that own partitions go first, so that the other members find those
+            // partitions already released.
             let handover_ms = match member.current.assigned.is_empty() {
                 true => heartbeats::MIN_INTERVAL_MS,
                 false => 0,

@@ -127,7 +127,7 @@ impl ConsumerGroup {
         self.index.regexes.keys().cloned().collect()
     }
 
-    /// Whether as many patterns are resolved as the members subscribe with.
+    /// Whether the number of resolved patterns equals the number of patterns that members subscribe with.
     pub(super) fn regex_counts_agree(&self) -> bool {
         self.regexes.len() == self.index.regexes.len()
     }

@@ -62,7 +62,7 @@ pub(super) fn fence(draft: &mut Draft, members: &[Arc<Member>]) {
         ] {
             draft.cancel(timer, &member.member_id);
         }
-        // Retries the removal in case the tombstones are not stored. Otherwise the timer finds no member and does nothing.
+        // This timer retries the removal if the tombstones are not stored. If they are stored, the timer finds no member and does nothing.
         draft.schedule(MemberTimer::Session, &member.member_id, RETRY_MS);
     }
     regex::forget_unused(draft);

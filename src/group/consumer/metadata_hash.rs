@@ -24,7 +24,7 @@ pub(crate) struct TopicHashes(Mutex<CachedHashes>);
 struct CachedHashes {
     /// The hashes include the racks of these brokers.
     brokers: OrdMap<NodeId, Arc<BrokerRegistration>>,
-    /// A changed topic has a new address, and the weak reference keeps the old address from being reused.
+    /// A changed topic has a new memory address. The weak reference keeps the old address from being reused.
     topics: BTreeMap<TopicId, (Weak<TopicImage>, u64)>,
     #[cfg(test)]
     computed: usize,

@@ -66,8 +66,8 @@ pub(super) fn upgrade(draft: &mut Draft, classic: &ClassicGroup) -> Result<(), R
         let metadata = Some(Arc::new(metadata(member, subscription)));
         draft.emit(ConsumerRecord::Member(member.member_id.clone(), metadata));
     }
-    // Without a topic hash, the group gets a new assignment whichever member joins. This is needed because the classic members may have been
-    // rebalancing, and a returning static member would change nothing else.
+    // Store no metadata hash, so that the group gets a new assignment whichever member joins. The classic members may have been in the middle of a
+    // rebalance, and a returning static member would not otherwise trigger an assignment.
     draft.seen = Seen::default();
     draft.emit(ConsumerRecord::Group(Some(GroupValue {
         epoch: generation,
@@ -123,7 +123,8 @@ fn metadata(member: &ClassicGroupMember, subscription: &Subscription) -> MemberM
     }
 }
 
-/// The static member that a classic member replaces, if it is the last one that uses the consumer protocol. Without it, the group can be downgraded.
+/// The static member that a joining classic member replaces, if it is the last member that uses the consumer protocol. Once it is removed, the group
+/// can be downgraded.
 pub(super) fn replaced_static_member(draft: &Draft, request: &JoinGroup) -> Option<Arc<Member>> {
     let instance_id = request.group_instance_id.as_ref();
     let instance_id = instance_id.filter(|_| request.member_id.is_empty())?;
@@ -158,7 +159,7 @@ pub(super) fn may_downgrade(draft: &Draft, leaving: &[Arc<Member>]) -> bool {
 }
 
 /// The stored form of the group as a classic group, without `leaving`. Each member gets its target assignment. The group has no leader until it
-/// rebalances, which tells a coordinator that loads it that a rebalance is still needed.
+/// rebalances, so a coordinator that loads the record knows that a rebalance is still needed.
 pub(super) fn downgraded(
     group: &ConsumerGroup,
     leaving: &[Arc<Member>],

@@ -1,14 +1,14 @@
 //! Consumer groups (KIP-848): the coordinator assigns partitions, and members only send heartbeats.
 //!
-//! A change of members or topics bumps the group epoch, and a target assignment is computed for that epoch. Each member converges on its
-//! own: it first revokes partitions (`UnrevokedPartitions`), then waits for those that others still own (`UnreleasedPartitions`).
+//! A change of members or topics bumps the group epoch, and a target assignment is computed for that epoch. Each member converges on its own: it
+//! first revokes partitions (`UnrevokedPartitions`), then waits for those that others still own (`UnreleasedPartitions`).
 //!
-//! The whole group is hard state. A decision works on a copy and applies each record immediately (`server_assigned`), so every step sees the
-//! effect of earlier steps and a rejected request changes nothing. Members may use the classic protocol (`classic_member.rs`), which allows
-//! online migration (`migration.rs`).
+//! The whole group is hard state, which is rebuilt from its records. The coordinator handles a request on a copy of the group and applies each record
+//! to the copy immediately (`server_assigned`). Every step therefore sees the effect of earlier steps, and a rejected request changes nothing.
+//! Members may use the classic protocol (`classic_member.rs`), which allows online migration (`migration.rs`).
 //!
-//! Invariants: a partition has one owner, and gets a new one only after the old owner has revoked it or left; group and member epochs never
-//! decrease; a fenced member is removed before its partitions are reassigned.
+//! Invariants: a partition has one owner, and gets a new one only after the old owner has revoked it or left; group and member epochs never decrease;
+//! a fenced member is removed before its partitions are reassigned.
 
 pub(crate) mod cause;
 mod classic_member;

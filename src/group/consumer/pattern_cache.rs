@@ -76,7 +76,8 @@ struct Matches {
 #[derive(Debug)]
 struct Entry {
     outcome: Result<Matches, Refusal>,
-    /// Whether a group has resolved the pattern. Otherwise the pattern is invalid, or its heartbeat has only been prepared.
+    /// Whether a group has resolved the pattern. If false, the pattern is invalid, or was only cached in advance for a heartbeat that has not been
+    /// processed.
     is_accepted: bool,
     /// A value of [`State::clock`].
     used_at: u64,
@@ -143,7 +144,7 @@ impl PatternCache {
         outcome.map(|matches| matches.names)
     }
 
-    /// Caches the result of [`Self::matching`], which may be an error, for a heartbeat that may still be rejected.
+    /// Caches the result of [`Self::matching`], which may be an error, ahead of a heartbeat. The heartbeat may still be rejected.
     pub fn prepare(&self, pattern: &Arc<str>, image: &MetadataImage) {
         let outcome = self.resolve(pattern, image);
         self.state().store(pattern, outcome, false);
@@ -235,8 +236,8 @@ impl PatternCache {
         self.state().added_bytes >= TRIM_AFTER_BYTES
     }
 
-    /// Evicts the unused entries, except recently prepared ones, whose heartbeats are still to come. If the cache still exceeds its
-    /// limits, evicts those too, and then the least recently used entries.
+    /// Evicts the unused entries, except those recently prepared for heartbeats that have not been processed yet. If the cache still exceeds its
+    /// limits, evicts the prepared entries too, and then the least recently used entries.
     pub fn trim(&self, is_used: impl Fn(&str) -> bool) {
         let mut state = self.state();
         let trimmed_at = state.trimmed_at;
@@ -277,7 +278,7 @@ fn shares_structure(old: &Topics, new: &Topics) -> bool {
     sample.any(|(id, topic)| new.get(id).is_some_and(|other| Arc::ptr_eq(topic, other)))
 }
 
-/// Includes at least the created and the deleted topics.
+/// The topics that may differ between two maps. The result includes at least the created and the deleted topics.
 fn changes<'a>(
     old: &'a Topics,
     new: &'a Topics,

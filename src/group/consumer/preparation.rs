@@ -1,6 +1,6 @@
 //! Identifies heartbeats whose cost grows with the number of topics, so that the driver can keep them from delaying other requests.
 //!
-//! Preparation only fills a cache. A heartbeat has the same result without it.
+//! Preparing such a heartbeat only fills the pattern cache in advance. The heartbeat has the same result without preparation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

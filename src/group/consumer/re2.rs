@@ -113,7 +113,7 @@ impl Set {
     fn write(self, out: &mut String) {
         let mut left = self.0 & Set::NAME.0;
         if left == 0 {
-            // Nothing.
+            // An empty set is written as a class that matches nothing.
             return out.push_str(r"[^\x00-\xFF]");
         }
         out.push('[');
@@ -222,7 +222,7 @@ impl<'a> Parser<'a> {
         }
         let (begin, is_repeated) = self.last.ok_or(Re2Error::NothingToRepeat)?;
         if is_repeated {
-            // Flags or an empty quotation separated the two repetitions.
+            // The item is repeated twice, with flags or an empty `\Q\E` between the operators. Wrap the first repetition in a group.
             self.out.insert_str(begin, "(?:");
             self.out.push(')');
         }
@@ -452,7 +452,7 @@ fn count(text: &str) -> Result<Option<(String, usize)>, Re2Error> {
     if !is_number(least) || most.is_some_and(|most| !most.is_empty() && !is_number(most)) {
         return Ok(None);
     }
-    // A number that overflows is also too large.
+    // A number that overflows `u32` is treated as too large.
     let number = |text: &str| text.parse().unwrap_or(u32::MAX);
     let least = number(least);
     let bound = most.filter(|most| !most.is_empty()).map(number);

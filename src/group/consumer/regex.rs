@@ -32,9 +32,9 @@ pub(super) fn is_due(seen: &Seen, version: u64, config: &GroupConfig, now: Tick)
         || has_passed(config.consumer.regex_refresh_interval_ms)
 }
 
-/// Resolves new patterns, or all patterns if that [`is_due`]. Returns whether the topics of any pattern have changed.
+/// Resolves new patterns, or all patterns if [`is_due`] returns true. Returns whether the topics of any pattern have changed.
 ///
-/// Unless a refresh is due or `pattern_changed` for the member, the cost does not depend on the number of patterns.
+/// Unless a refresh is due or `pattern_changed` is set, the cost does not depend on the number of patterns.
 pub(super) fn refresh(
     draft: &mut Draft,
     sees: &Visibility,

@@ -1,10 +1,10 @@
 //! Computes the target assignment for the group epoch, with the assignor that most members prefer.
 //!
-//! The first request after a change triggers the computation, in either protocol. In a classic group the leader would watch for new
-//! partitions, but a consumer group makes none of its classic members the leader.
+//! The first request after a change triggers the computation, in either protocol. Classic requests must trigger it too: in a classic group the leader
+//! watches for new partitions, but in a consumer group no classic member is the leader.
 //!
-//! An assignment is computed at most once per `group.consumer.assignment.interval.ms` (KIP-1263), so members that join together are
-//! assigned together.
+//! An assignment is computed at most once per `group.consumer.assignment.interval.ms` (KIP-1263), so members that join together are assigned
+//! together.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,10 +1,10 @@
 //! The committed offsets of one shard, in a compact form.
 //!
-//! All offsets are 48-byte entries of one sorted list, so a group or topic with a single offset needs no container of its own. Group IDs
-//! and topic names are stored once. Fields that most commits leave empty are allocated separately.
+//! All offsets are 48-byte entries of one sorted list, so a group or topic with a single offset needs no container of its own. Group IDs and topic
+//! names are stored once. Fields that most commits leave empty are allocated separately.
 //!
-//! Invariants: a name is in its table, and a pair is in `groups_by_topic`, exactly while an entry refers to it. Indexes depend on the
-//! order of earlier commits, so every result is sorted by name.
+//! Invariants: a name stays in its table, and a pair stays in `groups_by_topic`, exactly as long as an entry refers to it. The index of a name
+//! depends on the order of earlier commits, so every result is sorted by name instead.
 
 mod name_table;
 mod sorted_list;
@@ -52,7 +52,7 @@ struct Details {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct OffsetStore {
     groups: NameTable<()>,
-    /// Each name has the topic ID of its first commit.
+    /// Each topic name is stored with the topic ID from the first offset commit for that name.
     topics: NameTable<TopicId>,
     /// Sorted by [`Entry::key`].
     entries: SortedList<Entry>,

@@ -64,7 +64,7 @@ fn load(shape: (u32, u32, i32), metadata: &str, producer: ProducerId) -> GroupCo
 
 #[test]
 fn an_offset_takes_at_most_150_bytes() {
-    // Groups, topics per group, partitions per topic; bytes per offset.
+    // The columns: (groups, topics per group, partitions per topic), and the maximum bytes per offset.
     for (shape, limit) in [
         ((2, 1, 2_000), 60),
         ((4, 100, 10), 65),

@@ -83,7 +83,7 @@ impl GroupCoordinatorShard {
         (draft.group_id, draft.seen)
     }
 
-    /// Kafka's error when no group of type `G` has this ID. The wording differs for the heartbeat of a member that had joined.
+    /// Kafka's error when no group of type `G` has this ID. The message differs for a heartbeat from a member that has already joined.
     pub(crate) fn group_not_found<G: Group>(
         &self,
         hard: &GroupCoordinatorState,
@@ -152,8 +152,8 @@ impl<G: Group> Draft<G> {
         }
     }
 
-    /// Accepts a rejoin (epoch 0) or the member's epoch. The previous epoch means that a heartbeat response was lost; it is accepted if
-    /// the member reports only what is still assigned to it.
+    /// Accepts a rejoin (epoch 0) or the member's current epoch. The member's previous epoch means that a heartbeat response was lost. That epoch is
+    /// accepted if the member reports owning only what is still assigned to it.
     pub fn check_epoch(
         member: &MemberOf<G>,
         received: i32,
@@ -197,7 +197,7 @@ impl<G: Group> Draft<G> {
         self.group.target_metadata().epoch >= self.group.epoch()
     }
 
-    /// How long the assignment interval (KIP-1263) still delays a missing target assignment.
+    /// The remaining time until the assignment interval (KIP-1263) allows the pending target assignment to be computed.
     pub fn assignment_delay_ms(&self) -> i64 {
         let interval_ms = G::intervals(&self.settings).assignment_interval_ms;
         match self.is_assigned() {
@@ -208,7 +208,8 @@ impl<G: Group> Draft<G> {
         }
     }
 
-    /// Writes the target assignment for the group epoch, skipping unchanged members. `starts_interval` delays the next assignment.
+    /// Writes the target assignment for the group epoch, skipping unchanged members. If `starts_interval` is set, the next assignment must wait for
+    /// the assignment interval.
     pub fn set_targets(
         &mut self,
         targets: impl Iterator<Item = (Arc<str>, G::Target)>,

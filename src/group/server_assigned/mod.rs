@@ -133,7 +133,8 @@ macro_rules! impl_group {
 }
 pub(crate) use impl_group;
 
-/// A group exists from its first record, whichever one compaction has kept, until its own tombstone.
+/// Applies a record to a group. Any record creates the group, because compaction determines which record comes first. The group exists until its own
+/// tombstone.
 pub fn replay<G: Group>(groups: &mut BTreeMap<Arc<str>, G>, id: &Arc<str>, record: &G::Record) {
     if G::is_group_tombstone(record) {
         groups.remove(id);

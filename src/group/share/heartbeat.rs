@@ -204,7 +204,8 @@ impl Draft {
         }
         let retry_ms = self.settings.initialize_retry_interval_ms;
         let waits_until = self.seen.initialized_at.map(|at| at.plus_ms(retry_ms));
-        // Initializing a partition twice would discard the group's progress in between.
+        // Do not request the same partitions again before the retry interval has passed. A second initialization would discard the group's progress
+        // since the first.
         if waits_until.is_some_and(|until| self.now.tick < until) {
             missing.retain(|topic, named| {
                 if let Some(asked) = state.initializing.get(topic) {
@@ -217,7 +218,8 @@ impl Draft {
             return None;
         }
         let partitions = missing.iter().map(|(topic, named)| {
-            // A partition added to a known topic has no records from before the group, so none are skipped.
+            // A partition that was added to an already initialized topic starts at offset 0, because none of its records predate the group's
+            // subscription.
             let start_offset = match state.initialized.contains_key(topic) {
                 true => 0,
                 false => -1,

@@ -1,7 +1,7 @@
 //! Resets or deletes the offsets of an empty share group.
 //!
-//! The group coordinator knows only for which partitions the share coordinator has state. It records a change before requesting it from
-//! the share coordinator, so that the change is resumed if this broker stops.
+//! The group coordinator knows only which partitions have state in the share coordinator. It records a change before requesting it from the share
+//! coordinator, so that the change is resumed if this broker stops.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

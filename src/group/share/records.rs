@@ -61,7 +61,7 @@ pub struct NamedPartitions {
 pub struct StateTopics {
     pub initializing: BTreeMap<TopicId, NamedPartitions>,
     pub initialized: BTreeMap<TopicId, NamedPartitions>,
-    /// By name.
+    /// The topics whose state is being deleted, with their names.
     pub deleting: BTreeMap<TopicId, Arc<str>>,
 }
 

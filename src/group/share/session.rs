@@ -18,7 +18,8 @@ pub const INITIAL_EPOCH: i32 = 0;
 pub const FINAL_EPOCH: i32 = -1;
 /// Slack for unknown partitions. A member may learn of new partitions before this broker does, and of deletions later.
 const UNKNOWN_PARTITIONS: usize = 10_000;
-/// The number of assignment rechecks. Each delay is twice the previous one, and their sum exceeds the time that a member can go without a heartbeat.
+/// How often the group coordinator is asked again about an unassigned partition. Each delay is twice the previous one, and their sum exceeds the time
+/// that a member can go without a heartbeat.
 const DOUBTS: u32 = 7;
 const FIRST_DOUBT_MS: i64 = 1_000;
 
@@ -109,8 +110,9 @@ impl ShareSessions {
         Ok(in_doubt)
     }
 
-    /// Schedules a recheck of a partition that the group coordinator does not assign to the member. The partition may be assigned again before
-    /// the member notices, and the member does not list a partition twice. So the coordinator is asked a few more times.
+    /// Schedules a recheck of a partition that the group coordinator does not assign to the member. The partition may be assigned to the member again
+    /// before the member notices that it was revoked. The member would then not list the partition a second time, so the broker asks the coordinator
+    /// a few more times.
     pub fn doubt(&mut self, key: &SessionKey, place: Place, now: Tick) {
         let Some(session) = self.0.get_mut(key) else {
             return;

@@ -67,7 +67,7 @@ impl Slot<'_> {
         given.any(|(_, other)| other.spec.process_id == seat.spec.process_id)
     }
 
-    /// The number of tags in which the member matches a member that has the task.
+    /// The number of tag values that this member shares with the members that already have the task, excluding warm-up copies.
     fn likeness(&self, seat: RankedMember<'_>) -> usize {
         let others = self.given.iter().filter(|(role, _)| *role != Role::Warmup);
         let pairs = others.flat_map(|(_, other)| other.spec.tags.iter().zip(&seat.spec.tags));

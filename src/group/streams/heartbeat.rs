@@ -206,7 +206,7 @@ fn update_metadata(
         )));
     }
     let has_moved = metadata.process_id != known.process_id;
-    // Only a joining member is known to have no tasks.
+    // Only a joining member may change its process ID, because only such a member is known to have no tasks.
     if has_moved && request.member_epoch != 0 {
         let reason = "A member must rejoin the group to change its process ID.";
         return Err(Refusal::new(ErrorCode::FencedMemberEpoch, reason));
@@ -371,7 +371,7 @@ fn asks_for_description(draft: &mut Draft) -> bool {
 /// that member's next heartbeat.
 fn heartbeat_interval_ms(draft: &Draft, plan: &Plan) -> i32 {
     let configured = draft.settings.heartbeat_interval_ms;
-    // Kafka Streams waits two of these intervals for its source topics, and then fails.
+    // Keep the configured interval, because Kafka Streams fails if its source topics are still missing after two intervals.
     if !plan.is_ready() && plan.missing.is_empty() {
         return configured;
     }

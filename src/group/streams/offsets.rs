@@ -20,7 +20,7 @@ pub(crate) fn check_commit(
     }
     let member = group.member(&request.member_id);
     let member = member.ok_or(ErrorCode::UnknownMemberId)?;
-    // The same versions understand stale member epochs.
+    // The versions that support GROUP_ID_NOT_FOUND also support STALE_MEMBER_EPOCH.
     let knows_stale_epochs = request.supports_group_id_not_found;
     if !is_transactional && !knows_stale_epochs {
         return Err(ErrorCode::UnsupportedVersion);

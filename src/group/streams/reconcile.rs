@@ -58,7 +58,8 @@ pub(super) fn reconcile(draft: &mut Draft, member: &Member, owned: Option<&Dutie
     }
 }
 
-/// Whether another member holds the task in a role that blocks this duty. This member has already revoked its own copy of the task.
+/// Whether another member holds the task in a role that prevents this member from taking it in the given role. This member has already revoked its
+/// own copy of the task.
 fn is_blocked(group: &StreamsGroup, member: &Member, (role, task): &Duty) -> bool {
     group.holders(task).any(|(its_role, holder)| {
         let are_both_active = *role == Role::Active && its_role == Role::Active;
@@ -67,7 +68,7 @@ fn is_blocked(group: &StreamsGroup, member: &Member, (role, task): &Duty) -> boo
     })
 }
 
-/// When a member rejoins from another process, drops its tasks that this process already has.
+/// When a member rejoins from a different process, removes those of its tasks that the new process already holds.
 pub(super) fn part_with_doubles(draft: &mut Draft, member_id: &Arc<str>) {
     let Some(member) = draft.group.member(member_id).cloned() else {
         return;

@@ -18,7 +18,7 @@ const TARGET_KEY: i16 = 21;
 const CURRENT_KEY: i16 = 22;
 const TOPOLOGY_KEY: i16 = 23;
 
-/// No topology has been found to have all its topics.
+/// The validated topology epoch while no topology has yet been found to have all of its required topics.
 pub const NOT_VALIDATED: i32 = -1;
 
 /// A record of one group; a value of `None` is a tombstone.
@@ -368,7 +368,7 @@ fn decode_current(value: &mut Reader<'_>) -> Result<CurrentAssignment, Malformed
         state: match value.int8()? {
             1 => MemberState::Stable,
             3 => MemberState::UnreleasedTasks,
-            // This includes states of newer Kafka versions. The member keeps all its tasks until it reports which it owns.
+            // Unknown states from newer Kafka versions also map to this state. The member keeps all its tasks until it reports which ones it owns.
             _ => MemberState::UnrevokedTasks,
         },
         assigned: decode_duties(value, epoch.max(0))?,

@@ -23,7 +23,7 @@ struct Edge {
 }
 
 struct Graph<'a> {
-    /// In numerical order.
+    /// In numerical order of their ids.
     subtopologies: Vec<&'a Subtopology>,
     edges: BTreeMap<&'a Arc<str>, Edge>,
     /// For each subtopology, the largest count among its source topics and its repartition topics with a fixed count.
@@ -58,7 +58,7 @@ impl<'a> Graph<'a> {
         existing: &impl Fn(&str) -> Option<i32>,
     ) -> Self {
         let mut subtopologies: Vec<&Subtopology> = topology.subtopologies.iter().collect();
-        // The topology is sorted as text, and Kafka Streams' ids are decimal numbers.
+        // The subtopologies are sorted by id as text. Kafka Streams' ids are decimal numbers, so a stable sort by length gives numerical order.
         subtopologies.sort_by_key(|one| one.id.len());
         let mut edges: BTreeMap<_, Edge> = BTreeMap::new();
         let mut given = Vec::new();
@@ -81,7 +81,7 @@ impl<'a> Graph<'a> {
         }
     }
 
-    /// Evaluates the topics in the order of their readers, and repeats while that decides further topics.
+    /// Evaluates the topics in the order of the subtopologies that read them. Repeats as long as a pass determines the counts of further topics.
     fn evaluate(&self, fixed: &PartitionCounts) -> Result<PartitionCounts, Refusal> {
         let mut counts = fixed.clone();
         let mut largest_input = self.given.clone();
@@ -119,7 +119,8 @@ impl<'a> Graph<'a> {
         Ok(counts)
     }
 
-    /// Whether `count` can reach the topic from upstream without passing a subtopology that has a larger input of its own.
+    /// Whether the partition count `count` can propagate to the topic from upstream, without passing through a subtopology that has an input with
+    /// more partitions.
     fn can_yield(&self, topic: &Arc<str>, count: i32, fixed: &PartitionCounts) -> bool {
         let (mut topics, mut visited) = (vec![topic], BTreeSet::new());
         while let Some(topic) = topics.pop() {

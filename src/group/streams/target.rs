@@ -70,8 +70,8 @@ fn warmups(duties: &Duties) -> impl Iterator<Item = &Task> {
 /// Subtopology ids by process id.
 type IdleSubtopologies = BTreeMap<Arc<str>, BTreeSet<Arc<str>>>;
 
-/// The subtopologies in which a process has warmed up a task of unknown lag, and had nothing to restore. Their other tasks probably have
-/// nothing to restore either, and measuring them a few at a time would take seconds per round.
+/// For each process, the subtopologies in which it has warmed up a task of unknown lag and had nothing to restore. The other tasks of those
+/// subtopologies probably have nothing to restore either, and measuring them a few at a time would take seconds per round.
 fn idle_subtopologies(draft: &Draft) -> IdleSubtopologies {
     let mut idle = IdleSubtopologies::new();
     for member in draft.group.members() {
@@ -102,7 +102,7 @@ fn spec(draft: &Draft, member: &Member, idle: &IdleSubtopologies) -> MemberSpec 
         tags: tags
             .map(|tag| member.metadata.tags.get(tag).cloned())
             .collect(),
-        // A member with a warm-up task reported its progress to a previous coordinator.
+        // A member that has a warm-up task must have reported its progress before, possibly to a previous coordinator.
         tells_progress: progress.is_some() || warmups(&before).next().is_some(),
         warm: caught_up.chain(warmed_up).cloned().collect(),
         skips_warmup: idle.get(process_id).cloned().unwrap_or_default(),
@@ -138,7 +138,8 @@ pub(super) fn observe_warmups(draft: &mut Draft, member_id: &str) -> bool {
     draft.is_assigned() && warmups(&target).any(|task| is_warmed_up(draft, member_id, task))
 }
 
-/// The upper limit for the member's heartbeat and report intervals. A client reports a known lag by itself once the lag is acceptable.
+/// The upper limit for the member's heartbeat and offset report intervals. It applies only while a warm-up task's lag is unknown, because a client
+/// that knows its lag reports it as soon as it is acceptable.
 pub(super) fn max_interval_ms(draft: &Draft, member_id: &str) -> i32 {
     let target = draft.group.target(member_id);
     let has_unknown_lag = warmups(&target).any(|task| lag(draft, member_id, task).is_none());

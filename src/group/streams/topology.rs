@@ -16,7 +16,7 @@ pub type Pairs = Vec<(Arc<str>, Arc<str>)>;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Topology {
     pub epoch: i32,
-    /// By id.
+    /// Sorted by id.
     pub subtopologies: Vec<Subtopology>,
 }
 

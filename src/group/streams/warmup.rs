@@ -12,12 +12,12 @@ use dohle_base::state_machine::Tick;
 pub(super) const REPORT_INTERVAL_MS: i32 = 500;
 /// The task moves after this time in any case, so a member that cannot catch up does not keep the group unbalanced.
 const TIMEOUT_MS: i64 = 600_000;
-/// Shorter, because heavy traffic cannot be distinguished from a restoration.
+/// The timeout if the lag is unknown. It is shorter, because heavy traffic cannot be distinguished from a restoration.
 const UNKNOWN_LAG_TIMEOUT_MS: i64 = 30_000;
 /// How long a member may take to open the task's stores. Measuring starts earlier if the member reports an end offset.
 const STARTUP_MS: i64 = 5_000;
 const WINDOW_MS: i64 = 2_000;
-/// A position that advances further than this in one window belongs to a restoration.
+/// If the position advances by more than this many records in one window, the member is considered to be restoring state.
 const RESTORING_RECORDS: i64 = 10_000;
 
 /// The soft state of one warm-up task.

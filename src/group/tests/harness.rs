@@ -330,7 +330,7 @@ impl Harness {
     pub fn check_against_log(&self) {
         let rebuilt = self.rebuilt();
         assert_eq!(self.hard, rebuilt);
-        // One view was updated by every record, and the other is built from the store.
+        // The live state's offsets view was updated record by record, whereas the rebuilt state's view is built from the offset store.
         assert_eq!(self.hard.offsets(), rebuilt.offsets());
         if self.uncommitted {
             return;

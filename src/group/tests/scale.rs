@@ -19,7 +19,7 @@ use dohle_controller::command::Command as ControllerCommand;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::testing::{cluster_of, make, run, topic};
 
-/// Unlike `Harness`, it does not check every group after every step.
+/// A test driver for a shard. Unlike `Harness`, it does not check every group after every step.
 struct Shard {
     hard: GroupCoordinatorState,
     soft: GroupCoordinatorShard,

@@ -23,8 +23,8 @@ use dohle_base::disk::storage::{File, OpenMode, read_exact_at};
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_protocol::record_batch::{BatchError, BatchHeader, Batches, ensure_crc};
 
-/// A compressed batch is decompressed in one piece. A batch above this limit, which no client produces by accident, is kept unchanged, so that
-/// it neither exhausts the broker's memory nor blocks compaction.
+/// The limit on a batch's decompressed size, since a batch is decompressed in one piece. A larger batch, which no client produces by accident, is
+/// kept unchanged, so that it neither exhausts the broker's memory nor blocks compaction.
 pub(super) const MAX_DECOMPRESSED_BYTES: usize = if cfg!(test) { 1 << 20 } else { 256 << 20 };
 
 /// Why a cleaning stopped early.
@@ -240,7 +240,8 @@ impl Cleaner {
     }
 }
 
-/// The position at which to start scanning for an offset. Avoids the log's own segments, which would recreate a missing file.
+/// The position at which to start scanning for an offset. Reads the index file directly, because the log's own segment objects would recreate a
+/// missing file.
 fn position_of(
     plan: &CleaningPlan,
     segment: &PlannedSegment,
@@ -298,7 +299,7 @@ impl Source {
             io::ErrorKind::NotFound => CleanError::Aborted,
             _ => error.into(),
         })?;
-        // The copy gets new checksums, so it must not take over a damaged offset or epoch.
+        // Verify the segment first. The copy gets new checksums, which would make a damaged offset or epoch look valid.
         segment
             .verifier
             .require_sound()
@@ -346,7 +347,7 @@ impl Source {
             for batch in Batches::new(buffer) {
                 match batch {
                     Ok((header, batch)) => {
-                        // No CRC covers the base offset.
+                        // Check the offsets, because the batch's CRC does not cover the base offset.
                         let (first, last) = (header.base_offset, header.last_offset());
                         if first < next_offset || last < first || last >= self.end_offset {
                             let error = BatchError::invalid("batch offsets are out of order");

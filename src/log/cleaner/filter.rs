@@ -62,7 +62,7 @@ pub(super) struct BatchFilter {
     written: Vec<u8>,
 }
 
-/// A retained record: its byte range and its delta.
+/// A retained record: its byte range and its timestamp delta.
 #[derive(Debug, Clone, Copy)]
 struct RetainedRecord {
     start: usize,

@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn whole_segments_between_the_last_cleaning_and_the_bound() {
         let table = [
-            // checkpoint, bound: first dirty, first uncleanable, clean bytes, cleanable bytes
+            // Each row maps (checkpoint, bound) to (first dirty, first uncleanable, clean bytes, cleanable bytes).
             ((None, 50), (10, 40, 0, 700)),
             ((None, 10), (10, 10, 0, 0)),
             ((None, 29), (10, 20, 0, 100)),

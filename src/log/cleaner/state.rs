@@ -1,7 +1,7 @@
 //! A log's compaction state: the offset up to which it is clean, and whether a compaction is running.
 //!
-//! Only one compaction runs at a time, and retention is paused meanwhile. Truncation, deletion and a move to another directory do not wait.
-//! They cancel the compaction, which notices before its next buffer or, at the latest, before the swap.
+//! Only one compaction runs at a time, and retention is paused meanwhile. Truncation, deletion and a move to another directory do not wait for the
+//! compaction, but cancel it. The compaction notices this before it reads its next buffer or, at the latest, before the swap.
 
 use std::collections::HashMap;
 use std::io;
@@ -122,7 +122,7 @@ impl PartitionLog {
         self.cleaning.uncleanable = true;
     }
 
-    /// The damage that may have made the log uncleanable is gone.
+    /// Allows cleaning again, after the damage that may have made the log uncleanable is repaired.
     pub fn resume_cleaning(&mut self) {
         self.cleaning.uncleanable = false;
     }
@@ -156,7 +156,7 @@ impl PartitionLog {
         self.would_clean(high_watermark, now).map(Some)
     }
 
-    /// Like `cleanable`, but also for an uncleanable log, where it gives the part that stays dirty.
+    /// Like `cleanable`, but also works for an uncleanable log, for which it returns the range that stays dirty.
     pub fn would_clean(
         &mut self,
         high_watermark: Offset,

@@ -81,7 +81,8 @@ fn rename_if_exists(storage: &dyn Storage, from: &Path, to: &Path) -> io::Result
 }
 
 impl PartitionLog {
-    /// The manifest that `swap_cleaned` needs on disk. A caller that writes it first keeps the partition's lock free meanwhile.
+    /// Returns the manifest update that must be on disk before `swap_cleaned`. The caller can write it beforehand without holding the partition's
+    /// lock.
     pub fn announce_swap(
         &mut self,
         cleaned: &CleanedSegment,

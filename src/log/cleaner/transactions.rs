@@ -159,7 +159,7 @@ mod tests {
             (marker(5, 2, ABORT), false),
             (data(6, 1, true), true),
             (marker(7, 1, ABORT), false),
-            // Committed: the producer's aborted transaction is over.
+            // This batch is not discarded, because the producer's aborted transaction has already ended.
             (data(8, 2, true), false),
             (marker(9, 2, COMMIT), false),
             // These markers' transactions have no data left.

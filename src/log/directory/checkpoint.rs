@@ -14,7 +14,8 @@ use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartitio
 pub(crate) const RECOVERY_POINTS: &str = "recovery-point-offset-checkpoint";
 pub(crate) const HIGH_WATERMARKS: &str = "replication-offset-checkpoint";
 pub(crate) const LOG_START_OFFSETS: &str = "log-start-offset-checkpoint";
-/// A second copy: no log can tell from its own files that DeleteRecords has moved its start.
+/// A second copy of the log start offset checkpoint. A log's own files do not show that DeleteRecords has moved its start offset, so the checkpoint
+/// cannot be rebuilt.
 pub(crate) const LOG_START_OFFSETS_COPY: &str = "log-start-offset-checkpoint.copy";
 pub(crate) const CLEANER_OFFSETS: &str = "cleaner-offset-checkpoint";
 pub(crate) const LEADER_EPOCHS: &str = "leader-epoch-checkpoint";
@@ -35,7 +36,7 @@ pub(crate) fn read_text(storage: &dyn Storage, path: &Path) -> io::Result<Option
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// A file that is read whole, and that the log can do without.
+/// A file that is read in one piece, and whose loss the log can tolerate.
 #[derive(Debug)]
 pub(crate) enum SmallFile {
     Missing,
@@ -100,7 +101,8 @@ pub(crate) struct Offsets {
 }
 
 const NUMBER: &str = "#number";
-/// Like the number, it stands in the place of a topic. It covers the other entries, and comes before the topics so that it survives a truncation.
+/// The name of the checksum entry. Like the checkpoint number, it is stored as a pseudo-topic. The checksum covers all other entries, and precedes
+/// the topics so that it survives if the file is truncated.
 const CHECKSUM: &str = "#crc32c";
 
 fn checksum<'a>(lines: impl Iterator<Item = &'a str>) -> u32 {

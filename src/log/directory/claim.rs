@@ -23,7 +23,7 @@ const KAFKAS_OWN: [&str; 2] = ["__cluster_metadata-0", "bootstrap.checkpoint"];
 pub struct Admitted {
     /// `log.dirs.allow.other.files`: a new directory may contain unrelated files.
     pub other_files: bool,
-    /// Other nodes have the metadata that the first directory has lost.
+    /// The first directory may have lost its metadata, because other nodes can supply it.
     pub lost_metadata: bool,
 }
 

@@ -11,7 +11,7 @@ use dohle_base::disk::log_dir::META_PROPERTIES;
 use dohle_base::disk::storage::{Storage, write_atomically};
 use dohle_base::types::NodeId;
 
-/// How the names of the files start that hold promises or history.
+/// The name prefixes of the files that hold ZAB promises or history.
 const ENSEMBLE_FILES: [&str; 5] = [
     "acceptedEpoch",
     "currentEpoch",
@@ -40,7 +40,8 @@ impl LogManager {
         Ok((owner == Some(node.to_string())).then_some(dir))
     }
 
-    /// For a node that can fetch the metadata from other nodes. Must be called before `claim`, which rejects a single node that has lost its metadata.
+    /// Gives the first directory a new id if its `zab` directory is missing. Use it only on a node that can fetch the metadata from other nodes. Must
+    /// be called before `claim`, which rejects a single node that has lost its metadata.
     pub fn forget_lost_vote(&self) -> Result<(), OpenError> {
         let Some(dir) = self.dirs().first().map(|dir| dir.path()) else {
             return Ok(());

@@ -36,7 +36,7 @@ pub(crate) const ENTRY_HEADER_BYTES: usize = 16 + 4 + 1 + 8 + 4;
 pub(crate) enum EntryKind {
     /// Batches that start at an offset.
     Batches = 0,
-    /// Invalidates the log's earlier entries. Its own files contain all its remaining data.
+    /// Invalidates the log's earlier entries. The log's own files contain all of its remaining data.
     Void = 1,
 }
 
@@ -131,8 +131,8 @@ impl Journal {
         group_bytes(parts, bytes) <= self.capacity
     }
 
-    /// Continues at the start of the other file, whose contents are no longer needed. A group must be written right afterwards. A skipped file
-    /// would keep its old entries, while the entries that invalidate them were overwritten.
+    /// Continues at the start of the other file, whose contents are no longer needed. The caller must write a group right afterward. Otherwise a
+    /// later switch would leave this file's old entries in place while overwriting the entries that invalidate them.
     pub fn switch(&self) {
         let mut writing = self.writing.lock();
         writing.active = 1 - writing.active;
@@ -183,8 +183,8 @@ impl Journal {
         self.left.lock().insert(id, generation);
     }
 
-    /// Call this before creating a log or a copy that may have been in this directory before, to invalidate its old entries. All departed logs
-    /// are invalidated together, so that many returning logs need only one sync.
+    /// Call this before creating a log or a copy that may have been in this directory before, to invalidate its old entries. The entries of all logs
+    /// that have left the directory are invalidated together, so that many returning logs need only one sync.
     pub fn log_comes(&self, id: JournalKey) -> Result<(), JournalError> {
         let _coming = self.coming.lock();
         let all = self.left.lock().clone();
@@ -234,8 +234,8 @@ impl Journal {
         self.storage.file_system(&self.dir).ok()
     }
 
-    /// The work that prepares a file: it makes the file's name and full length durable, because a sync is cheap only if it changes no metadata.
-    /// Run it once, off the latency-sensitive path.
+    /// Returns the task that prepares a file. The task makes the file's name and full length durable, because a sync is cheap only if it changes no
+    /// file system metadata. Run it once, off the latency-sensitive path.
     pub fn preparation(
         &self,
         which: usize,

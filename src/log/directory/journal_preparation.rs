@@ -76,7 +76,7 @@ pub(crate) fn fill(file: &dyn File, length: u64, urgency: &Urgency) -> io::Resul
         let started = Instant::now();
         file.write_at(&mut [IoSlice::new(chunk)], position)?;
         position += chunk.len() as u64;
-        // One sync of the whole file would delay every other flush on the disk for as long as it takes.
+        // Sync in steps, because one sync of the whole file would delay every other flush on the disk until it finished.
         if position < length {
             file.sync_data()?;
         }

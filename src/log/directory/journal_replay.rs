@@ -52,7 +52,7 @@ struct Group {
 }
 
 impl Groups {
-    /// Returns false if the disk cannot read the bytes. The logs' own files or other replicas have the batches then.
+    /// Returns false if the disk cannot read the bytes. The batches must then come from the logs' own files or from other replicas.
     fn read(&self, into: &mut [u8], position: u64) -> io::Result<bool> {
         match read_exact_at(&*self.file, into, position) {
             Err(error) if is_unreadable(&error) => Ok(false),
@@ -237,7 +237,7 @@ impl JournalContents {
             let mut bytes = vec![0; entry.len];
             read_exact_at(&*entry.file, &mut bytes, entry.position)?;
             match append_missing(log, &bytes) {
-                // An outdated journal file. Its batches belong to a log that was truncated since.
+                // A stale journal file. Its batches belong to a log that has since been truncated.
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                     dohle_base::warn!(partition = %log.topic_partition(), %error, "ignoring journal entries that do not match the log");
                     break;
@@ -252,11 +252,11 @@ impl JournalContents {
     }
 }
 
-/// The journal's copy of one log's last batches, in the role of another replica.
+/// Presents the journal's copy of one log's last batches to a repair, as if it were another replica.
 struct JournalSource<'a>(&'a [Journaled]);
 
 impl ReplicaSource for JournalSource<'_> {
-    /// The second one is never reachable, so that nothing is given up that a real replica may have.
+    /// The second replica is always unreachable, so that the repair abandons no offsets that a real replica may have.
     fn replicas(&self) -> Vec<NodeId> {
         vec![NodeId(0), NodeId::NONE]
     }
@@ -283,7 +283,7 @@ impl ReplicaSource for JournalSource<'_> {
     }
 }
 
-/// Refills the damaged ranges that the journal has, before it is emptied.
+/// Repairs the damaged ranges whose batches are in the journal, before the journal is emptied.
 fn repair_from_journal(log: &mut PartitionLog, entries: &[Journaled]) -> io::Result<()> {
     let first = entries.first().map_or(Offset(i64::MAX), |entry| entry.from);
     let damaged = log.damage().into_iter();

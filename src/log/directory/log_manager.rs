@@ -172,7 +172,7 @@ impl LogManager {
         &self.storage
     }
 
-    /// In the configured order. The first holds the metadata.
+    /// The directories, in configured order. The first holds the metadata.
     pub fn dirs(&self) -> &[Arc<LogDir>] {
         &self.dirs
     }

@@ -12,15 +12,15 @@ use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at, write_atomical
 use dohle_base::types::NodeId;
 
 const COPY: &str = "meta.properties.copy";
-/// The last damaged original.
+/// The name under which the most recent damaged original is kept.
 const DAMAGED: &str = "meta.properties.damaged";
 const CHECKSUM_PREFIX: &str = "#crc32c=";
 const KEYS: [&str; 4] = ["cluster.id=", "directory.id=", "node.id=", "version="];
 const MAX_BYTES: u64 = 64 << 10;
 
 impl LogManager {
-    /// Restores each damaged or missing `meta.properties` of this node, before `claim`. Returns the restored files.
-    /// `plain` is the unwatched storage, on which a read error does not take the directory offline.
+    /// Restores each damaged or missing `meta.properties` of this node, before `claim`. Returns the restored files. `plain` is the storage without
+    /// I/O error monitoring, on which a read error does not take the directory offline.
     pub fn restore_identities(
         &self,
         plain: &dyn Storage,
@@ -37,7 +37,7 @@ impl LogManager {
             };
             if plain.exists(&path) {
                 let kept = dir.path().join(DAMAGED);
-                // An earlier one may be anything that could not be read, a directory included.
+                // Remove an earlier damaged original, which may be a file or even a directory.
                 let _ = plain.remove_dir_all(&kept);
                 let _ = plain.remove_file(&kept);
                 plain.rename(&path, &kept).map_err(OpenError::at(&path))?;

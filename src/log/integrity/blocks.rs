@@ -1,12 +1,13 @@
 //! The blocks of one segment: where each ends, its checksum, and whether it is damaged.
 //!
-//! Invariants: blocks follow each other without a gap, from position 0 to the segment's size; their end offsets never decrease; every
-//! block but an unchecked one begins and ends at a batch boundary. A damaged block may have no bytes, or no offsets.
+//! Invariants: blocks follow each other without a gap, from position 0 to the segment's size; their end offsets never decrease; every block except an
+//! unchecked one begins and ends at a batch boundary. A damaged block may have no bytes, or no offsets.
 
 use dohle_base::types::Offset;
 use dohle_protocol::record_batch::BatchHeader;
 
-/// A block is closed when it reaches this size. It bounds the extra bytes that a cold read verifies; a terabyte has 8 MB of blocks.
+/// A block is closed when it reaches this size. The size bounds the extra bytes that a cold read verifies. A terabyte of data needs 8 MB of block
+/// entries.
 pub(crate) const BLOCK_BYTES: u32 = if cfg!(test) { 4 << 10 } else { 4 << 20 };
 
 /// A boundary between two batches.
@@ -34,8 +35,8 @@ pub struct Block {
 }
 
 impl Block {
-    /// Offsets up to `end` that have no batch, where no checksum tells a loss from compaction or retention. The block counts as damaged
-    /// until the other replicas have answered. It has no bytes, and the checksum of no batches.
+    /// A block for the offsets up to `end` that have no batch, when no checksum shows whether they were lost or were removed by compaction or
+    /// retention. The block counts as damaged until the other replicas have responded. It has no bytes, and its checksum is that of an empty block.
     pub(crate) fn suspected_gap(end: Point) -> Self {
         let state = BlockState::Damaged(Some(0));
         Self { end, state }
@@ -63,7 +64,7 @@ impl Block {
     }
 }
 
-/// Adds a batch to a block's checksum. The batch's own CRC stands for the rest of its bytes.
+/// Adds a batch to a block's checksum. Only the header is read, because it includes the batch's own CRC, which covers the remaining bytes.
 pub(crate) fn add_to_checksum(checksum: u32, header: &BatchHeader) -> u32 {
     let mut fields = [0; 20];
     let (base_offset, rest) = fields.split_at_mut(8);
@@ -162,7 +163,7 @@ impl Blocks {
         self.is_sealed = false;
     }
 
-    /// Adds a sound batch at the end.
+    /// Appends an intact batch.
     pub fn append(&mut self, header: &BatchHeader) {
         let size = u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX);
         let previous = self.end();
@@ -200,7 +201,7 @@ impl Blocks {
         self.list.truncate(index);
     }
 
-    /// Marks every block that does not fit into a file of `len` bytes. Returns whether there was one.
+    /// Marks as damaged every block that extends beyond a file of `len` bytes. Returns whether there was such a block.
     pub(crate) fn mark_missing_beyond(&mut self, len: u32) -> bool {
         let from = self.index_at(len);
         let missing = self.list.get_mut(from..).unwrap_or_default();

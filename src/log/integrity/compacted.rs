@@ -41,8 +41,8 @@ pub(super) struct CompactedLog {
 /// How far the local log is compacted, from the damaged segment on.
 #[derive(Debug)]
 struct Progress {
-    /// The checkpoint, or the end of the last trace of compaction. The checkpoint alone misses an interrupted pass, and a log that was
-    /// copied from a compacted leader.
+    /// The cleaner checkpoint or, if later, the end of the last evidence of compaction in the log. The checkpoint alone misses an interrupted pass,
+    /// and a log that was copied from a compacted leader.
     until: Offset,
     markers: HashSet<Offset>,
     damaged: Vec<Range<Offset>>,
@@ -92,7 +92,7 @@ fn is_whole(header: &BatchHeader) -> bool {
 
 #[derive(Debug, Default)]
 struct OpenTransaction {
-    /// Base offsets, within `Obsolete::offsets`.
+    /// The base offsets of the transaction's batches within `Obsolete::offsets`.
     batches: Vec<Offset>,
     records: Vec<(u128, Offset)>,
 }
@@ -106,7 +106,7 @@ struct Obsolete {
     /// For each key of the range, its last committed record below `Progress::until`.
     latest: HashMap<u128, Offset>,
     aborted: HashSet<Offset>,
-    /// Committed batches whose marker has expired locally. Only their tombstones are not superseded.
+    /// Committed batches whose marker the local cleaner has already removed. All of their records except tombstones are superseded.
     unmarked: HashSet<Offset>,
     open: HashMap<ProducerId, OpenTransaction>,
 }
@@ -198,9 +198,10 @@ pub(super) struct Splice<'a> {
     span: Range<Offset>,
     progress: Option<Progress>,
     obsolete: Option<Obsolete>,
-    /// The replicas whose batches have gaps, with the end of the last such batches.
+    /// The replicas whose compaction is ahead of this log's, as shown by gaps in their batches. Each maps to the end offset of the last batches with
+    /// gaps.
     ahead: BTreeMap<NodeId, Offset>,
-    /// `ahead` can no longer grow.
+    /// Pruning has started, so `ahead` can no longer grow.
     has_pruned: bool,
 }
 
@@ -223,8 +224,8 @@ impl<'a> Splice<'a> {
         }
     }
 
-    /// Adapts the batches that `replica` has at `offsets`. Returns those to write, and the offset up to which they are complete. `None` if
-    /// this replica cannot be used now.
+    /// Adapts the batches that `replica` has at `offsets` to this log's state of compaction. Returns the batches to write, and the offset up to which
+    /// they are complete. Returns `None` if this replica cannot be used now.
     pub(crate) fn adapt(
         &mut self,
         replica: NodeId,
@@ -255,7 +256,7 @@ impl<'a> Splice<'a> {
         Ok(Some((kept, end)))
     }
 
-    /// Makes `obsolete` cover the start of `offsets`. Returns false if the replica is unreachable, or lacks records that it needs for that.
+    /// Extends `obsolete` to cover the start of `offsets`. Returns false if the replica is unreachable, or lacks records that are needed to do so.
     fn find_obsolete(&mut self, replica: NodeId, offsets: &Range<Offset>) -> io::Result<bool> {
         let covers =
             |known: &Obsolete| known.replica == replica && known.offsets.contains(&offsets.start);
@@ -283,7 +284,8 @@ impl<'a> Splice<'a> {
                     obsolete.observe(&header, &batch, local)?;
                     header.next_offset()
                 }
-                // Replicas that are damaged in different places must still repair each other.
+                // The replica lacks this range, so use the local log's batches for it. Replicas that are damaged in different places must still be
+                // able to repair each other.
                 ReadOutcome::Unknown(until) => {
                     walk_log(
                         &self.log.segments,
@@ -324,7 +326,7 @@ impl<'a> Splice<'a> {
 #[derive(Default)]
 pub(super) struct Pruner<'a> {
     readers: Vec<(ReplicaReader<'a>, Offset)>,
-    /// The cause of the error that `prune` has returned, if that is a replica.
+    /// The unreachable replica, if that caused the error that `prune` returned.
     pub unreachable: Option<NodeId>,
 }
 
@@ -333,7 +335,8 @@ impl Pruner<'_> {
         self.readers.is_empty()
     }
 
-    /// `None` if the batch stays as it is. An empty result removes the batch. Markers stay, because the transaction index refers to them.
+    /// Returns the batch without the records that the source has removed: `None` if the batch is unchanged, and an empty result if it is removed
+    /// entirely. Markers are kept, because the transaction index refers to them.
     pub fn prune(&mut self, batch: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let mut pruned: Option<Vec<u8>> = None;
         for (reader, until) in &mut self.readers {
@@ -353,7 +356,7 @@ impl Pruner<'_> {
             if theirs.base_offset > ours.last_offset() {
                 return Ok(Some(Vec::new()));
             }
-            // The empty batch of a skip proves nothing about the records.
+            // An empty batch that was written by `dohle log skip` does not show that compaction removed the records.
             let is_same_batch = theirs.base_offset == ours.base_offset
                 && theirs.last_offset() == ours.last_offset()
                 && (theirs.records_count > 0 || theirs.max_timestamp != TimestampMs::NONE);

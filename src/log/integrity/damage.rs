@@ -1,4 +1,4 @@
-//! The damage that a log knows of, and the verifiers that look for more.
+//! The known damage in a log, and the verifiers that look for more.
 
 use std::io;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use crate::partition::partition_log::PartitionLog;
 use dohle_base::types::Offset;
 use dohle_explain::damage::{DamagedFile, OffsetRange};
 
-/// Offsets that cannot be read from this replica. Reads return it inside an `io::Error`.
+/// Offsets that cannot be read from this replica. A failed read returns this value inside an `io::Error`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub struct DamagedRange {
     pub file: PathBuf,
@@ -128,7 +128,7 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Lets every read pass without verification, as it did before there were checksums.
+    /// Disables verification for all reads.
     #[cfg(any(test, feature = "test-hooks"))]
     pub fn trust_files(&self) {
         self.segments

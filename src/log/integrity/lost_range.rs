@@ -1,8 +1,8 @@
-//! What a damaged range means for the producers and transactions of a log that is replayed across it.
+//! Handles producer and transaction state when a log is replayed across a damaged range.
 //!
-//! The range may hide transaction markers. Without them, a transaction would take the outcome of its producer's next one. So a replay ends
-//! the open transactions as the previous transaction index proves, and records in the new index what it cannot prove. These *placeholder*
-//! entries have negative producer ids, which match no batch, and stay until the range is repaired or skipped.
+//! The range may hide transaction markers. Without its marker, a transaction would take the outcome of its producer's next transaction. A replay
+//! therefore ends each open transaction whose outcome the previous transaction index proves, and records the uncertain cases in the new index. These
+//! *placeholder* entries have negative producer ids, which match no batch, and stay until the range is repaired or skipped.
 
 use std::io;
 use std::ops::Range;
@@ -17,7 +17,7 @@ use dohle_protocol::record_batch::BatchHeader;
 
 /// A marker has 78 bytes, and a few more once the cleaner has given it a delete horizon.
 pub(super) const MAX_MARKER_BYTES: u32 = 90;
-/// The placeholder for offsets whose abort markers the index may lack.
+/// The placeholder for a range of offsets whose abort markers may be missing from the index.
 const INCOMPLETE: ProducerId = ProducerId(-1);
 /// Like `INCOMPLETE`, but starting at the first offset of a transaction whose outcome is therefore unknown.
 const UNDECIDED: ProducerId = ProducerId(-2);
@@ -27,7 +27,7 @@ impl AbortedTxn {
         self.producer_id.0 < 0
     }
 
-    /// Whether readers of committed records must not pass this entry's offsets.
+    /// Whether `read_committed` readers must stop before this entry's offsets.
     pub(crate) fn is_undecided(&self) -> bool {
         self.producer_id == UNDECIDED
     }
@@ -40,7 +40,7 @@ impl AbortedTxn {
 #[derive(Debug)]
 pub(crate) struct LostRange {
     pub offsets: Range<Offset>,
-    /// The unverified headers, if they account for every byte and none can be a marker's.
+    /// The unverified batch headers of the range, if they account for every byte and none of them can belong to a transaction marker.
     data_batches: Option<Vec<BatchHeader>>,
 }
 
@@ -54,7 +54,7 @@ impl LostRange {
             headers.push(header);
         }
         let records = |header: &BatchHeader| i64::from(header.last_offset_delta) + 1;
-        // Offsets that no header accounts for may have been a marker's.
+        // An offset that no header accounts for may have belonged to a transaction marker.
         let is_whole = position == end.position
             && headers.iter().map(records).sum::<i64>() >= end.offset.0 - start.offset.0;
         Ok(Self {
@@ -93,7 +93,7 @@ impl LostRange {
             match aborts.iter().find(|txn| txn.producer_id == producer) {
                 Some(txn) if txn.first_offset < start && txn.last_offset >= end => continue,
                 Some(txn) if txn.first_offset < start => {}
-                // The producer's next abort is of a later transaction, so this one was committed.
+                // The producer's next abort belongs to a later transaction, so this transaction was committed.
                 Some(_) if gap.is_none() => {}
                 _ => undecided = undecided.or(Some(first)),
             }
@@ -118,7 +118,7 @@ impl LostRange {
     }
 }
 
-/// No single damaged field, and no zeroed end, makes a marker's header pass.
+/// Whether the header belongs to a data batch. A marker's header fails this test even if any one field is damaged or its end is zeroed.
 fn is_data(header: &BatchHeader) -> bool {
     let has_sequence = header.base_sequence >= 0 || !header.has_producer_id();
     let is_long = header.size_in_bytes() > MAX_MARKER_BYTES as usize;

@@ -22,7 +22,7 @@ use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
 
 const MAGIC: &[u8] = b"DSM\x02";
 
-/// Lists only what is durable.
+/// The contents of a manifest. It lists only durable data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Manifest {
     pub owner: PartitionMetadata,
@@ -132,7 +132,7 @@ fn put_option<T>(out: &mut Vec<u8>, value: &Option<T>, put: impl Fn(&mut Vec<u8>
     value.iter().for_each(|value| put(out, value));
 }
 
-/// The outer `None` is an error.
+/// An outer `None` means that decoding failed.
 fn get_option<T>(input: &mut &[u8], get: impl Fn(&mut &[u8]) -> Option<T>) -> Option<Option<T>> {
     match input.try_get_u8().ok()? {
         0 => Some(None),

@@ -1,12 +1,12 @@
 //! When and how a log writes its manifest.
 //!
-//! Additions may be late: they are written by a log's first flush, by the flush that follows a roll, by the scrubber and at a clean shutdown.
-//! Removals are written first, before the log truncates, deletes or replaces anything that the manifest lists. A log gets a manifest file
-//! before its second segment, so recovery can tell a lost manifest from one that was not written yet.
+//! Additions may be written late: by a log's first flush, by the flush that follows a roll, by the scrubber and at a clean shutdown. Removals are
+//! written in advance, before the log truncates, deletes or replaces anything that the manifest lists. A log gets a manifest file before its second
+//! segment, so recovery can distinguish a lost manifest from one that was not written yet.
 //!
-//! An update is written to `NEXT_MANIFEST` and renamed. A clean shutdown skips the rename, so a valid `NEXT_MANIFEST` is always the newer file.
-//! Both names end in `.tmp` because releases that do not maintain a manifest delete such files when they open a log. After a rollback and
-//! a second upgrade, no stale manifest is left.
+//! An update is written to `NEXT_MANIFEST` and renamed. A clean shutdown skips the rename, so a valid `NEXT_MANIFEST` is always the newer file. Both
+//! names end in `.tmp` because releases that do not maintain a manifest delete such files when they open a log. A downgrade followed by another
+//! upgrade therefore leaves no stale manifest.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -35,7 +35,7 @@ pub(crate) fn read_manifest(
         let manifest = match read_small_file(storage, &path)? {
             SmallFile::Missing => continue,
             SmallFile::Unreadable => None,
-            // Created, but not written or not synced.
+            // The file was created, but not written or not synced.
             SmallFile::Bytes(bytes) if bytes.iter().all(|byte| *byte == 0) => continue,
             SmallFile::Bytes(bytes) => Manifest::decode(&bytes),
         };
@@ -51,7 +51,7 @@ pub(crate) fn read_manifest(
 
 #[derive(Debug, Default)]
 struct Progress {
-    /// Updates up to this number are written or void.
+    /// Updates up to this number have been written or canceled.
     settled: u64,
     /// The newest update that is on disk.
     written: u64,
@@ -62,7 +62,7 @@ struct Progress {
 pub(crate) struct ManifestFile {
     progress: Arc<Mutex<Progress>>,
     last_update: u64,
-    /// The files may list offsets up to this one. `None` if there are no files.
+    /// The manifest files may list offsets up to this one. `None` if there are no manifest files.
     listed_until: Option<Offset>,
     /// The announced replacement, and the number of the first update that has it.
     replacement: Option<(Replacement, u64)>,
@@ -78,7 +78,7 @@ impl ManifestFile {
         }
     }
 
-    /// Voids the updates in progress: the log has moved, or another log is taking its name.
+    /// Cancels the updates in progress, because the log has moved or another log is taking its name.
     pub(crate) fn cancel_updates(&mut self) {
         let mut progress = self.progress.lock();
         self.is_stale |= progress.settled < self.last_update;
@@ -98,7 +98,7 @@ pub struct ManifestUpdate {
     dir: Arc<Path>,
     bytes: Vec<u8>,
     number: u64,
-    /// A log's first manifest is neither synced nor renamed: thousands of logs may have their first flush together.
+    /// A log's first manifest is neither synced nor renamed, because thousands of logs may have their first flush at the same time.
     is_first: bool,
     progress: Arc<Mutex<Progress>>,
 }
@@ -147,7 +147,7 @@ fn can_wait(error: &io::Error) -> bool {
 }
 
 impl PartitionLog {
-    /// The manifest of everything below `durable`. A closing log has written the indexes of its active segment, too.
+    /// Builds the manifest of everything below `durable`. `is_closing` means that the indexes of the active segment have been written too.
     fn build_manifest(&self, durable: Offset, is_closing: bool) -> Manifest {
         let mut segments = Vec::new();
         for (at, segment) in self.segments.iter().enumerate() {
@@ -218,7 +218,7 @@ impl PartitionLog {
             || self.segments.iter().any(|one| one.state().is_changed)
     }
 
-    /// The update that the manifest needs, if any. After a roll it is left to the flush that makes the closed segment durable.
+    /// The update that the manifest needs, if any. After a roll, the update is left to the flush that makes the closed segment durable.
     pub fn manifest_update(&mut self) -> Option<ManifestUpdate> {
         let is_due = self.is_made()
             && !self.has_closed_segment_above(self.flushed)
@@ -239,8 +239,8 @@ impl PartitionLog {
         })
     }
 
-    /// Call before a roll. A new file stays empty until the next update, and means that no closed segment is durable yet. A log that
-    /// already has closed segments gets no such file, because recovery would then truncate at their damage.
+    /// Call before a roll. Creates an empty manifest file, which tells recovery that no closed segment is durable yet. A log that already has closed
+    /// segments gets no empty file, because recovery would then truncate the log at any damage in those segments.
     pub(crate) fn ensure_manifest_file(&mut self) -> io::Result<()> {
         if self.segments.len() == 1 && !self.storage.exists(&self.dir.join(MANIFEST)) {
             let next = self.dir.join(NEXT_MANIFEST);
@@ -279,7 +279,7 @@ impl PartitionLog {
         }
     }
 
-    /// Call before retention deletes segments, so that the next start does not take them for lost.
+    /// Call before retention deletes segments, so that the next startup does not consider them lost.
     pub(crate) fn record_log_start(&mut self) -> io::Result<()> {
         self.manifest.listed_until.get_or_insert(Offset::ZERO);
         self.retract_manifest(self.log_end)
@@ -299,7 +299,7 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Not synced.
+    /// Deletes the manifest files, without syncing the directory.
     pub(crate) fn remove_manifest(&mut self) -> io::Result<()> {
         self.manifest.cancel_updates();
         self.manifest.forget_replacement();
@@ -311,7 +311,8 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Adds a segment that is about to be swapped in. Running the update saves `require_replacement` from writing under the lock.
+    /// Adds a segment that is about to be swapped in. If the caller runs the returned update, `require_replacement` does not have to write under the
+    /// partition's lock.
     pub(crate) fn announce_replacement(
         &mut self,
         segment: SegmentEntry,

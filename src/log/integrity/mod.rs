@@ -1,15 +1,15 @@
 //! Detection and repair of damage in a partition's files.
 //!
-//! A batch's CRC does not cover its base offset, length or leader epoch, and Kafka's indexes have no checksum at all. So every segment
-//! is divided into *blocks* of whole batches, each with a checksum over the uncovered header fields (`blocks`). The *manifest* stores
-//! the blocks and the checksums of the indexes beside Kafka's files (`manifest`), which also tells a missing file from a deleted one.
+//! A batch's CRC does not cover its base offset, length or leader epoch, and Kafka's indexes have no checksum at all. So every segment is divided
+//! into *blocks* of whole batches, each with a checksum over the uncovered header fields (`blocks`). The *manifest* stores the blocks and the
+//! checksums of the indexes next to Kafka's files (`manifest`). It also distinguishes a lost file from one that was deleted on purpose.
 //!
-//! `scan` compares a block with its bytes. `verify` decides which blocks a read has to check first. A block that fails is marked as
-//! damaged: reads of it return an error, and `repair` rewrites the segment with batches from other replicas. `compacted` fits those
-//! batches into a compacted log, and `skip` replaces the ones that no replica has. `unlisted` looks for losses where no manifest exists yet.
+//! `scan` compares a block with its bytes. `verify` decides which blocks a read has to check first. A block that fails is marked as damaged: reads of
+//! it return an error, and `repair` rewrites the segment with batches from other replicas. `compacted` fits those batches into a compacted log, and
+//! `skip` replaces the ones that no replica has. `unlisted` looks for lost data where no manifest exists yet.
 //!
-//! Invariants: the log end never moves back below a block that the manifest lists; the manifest stops listing bytes before the log
-//! deletes or replaces them; damaged bytes stay on disk until they are replaced or an operator skips them.
+//! Invariants: the log end never moves back below a block that the manifest lists; the manifest stops listing bytes before the log deletes or
+//! replaces them; damaged bytes stay on disk until they are replaced or an operator skips them.
 
 pub(crate) mod blocks;
 mod compacted;

@@ -66,7 +66,7 @@ pub fn verify_stopped(
             Err(error) => report.add_error(format!("cannot verify {}: {error}", path.display())),
         }
     }
-    // After a crash the checkpoint may still list a deleted topic.
+    // Check only directories that were shut down cleanly. After a crash, the checkpoint may still list a deleted topic.
     for dir in log_dirs.iter().filter(|dir| dir.is_clean) {
         for (name, end) in &dir.recovery_points.by_name {
             let is_present = log_dirs.iter().any(|dir| dir.folders.contains_key(name));
@@ -157,7 +157,7 @@ struct Folder<'a> {
     is_clean: bool,
     recovery_point: Offset,
     log_start: Offset,
-    /// The log has gaps between its offsets that are no damage.
+    /// The log is compacted, so gaps between its offsets are not damage.
     is_compacted: bool,
     damage: Vec<DamagedRange>,
 }

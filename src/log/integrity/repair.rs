@@ -1,7 +1,7 @@
-//! Repairs a segment by writing a new one: sound blocks are copied, damaged ones are refilled, and all indexes are rebuilt.
+//! Repairs a segment by writing a new one: intact blocks are copied, damaged ones are refilled, and all indexes are rebuilt.
 //!
-//! The new segment is swapped in like a compacted one, and a repair takes the cleaner's slot: retention waits for it, and a truncation or
-//! a move cancels it. The copy runs without the partition's lock. A range that cannot be refilled keeps its bytes and stays damaged.
+//! The new segment is swapped in like a compacted one, and a repair reserves the log as the cleaner does: retention waits for the repair, and a
+//! truncation or a move cancels it. The copy runs without the partition's lock. A range that cannot be refilled keeps its bytes and stays damaged.
 
 use std::io;
 use std::ops::Range;
@@ -31,13 +31,13 @@ use dohle_base::types::{Offset, TimestampMs};
 #[derive(Debug)]
 pub struct RepairPlan {
     segment: StoredSegment,
-    /// The log's own descriptor, which still reads a file that was deleted.
+    /// The log's own file descriptor, which can still read the file if it was deleted.
     file: Arc<dyn File>,
     has_damaged_index: bool,
     /// The producer state at the segment's start, if `Target` needs it.
     producers: Option<ProducerStateManager>,
     compacted: Option<CompactedLog>,
-    /// From this segment on, for a compacted log whose indexes are sound.
+    /// The aborted transactions from this segment on. Set only for a compacted log whose transaction indexes are intact.
     all_aborted: Option<Vec<AbortedTxn>>,
     skip: Option<SkipPlan>,
     epochs: LeaderEpochCache,
@@ -50,9 +50,9 @@ pub struct RepairPlan {
 #[derive(Debug)]
 pub struct Rewritten {
     segment: CleanedSegment,
-    /// The other replicas have deleted everything below.
+    /// The other replicas have deleted all records below this offset.
     log_start: Option<Offset>,
-    /// Transactions from this offset on may have another outcome than the log has assumed.
+    /// Transactions from this offset on may have a different outcome than the log has assumed.
     replay_from: Option<Offset>,
 }
 
@@ -72,14 +72,14 @@ pub struct Repaired {
     replay_from: Option<Offset>,
 }
 
-/// A part of the new segment that stands for damaged bytes.
+/// A part of the new segment that takes the place of damaged bytes.
 #[derive(Debug)]
 enum Piece {
     Batches(Vec<Bytes>),
     Deleted(Offset),
     /// A suspected gap that no replica can fill.
     Gap(Range<Offset>),
-    /// Holds the old bytes and their offsets.
+    /// A range that the operator has skipped. Holds the position and offsets of the old bytes.
     Skipped(Point, Block),
     StillDamaged(Point, Block),
 }
@@ -95,7 +95,7 @@ impl PartitionLog {
         }
     }
 
-    /// Takes the cleaner's slot, which `end_repair` frees. `None` if the segment is gone or not ready.
+    /// Reserves the log as the cleaner does, until `end_repair`. Returns `None` if the segment is gone or not ready.
     pub fn begin_repair(
         &mut self,
         base_offset: Offset,
@@ -126,7 +126,7 @@ impl PartitionLog {
             !self.are_producers_unknown(),
         );
         if self.storage.exists(&segment.path(".log")) {
-            // An operator may have restored the file.
+            // Close the file so that it is reopened, because an operator may have restored it.
             segment.close_file();
         }
         let has_damaged_index = segment.state().damaged_index.is_some();
@@ -173,7 +173,7 @@ impl PartitionLog {
         Ok(new.segment)
     }
 
-    /// A whole swap, while no other thread uses the log. Blocks on the disk.
+    /// Performs all steps of a swap. No other thread may use the log meanwhile. Blocks on the disk.
     pub(crate) fn swap_now(&mut self, new: Rewritten) -> io::Result<()> {
         let segment = self.prepare_swap(new)?;
         let old = self.swap_cleaned(segment, TimestampMs(0));
@@ -246,7 +246,7 @@ impl RepairPlan {
         Ok(repaired)
     }
 
-    /// `probe` finds the segments that change, and `pruner` changes them.
+    /// `probe` finds the earlier segments that need pruning, and `pruner` rewrites them.
     fn prune_earlier_segments(
         &self,
         probe: &mut Pruner<'_>,
@@ -408,14 +408,15 @@ impl<'a> Refill<'a> {
         Ok(plan.has_damaged_index && self.can_index(segment.blocks.has_damage()))
     }
 
-    /// Abort markers may be among the damaged batches. The transaction index waits for them as long as they may still turn up.
+    /// Whether the transaction index can be rebuilt now. Abort markers may be among the damaged batches, so the rebuild is postponed while an
+    /// unreachable replica may still supply them.
     fn can_index(&self, has_damage: bool) -> bool {
         self.plan.segment.aborted.is_some()
             || !has_damage
             || self.replicas.shortfall.unreachable.is_empty()
     }
 
-    /// Rehearses the repair of a compacted log, to learn which sources are ahead of it.
+    /// Does a dry run of the repair of a compacted log, to learn which sources have compacted further than this log.
     fn pruners(&mut self) -> io::Result<[Pruner<'a>; 2]> {
         let plan = self.plan;
         if self.splice.is_some() {
@@ -525,7 +526,7 @@ impl<'a> Refill<'a> {
             {
                 match self.ask_backup(start, block)? {
                     BackupOffer::Block(batches) => return sink(Piece::Batches(batches)).map(drop),
-                    // Salvaging would split the block, whose checksum the backup needs.
+                    // Wait for the backup. Salvaging would split the block, and the whole block's checksum is needed to verify the backup's batches.
                     BackupOffer::Unreachable => *is_final = false,
                     BackupOffer::Nothing => {}
                 }
@@ -573,7 +574,7 @@ impl<'a> Refill<'a> {
         Ok(())
     }
 
-    /// The piece at the start of `missing`, which no other replica has, and the offset at which it ends.
+    /// Returns the piece to write at the start of `missing`, a range that no other replica has, and the offset at which that piece ends.
     fn without_replicas(
         &self,
         salvaged: &[FoundBatch],

@@ -1,7 +1,7 @@
-//! Where the batches of a damaged range come from: other replicas first, then what is left of the local bytes.
+//! The sources for the batches of a damaged range: other replicas first, then the local bytes that are still intact.
 //!
-//! A batch from another replica is accepted only if its leader epoch is the one that this log has recorded for its offset. Two batches
-//! with the same epoch and offset are the same batch, whether or not the other replica is in sync.
+//! A batch from another replica is accepted only if its leader epoch is the one that this log has recorded for its offset. Two batches with the same
+//! epoch and offset are the same batch, whether or not the other replica is in sync.
 
 use std::io;
 
@@ -28,12 +28,12 @@ const MAGIC_POSITION: usize = 16;
 
 /// The other replicas of a partition. Calls block.
 pub trait ReplicaSource {
-    /// In the order in which they are asked.
+    /// The replicas, in the order in which they are tried.
     fn replicas(&self) -> Vec<NodeId>;
 
     fn read(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer;
 
-    /// A copy that may be from an earlier compaction or another history. Its batches are used only if a block's checksum proves them.
+    /// A backup, which may reflect an earlier compaction or a different log history. Its batches are used only if they match a block's checksum.
     fn backup(&self) -> Option<&dyn ReplicaSource> {
         None
     }
@@ -47,23 +47,23 @@ pub trait ReplicaSource {
 #[derive(Debug, Clone)]
 pub enum ReplicaAnswer {
     Records {
-        /// Begins with the first batch that ends at or after the offset.
+        /// The batches, starting with the first one that ends at or after the requested offset.
         records: Bytes,
-        /// The producer and first offset of each aborted transaction among them.
+        /// The producer and first offset of each aborted transaction in `records`.
         aborted: Vec<(ProducerId, Offset)>,
     },
-    /// That replica's copy is damaged up to this offset.
+    /// The other replica's copy is damaged up to this offset.
     Damaged {
         until: Offset,
     },
-    /// That replica has no batch up to this offset either, and does not know whether it should have one.
+    /// The other replica has no batch up to this offset either, and does not know whether it should have one.
     SuspectsGap {
         until: Offset,
     },
     Deleted {
         log_start: Offset,
     },
-    /// That replica's log ends before the offset.
+    /// The other replica's log ends before the requested offset.
     Absent,
     Unreachable,
 }
@@ -75,7 +75,7 @@ pub(super) enum Offer {
     Batches(NodeId, Vec<Bytes>, Offset),
     /// Retention or DeleteRecords has removed everything below this offset.
     Deleted(Offset),
-    /// A suspected gap is no loss up to this offset.
+    /// The suspected gap is legitimate up to this offset: no records were lost.
     Gap(Offset),
     /// No replica has a batch below `until`.
     Nothing {
@@ -98,7 +98,8 @@ pub(super) struct Replicas<'a> {
 }
 
 impl Replicas<'_> {
-    /// `wanted` is `from`, or the log start if that is higher. The damage ends at `end`; `is_suspected` if it is only a suspected gap.
+    /// Asks the other replicas for the batches at `wanted`, which is `from`, or the log start if that is higher. The damage ends at `end`.
+    /// `is_suspected` is set if the damage is only a suspected gap.
     pub fn ask(&mut self, from: Offset, wanted: Offset, end: Offset, is_suspected: bool) -> Offer {
         let (mut until, mut is_gap, mut deleted) = (end, false, None);
         let (mut no_better, mut mismatched, mut is_damaged) = (Vec::new(), Vec::new(), false);
@@ -139,7 +140,8 @@ impl Replicas<'_> {
         }
         let have_all_answered = self.shortfall.unreachable.is_empty();
         let is_final = have_all_answered || !no_better.is_empty();
-        // A log that ends before the gap is no evidence, unless the offsets were committed: the batches may not have been replicated yet.
+        // A replica whose log ends before the gap does not confirm the gap, because the batches may not have been replicated yet. The exception is a
+        // gap in committed offsets.
         let is_confirmed =
             is_gap || have_all_answered && (!no_better.is_empty() || until <= self.high_watermark);
         // Damaged bytes on another replica prove that the records existed.
@@ -157,7 +159,7 @@ impl Replicas<'_> {
         }
     }
 
-    /// The very batches of a damaged block of a compacted log, if a replica has them.
+    /// The exact original batches of a damaged block of a compacted log, if a replica has them.
     pub(crate) fn exact_copy(&mut self, start: Point, block: Block) -> Option<Vec<Bytes>> {
         let len = (block.end.position - start.position) as usize;
         if !self.is_compacted || len == 0 {
@@ -243,7 +245,8 @@ impl Replicas<'_> {
         (next > wanted).then_some((batches, next))
     }
 
-    /// Whether the local cleaner has already removed this aborted batch together with its index entry. Readers would take it for committed.
+    /// Whether the local cleaner has already removed this aborted batch together with its index entry. If the batch were restored, readers would
+    /// treat it as committed.
     fn is_forgotten_abort(
         &self,
         header: &BatchHeader,
@@ -270,7 +273,7 @@ impl Replicas<'_> {
     }
 }
 
-/// The batches of a damaged block that still match their CRC and their neighbours.
+/// The batches of a damaged block that still match their CRC and are consistent with their neighbors.
 pub(super) fn salvage(
     file: &dyn File,
     segment: Offset,
@@ -295,12 +298,13 @@ pub(super) fn salvage(
             .for_each(|part| blocks.push(part));
         batches.extend(scanned.batches);
     }
-    // If the checksum is wrong and the scan cannot tell why, any of the batches may be foreign.
+    // If the block's checksum is wrong and the scan cannot locate the damage, any of the batches may not belong to this log.
     let is_explained = blocks.has_damage() || block.checksum().is_none();
     Ok(if is_explained { batches } else { Vec::new() })
 }
 
-/// The block with the header fields corrected that no CRC covers, if that is all the damage. The block's checksum, where known, proves the result.
+/// Returns the block with corrected headers, if the only damage is in header fields that no CRC covers. The result is verified against the block's
+/// checksum, where that is known.
 pub(super) fn relabel(
     file: &dyn File,
     (start, block): (Point, Block),
@@ -335,7 +339,8 @@ pub(super) fn relabel(
         .filter(|batches| !batches.is_empty()))
 }
 
-/// The transaction marker between two points, if one of its bytes is wrong. In a batch this short, the CRC identifies the byte.
+/// Returns the corrected transaction marker between two points, if only one of its bytes is wrong. In a batch this short, the CRC identifies that
+/// byte.
 pub(super) fn correct_marker(
     file: &dyn File,
     start: Point,
@@ -365,7 +370,7 @@ pub(super) fn correct_marker(
     Ok(candidates.find(is_marker).map(Bytes::from))
 }
 
-/// The first batch by its own length, or all of `bytes` as one batch whose length or magic byte is damaged.
+/// The first batch, as delimited by its length field. Failing that, treats all of `bytes` as one batch whose length or magic byte is damaged.
 fn first_batch(bytes: &[u8]) -> Option<(BatchHeader, Vec<u8>)> {
     if let Some(Ok((header, batch))) = Batches::new(bytes).next()
         && verify_crc(batch)

@@ -1,4 +1,4 @@
-//! The new segment of a repair, while it is written. Its indexes and checksums are built along the way.
+//! The new segment that a repair is writing. Its indexes and checksums are built as the batches are written.
 
 use std::collections::HashSet;
 use std::io::{self, IoSlice};
@@ -30,7 +30,7 @@ pub(super) struct Target<'a> {
     file: Arc<dyn File>,
     buffer: Vec<u8>,
     written: u64,
-    /// The old index or, if that is damaged, the entries that the batches have produced so far.
+    /// The entries of the old transaction index or, if that is damaged, the entries derived from the batches so far.
     aborted: Vec<AbortedTxn>,
     abort_markers: HashSet<Offset>,
     /// The producer state after the last batch. Needed to rebuild the transaction index, and for a skip.
@@ -142,7 +142,7 @@ impl<'a> Target<'a> {
     pub fn finish(mut self, can_index: bool) -> io::Result<CleanedSegment> {
         let storage = &*self.original.verifier.storage;
         self.drain()?;
-        // Records without timestamps are as old as their file.
+        // Preserve the modification time, because records without timestamps take their age from it.
         if let Some(at) = self.old_file.modified()? {
             self.file.set_modified(at)?;
         }
@@ -151,7 +151,7 @@ impl<'a> Target<'a> {
             self.segment.path(&format!(".txnindex{CLEANED}")),
         );
         let damaged = self.segment.damaged_ranges();
-        // With an entry but no marker, consumers would also drop the producer's later transactions.
+        // Keep an index entry only if its marker may still exist. Without the marker, consumers would also drop the producer's later transactions.
         let is_kept = |txn: &&AbortedTxn| match txn.is_placeholder() {
             true => damaged.iter().any(|it| txn.overlaps(&(it.first..it.end))),
             false => {

@@ -15,7 +15,7 @@ pub(super) enum ReadOutcome {
     Batch(BatchHeader, Bytes),
     /// The replica has damage, or has deleted its records, up to this offset.
     Unknown(Offset),
-    /// The replica's log ends, cannot be read further, or continues with another history.
+    /// The replica's log ends, cannot be read further, or diverges from the local log.
     End,
     Unreachable,
 }
@@ -25,7 +25,7 @@ pub(super) struct ReplicaReader<'a> {
     pub replica: NodeId,
     epochs: &'a LeaderEpochCache,
     batches: VecDeque<(BatchHeader, Bytes)>,
-    /// The last result, if it was no batch.
+    /// The result of the last read, if it was not a batch.
     obstacle: Option<ReadOutcome>,
 }
 
@@ -58,7 +58,7 @@ impl<'a> ReplicaReader<'a> {
         }
     }
 
-    /// Returns the obstacle, if there is no batch.
+    /// Returns `None` if a batch is available, and otherwise the reason why there is none.
     fn fetch(&mut self, offset: Offset) -> Option<ReadOutcome> {
         if self.source.is_cancelled() {
             return Some(ReadOutcome::Unreachable);

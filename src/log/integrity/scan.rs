@@ -1,7 +1,7 @@
-//! Compares a stretch of a segment file with what it should contain, and divides it into sound and damaged blocks.
+//! Compares a range of a segment file with what it should contain, and divides it into intact and damaged blocks.
 //!
-//! With a checksum the result is exact (`check_block`). Without one, the batch CRCs and the order of offsets and epochs are the only
-//! evidence (`scan_unchecked`). Nothing here changes a file or a log.
+//! With a checksum the result is exact (`check_block`). Without one, the batch CRCs and the order of offsets and epochs are the only evidence
+//! (`scan_unchecked`). Nothing here changes a file or a log.
 
 use std::io;
 
@@ -15,7 +15,7 @@ use dohle_base::types::{LeaderEpoch, Offset};
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{BatchHeader, HEADER_BYTES, LOG_OVERHEAD};
 
-/// The disk reads the pages of such a batch anyway when its neighbours' headers are read.
+/// The CRC of a batch up to this size is always checked, because the disk reads its pages anyway along with the neighboring headers.
 const SMALL_BATCH_BYTES: u32 = PAGE_BYTES;
 const SECTOR_BYTES: u32 = 512;
 
@@ -23,7 +23,7 @@ const SECTOR_BYTES: u32 = 512;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Depth {
     Full,
-    /// Below this offset only small batches and control batches. The caller needs nothing but the headers.
+    /// Below this offset, only small batches and control batches are checked, because the caller needs only the headers.
     HeadersBelow(Offset),
 }
 
@@ -154,7 +154,7 @@ pub(crate) fn check_block(
         let batches = run.iter().map(|(batch, _)| batch);
         let checksum = batches.fold(0, |sum, batch| add_to_checksum(sum, &batch.header));
         let following = runs.peek().and_then(|run| run.first());
-        // The last offset of a damaged batch may be the damaged field.
+        // End a damaged block at the next batch's base offset, because the damaged batch's own last offset may be the damaged field.
         let (offset, state) = match (following, intact) {
             (None, true) => (end.offset, BlockState::Sound(checksum)),
             (None, false) => (end.offset, BlockState::Damaged(Some(checksum))),
@@ -172,14 +172,14 @@ pub(crate) fn check_block(
     Ok(scanned)
 }
 
-/// A stretch without a checksum, and what is known about it from elsewhere.
+/// A range of a segment that has no checksum, and what other sources reveal about it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Unchecked<'a> {
     pub segment: Offset,
     pub start: Point,
-    /// The offset is an upper bound.
+    /// The end of the range. Its offset is only an upper bound.
     pub end: Point,
-    /// The epoch of the batch before the stretch.
+    /// The leader epoch of the batch before the range.
     pub previous_epoch: Option<LeaderEpoch>,
     pub epochs: &'a LeaderEpochCache,
     /// Below this offset `epochs` lists every epoch.
@@ -188,7 +188,7 @@ pub(crate) struct Unchecked<'a> {
     pub is_dense_tail: bool,
 }
 
-/// Scans about one block's worth of the stretch. The caller continues at the end of the last block that is returned.
+/// Scans about one block's worth of the range. The caller continues at the end of the last block that is returned.
 pub(crate) fn scan_unchecked(
     file: Option<&dyn File>,
     stretch: &Unchecked<'_>,
@@ -199,13 +199,13 @@ pub(crate) fn scan_unchecked(
     let scanned = divide(stretch, &batches, lookahead);
     let is_dense = |pair: &[FoundBatch]| matches!(pair, [one, next] if one.header.next_offset() == next.header.base_offset);
     if depth != Depth::Full && (scanned.has_damage() || !batches.windows(2).all(is_dense)) {
-        // An unverified header may be the cause.
+        // The damage or gap may be due to an unverified header, so scan again with all CRCs checked.
         return scan_unchecked(file, stretch, Depth::Full);
     }
     Ok(scanned)
 }
 
-/// The batches that match their CRC, and the first such batch beyond the size of a block.
+/// Returns the batches in about one block's worth of bytes that match their CRC, and separately the next such batch.
 fn intact_batches(
     window: &mut Window<'_>,
     stretch: &Unchecked<'_>,
@@ -241,7 +241,7 @@ fn next_intact(
     {
         return Ok(first);
     }
-    // The length is usually right. Trying it first avoids batches that are stored inside a record's value.
+    // The length field is usually right. Trying it first avoids mistaking a batch that is stored inside a record's value for the next batch.
     let by_length = first.map(|batch| batch.end());
     let last = window.end().saturating_sub(HEADER_BYTES as u32 - 1);
     for candidate in by_length.into_iter().chain(position + 1..last) {
@@ -272,7 +272,7 @@ fn divide(
     let mut blocks = Blocks::new(stretch.start);
     let mut sound: Vec<FoundBatch> = Vec::new();
     let (mut previous_epoch, mut is_suspect) = (stretch.previous_epoch, false);
-    // Where the last rejected batch would end, had it followed its predecessor.
+    // Where the last rejected batch would end if it directly followed its predecessor.
     let mut rejected_end = None;
     let mut is_dense = stretch.is_dense_tail;
     for (at, batch) in batches.iter().enumerate() {
@@ -280,7 +280,8 @@ fn divide(
         let expected = blocks.end();
         let has_gap =
             batch.position == expected.position && batch.header.base_offset > expected.offset;
-        // Nothing follows that could contradict the last batch, so the first gap of a log is more likely a corrupt base offset.
+        // No later batch can confirm the last batch's offset. If the log has had no gaps so far, a gap before that batch is more likely a corrupt
+        // base offset.
         let order = match next.is_none() && has_gap && is_dense {
             true => Order::Wrong,
             false => check_order(stretch, expected, batch, next),
@@ -305,7 +306,7 @@ fn divide(
     }
     let reached = blocks.end();
     match lookahead {
-        // The next step begins with the rejected batches, and sees what follows them.
+        // Leave the rejected batches to the next step of the scan, which also sees the batches that follow them.
         Some(_) if !sound.is_empty() => {}
         Some(next) => {
             let offset = next.header.base_offset;
@@ -328,7 +329,8 @@ fn divide(
     }
 }
 
-/// Whether the damaged sector before `batch` ends inside its base offset or the leading zeroes of its length, and nothing confirms that offset.
+/// Whether the damaged sector before `batch` may have zeroed part of its base offset. That is possible if the sector ends inside the base offset or
+/// the leading zeroes of the length, and the following offset does not confirm the base offset.
 fn may_be_zeroed(stretch: &Unchecked<'_>, batch: &FoundBatch, next: Option<&FoundBatch>) -> bool {
     let following = next.map_or(stretch.end.offset, |next| next.header.base_offset);
     SECTOR_BYTES - batch.position % SECTOR_BYTES < LOG_OVERHEAD as u32
@@ -399,8 +401,8 @@ fn is_epoch_outlier(
         || recorded.is_some() && next_is_recorded && epoch != next.leader_epoch
 }
 
-/// Whether the damage that begins at `position` looks like a write that a power cut interrupted: a sector of the first batch, or the
-/// batch's share of one, was never written and reads as zeroes.
+/// Whether the damage that begins at `position` looks like a write that a power failure interrupted. In that case, the part of the first batch that
+/// lies in some sector was never written, and reads as zeroes.
 pub(crate) fn looks_torn(file: &dyn File, position: u32, end: u32) -> io::Result<bool> {
     let mut window = Depth::Full.window(Some(file), end)?;
     let header_end = position.saturating_add(HEADER_BYTES as u32).min(end);

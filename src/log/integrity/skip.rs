@@ -1,7 +1,8 @@
-//! The batches that replace a damaged range when an operator gives up its records.
+//! Builds the batches that replace a damaged range when an operator skips its records.
 //!
-//! Only the records may be lost. So the range gets its transaction markers again, and the header of each producer's last batch, which holds
-//! the sequence number. Empty batches cover the other offsets. Recovery, consumers and other replicas then need no knowledge of the skip.
+//! A skip may lose records, but no other state. The range therefore gets its transaction markers back, along with the header of each producer's last
+//! batch, which holds the sequence number. Empty batches cover the other offsets. Recovery, consumers and other replicas then need no knowledge of
+//! the skip.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -26,7 +27,7 @@ use dohle_protocol::record_batch::{
 #[derive(Debug, Clone)]
 pub struct Skip {
     pub offsets: Range<Offset>,
-    /// For the transactions whose outcome is unknown. Without it, a range that has such transactions is not skipped.
+    /// The outcome to apply to transactions whose real outcome is unknown. If it is `None`, a range that has such transactions is not skipped.
     pub undecided: Option<Outcome>,
 }
 
@@ -43,7 +44,7 @@ pub(super) struct SkipPlan {
     pub skip: Skip,
     /// The producer state at the log end.
     producers: ProducerStateManager,
-    /// Damage has kept no batch out of `producers`.
+    /// `producers` is complete: no batch was left out of it because of damage.
     are_producers_known: bool,
     /// The damaged segment, and all later ones.
     segments: Vec<StoredSegment>,
@@ -68,7 +69,7 @@ struct UnplacedMarker {
     is_proven: bool,
 }
 
-/// The batches that have their place in the range, by base offset.
+/// The batches that have been assigned an offset in the range, by base offset.
 type PlacedBatches = BTreeMap<Offset, (BatchHeader, Vec<u8>)>;
 
 impl SkipPlan {
@@ -126,7 +127,7 @@ impl SkipPlan {
             own.map_or(offsets.end, |header| header.base_offset)
         };
         let (next, has_seen_all) = self.next_markers(offsets.end, &endings)?;
-        // The range may have no offset to spare, so a marker is left out if the producer's next one has the same effect.
+        // The range may have no free offset, so omit a marker if the producer's next marker has the same effect.
         endings.retain(|one| {
             limit(&placed, one) < offsets.end || next.get(&one.producer) != Some(&one.committed)
         });
@@ -189,7 +190,8 @@ impl SkipPlan {
         open.filter_map(ending).collect()
     }
 
-    /// Whether each producer's first marker from `offset` on is a commit, and whether the search has met no damage.
+    /// For each producer, whether its first marker from `offset` on is a commit. Also returns whether the search was complete, meaning that it met no
+    /// damage.
     fn next_markers(
         &self,
         offset: Offset,
@@ -219,7 +221,8 @@ impl SkipPlan {
         at: Offset,
         before: &ProducerStateManager,
     ) -> Vec<u8> {
-        // The marker may have raised the epoch. Unless a later batch has that epoch too, the marker has to fence the old one.
+        // The original marker may have bumped the producer epoch. Unless a later batch has the new epoch too, the replacement marker has to fence the
+        // old epoch.
         let has_no_later_batch =
             |entry: &&ProducerEntry| entry.batches.back().is_none_or(|one| one.last_offset < at);
         let entry = self.producers.entry(producer).filter(has_no_later_batch);
@@ -236,7 +239,7 @@ impl SkipPlan {
     }
 }
 
-/// The producer's last batch without its records, if that batch is within `offsets`.
+/// The header of the producer's last batch, as an empty batch, if that batch is within `offsets`.
 fn last_header(
     producer: ProducerId,
     entry: &ProducerEntry,
@@ -255,7 +258,7 @@ fn last_header(
         .last_offset(last.last_offset)
         .build();
     let mut header = BatchHeader::parse(&empty).map_err(invalid)?;
-    // The producer expires by this time.
+    // Producer expiry is based on this timestamp.
     header.max_timestamp = last.timestamp;
     header.crc = compute_crc(&header.to_bytes()).unwrap_or(0);
     Ok(Some((last.first_offset(), header.to_bytes().to_vec())))

@@ -30,14 +30,14 @@ pub(super) enum Part<'a> {
 /// Returns whether the walk continues.
 pub(super) type Visit<'a> = &'a mut dyn FnMut(Part<'_>) -> io::Result<bool>;
 
-/// A walk from here also visits damaged bytes that have no offsets.
+/// A walk that starts at this offset also visits damaged bytes that have no offsets.
 pub(super) const BEGINNING: Offset = Offset(i64::MIN);
 
 impl PartitionLog {
     pub(super) fn stored(&self, segment: &LogSegment) -> io::Result<StoredSegment> {
         let aborted = segment.verified_aborted(&*self.storage)?;
         let blocks = segment.state().blocks.clone();
-        // A gap may stand for a whole segment, whose transaction index is lost with it.
+        // A gap may be a whole lost segment, in which case that segment's transaction index is lost too.
         let has_gap = blocks
             .iter_from(0)
             .any(|(start, block)| block.is_suspected_gap(start));

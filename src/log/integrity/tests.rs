@@ -159,7 +159,7 @@ fn is_suspected(log: &PartitionLog, range: &DamagedRange) -> bool {
 }
 
 fn read(log: &PartitionLog, offset: i64, max_bytes: usize) -> Result<Vec<u8>, DamagedRange> {
-    // The first read of an unlisted segment may find that its transaction index is damaged.
+    // The first read of a segment that is not in the manifest may find that its transaction index is damaged.
     let attempt = || log.read(Offset(offset), max_bytes, log.log_end_offset(), true);
     match attempt().and_then(|_| attempt()) {
         Err(ReadError::Io(error)) => Err(DamagedRange::of(&error)
@@ -342,7 +342,7 @@ impl Harm {
         all.push(Harm::Truncate(starts[starts.len() / 2]));
         all.push(Harm::Truncate(starts[starts.len() - 1]));
         for start in [starts[0], starts[6], starts[starts.len() - 1]] {
-            // The base offset, the length, the epoch, the magic byte, the CRC, the attributes, the last offset, the largest timestamp and a record.
+            // Positions in the base offset, length, epoch, magic byte, CRC, attributes, last offset, largest timestamp and a record.
             let fields = [
                 (2, 0),
                 (7, 0),
@@ -478,7 +478,7 @@ fn without_a_copy_the_bytes_stay_until_an_operator_skips_them() {
     let filler = BatchHeader::parse(&readable(&log)[&lost.start.0]).unwrap();
     assert_eq!((filler.records_count, filler.next_offset()), (0, lost.end));
 
-    // A replica with the same damage takes the decision over.
+    // A replica with the same damage copies the result of the skip.
     let (mut other, _) = flipped(&files, 6, 70);
     assert_eq!(repair(&mut other, &Others(vec![Some(&log)]), None), None);
     assert_eq!(readable(&other), readable(&log));
@@ -630,7 +630,7 @@ fn a_missing_segment_is_repaired_without_a_manifest() {
     }
 }
 
-/// Opens the files, checks that nothing wrong is read, and repairs them from an intact replica.
+/// Opens the files, checks that no read returns wrong data, and repairs the files from an intact replica.
 fn heals(intact: &Files, damaged: &Files, stop: Stop) {
     let mut good = opened(&storage_with(intact), small_segments(), stop);
     let (expected, batches) = (observed(&mut good), readable(&good));
@@ -642,7 +642,7 @@ fn heals(intact: &Files, damaged: &Files, stop: Stop) {
         read.iter()
             .all(|(offset, bytes)| batches.get(offset) == Some(bytes))
     );
-    // A restart must not forget a suspicion.
+    // A suspected gap must survive a restart.
     log.manifest_update()
         .iter()
         .for_each(|update| update.run().unwrap());
@@ -932,7 +932,7 @@ fn a_compacted_segment_is_repaired_from_a_replica_that_has_not_compacted_yet() {
         .unwrap();
     log.close_clean().unwrap();
     let files = files_of(&*log.storage);
-    // No CRC covers the base offset, and in a gap it is still in order.
+    // No CRC covers the base offset, and a damaged base offset that falls into a gap is still in order.
     let first = &segments(&files)[0];
     let storage = storage_with(&Harm::Flip(7, 1).apply(&files, first));
     let mut log = open(

@@ -1,6 +1,6 @@
-//! Evidence of loss in a segment that has no checksums yet, because Kafka or an earlier release wrote it or its manifest is lost.
+//! Looks for lost data in a segment that has no checksums yet, because Kafka or an earlier release wrote it or its manifest is lost.
 //!
-//! The first scan of such a segment decides what the manifest will list. These checks keep it from recording a shortened segment or an
+//! The first scan of such a segment decides what the manifest will list. These checks keep the manifest from recording a shortened segment or an
 //! incomplete transaction index as correct.
 
 use std::collections::BTreeMap;
@@ -52,7 +52,8 @@ impl SegmentFiles<'_> {
             Err(error) if is_damage(&error) => return Ok(true),
             indexed => indexed?,
         };
-        // A marker without records has no entry, and the cleaner removes an entry together with its records.
+        // A missing index entry is evidence only if the transaction has records: a marker without records has no entry, and the cleaner removes an
+        // entry together with its records.
         let mut ongoing = match start.position == 0 && self.is_dense {
             true => self.ongoing_at_start()?,
             false => BTreeMap::new(),
@@ -78,7 +79,7 @@ impl SegmentFiles<'_> {
         Ok(false)
     }
 
-    /// By the offset of the marker.
+    /// The entries of the transaction index, keyed by the offset of their marker.
     fn indexed_aborts(&self) -> io::Result<BTreeMap<Offset, AbortedTxn>> {
         let Some(file) = self.open(".txnindex")? else {
             return Ok(BTreeMap::new());

@@ -1,8 +1,8 @@
-//! Which parts of a segment may be read as they are, and the verification of all others.
+//! Tracks which parts of a segment may be read without verification, and verifies all other parts.
 //!
-//! Bytes are trusted for a minute after this process has written or verified them, unless they have left the page cache or another
-//! program has modified the file. Verification runs without the partition's lock. It may find a file missing only because the log was
-//! truncated or renamed meanwhile, so a finding takes effect later, under the lock (`SegmentState::apply_findings`).
+//! Bytes are trusted for a minute after this process has written or verified them, unless they have left the page cache or another program has
+//! modified the file. Verification runs without the partition's lock, so a file may appear to be missing only because the log was truncated or
+//! renamed meanwhile. A result therefore takes effect later, under the lock (`SegmentState::apply_findings`).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ use dohle_protocol::record_batch::BatchHeader;
 const TRUSTED_FOR_MS: u64 = 60_000;
 /// Readers at the tail skip all checks for this long after an append.
 const JUST_WRITTEN_MS: u64 = 20;
-/// Verified blocks that a segment remembers: enough for several readers at different places.
+/// The number of verified blocks that a segment remembers. It is enough for several readers at different positions.
 const REMEMBERED_BLOCKS: usize = if cfg!(test) { 4096 } else { 256 };
 
 /// The wall clock, because it is compared with modification times.
@@ -49,7 +49,7 @@ pub(crate) type IndexChecksums = [FileChecksum; 2];
 pub struct Verdict {
     start: Point,
     block: Block,
-    /// The blocks that replace it.
+    /// The blocks that replace the checked block.
     parts: Vec<Block>,
     /// The block aborts a transaction that the transaction index does not list.
     has_unindexed_abort: bool,
@@ -73,7 +73,7 @@ pub struct SegmentState {
     pub is_dense: bool,
     /// The manifest lacks something that verification has learned.
     pub is_changed: bool,
-    /// Raised when the files are truncated or renamed, which voids verifications in progress.
+    /// Incremented when the files are truncated or renamed, which invalidates verifications in progress.
     generation: u64,
     findings: Vec<Finding>,
     /// Start positions of recently verified blocks.
@@ -81,7 +81,7 @@ pub struct SegmentState {
     indexes_verified: Option<TimestampMs>,
     /// All data after each point was appended after that point's time. The older point comes first.
     written: [Option<(Point, TimestampMs)>; 2],
-    /// The newest modification time that needs no explanation.
+    /// The newest file modification time that is accounted for. A later one means that another program has modified a file.
     modified: TimestampMs,
 }
 
@@ -147,23 +147,23 @@ impl SegmentState {
         self.trust_indexes();
     }
 
-    /// Ends the trust in bytes that have to be read from disk again.
+    /// Stops trusting bytes that have to be read from disk again.
     pub(crate) fn on_cache_miss(&mut self, position: u32) {
         let start = self.blocks.start_of(self.blocks.index_at(position));
         self.verified.retain(|(at, _)| *at != start.position);
         self.written = [None; 2];
     }
 
-    /// Ends all trust if another program has modified one of the segment's files.
+    /// Stops trusting the whole segment if another program has modified one of its files.
     pub(crate) fn on_modified(&mut self, at: TimestampMs) {
-        // The clock of a file server may be ahead.
+        // Ignore a time in the future, because the clock of a file server may be ahead.
         if at > self.modified && at <= now() {
             self.modified = at;
             self.distrust();
         }
     }
 
-    /// The point from which this process has recently written everything.
+    /// The point after which all data was recently written by this process.
     fn written_from(&self, now: TimestampMs) -> Option<Point> {
         let mut marks = self.written.iter().flatten();
         let mark = marks.find(|(_, at)| is_within(TRUSTED_FOR_MS, *at, now));
@@ -191,7 +191,7 @@ impl SegmentState {
         written.unwrap_or(block)
     }
 
-    /// How far a read may go that begins with `offset` and wants the bytes up to position `limit`.
+    /// How far a read may proceed if it starts at `offset` and wants the bytes up to position `limit`.
     pub fn readable(&self, offset: Offset, limit: u32) -> Readable {
         let now = now();
         let written = self.written_from(now);
@@ -216,7 +216,7 @@ impl SegmentState {
         readable
     }
 
-    /// Only under the partition's lock.
+    /// Applies the results of finished verifications. Call this only under the partition's lock.
     pub(crate) fn apply_findings(&mut self) {
         for finding in std::mem::take(&mut self.findings) {
             match finding {
@@ -233,7 +233,8 @@ impl SegmentState {
         let index = self.blocks.index_at(verdict.start.position);
         let current = self.blocks.iter_from(index).next();
         if current != Some((verdict.start, verdict.block)) {
-            // The block has grown. Once it is sealed, the next verification covers all of it.
+            // The block has grown since it was verified, so discard the result. If damage was found, seal the block, so that the next verification
+            // covers all of it.
             if verdict.parts.iter().any(Block::is_damaged) {
                 self.blocks.seal();
             }
@@ -257,7 +258,7 @@ pub enum Readable {
     /// The segment has no batch at or after the offset.
     Nothing,
     Until(Point),
-    /// The block that starts here has to be verified. The flag is set if it holds the offset.
+    /// The block that starts here has to be verified. The flag is set if that block contains the requested offset.
     Unverified(Point, bool),
     Damaged(Point, Point),
 }
@@ -273,7 +274,7 @@ pub struct SegmentFiles<'a> {
 }
 
 impl SegmentFiles<'_> {
-    /// Opens by name, so that a file that was deleted or replaced behind an open descriptor is noticed.
+    /// Opens the file by name instead of using the open descriptor, so that a deleted or replaced file is noticed.
     pub(super) fn open(&self, suffix: &str) -> io::Result<Option<Arc<dyn File>>> {
         match self.storage.open(
             &self.dir.join(file_name(self.base_offset, suffix)),
@@ -285,7 +286,7 @@ impl SegmentFiles<'_> {
         }
     }
 
-    /// Checks one block. Of an unchecked block only a part is read: the one near `wanted`.
+    /// Checks one block. For a block without a checksum, reads only the part near `wanted`.
     pub fn check(
         &self,
         file: Option<&dyn File>,
@@ -312,7 +313,7 @@ impl SegmentFiles<'_> {
                         .blocks
                         .extend(self.missing_end(last.end, block.end)?);
                 }
-                // A marker among the damaged batches may have ended a transaction.
+                // Consider only the batches before the first damage, because a marker among the damaged batches may have ended a transaction.
                 let first_damage = scanned.blocks.iter().find(|part| part.is_damaged());
                 let sound = scanned.batches.partition_point(|batch| {
                     first_damage.is_none_or(|part| batch.position < part.end.position)
@@ -517,10 +518,10 @@ impl SegmentVerifier {
         let next = self.verify_at(position, true)?.map(|(next, _)| next);
         if let Some((fd, next)) = cold.as_ref().and_then(|file| file.fd()).zip(next) {
             let len = std::num::NonZeroU64::new(u64::from(next - position));
-            // Only a hint.
+            // Ignore errors, because this is only a hint to the kernel.
             let _ = rustix::fs::fadvise(fd, u64::from(position), len, rustix::fs::Advice::DontNeed);
         }
-        // No read is expected, and the entry would otherwise stay in memory.
+        // Forget that the block was verified. No read is expected, and the entry would otherwise stay in memory.
         self.update(|state| state.verified.retain(|(start, _)| *start != position))?;
         Ok(next)
     }
@@ -558,7 +559,8 @@ impl SegmentVerifier {
         DamagedRange::new(self.path(".log"), start, end)
     }
 
-    /// Compares the index files with their checksums. Files of an earlier release get theirs now. Returns whether all are sound.
+    /// Compares the index files with their checksums. Files from an earlier release have no checksum yet, and get one now. Returns whether all are
+    /// intact.
     pub fn verify_indexes(&self) -> io::Result<bool> {
         let expected = self.update(|state| state.index_checksums)?;
         let mut modified = TimestampMs::NONE;

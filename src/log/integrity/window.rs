@@ -1,6 +1,7 @@
 //! Buffered reads of a segment file that may be short, missing or unreadable in places.
 //!
-//! A missing or unreadable byte is a finding here, not an error. Only errors that say nothing about the file are returned.
+//! A missing or unreadable byte is reported as a result, not as an error. Only errors that are unrelated to the file's condition are returned as
+//! errors.
 
 use std::io;
 use std::ops::Range;
@@ -115,7 +116,7 @@ impl<'a> Window<'a> {
         };
         let (mut at, mut crc) = (position + CRC_COVERS_FROM as u32, 0);
         while at < end {
-            // Use up the buffer first, so that no byte is copied twice.
+            // Consume the buffer first, so that no byte is copied twice.
             let len = match self.buffered.contains(&at) {
                 true => self.buffered.end - at,
                 false => CHUNK_BYTES,

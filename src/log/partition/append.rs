@@ -35,7 +35,7 @@ pub struct AppendInfo {
     pub log_append_time: Option<TimestampMs>,
     pub log_start_offset: Offset,
     pub records: usize,
-    /// 0 for a duplicate.
+    /// The number of bytes appended; 0 for a duplicate.
     pub bytes: usize,
     /// The batch was already in the log, and the offsets are those of the original.
     pub duplicate: bool,
@@ -134,7 +134,7 @@ impl AppendError {
         }
     }
 
-    /// Whether the response includes the log start offset. Kafka includes it once it has begun to validate the records.
+    /// Whether the response includes the log start offset. Kafka includes that offset for errors that occur once record validation has begun.
     pub fn tells_log_start(&self) -> bool {
         match self {
             AppendError::Batch(error) => error.code() != ErrorCode::CorruptMessage,

@@ -225,7 +225,8 @@ impl Checks<'_> {
             && behind.wrapping_neg() <= self.config.timestamp_after_max_ms
     }
 
-    /// If two timestamps pass this check, so does every timestamp between them. It excludes the one value that passes only by wrapping.
+    /// A stricter form of `is_timely`: if two timestamps pass, so does every timestamp between them. It rejects the one value that passes `is_timely`
+    /// only through wrapping.
     fn is_surely_timely(&self, timestamp: i64) -> bool {
         self.is_timely(timestamp) && self.now.0.wrapping_sub(timestamp) != i64::MIN
     }

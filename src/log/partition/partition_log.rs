@@ -52,7 +52,8 @@ pub struct FetchedSlice {
     pub first_offset: Offset,
     /// The offset after the last batch in the range, or `None` if it is unknown without further reads.
     pub next_offset: Option<Offset>,
-    /// The range starts at one of the last few batches appended since the log was opened. It is in the page cache, unless that was long ago.
+    /// The range starts at one of the last few batches appended since the log was opened. It is therefore in the page cache, unless those appends
+    /// were long ago.
     pub is_recent: bool,
 }
 
@@ -118,7 +119,8 @@ pub struct PartitionLog {
     pub(crate) flushed: Offset,
     /// All records below this offset are durable, in the log's files or in the journal.
     pub(crate) durable: Offset,
-    /// The file position of `durable`. `None` until a flush of the files, because until then even the log's directory may not be durable.
+    /// The file position of `durable`. `None` until the log's own files have been flushed once, because until then even the log's directory may not
+    /// be durable.
     pub(crate) durable_mark: Option<FlushPoint>,
     /// The directory has not been created yet: see `ensure_made`.
     unmade: bool,
@@ -144,8 +146,8 @@ pub struct PartitionLog {
     pub(crate) cleaning: Cleaning,
     pub(crate) verifications: Verifications,
     pub(crate) manifest: ManifestFile,
-    /// Damage has kept batches out of `producers`: transactions from this offset on may be decided differently, and sequence numbers
-    /// may be stale. No snapshot is written meanwhile.
+    /// Set if `producers` lacks batches because of damage. Transactions from this offset on may then have a different outcome, and sequence numbers
+    /// may be stale. No snapshot is written while this is set.
     pub(crate) producers_unknown_from: Option<Offset>,
     /// See `set_tiered`.
     pub(crate) is_tiered: bool,
@@ -301,7 +303,7 @@ impl PartitionLog {
 
     /// Recreates the directory if another program has deleted it, and marks all segments as damaged. Returns whether it did.
     pub fn restore_folder(&mut self) -> io::Result<bool> {
-        // Without this file the whole disk may have been unmounted.
+        // If `meta.properties` is missing too, the whole disk may have been unmounted, so do not recreate the directory.
         let identity = self
             .dir
             .with_file_name(dohle_base::disk::log_dir::META_PROPERTIES);
@@ -475,7 +477,7 @@ impl PartitionLog {
         }
         let path = snapshot_path(&self.dir, self.log_end);
         let file = if self.is_tiered && self.log_end == self.first_base_offset() {
-            // The existing file is the only local record of these producers, so it is not overwritten in place.
+            // Replace the file atomically, because the existing snapshot is the only local record of these producers.
             let snapshot = producer_snapshot::encode(&self.producers);
             write_atomically(&*self.storage, &path, &snapshot)?;
             None
@@ -500,7 +502,7 @@ impl PartitionLog {
     /// Like `write_epochs`, but the flush syncs the file along with the others. Returns `None` if the epochs are already durable.
     pub(crate) fn prepare_epochs(&mut self) -> io::Result<Option<(Arc<dyn File>, NewEpochs)>> {
         if self.epoch_file.is_in_flight() {
-            // This flush may finish before the one that has the pending version.
+            // Write the file now, because this flush may finish before the flush that holds the pending version.
             self.write_epochs()?;
         }
         if !self.epochs_dirty && !self.epoch_began {
@@ -518,7 +520,8 @@ impl PartitionLog {
         self.epochs_dirty |= self.epoch_file.give_up();
     }
 
-    /// An epoch without records carries no information: the next epoch starts at the same offset and replaces it.
+    /// Whether the epoch file needs to be written. A new epoch without records does not count, because the next epoch would start at the same offset
+    /// and replace it.
     pub(crate) fn has_epoch_changes(&self) -> bool {
         let latest = self.epochs.entries().last();
         self.epochs_dirty
@@ -556,7 +559,7 @@ impl PartitionLog {
         if self.has_epoch_changes() || self.epoch_file.is_in_flight() {
             self.write_epochs()?;
         }
-        // Only a closing manifest records damage in the indexes of the active segment.
+        // Damage in the active segment's indexes is recorded only in the manifest that is written at close.
         let needs_manifest =
             self.is_manifest_stale() || self.active()?.state().damaged_index.is_some();
         if self.lacks_snapshot() || self.log_end != Offset::ZERO && needs_manifest {

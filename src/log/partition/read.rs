@@ -81,7 +81,7 @@ impl PartitionLog {
             .map_err(|error| self.read_error(error))
     }
 
-    /// Retries a lookup that has failed on trusted bytes. The second attempt verifies them and reports the damage.
+    /// Retries a lookup that has failed on bytes that were trusted without verification. The second attempt verifies them and reports the damage.
     fn verifying<T>(&self, look_up: impl Fn() -> io::Result<T>) -> io::Result<T> {
         match look_up() {
             Err(error) if is_damage(&error) && DamagedRange::of(&error).is_none() => {
@@ -297,7 +297,7 @@ impl PartitionLog {
         Ok(reader.find(offset)?.map(BatchLocation::from))
     }
 
-    /// Where a read ends at the latest: at the first batch that does not end before `bound`, or with the verified bytes.
+    /// The furthest position that a read may reach: the first batch that does not end before `bound`, or the end of the verified bytes.
     fn read_limit(
         &self,
         reader: SegmentReader<'_>,
@@ -419,7 +419,7 @@ impl PartitionLog {
 #[derive(Debug)]
 pub struct TimeSearch {
     verifier: SegmentVerifier,
-    /// Known damage at `end`, which may hold the record.
+    /// Known damage that starts at `end`. The record may be inside it.
     damage: Option<DamagedRange>,
     file: Arc<dyn File>,
     position: u32,
@@ -431,7 +431,7 @@ pub struct TimeSearch {
 }
 
 impl TimeSearch {
-    /// Blocks on disk I/O. An error may mean that the log was truncated in the meantime, in which case the new leader has the right answer.
+    /// Blocks on disk I/O. An error may mean that the log was truncated in the meantime, in which case the client should ask the new leader.
     pub fn run(&self) -> io::Result<Option<TimestampOffset>> {
         let mut scan = BatchScan::new(Arc::clone(&self.file), self.position, self.end);
         let (mut position, mut verified) = (self.position, 0);

@@ -20,7 +20,7 @@ pub struct FilesToDelete {
 }
 
 pub(crate) const DELETED: &str = ".deleted";
-/// All files except the transaction index.
+/// The suffixes of all segment files except the transaction index, which is deleted after them.
 const DOOMED_FIRST: [&str; 4] = [".log", ".index", ".timeindex", ".snapshot"];
 
 impl PartitionLog {
@@ -100,7 +100,7 @@ impl PartitionLog {
         }))
     }
 
-    /// The offset below which `retention.ms` and `retention.bytes` would delete this log's segments, each on its own.
+    /// The offsets below which segments would be deleted by `retention.ms` alone and by `retention.bytes` alone.
     pub fn retention_offsets(
         &mut self,
         bound: Offset,
@@ -203,7 +203,7 @@ impl PartitionLog {
                 break;
             }
             count += 1;
-            // Lost records expire together with a later segment.
+            // A segment with lost records of unknown age expires only together with a later segment.
             if !segment.has_unknown_loss() && (expired || expired_count + 1 == count) {
                 expired_count = count;
             }

@@ -17,13 +17,13 @@ use dohle_base::disk::storage::OpenMode;
 use dohle_base::types::Offset;
 
 impl PartitionLog {
-    /// Sets whether the partition has a remote tier. The log start offset that clients see is then in the metadata, so a crash may move the
-    /// local one back.
+    /// Sets whether the partition has a remote tier. If it has, the log start offset that clients see is stored in the metadata, so it is harmless if
+    /// a crash moves the local log start offset back.
     pub fn set_tiered(&mut self, is_tiered: bool) {
         self.is_tiered = is_tiered;
     }
 
-    /// A snapshot of the producers that a replica cannot learn from the batches from `offset` on.
+    /// A snapshot of the producer state that a replica cannot rebuild from the batches at and after `offset`.
     pub fn export_producers(&self, offset: Offset) -> Vec<u8> {
         producer_snapshot::encode(&self.producers.before(offset))
     }
@@ -66,7 +66,7 @@ impl PartitionLog {
         }
     }
 
-    /// Where producer state is rebuilt from if there is no snapshot.
+    /// The offset from which producer state is rebuilt if there is no snapshot.
     pub(crate) fn replay_start(&self) -> Offset {
         match self.is_tiered {
             true => self.log_start.min(self.first_base_offset()),
@@ -74,8 +74,8 @@ impl PartitionLog {
         }
     }
 
-    /// Syncs the first `count` segments and the snapshots at their ends, where no flush has done so. A crash can interrupt their deletion at any
-    /// segment, and recovery then rebuilds the producer state from the remaining ones.
+    /// Syncs the first `count` segments and the snapshots at their ends, unless a flush has already done so. A crash can interrupt their deletion at
+    /// any segment, and recovery then rebuilds the producer state from the remaining ones.
     pub(crate) fn sync_before_deletion(&self, count: usize) -> io::Result<()> {
         for (at, segment) in self.segments.iter().enumerate().take(count) {
             let end = self.end_of(at);

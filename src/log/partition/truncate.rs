@@ -27,7 +27,8 @@ impl PartitionLog {
     /// Like `truncate_to`, but without the final sync. Nothing may be appended until that sync.
     pub(crate) fn truncate_files(&mut self, offset: Offset) -> io::Result<bool> {
         if offset >= self.log_end {
-            // An epoch that started here without records may be unknown to the leader. A follower that sent it would be told to truncate forever.
+            // Drop an epoch that started at the log end and has no records. The leader may not know that epoch, and would tell this follower to
+            // truncate on every fetch.
             self.epochs_dirty |= self.epochs.truncate_from_end(self.log_end);
             return Ok(false);
         }
@@ -165,11 +166,11 @@ impl PartitionLog {
         snapshots.remove_beyond(self.log_end)?;
         let (mut producers, _) = self.replayed_producers(&snapshots, self.log_end)?;
         if self.is_tiered {
-            // The snapshot at the first segment may be missing or damaged.
+            // Keep the producers that are known from the remote tier, because the snapshot at the first segment may be missing or damaged.
             let remote = self.producers.before(self.first_base_offset());
             producers.state.add_missing(remote);
         }
-        // A transaction index that was written while the producers were unknown still needs its rebuild.
+        // A transaction index that was written while the producer state was incomplete still needs to be rebuilt.
         let earlier = self
             .producers_unknown_from
             .filter(|from| *from < self.log_end);

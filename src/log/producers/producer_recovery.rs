@@ -206,7 +206,7 @@ impl Sources<'_> {
     ) -> io::Result<()> {
         let damaged_index = segment.state().damaged_index;
         let aborted = producers.replay(self, segment, segment.all_offsets())?;
-        // The replay has compared the batches with the index that is replaced here.
+        // Discard any index damage that the replay has reported, because it compared the batches with the index that is replaced here.
         segment.state().damaged_index = damaged_index;
         segment.reset_aborted(self.storage)?;
         for aborted in aborted {
@@ -238,7 +238,7 @@ impl PartitionLog {
         Ok(self.replayed_producers(&snapshots, offset)?.0.state)
     }
 
-    /// Whether damage has kept batches out of the producer state. Appends could then miss a duplicate.
+    /// Whether the producer state lacks batches because of damage. Appends could then miss a duplicate.
     pub fn are_producers_unknown(&self) -> bool {
         self.producers_unknown_from.is_some()
     }
@@ -255,8 +255,8 @@ impl PartitionLog {
         ProducerSnapshots::find(&*self.storage, &self.dir)?.remove_beyond(base_offset)
     }
 
-    /// Rebuilds the producers and transaction indexes that damage has left incomplete, once that damage is gone. With `despite_damage`
-    /// the remaining batches have to do.
+    /// Rebuilds the producer state and transaction indexes that damage has left incomplete, once that damage is repaired. With `despite_damage`,
+    /// rebuilds them from the remaining batches even if it is not.
     pub fn restore_producers(&mut self, despite_damage: bool) -> io::Result<()> {
         let Some(from) = self.producers_unknown_from else {
             return Ok(());

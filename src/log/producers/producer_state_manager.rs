@@ -48,7 +48,7 @@ pub struct ProducerEntry {
     pub epoch: ProducerEpoch,
     pub batches: VecDeque<BatchMetadata>,
     pub last_timestamp: TimestampMs,
-    /// The epoch of the last marker, or -1 before the first.
+    /// The coordinator epoch of the last marker, or -1 before the first.
     pub coordinator_epoch: i32,
     pub current_txn_first_offset: Option<Offset>,
 }
@@ -126,8 +126,8 @@ impl ProducerStateManager {
         }
     }
 
-    /// The state that a log which starts at `offset` cannot learn from its own batches. It has no open transactions: those that began below the
-    /// start of a tiered log are decided, and later ones are in its batches.
+    /// The producer state that a log starting at `offset` cannot rebuild from its own batches. The result has no open transactions: those that began
+    /// below the start of a tiered log are complete, and later ones are in the log's batches.
     pub(crate) fn before(&self, offset: Offset) -> Self {
         Self::from_entries(self.producers.iter().filter_map(|(id, entry)| {
             let mut earlier = entry.clone();
@@ -137,7 +137,7 @@ impl ProducerStateManager {
         }))
     }
 
-    /// Adds the producers that only `earlier` knows. It must be a result of `before`.
+    /// Adds the producers that only `earlier` knows. `earlier` must be a result of `before`.
     pub(crate) fn add_missing(&mut self, earlier: Self) {
         for (id, entry) in earlier.producers {
             self.producers.entry(id).or_insert(entry);
@@ -321,7 +321,7 @@ impl ProducerStateManager {
         }
     }
 
-    /// Records the sequence numbers of a damaged batch, if they continue those of its producer. No other field is believed.
+    /// Records the sequence numbers of a damaged batch, if they continue those of its producer. No other field of the batch is trusted.
     pub(crate) fn record_if_next(&mut self, header: &BatchHeader) {
         let Some(entry) = self.producers.get(&header.producer_id) else {
             return;

@@ -29,7 +29,7 @@ pub struct NewTransaction {
 struct Verification {
     guard: VerificationGuard,
     epoch: ProducerEpoch,
-    /// The lowest sequence that the producer has tried to write. Appending a later one first would block it permanently.
+    /// The lowest sequence number that the producer has tried to write. If a later batch were appended first, this one could never be appended.
     lowest_sequence: i32,
     joins: bool,
     is_verified: bool,

@@ -64,7 +64,7 @@ impl BatchScan {
             self.chunk.resize(CHUNK_BYTES.min(room as usize), 0);
             let position = u64::from(self.position);
             match read_exact_at(&*self.file, &mut self.chunk, position) {
-                // The missing or unreadable bytes may come after this header.
+                // Retry with only the header, because the missing or unreadable bytes may come after it.
                 Err(error) if is_damage(&error) => {
                     self.chunk.truncate(HEADER_BYTES);
                     read_exact_at(&*self.file, &mut self.chunk, position)?;

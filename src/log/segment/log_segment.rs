@@ -60,7 +60,7 @@ pub struct LogSegment {
     size: u32,
     /// `None` until it is known. For a closed segment, it is read from the time index.
     largest: Option<Largest>,
-    /// `largest` comes from the batches or the manifest, and not just from a time index without a checksum.
+    /// `largest` comes from the batches or the manifest, rather than from a time index that has no checksum.
     is_largest_confirmed: bool,
     /// The largest timestamp of the first batch, from which the segment's age is measured. `None` until it is known.
     first_timestamp: Option<TimestampMs>,
@@ -381,7 +381,7 @@ impl LogSegment {
         file.write_at(slices, u64::from(self.size))
     }
 
-    /// A batch that was written at the end is part of the segment now.
+    /// Adds a batch that `write` has written to the segment's state and indexes.
     pub fn record(&mut self, header: &BatchHeader, interval: u32) {
         self.state().append(header);
         self.index_batch(self.size, header, interval);

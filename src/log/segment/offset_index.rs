@@ -68,7 +68,7 @@ pub(crate) fn floor_in_file(file: &dyn File, relative_offset: u32) -> io::Result
     Ok(entry_in_file(file, relative_offset)?.map_or(0, |entry| entry.position))
 }
 
-/// The last entry in an old segment that is not beyond an offset.
+/// The last entry in a closed segment's index that is not beyond an offset.
 pub(crate) fn entry_in_file(
     file: &dyn File,
     relative_offset: u32,

@@ -1,8 +1,8 @@
 //! Lookups in a segment, either unrestricted or limited to data in memory.
 //!
 //! A lookup runs under the partition's lock, so it must not wait for the disk. With `Reads::Cached` it fails with `NotCached` instead, which
-//! identifies the missing data and can load it after the lock is released. The caller then repeats the lookup, so it sees any roll, deletion
-//! or compaction in between. The caller also decides where to wait.
+//! identifies the missing data and can load it after the lock is released. The caller then repeats the lookup, and so sees any roll, deletion or
+//! compaction that happened in between. The caller also decides on which thread to wait.
 
 use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;
@@ -47,7 +47,7 @@ enum Missing {
         position: u64,
         len: u64,
     },
-    /// Only the log knows the storage, and fills it in with `below`.
+    /// File names are not cached. Only the log knows the storage, and sets that field by calling `below`.
     Names {
         storage: Option<Arc<dyn Storage>>,
         segment: Offset,
@@ -272,7 +272,7 @@ impl SegmentReader<'_> {
         let start = self.segment.state().scan_start(offset);
         let indexed = self.index_floor(offset)?;
         if indexed > start.position {
-            // The index of an earlier release may have been damaged before it got its checksum.
+            // Validate the index entry, because an index from an earlier release may have been damaged before it got its checksum.
             let mut scan = self.scan(indexed)?;
             match scan.next() {
                 Some(Ok(first)) if (start.offset..=offset).contains(&first.header.base_offset) => {
@@ -329,7 +329,7 @@ impl SegmentReader<'_> {
     }
 }
 
-/// Keeps a lookup away from damaged or unverified bytes.
+/// Prevents a lookup from reading damaged or unverified bytes.
 pub(crate) struct ReadGuard<'a> {
     pub(crate) reader: SegmentReader<'a>,
     pub(crate) storage: &'a Arc<dyn Storage>,
@@ -346,7 +346,7 @@ impl ReadGuard<'_> {
         }
     }
 
-    /// Ends the trust in the segment if another program has written to one of its files.
+    /// Stops trusting the segment if another program has written to one of its files.
     pub(crate) fn notice_changes(&self, file: Option<&dyn File>) -> io::Result<()> {
         let segment = self.reader.segment;
         if let Some(file) = file.filter(|_| !segment.state().was_just_written())
@@ -416,7 +416,7 @@ impl ReadGuard<'_> {
         self.require_indexes()
     }
 
-    /// Ends the trust in the block at `position` if that byte has to come from the disk.
+    /// Stops trusting the block at `position` if that byte has to be read from the disk.
     pub(crate) fn notice_eviction(&self, position: u32) -> io::Result<()> {
         let segment = self.reader.segment;
         if !segment.state().was_just_written()

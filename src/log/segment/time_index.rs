@@ -51,8 +51,8 @@ impl IndexEntry for TimeEntry {
 pub(crate) type TimeIndex = IndexFile<TimeEntry>;
 
 impl TimeIndex {
-    /// The first entry with a timestamp of at least `timestamp`. Both indexes get their entries together, so no such record existed yet at the
-    /// previous entry of the offset index.
+    /// The first entry with a timestamp of at least `timestamp`. The time index and the offset index get their entries together, so no record up to
+    /// the previous offset index entry has such a timestamp.
     pub(crate) fn ceiling(&self, timestamp: TimestampMs) -> Option<TimeEntry> {
         self.first_where_not(|entry| entry.timestamp < timestamp)
     }

@@ -26,13 +26,13 @@ use dohle_base::types::{LeaderEpoch, Offset};
 use dohle_protocol::record_batch::{BatchHeader, HEADER_BYTES, verify_crc};
 
 pub(crate) struct FolderContents<'a> {
-    /// In order, and never empty. A segment whose file is missing is among them, with all blocks damaged.
+    /// The segments in order; never empty. A segment whose file is missing is included, with all blocks marked as damaged.
     pub(crate) segments: Vec<LogSegment>,
     pub(crate) snapshots: ProducerSnapshots<'a>,
     pub(crate) manifest: Option<Manifest>,
-    /// Valid or not.
+    /// A manifest file exists, whether or not it is valid.
     pub(crate) has_manifest_file: bool,
-    /// The manifest is damaged, or does not list every closed segment as it is.
+    /// The manifest is damaged, or does not match every closed segment.
     pub(crate) is_manifest_stale: bool,
     pub(crate) log_start: Offset,
     /// Below this offset, missing or invalid bytes are damage and not an unfinished write. See `find_durable_end`.
@@ -56,7 +56,7 @@ fn starts_with_valid_batch(storage: &dyn Storage, segment: &LogSegment) -> bool 
 }
 
 impl<'a> FolderContents<'a> {
-    /// Also removes what an interrupted deletion or swap has left.
+    /// Also removes the leftovers of an interrupted deletion or swap.
     pub(crate) fn find(
         storage: &'a dyn Storage,
         dir: &'a Arc<Path>,
@@ -122,14 +122,14 @@ impl<'a> FolderContents<'a> {
         Ok(contents)
     }
 
-    /// The recovery point can be a minute old, so only the manifest knows which closed segments were flushed. If it is lost, all of them
+    /// The recovery point can be a minute old, so only the manifest shows which closed segments were flushed. If the manifest is lost, any of them
     /// may hold acknowledged records.
     fn find_durable_end(&mut self, storage: &dyn Storage, open: &OpenLog) {
         let is_lost = !self.has_manifest_file && open.has_journal && self.is_dense;
         let end = match &self.manifest {
             Some(manifest) => Some(manifest.end()),
             None if is_lost && !open.clean => {
-                // Recovery may empty a segment without a valid first batch, and a second recovery must find the same offset.
+                // Ignore segments without a valid first batch. Recovery may empty them, and a second recovery must find the same offset.
                 let mut later = self.segments.iter().skip(1);
                 let last = later.rfind(|segment| starts_with_valid_batch(storage, segment));
                 last.map(LogSegment::base_offset)

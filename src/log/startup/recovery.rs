@@ -30,7 +30,7 @@ pub struct OpenLog {
     pub config: LogConfig,
     /// All records below this offset were durable.
     pub recovery_point: Offset,
-    /// From the checkpoint: DeleteRecords may have moved it above the first segment.
+    /// The log start offset from the checkpoint. DeleteRecords may have moved it above the start of the first segment.
     pub log_start: Offset,
     pub clean: bool,
     /// The log directory has a journal, so any compaction took place below the recovery point.
@@ -161,7 +161,7 @@ impl<'a> OpeningLog<'a> {
     ) -> Self {
         let in_file = std::mem::take(&mut contents.checkpointed_epochs);
         let mut epochs = in_file.clone();
-        // The checkpoint has no checksum, so the manifest wins as far as it reaches.
+        // The epoch checkpoint has no checksum, so the manifest takes precedence for the offsets that it covers.
         if let Some(manifest) = &contents.manifest {
             epochs.retain(|(_, start)| *start >= manifest.end());
             epochs.splice(..0, manifest.epochs.iter().copied());
@@ -188,7 +188,7 @@ impl<'a> OpeningLog<'a> {
         }
     }
 
-    /// Takes the files as a clean shutdown has left them.
+    /// Accepts the files as a clean shutdown left them, without recovery.
     fn accept(&mut self, log_end: Offset) -> io::Result<Offset> {
         let segments = &self.contents.segments;
         let ends = segments
@@ -260,7 +260,7 @@ impl<'a> OpeningLog<'a> {
         Ok(snapshot.and_then(|(producers, offset)| (offset == end).then_some(producers)))
     }
 
-    /// Rebuilds what is missing or damaged beside the first `count` segments, which end at `end`.
+    /// Rebuilds the missing or damaged auxiliary files of the first `count` segments, which end at `end`.
     fn check_segments(&mut self, count: usize, end: Offset) -> io::Result<()> {
         self.restore_epochs(count)?;
         let (storage, contents) = (self.storage, &mut self.contents);
@@ -332,7 +332,7 @@ impl<'a> OpeningLog<'a> {
         Ok(())
     }
 
-    /// The log ends before its start: nothing of it counts, and its offsets are not assigned again.
+    /// Resets a log whose end is below its start offset. Its contents are discarded, and its offsets are not assigned again.
     fn start_over(&mut self) -> io::Result<()> {
         let log_start = self.open.log_start;
         dohle_base::warn!(dir = %self.dir.display(), %log_start, "log end offset is below the log start offset; resetting to an empty log");
@@ -395,7 +395,8 @@ fn end_after_clean_shutdown(storage: &dyn Storage, segments: &mut [LogSegment]) 
     let mut has_largest = largest.timestamp.0 < 0;
     for batch in active.scan(storage, from).ok()? {
         let header = batch.ok()?.header;
-        // With an incomplete time index, lookups would skip these records. An entry with timestamp 0 may look like an empty one.
+        // Reject an incomplete time index, because lookups would skip these records. Timestamp 0 is exempt, because its entry may look like an empty
+        // one.
         if header.max_timestamp > largest.timestamp.max(TimestampMs(0)) {
             return None;
         }

@@ -43,7 +43,7 @@ pub(crate) struct Recovery<'a> {
     pub(crate) producers: Replayed,
     /// The producers at the end of the first segment to be read, if the manifest confirms that segment's transaction index.
     pub(crate) confirmed: Option<ProducerStateManager>,
-    /// The entries that the current segment's transaction index had. They are the only trace of a damaged marker.
+    /// The previous entries of the current segment's transaction index. They are the only remaining evidence of a damaged marker.
     pub(crate) old_index: Vec<AbortedTxn>,
     pub(crate) last_epoch: Option<LeaderEpoch>,
     /// The end of the last batch. `None` at the start and after damage.
@@ -64,7 +64,7 @@ impl Recovery<'_> {
         let from = segments
             .get(first)
             .map_or(Offset::ZERO, LogSegment::base_offset);
-        // Snapshots from here on may be of a log that was truncated since.
+        // Snapshots beyond this offset may predate a truncation of the log.
         found.remove_beyond(from)?;
         let sources = Sources {
             storage: self.storage,
@@ -82,8 +82,8 @@ impl Recovery<'_> {
                 break;
             };
             let base_offset = segment.base_offset();
-            // A gap is legitimate where compaction made it; elsewhere the end of the previous segment is lost, if that could
-            // reach so far. Kafka compacts above the recovery point, too.
+            // Decide whether a gap before this segment means that the end of the previous segment was lost. It does not if compaction may have made
+            // the gap, or if the previous segment's relative offsets could not span it. Unlike dohle, Kafka also compacts above the recovery point.
             let by_kafka = self.open.config.cleanup_policy.compact && !self.open.has_journal;
             let could_reach = base_offset.0.saturating_sub(before.0) - 1 <= LARGEST_RELATIVE_OFFSET;
             let durable = match self.is_dense {
@@ -147,7 +147,7 @@ impl Recovery<'_> {
                 segment.record_aborted(self.storage, *aborted)?;
             }
         }
-        // The walk has compared the batches with an index that it was still rebuilding.
+        // Discard any index damage that the walk has reported, because it compared the batches with an index that was still being rebuilt.
         segment.state().damaged_index = damaged_index;
         segment.keep_largest(known_largest);
         let is_unlisted = segment.state().blocks.end().position < segment.size();

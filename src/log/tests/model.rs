@@ -385,7 +385,7 @@ impl Life {
             assert!(bytes.is_some() || too_old || gone.base < self.model.start);
         }
         if let Some(bytes) = bytes {
-            // The log exceeds the limit by at most one segment, and is never reduced below it.
+            // The log exceeds the limit by at most one segment, and is never reduced below the limit.
             assert!(self.log.size_bytes() < u64::from(bytes) + 2 * 2000);
         }
         if let Some(files) = files {

@@ -173,7 +173,7 @@ fn a_changed_file_is_taken_and_a_bad_one_is_not() {
     assert!(!Arc::ptr_eq(&before, &tls.served.load_full()));
 }
 
-/// Clients that can connect now must still be able to.
+/// Clients that can connect now must still be able to connect after a certificate is replaced.
 #[test]
 fn a_certificate_that_keeps_clients_away_replaces_none_that_serves_them() {
     let dir = tempfile::tempdir().unwrap();

@@ -69,7 +69,7 @@ fn without_unknown(mut request: theirs::FetchRequest) -> theirs::FetchRequest {
 fn what_is_wrong_is_said_with_the_field() {
     let error = FetchRequest::parse(Bytes::from_static(&[0xff; 21]), 12).unwrap_err();
     assert_eq!(error.place, ("FetchRequest", "session_epoch"));
-    // Millions of topics in a few bytes.
+    // A request of a few bytes that declares millions of topics.
     let mut body = vec![0; 25];
     body.extend([0xff, 0xff, 0xff, 0x7f]);
     let error = FetchRequest::parse(body.into(), 12).unwrap_err();

@@ -184,7 +184,7 @@ fn records_are_parts_of_their_own() {
         }],
         node_endpoints: Vec::new(),
     };
-    // In version 11 nothing follows the last records, in 12 the tagged fields do.
+    // In version 11, the response ends with the last records. In version 12, tagged fields follow them.
     for (version, shape) in [(11, "brbr"), (12, "brbrb")] {
         let parts = response.clone().into_parts(5, version).unwrap();
         let found: String = parts

@@ -1,10 +1,10 @@
 //! The request and response types of every API, as used by the handlers.
 //!
-//! Most are the codec crate's types. Where Kafka 4.4.0 has versions that the crate lacks, types from `generated` implement the crate's traits
-//! and shadow its types. Each message has a module of the same name for its nested structs.
+//! Most are the codec crate's types. Where Kafka 4.4.0 has versions that the crate lacks, types from `generated` implement the crate's traits and
+//! shadow its types. Each message has a module of the same name for its nested structs.
 //!
-//! Decode only bodies that `guard` has validated, because the crate allocates for declared counts. For both kinds of types, `encode` fails
-//! if a field is set that the version lacks and that Kafka does not mark as ignorable.
+//! Decode only bodies that `guard` has validated, because the crate allocates memory for whatever counts a body declares. For both kinds of types,
+//! `encode` fails if a field is set but does not exist in the requested version, unless Kafka marks the field as ignorable.
 
 #[rustfmt::skip]
 #[expect(

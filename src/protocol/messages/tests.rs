@@ -243,7 +243,7 @@ fn a_field_that_the_version_lacks_is_dropped_or_refused() {
         ..Default::default()
     };
     assert!(encode(&request, 9).unwrap().len() > encode(&request, 8).unwrap().len());
-    // Null topics are for versions 2 to 7.
+    // `topics` may be null only in versions 2 to 7.
     let request = OffsetFetchRequest {
         topics: None,
         ..Default::default()
@@ -280,7 +280,7 @@ fn any_version() -> impl Strategy<Value = (&'static Api, i16)> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(3000))]
 
-    /// The table, the guard and the types describe the same bytes.
+    /// The schema table, the guard and the message types agree on the encoding.
     #[test]
     fn what_the_table_makes_the_types_read_and_write(
         (api, version) in any_version(),

@@ -134,7 +134,7 @@ pub(crate) fn unavailable(field: &str, version: i16) -> anyhow::Error {
     anyhow::anyhow!("{field} is set, but version {version} does not support it")
 }
 
-/// Null is allowed in some versions of a field only.
+/// Fails if a field is null in a version that does not allow null.
 pub(crate) fn check_null(is_null: bool, allowed: bool, field: &str) -> Result<()> {
     ensure!(
         allowed || !is_null,

@@ -236,7 +236,7 @@ proptest! {
         let message = &crate::schema::api(KEY).unwrap().response;
         prop_assert_eq!(guard::check(message, version, &out), Ok(out.len()));
         let expected = seen(&response, version);
-        // Byte for byte what the crate would have written.
+        // The output is byte for byte what the codec crate writes.
         let mut theirs_out = bytes::BytesMut::new();
         expected.encode(&mut theirs_out, version).unwrap();
         prop_assert_eq!(&out, &theirs_out);

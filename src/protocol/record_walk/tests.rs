@@ -74,7 +74,7 @@ fn payload(records: &[Parts]) -> Vec<u8> {
 }
 
 proptest! {
-    /// The walk and the decoder agree on what is a record, whatever the bytes.
+    /// For any input, `walk_records` and the decoder agree on which records are valid.
     #[test]
     fn what_is_walked_is_what_is_decoded(records in records(), flips in proptest::collection::vec((any::<usize>(), any::<u8>()), 0..3), more in -2i32..3) {
         let mut bytes = payload(&records);

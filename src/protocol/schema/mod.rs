@@ -39,7 +39,7 @@ impl Versions {
     }
 }
 
-/// A pair of request and response.
+/// An API: a request and its response.
 #[derive(Debug)]
 pub struct Api {
     pub key: i16,
@@ -62,7 +62,7 @@ pub struct Message {
 pub struct Struct {
     pub name: &'static str,
     pub fields: Vec<Field>,
-    /// The fewest bytes a value takes, by version.
+    /// The minimum encoded size of a value, by version.
     min_bytes: Vec<u32>,
 }
 
@@ -100,7 +100,7 @@ pub enum Kind {
 }
 
 impl Struct {
-    /// The fewest bytes a value takes in `version`.
+    /// The minimum encoded size of a value in `version`.
     pub fn min_bytes(&self, version: i16) -> usize {
         let found = usize::try_from(version)
             .ok()
@@ -110,7 +110,7 @@ impl Struct {
 }
 
 impl Kind {
-    /// The fewest bytes a value takes; `flexible` says whether lengths are varints.
+    /// The minimum encoded size of a value. If `flexible` is true, lengths are varints.
     pub fn min_bytes(&self, version: i16, flexible: bool) -> usize {
         match self {
             Kind::Bool | Kind::Int8 => 1,

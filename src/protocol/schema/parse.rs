@@ -7,7 +7,7 @@ use super::{Api, Field, Kind, Message, Struct, Versions};
 
 type Outcome<T> = Result<T, String>;
 
-/// One line: how deep it is indented, and its words.
+/// One line of the file: its indentation depth and its words.
 struct Line {
     number: usize,
     depth: usize,

@@ -3,7 +3,7 @@
 use super::{Kind, Message, Struct};
 use crate::varint;
 
-/// A stream of choices: the same bytes make the same body.
+/// Supplies pseudo-random choices from a byte string. The same bytes always produce the same body.
 pub(crate) struct Choices<'a> {
     bytes: &'a [u8],
     at: usize,

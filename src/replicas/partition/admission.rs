@@ -1,6 +1,8 @@
-//! A leader's handover and isolation, and a follower's lack of space. `replication::admission` and `controller::disk_health` decide.
+//! Stops a partition from accepting writes: on a leader that is being handed over or is isolated, and on a follower that lacks disk space.
+//! `replication::admission` and `controller::disk_health` make the decisions.
 //!
-//! Owned by the partition, under its lock. Only producers are refused: a coordinator would take the error for the end of the reign.
+//! Owned by the partition and protected by its lock. On a leader, only producers are rejected, because a coordinator would interpret the error as the
+//! end of the leadership term.
 
 use std::ops::Deref;
 use std::time::Duration;
@@ -19,7 +21,8 @@ use dohle_replication::admission::{HandoverId, Isolated, Standing};
 /// How long the isolation check waits for a partition's lock.
 const LOCK_WITHIN: Duration = Duration::from_millis(20);
 
-/// A partition's lock. Its holder may be stuck in a write to a hanging disk, so a worker thread hands off its connections before it waits for long.
+/// A partition's lock. Its holder may be stuck in a write to a hanging disk, so a worker thread hands its connections to another thread before a long
+/// wait for the lock.
 #[derive(Debug)]
 pub(super) struct StateLock(Mutex<State>);
 
@@ -68,11 +71,11 @@ impl Partition {
         if !state.leads_since(reign) {
             return None;
         }
-        // An only replica is paused, too: its produces wait for the disk.
+        // Pause a partition with a single replica too, because its produce requests wait for the flush.
         state.be_observed();
         state.replicated.as_mut()?.admission.pause(handover, until);
         let end = state.log.log_end_offset();
-        // Below min.insync.replicas the high watermark stands still.
+        // Do not wait if the ISR is below `min.insync.replicas`, because the high watermark cannot advance.
         (state.high_watermark < end && !state.is_under_min_isr()).then(|| {
             let (sender, receiver) = oneshot::channel();
             state.commits.push_back((end, sender));
@@ -80,7 +83,7 @@ impl Partition {
         })
     }
 
-    /// The handover did not take place.
+    /// Accepts producers again after a handover that did not take place.
     pub fn resume_appends(&self, reign: LeaderEpoch, handover: HandoverId) {
         let mut state = self.state.lock();
         if state.reign == reign
@@ -97,8 +100,8 @@ impl Partition {
         leading.is_some_and(|leading| leading.admission.is_paused(monotonic_clock))
     }
 
-    /// Updates whether this leader is isolated, and returns the verdict. A follower is silent after `silent_ms`; `down` are the brokers that refuse
-    /// connections. `None` if the lock is held: its holder may be stuck.
+    /// Updates whether this leader is isolated, and returns the result. A follower counts as silent after `silent_ms` without a fetch. `down` lists
+    /// the brokers that refuse connections. Returns `None` if the partition's lock is unavailable, because its holder may be stuck.
     pub fn check_isolation(
         &self,
         standing: Standing,
@@ -122,7 +125,8 @@ impl Partition {
         Some(isolated)
     }
 
-    /// Whether this follower stops copying to keep the last of its disk free. It stops only after the controller has removed it from the ISR.
+    /// Whether this follower stops replicating in order to preserve its remaining disk space. It stops only after the controller has removed it from
+    /// the ISR.
     pub(super) fn lacks_room_to_follow(&self, state: &State) -> bool {
         let min_insync = state.config.min_insync_replicas;
         state.place.dir.space().refused() == Refused::CoordinatorsToo

@@ -1,4 +1,4 @@
-//! A partition's view for the backup in the bucket. `dohle_tiering::backup` decides what to upload.
+//! The partition state that the backup to the bucket needs. `dohle_tiering::backup` decides what to upload.
 
 use super::Partition;
 use dohle_base::types::TimestampMs;

@@ -29,7 +29,7 @@ pub(super) struct Health {
     damage: Option<Box<KnownDamage>>,
     repairs: Option<Arc<RepairSignals>>,
     is_in_sync: bool,
-    /// In the ISR, or an eligible leader replica.
+    /// This replica is in the ISR, or is an eligible leader replica.
     may_lead: bool,
     refuses_truncation: bool,
 }
@@ -60,7 +60,7 @@ impl Health {
         self.may_lead
     }
 
-    /// Returns whether this is the first refusal.
+    /// Records that this follower refuses to truncate committed records. Returns whether this is the first refusal.
     pub(super) fn refuse_truncation(&mut self) -> bool {
         !std::mem::replace(&mut self.refuses_truncation, true)
     }
@@ -172,7 +172,7 @@ impl Partition {
         known.ranges = ranges;
     }
 
-    /// Makes this follower truncate whatever its leader says, as it did before it knew its place in the ISR.
+    /// Makes this follower forget that it is in the ISR or ELR, so that it truncates whatever its leader requests.
     #[cfg(any(test, feature = "test-hooks"))]
     pub fn forget_eligibility(&self) {
         self.state.lock().health.may_lead = false;
@@ -195,7 +195,8 @@ impl Partition {
     pub(super) fn read_failed(&self, state: &mut State, error: &io::Error) -> ErrorCode {
         if DamagedRange::of(error).is_some() {
             self.note_damage(state);
-            // Clients retry KAFKA_STORAGE_ERROR silently, and report CORRUPT_MESSAGE.
+            // Return CORRUPT_MESSAGE only if the damage cannot be repaired. Clients report that error, whereas they silently retry
+            // KAFKA_STORAGE_ERROR.
             return match &state.health.damage {
                 Some(damage) if damage.repair.is_hopeless() => ErrorCode::CorruptMessage,
                 _ => ErrorCode::KafkaStorageError,
@@ -210,8 +211,8 @@ impl Partition {
         }
     }
 
-    /// Reads for another replica's repair. An offset outside the log is no error, since the response has the log start. Local damage is
-    /// reported in the place of a diverging epoch, with the offset at which it ends.
+    /// Reads records for another replica's repair. An offset outside the log is not an error, since the response includes the log start offset. Local
+    /// damage is reported in the diverging epoch field, with the offset at which the damage ends.
     pub(super) fn read_for_repair(
         &self,
         state: &mut State,
@@ -244,7 +245,8 @@ impl Partition {
         Ok(())
     }
 
-    /// Acts on the damage as far as that needs no I/O. The caller must run an attempt that is returned. `None` if there is no damage.
+    /// Handles the damage as far as possible without I/O. If the result is a repair attempt, the caller must run it. Returns `None` if there is no
+    /// damage.
     pub fn review_damage(
         self: &Arc<Self>,
         committed: &PartitionState,
@@ -267,22 +269,22 @@ impl Partition {
         Some(actions)
     }
 
-    /// Truncates a leader's log at its first damage, if the records from there on were never committed. Followers could not fetch past it.
-    /// Returns whether it did; nothing is appended before `Partitions::settle_cuts`.
+    /// Truncates a leader's log at its first damaged range, if the records from there on were never committed. Followers could not fetch past the
+    /// damage otherwise. Returns whether the log was truncated. Appends are then refused until `Partitions::settle_cuts`.
     pub fn discard_uncommitted_damage(self: &Arc<Self>) -> bool {
         let mut state = self.state.lock();
         let (Ok(epoch), Some(range)) = (state.leading_epoch(), state.first_damaged_records())
         else {
             return false;
         };
-        // With a minimum of one, the high watermark in the checkpoint may be behind records that only this replica had.
+        // With `min.insync.replicas=1`, records above the checkpointed high watermark may have been committed on this replica alone.
         let needs_two_copies = state.config.min_insync_replicas > 1 && state.config.durable_acks;
         let is_inherited = state.log.log_end_offset() == state.leading_from && !state.mirrors;
         if range.first < state.high_watermark || !needs_two_copies || !is_inherited {
             return false;
         }
         dohle_base::warn!(partition = %self, file = %range.file.display(), offset = range.first.0, "damaged records were never replicated or committed; truncating the log");
-        // The high watermark may come from an outdated checkpoint, so the intact records behind the damage are kept.
+        // The high watermark may come from a stale checkpoint, so save the intact records after the damage in a stray directory.
         if let Ok(Some(_)) = state.log.copy_to_stray(range.end..state.leading_from) {
             state.place.dir.strays_added(1);
         }
@@ -294,7 +296,7 @@ impl Partition {
         truncated.is_ok()
     }
 
-    /// Repairs every damaged segment as far as `source` allows. Offsets in `skip` that no replica has are given up, and returned.
+    /// Repairs every damaged segment as far as `source` allows. Offsets in `skip` that no replica has are abandoned, and returned to the caller.
     /// Blocks on the disk and on the other replicas.
     pub fn repair(
         self: &Arc<Self>,
@@ -302,7 +304,7 @@ impl Partition {
         source: &dyn ReplicaSource,
         skip: Option<&Skip>,
     ) -> io::Result<Skipped> {
-        // Until the manifest has the damage, a restart would have to find it again.
+        // Record the damage in the manifest. Otherwise it would have to be found again after a restart.
         self.update_manifest();
         let mut attempt = Attempt::default();
         let damaged = self.with_log(|log| log.damage());
@@ -443,14 +445,14 @@ impl Partition {
         }
     }
 
-    /// Rebuilds the producer state if the damage had kept batches out of it.
+    /// Rebuilds the producer state if it lacks batches that were unreadable because of the damage.
     fn end_attempt(self: &Arc<Self>, attempt: &Attempt) -> io::Result<()> {
         let mut state = self.state.lock();
         if !state.log.are_producers_unknown() || state.usable().is_err() {
             return Ok(());
         }
         let is_forced = !attempt.skipped.offsets.is_empty();
-        // A follower can wait: its log may yet be truncated or copied again.
+        // Only a leader declares damage unrepairable. A follower can wait, because its log may still be truncated or fetched again.
         let is_final =
             |shortfall: &Shortfall| shortfall.unreachable.is_empty() && !attempt.is_incomplete;
         let is_hopeless =

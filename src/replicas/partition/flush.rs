@@ -29,8 +29,9 @@ pub(crate) enum FlushStep {
 }
 
 impl Partition {
-    /// Called by the flusher to collect the unflushed data, or returns `None` if there is nothing to do. Uses the journal if the data is at
-    /// most `journal_bytes` and `by` is the flusher of the log's directory. The log may have moved while it was queued.
+    /// Collects the unflushed data for the flusher, or returns `None` if there is nothing to do. Uses the journal if the data is at most
+    /// `journal_bytes` and `by` is the flusher of the log's directory. `by` can be another flusher, because the log may have moved while it was
+    /// queued.
     pub(crate) fn begin_flush(
         self: &Arc<Self>,
         by: Option<&Flusher>,
@@ -38,7 +39,7 @@ impl Partition {
     ) -> Option<FlushStep> {
         self.begin(|state| {
             if state.flushes_held {
-                // The partition stays marked as queued. When the swap ends, it is queued in its directory at that time.
+                // The partition stays marked as queued. When the swap ends, it is queued with the flusher of whichever directory then holds the log.
                 return Ok(None);
             }
             let same = by.is_some_and(|by| std::ptr::eq(by, &*state.place.flusher));
@@ -142,7 +143,7 @@ impl Partition {
         draft.add(&state.log, state.high_watermark);
     }
 
-    /// Whether this node has done its part, and the records below `end` wait only for other replicas.
+    /// Whether the records below `end` need nothing more from this node, and wait only for other replicas.
     pub fn waits_for_replicas(&self, end: Offset) -> bool {
         let state = self.state.lock();
         let here = !state.config.durable_acks || state.log.durable_offset() >= end;

@@ -1,7 +1,7 @@
-//! Counts a partition's flushed bytes, for fetches that wait for a minimum size. Pure.
+//! Counts a partition's flushed bytes, for fetches that wait for a minimum size. Does no I/O.
 //!
-//! Flushes of one log may overlap and complete in any order. A byte must not be counted early, or it would wake no fetch when it becomes
-//! readable.
+//! Flushes of one log may overlap and complete in any order. A byte must not be counted before it is readable, or it would not wake a waiting fetch
+//! when it becomes readable.
 
 use std::collections::VecDeque;
 
@@ -16,7 +16,7 @@ pub(super) struct FlushedBytes {
 
 impl FlushedBytes {
     pub(super) fn begin(&mut self, end: Offset, appended_bytes: u64) {
-        // The log was truncated, or has not grown.
+        // Drop the entries at or above `end`. They exist if the log was truncated, or has not grown since the previous flush.
         self.in_flight.retain(|(earlier, _)| *earlier < end);
         self.in_flight.push_back((end, appended_bytes));
     }

@@ -38,7 +38,8 @@ pub enum FollowError {
     /// The replica now follows another leader, or none.
     #[error("the leader has changed")]
     Stale,
-    /// DeleteRecords has moved the leader's log start into a batch, which begins at this offset. The log can accept the batch after restarting there.
+    /// DeleteRecords has moved the leader's log start offset into the middle of a batch, which begins at this offset. The local log can accept the
+    /// batch after it restarts at that offset.
     #[error("the leader's log starts in the middle of a batch")]
     BeginsWithin(Offset),
     #[error(transparent)]
@@ -79,7 +80,7 @@ impl State {
         }
     }
 
-    /// Whether a batch from the leader overlaps this log, while this log has no record that the leader still has.
+    /// Whether a batch from the leader overlaps this log, and all records of this log are below the leader's log start offset.
     pub(super) fn begins_within(&self, batch: Offset, leaders_start: Offset) -> bool {
         let end = self.log.log_end_offset();
         let is_empty = self.log.log_start_offset() == end;
@@ -103,7 +104,7 @@ impl State {
         }
         if log_start > self.log.log_start_offset() {
             if self.leading.is_none() && self.config.remote_storage_enable {
-                // The leader may have applied the head before this broker.
+                // The leader may have applied the tier head from the metadata before this broker has.
                 self.log.set_tiered(true);
             }
             self.log.delete_records_before(log_start)?;
@@ -163,8 +164,8 @@ impl Partition {
         }
     }
 
-    /// Returns the position to fetch from, and a flush that must finish first: the end of this log may have been written under another leader,
-    /// or as leader, and not be durable yet. Returns `None` if the replica is not following.
+    /// Returns the position to fetch from, and a flush that must finish before the first fetch. The flush is needed because the end of this log may
+    /// have been written in an earlier leadership term, and may not be durable yet. Returns `None` if the replica is not following.
     pub fn begin_following(self: &Arc<Self>) -> Option<(Position, Option<OnDisk>)> {
         let mut state = self.state.lock();
         let follows = state.closed.is_none() && state.leading.is_none();
@@ -222,8 +223,8 @@ impl Partition {
         self.append_fetched(sent, None, now)
     }
 
-    /// The same, but only if the log still ends at `fetch_offset`. The log itself accepts gaps, because compaction leaves them, so a
-    /// response that was requested before a truncation would skip records.
+    /// Appends the leader's batches, but only if the log still ends at `fetch_offset`. The log itself accepts gaps, because compaction leaves them.
+    /// Without this check, the response to a fetch from before a truncation would skip records.
     pub(crate) fn append_fetched(
         self: &Arc<Self>,
         sent: FromLeader<'_>,
@@ -237,7 +238,7 @@ impl Partition {
         }
         state.check_settled().map_err(|_| FollowError::Stale)?;
         if !sent.records.is_empty() && self.lacks_room_to_follow(&state) {
-            // The leader's log start still applies: it frees space.
+            // Still apply the leader's log start offset, because doing so frees space.
             state.take_marks(sent.high_watermark, sent.log_start)?;
             return Err(FollowError::Stale);
         }
@@ -282,7 +283,7 @@ impl Partition {
             }
             let is_damaged = state.first_damaged_records().is_some();
             let cut = state.log.cut_to(end)?;
-            // A damaged block is removed as a whole, and with it records that this replica has acknowledged.
+            // A damaged block is removed as a whole, so the truncation may also have removed records that this replica has acknowledged.
             if is_damaged && state.log.log_end_offset() < end {
                 state.trust.on_discarded(end);
             }
@@ -290,8 +291,9 @@ impl Partition {
         })
     }
 
-    /// An unclean election leaves no other replica in the ISR or eligible to lead. So if this replica is either, the leader's files are
-    /// wrong, and the truncation is refused. Any other replica cannot tell, and sets the records aside.
+    /// Called before a truncation that would remove committed records. That is legitimate only after an unclean election, which leaves no other
+    /// replica in the ISR or ELR. If this replica is in either, the leader's log must be wrong, and the truncation is refused. Any other replica
+    /// cannot tell, so it saves a copy of the records first.
     fn before_losing_committed(&self, state: &mut State, end: Offset) -> Result<(), FollowError> {
         let (leader, high_watermark) = (state.leader.0, state.high_watermark);
         if state.health.may_lead() && !state.mirrors {
@@ -330,14 +332,13 @@ impl Partition {
             let range = first.ok_or(FollowError::Stale)?;
             dohle_base::warn!(partition = %self, file = %range.file.display(), offset = range.first.0, "damaged range does not match the leader's log; fetching the rest of the log again");
             state.trust.on_discarded(state.log.log_end_offset());
-            // The leader may have removed tombstones whose records this log still has.
+            // Fetch a compacted log again from its start, because the leader may have removed tombstones for records that this log still has.
             let from = if state.config.cleanup_policy.compact { state.log.log_start_offset() } else { range.first };
             Ok(state.log.cut_to(from)?)
         })
     }
 
-    /// Discards the whole log, because the leader's log starts after its end or ends before its start. Appends are refused until
-    /// `Partitions::settle_cuts`.
+    /// Discards the whole log, because it does not overlap the leader's log. Appends are refused until `Partitions::settle_cuts`.
     pub fn start_again_at(
         self: &Arc<Self>,
         leader_epoch: LeaderEpoch,

@@ -1,9 +1,9 @@
-//! Tracks a partition's leadership and how far its log can be read and acknowledged, based on committed metadata, appends, flushes and
-//! follower progress.
+//! Tracks a partition's leadership and how far its log can be read and acknowledged, based on committed metadata, appends, flushes and follower
+//! progress.
 //!
-//! Owned by the partition and protected by its lock. When a leadership term ends, waiting producers and consumers are told to find the new
-//! leader. A new epoch within the same term only changes the number: producers keep waiting for the current replicas, and fetches that use
-//! the previous epoch are notified.
+//! Owned by the partition and protected by its lock. When a leadership term ends, waiting producers and consumers are told to find the new leader. A
+//! new epoch within the same term changes only the epoch number: producers keep waiting for the current replicas, and fetches that use the previous
+//! epoch are notified.
 
 use std::sync::Arc;
 
@@ -95,7 +95,7 @@ impl Partition {
             state.notify_last_stable();
             return;
         }
-        // Only bytes that this node appended as the leader were counted.
+        // The byte counters cover only what this node appended as the leader, not the records that it inherited from an earlier leader.
         let is_inherited = state.high_watermark < state.leading_from;
         state.high_watermark = reached;
         state.log.on_high_watermark_updated(reached);

@@ -27,7 +27,8 @@ use dohle_replication::replicas::{Durable, FollowerFetch, LeaderLog, Replicas};
 const MARKS: usize = 1024;
 /// How often to recheck which replicas are alive.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// A follower fetches several times in this period, even if there are no new records.
+/// A follower counts as silent after this long without a fetch. A healthy follower fetches several times in this period, even if there are no new
+/// records.
 const SILENT_MS: u64 = 3_000;
 
 /// The state of a leader that has followers.
@@ -53,7 +54,7 @@ pub struct WantedIsr {
     pub isr: Vec<(NodeId, i64)>,
     /// All members have the committed records on disk, and acknowledge only after flushing.
     pub on_disk: bool,
-    /// If set, the request is for another leader instead of a new ISR.
+    /// If set, the request asks the controller to elect another leader instead of changing the ISR.
     pub lacks: Option<Lack>,
 }
 
@@ -136,7 +137,8 @@ impl Leading {
     }
 
     pub(super) fn wait(&mut self, waiter: &Arc<FetchWaiter>) {
-        // A session's waiter stays registered between fetches, and is left behind when its connection closes.
+        // Remove this waiter's earlier entry and any abandoned ones. A session's waiter stays registered between fetches, and is left behind when its
+        // connection closes.
         self.waiting
             .retain(|other| Arc::strong_count(other) > 1 && !Arc::ptr_eq(other, waiter));
         self.waiting.push(Arc::clone(waiter));
@@ -200,7 +202,7 @@ impl State {
         replicated.map_or(Some(Duration::MAX), |leading| leading.alone_for())
     }
 
-    /// Creates the leader state for a partition with no other replica, such as when an observer follows it.
+    /// Creates the leader state for a partition with no other replica. The state is needed when an observer follows the partition, for example.
     pub(super) fn be_observed(&mut self) {
         if let (Some(epoch), None, Some(changes)) = (self.leading, &self.replicated, &self.changes)
         {
@@ -247,7 +249,7 @@ impl Partition {
             return None;
         }
         let (sender, receiver) = oneshot::channel();
-        // A follower that acknowledges the log end knows of no other leader.
+        // The commit also confirms the leadership, because a follower that acknowledges the log end knows of no other leader.
         if leads && !is_committed {
             state.commits.push_back((end, sender));
         }

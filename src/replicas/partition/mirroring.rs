@@ -32,10 +32,12 @@ pub enum MirrorError {
     /// The partition has a new leader, or was promoted.
     #[error("this broker no longer mirrors the partition")]
     Stale,
-    /// Batches keep their source epochs, and replicas reject any epoch that is ahead of the partition's.
+    /// The partition's leader epoch must first be raised to this value. Batches keep their source epochs, and replicas reject any epoch that is ahead
+    /// of the partition's.
     #[error("the source cluster's leader epoch {0} is not yet known to this cluster")]
     NewEpoch(LeaderEpoch),
-    /// The source's log starts inside a batch, which begins at this offset. The log can accept the batch after restarting there.
+    /// The source's log start offset is in the middle of a batch, which begins at this offset. The local log can accept the batch after it restarts
+    /// at that offset.
     #[error("the source cluster's log starts in the middle of a batch")]
     BeginsWithin(Offset),
     #[error("the log directory is too full")]
@@ -60,8 +62,9 @@ impl State {
         self.mirrors && is_its && self.leading_epoch().is_ok() && self.check_settled().is_ok()
     }
 
-    /// A batch may contain records that are deleted at the source. They are deleted here as they commit, before any consumer can read them, and
-    /// without another response from the source.
+    /// Advances a mirror's log start offset toward the source's, up to the high watermark. A fetched batch may contain records that are already
+    /// deleted at the source. They are deleted here as soon as they commit, before any consumer can read them, and without waiting for another
+    /// response from the source.
     pub(super) fn begin_with_source(&mut self) -> std::io::Result<()> {
         let start = self.source_start.min(self.high_watermark);
         match self.mirrors {
@@ -85,7 +88,7 @@ impl Partition {
         state.log.producers().entry(producer).map(summarize)
     }
 
-    /// Checks a client's batch against the producer state, without appending it. Only a leader finds fault with a batch.
+    /// Checks a client's batch against the producer state, without appending it. On a replica that is not the leader, every batch passes.
     pub fn check_producer(&self, batch: &BatchHeader) -> LogCheck {
         let state = self.state.lock();
         if state.leading_epoch().is_err() {

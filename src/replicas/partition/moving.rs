@@ -223,7 +223,7 @@ impl Partition {
             state.future = None;
             copy
         };
-        // The new location is already being served, but new appends are not durable until this step is.
+        // The log is already being served from its new location, but new appends are not durable until this step is durable.
         let from = logs.store_of(old.directory());
         if let Err(error) = from.and_then(|from| to.finish_promotion((&mut old, from), now)) {
             dohle_base::warn!(partition = %self, %error, "failed to remove the old directory of a moved replica");

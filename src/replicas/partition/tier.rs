@@ -1,7 +1,8 @@
-//! A partition's view of its remote tier. `dohle_tiering` decides, and the tiered storage service drives it.
+//! A partition's view of its remote tier. `dohle_tiering` makes the decisions, and the tiered storage service executes them.
 //!
-//! The local log knows only whether a tier exists. Its start is the *local* log start offset, which is also what followers replicate. The log start offset
-//! that clients see comes from the tier's head. Tiered records are never lost: a leader whose log lacks some of them restarts its log after them.
+//! The local log knows only whether a tier exists. The start of the local log is the *local* log start offset, which is also what followers
+//! replicate. The log start offset that clients see comes from the tier's head. Tiered records are never lost: a leader whose log lacks some of them
+//! restarts its log at the end of the tier.
 
 use std::io;
 use std::sync::Arc;
@@ -81,7 +82,7 @@ impl State {
         };
         self.is_behind_tier = policy::is_behind_tier(&head, log.log_end_offset(), epoch_before);
         if !self.is_behind_tier {
-            // Only a high watermark that a former leader has reached can be the log start offset.
+            // A former leader's high watermark had reached the head's log start offset, so this high watermark can be raised to it.
             self.high_watermark = self.high_watermark.max(head.start);
             // This changes only memory, and cannot fail.
             let _ = self.log.delete_records_before(head.start);
@@ -148,7 +149,7 @@ impl Partition {
         (self.topic_id, self.index)
     }
 
-    /// Applies a committed head. For a new partition or a new leader, it must precede `on_metadata`.
+    /// Applies a committed tier head. For a new partition or a new leader, call this before `on_metadata`.
     pub fn set_tier(&self, head: Option<&Arc<TierHead>>, remote: &RemoteLogSlot) {
         let mut state = self.state.lock();
         let before = state.log.log_start_offset();
@@ -169,8 +170,8 @@ impl Partition {
         self.state.lock().tier_head().cloned()
     }
 
-    /// `None` unless this broker leads the partition, and the partition has or needs a tier. A mirror topic is tiered only after its promotion. It may
-    /// block on the disk.
+    /// Returns `None` unless this broker leads the partition, and the partition has or needs a tier. A mirror topic is tiered only after its
+    /// promotion. May block on the disk.
     pub fn tier_view(&self, now: TimestampMs) -> io::Result<Option<LeaderView>> {
         let mut state = self.state.lock();
         // Coordinators load only the local log, so internal topics are never tiered.
@@ -241,7 +242,8 @@ impl Partition {
             && log.end_of(0) <= log.log_start_offset()
     }
 
-    /// Rejects requests until `resume_after_tier`, unless the log has grown beyond `log_end`. Returns whether it does.
+    /// Makes the partition reject requests until `resume_after_tier`, unless the log has grown beyond `log_end`. Returns whether this call paused the
+    /// partition.
     pub fn pause_for_tier(&self, log_end: Offset) -> bool {
         let mut state = self.state.lock();
         let can_pause = !state.awaits_tier && state.log.log_end_offset() == log_end;
@@ -311,7 +313,7 @@ impl Partition {
         })
     }
 
-    /// Wakes `waiter` when the download for a read that was held back has ended. Returns how long a fetch should wait for that.
+    /// Wakes `waiter` when the download for a held-back read has finished. Returns how long a fetch should wait for the download.
     pub fn watch_download(&self, waiter: &Arc<FetchWaiter>, offset: Offset) -> Duration {
         let state = self.state.lock();
         let Some(remote) = state.tier.as_ref().and_then(|tier| tier.remote.get()) else {
@@ -321,8 +323,8 @@ impl Partition {
         remote.max_wait()
     }
 
-    /// Finds the first record that is no longer local and whose timestamp is at least `timestamp`. Call it after the local search, so that a segment
-    /// that is released in between is not missed.
+    /// Finds the first record that is no longer local and whose timestamp is at least `timestamp`. Call this after the local search, so that a
+    /// segment that is deleted locally between the two searches is not missed.
     pub async fn search_tier(
         &self,
         timestamp: TimestampMs,

@@ -1,6 +1,6 @@
-//! A leader that may lack committed records gives up leadership to a replica that has them. `dohle_replication::trust` decides.
+//! Makes a leader that may lack committed records give up its leadership to a replica that has them. `dohle_replication::trust` makes the decisions.
 //!
-//! Runs under the partition's lock. Meanwhile the leader serves no request, so no follower truncates its log to match.
+//! Runs under the partition's lock. While it is stepping down, the leader serves no requests, so no follower truncates its log to match the leader's.
 
 use std::sync::Arc;
 
@@ -25,8 +25,8 @@ impl State {
         (committed.leader == self.me).then_some(elected)
     }
 
-    /// A restarted leader may have lost the end of its log. Until its followers have fetched, it must not tell a client that its
-    /// offset or sequence number is too high.
+    /// Whether the followers have yet to confirm the log end. A restarted leader may have lost the end of its log, so until its followers have
+    /// fetched, it must not tell a client that the client's offset or sequence number is too high.
     pub(super) fn is_log_end_unconfirmed(&self) -> bool {
         let leading = self.replicated.as_ref();
         self.trust.is_in_doubt() && leading.is_some_and(|leading| !leading.replicas.is_confirmed())
@@ -50,7 +50,7 @@ impl Partition {
         self.state.lock().trust = Trust::new(doubt);
     }
 
-    /// Called before a follower whose log ends at `theirs` is told to truncate to `cut`. Fails if it must not truncate.
+    /// Called before a follower whose log ends at `theirs` is told to truncate to `cut`. Fails if the follower must not truncate.
     pub fn before_cut(
         self: &Arc<Self>,
         follower: NodeId,
@@ -66,10 +66,10 @@ impl Partition {
         let inherited = (last.unwrap_or(LeaderEpoch::UNKNOWN), state.leading_from);
         let leading = state.replicated.as_ref();
         let is_heir = leading.is_some_and(|led| led.replicas.heirs().any(|heir| heir == follower));
-        // An epoch that has not begun yet can only be a damaged header.
+        // If this log ends in an epoch that has not begun yet, a batch header must be damaged.
         let is_from_future = Some(inherited.0) > state.leading && !state.mirrors;
         let is_ahead = (theirs > inherited || is_from_future) && cut < theirs.1;
-        // A follower outside the ISR cannot refuse, so it waits until the ISR has confirmed the end of this log.
+        // A follower outside the ISR cannot refuse a truncation, so make it wait until the ISR has confirmed the end of this log.
         if is_ahead && !is_heir && state.is_log_end_unconfirmed() {
             return Err(ErrorCode::NotLeaderOrFollower);
         }

@@ -56,7 +56,7 @@ fn rename_all(deleted: &Deleted, logs: &LogManager) {
             return;
         };
         rename(logs, &partition, at);
-        // Unlock fairly. Otherwise, creating many topics concurrently would stall on each one.
+        // Unlock fairly. Otherwise, topics that are being created concurrently would each wait a long time for this lock.
         parking_lot::MutexGuard::unlock_fair(deleted);
     }
 }

@@ -21,9 +21,9 @@ use dohle_replication::trust::LogConfidence;
 pub(super) struct RecreatedReplicas {
     /// Partitions for which it is not yet known whether another replica has all records.
     waiting: Mutex<BTreeMap<TopicId, BTreeSet<PartitionId>>>,
-    /// The previous process had none of this process's disks.
+    /// None of the current log directories was used by this node's previous process.
     has_new_disks: AtomicBool,
-    /// The disks were last written by a process older than the previous one.
+    /// The disks are an old copy: they were last written by a process that ran before the previous one.
     is_old_copy: AtomicBool,
 }
 
@@ -36,7 +36,8 @@ impl RecreatedReplicas {
         self.waiting.lock().remove(&topic);
     }
 
-    /// Takes the partitions that this node now leads, each only once. Those that have caught up with another leader are complete, and are dropped.
+    /// Takes the waiting partitions that this node now leads, so that each is returned only once. Partitions that have caught up with another leader
+    /// have lost nothing, and are dropped from the list.
     fn take_led(&self, topic: &TopicImage, me: NodeId) -> Vec<i32> {
         let mut all = self.waiting.lock();
         let Some(waiting) = all.get_mut(&topic.id) else {

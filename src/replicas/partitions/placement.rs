@@ -54,7 +54,7 @@ impl Partitions {
         if state.emptied().contains(&self.me)
             && !at.and_then(|at| found.get(at)).is_some_and(has_records)
         {
-            // The empty log was created while the other log's disk was unavailable.
+            // Prefer the log that has records. The empty log was created while the other log's disk was unavailable.
             at = found.iter().position(has_records).or(at);
         }
         let Some(at) = at else {
@@ -103,7 +103,7 @@ impl Partitions {
                 partition.continue_move(future.log, place);
                 self.mover.add(Arc::clone(partition));
             }
-            // A copy of a log that still exists.
+            // The copy belongs to a log that still exists, so it can be deleted.
             _ if future.log.topic_id() == partition.topic_id => self.delete_log(future.log, now),
             _ => self.put_aside(
                 future.log,
@@ -269,8 +269,9 @@ impl Partitions {
         Err(last)
     }
 
-    /// Whether other replicas had every record that this one may have had, and no offline directory may still hold its log. If none of them
-    /// leads any more, an unclean election may choose this replica as a last resort.
+    /// Whether an empty log may be created and filled by replication. This requires that other replicas had every record that this replica may have
+    /// had, and that no offline directory can still hold its log. If none of the other replicas can lead any more, an unclean election may choose
+    /// this replica as a last resort.
     fn is_to_be_copied_again(&self, name: &TopicPartition, state: &PartitionState) -> bool {
         (state.leader != NodeId::NONE || state.emptied().contains(&self.me))
             && !state.isr.contains(&self.me)
@@ -284,8 +285,8 @@ impl Partitions {
         (!assigned.is_reserved()).then_some(assigned)
     }
 
-    /// With several directories, the controller must know the log's location, so that a restart does not create an empty log elsewhere. With
-    /// one directory, it is reported only if the controller has a different one.
+    /// Reports the log's directory to the controller. With several directories, the controller must know the log's location, so that a restart does
+    /// not create an empty log elsewhere. With one directory, the location is reported only if the controller has recorded a different one.
     pub(super) fn note_directory(
         &self,
         topic: TopicId,

@@ -36,9 +36,9 @@ use dohle_replication::fetcher::FollowedPartition;
 enum Change {
     /// Starts from the partition's current position and leader epoch.
     Follow(Arc<Partition>),
-    /// The same leader continues in a new epoch. It ends waiting fetches itself, so none has to be canceled.
+    /// The same leader continues in a new epoch. The leader completes waiting fetches itself, so no fetch has to be canceled.
     NewEpoch(Arc<Partition>),
-    /// Its damage cannot be repaired in place: it is truncated there and fetched again.
+    /// The log's damage cannot be repaired in place, so the log is truncated at the damage and fetched again.
     Recopy(Arc<Partition>),
     /// The state that the replica reports to its leader has changed, although its log has not.
     ReportAgain(FollowedPartition),
@@ -60,7 +60,7 @@ impl Handover {
         (self.partition.topic_id, self.partition.index)
     }
 
-    /// Called by the old task. The partition goes to the task that it is assigned to by now.
+    /// Called by the old task. Passes the partition to the task to which it is now assigned.
     fn complete(self) {
         let (Some(table), key) = (self.table.upgrade(), self.key()) else {
             return;
@@ -239,7 +239,7 @@ impl ReplicaFetchers {
 }
 
 impl Table {
-    /// `this` is the lock around the table, which the old task of a handover needs.
+    /// `this` is the mutex that contains the table. During a handover, the old task needs it to pass the partition on.
     fn assign(
         &mut self,
         partition: Arc<Partition>,
@@ -275,14 +275,15 @@ impl Table {
         self.send(key, change);
     }
 
-    /// Does nothing if the partition is not followed. Nor during a handover, which ends with the new task reading the partition's state.
+    /// Does nothing if the partition is not followed. Also does nothing during a handover, because the new task reads the partition's state when the
+    /// handover completes.
     fn send(&self, partition: FollowedPartition, change: Change) {
         let told = self
             .followed
             .get(&partition)
             .filter(|_| !self.handovers.contains_key(&partition));
         if let Some(sender) = told.and_then(|told| self.tasks.get(&told.task)) {
-            // A task runs until `stop`.
+            // The send can fail only after `stop`, because a task runs until then.
             let _ = sender.send(change);
         }
     }

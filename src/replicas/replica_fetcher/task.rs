@@ -36,7 +36,7 @@ const RECONNECT_AFTER: Duration = Duration::from_millis(50);
 const GATHER: Duration = Duration::from_millis(3);
 /// The fetch timeout. A leader responds slightly later than the fetch's maximum wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often all positions are compared with their logs. A partition with a response is compared at once.
+/// How often all fetch positions are compared with their logs. A partition that appears in a fetch response is compared immediately.
 const REALIGN_EVERY_MS: i64 = 2_000;
 const PIPELINE_TAG: i32 = durable_offsets::TAG.cast_signed();
 
@@ -52,7 +52,7 @@ pub(super) struct Task {
     connection: Option<BrokerConnection>,
     /// The leader is unreachable, and that has been logged.
     unreachable: bool,
-    /// To be truncated at their damage before the next fetch.
+    /// Partitions whose logs must be truncated at the damaged range before the next fetch.
     to_recopy: Vec<Arc<Partition>>,
 }
 
@@ -169,10 +169,11 @@ impl Task {
         }
     }
 
-    /// Takes the position from the log again if the two disagree, and returns whether they did.
+    /// Resets the fetcher's position to the local log's if the two differ, and returns whether they did.
     fn realign(&mut self, key: FollowedPartition, partition: &Partition) -> bool {
         let Some(position) = partition.position() else {
-            // The partition is closed, or led here. A fetch would claim records that this replica cannot serve.
+            // The partition is closed, or this node leads it. Stop fetching, because a fetch would acknowledge records that this replica cannot
+            // serve.
             self.pipeline.forget(key);
             self.fetcher.unfollow(key);
             return true;
@@ -185,7 +186,7 @@ impl Task {
         is_stale
     }
 
-    /// An idle partition gets no response that would reveal a stale position.
+    /// Checks all fetch positions, because an idle partition gets no response that would reveal a stale position.
     fn realign_all(&mut self) {
         let partitions = std::mem::take(&mut self.partitions);
         long_work::for_partitions(partitions.len(), || {
@@ -196,7 +197,7 @@ impl Task {
         self.partitions = partitions;
     }
 
-    /// No fetch is in progress: its records would be appended behind a gap.
+    /// Must not run while a fetch is in progress, because that fetch's records would be appended after a gap.
     async fn recopy(&mut self) {
         let (logs, partitions) = (
             std::mem::take(&mut self.to_recopy),
@@ -205,7 +206,7 @@ impl Task {
         let keys: Vec<FollowedPartition> =
             logs.iter().map(|log| (log.topic_id, log.index)).collect();
         let cut = tokio::task::spawn_blocking(move || {
-            // A log that stays as it is keeps its damage, and is reviewed again.
+            // If the truncation fails, the log keeps its damage and is reviewed again later.
             logs.iter().for_each(|log| drop(log.discard_from_damage()));
             partitions.settle_cuts(&logs);
         });
@@ -228,7 +229,7 @@ impl Task {
                 .get(&key)?
                 .flush_progress(epoch, &self.flushed)
         });
-        // If such a partition is to be followed again, a change is on its way.
+        // If one of these partitions must be followed again, this task will receive a change for it.
         for key in refreshed.lost {
             self.fetcher.unfollow(key);
         }
@@ -312,7 +313,7 @@ impl Task {
         let tags = &mut request.unknown_tagged_fields;
         tags.insert(PIPELINE_TAG, DurableOffsets { fetch, offsets }.encode());
         let mut connection = self.connect().await?;
-        // Unbounded, but each report needs a flush of records that were fetched before this request.
+        // The channel is unbounded, but the number of reports is not: each one needs a flush of records that were fetched before this request.
         let (reports, queued) = mpsc::unbounded_channel();
         let answered = {
             let answer = connection.ask_with_notices(&request, queued);
@@ -494,7 +495,7 @@ impl Task {
                 leader_epoch: requested.leader_epoch,
                 data,
             }),
-            // The partition's new state is on its way to this task.
+            // This task will receive the partition's new state shortly.
             Err(FollowError::Stale) => self.fetcher.refused(key, monotonic_clock()),
             Err(error) => {
                 dohle_base::warn!(%partition, leader = self.id.0.0, %error, "failed to append records from the leader; fetching them again");

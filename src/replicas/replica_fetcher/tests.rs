@@ -5,7 +5,8 @@ use crate::tests::read_committed::partition;
 
 #[test]
 fn a_moved_partition_goes_to_its_new_task_only_after_the_old_task_has_released_it() {
-    // The task and the term of each assignment before the release; the tasks that start before and after it.
+    // Each row has the task and leadership term of each assignment made before the release, the tasks that start before the release, and the tasks
+    // that start after it.
     type Row = (&'static [(usize, i32)], &'static [usize], &'static [usize]);
     let rows: [Row; 5] = [
         (&[(1, 0)], &[], &[1]),

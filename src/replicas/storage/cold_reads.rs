@@ -16,7 +16,7 @@ use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::Metrics;
 use dohle_log::NotCached;
 
-/// The most queued read-ahead ranges. Further ones are dropped.
+/// The maximum number of queued read-ahead ranges. Further ranges are dropped.
 const READ_AHEAD_PIECES: usize = 256;
 /// A thread exits after being idle for this long.
 const IDLE: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ const STACK_BYTES: usize = 128 * 1024;
 #[derive(Debug)]
 struct PendingRead {
     piece: NotCached,
-    /// Sending or dropping this means that the range is cached, as far as that is possible.
+    /// Signals, by a send or a drop, that the range has been read into the page cache as far as possible.
     done: oneshot::Sender<()>,
 }
 

@@ -9,7 +9,7 @@ use dohle_base::types::{NodeId, PartitionId, TopicId, Zxid};
 use dohle_controller::command::{ChangeBroker, DirectoryAssignment};
 use dohle_controller::records::DirectoryId;
 
-/// The most partitions per command, as in Kafka.
+/// The maximum number of partitions per command, as in Kafka.
 const BATCH: usize = 2250;
 
 /// Changes to report to the controller. The latest assignment of a partition wins.

@@ -41,7 +41,7 @@ async fn report_dir_changes(replicas: &Replicas) -> Result<(), NotAssigned> {
     let result = submit(replicas, |_, epoch| {
         change.epoch = epoch;
         let mut change = change.clone();
-        // The same list carries the health of the directories.
+        // The list of cordoned directories also carries the disk health reports.
         if let Some(cordoned) = &mut change.cordoned_directories {
             cordoned.extend(super::disk_monitor::reports(replicas));
         }

@@ -24,11 +24,11 @@ use dohle_explain::stalled_disk::StalledDisk;
 use dohle_host::monotonic_clock;
 use dohle_replication::stall_detector::{InProgress, StallDetector};
 
-/// Deleted as soon as it is open.
+/// The probe file is unlinked as soon as it has been opened.
 const PROBE_FILE: &str = "dohle-disk-probe.tmp";
-/// With less free space no probe is written: a sync that fails for lack of space takes the directory offline.
+/// No probe is written below this much free space, because a sync that fails for lack of space takes the directory offline.
 const PROBE_MIN_FREE_BYTES: u64 = 16 << 20;
-/// A report that the metadata does not show by then is sent again.
+/// A report is sent again if the metadata does not reflect it within this time.
 const RESEND_AFTER_MS: i64 = 2_000;
 /// The watchdog's interval when `log.flush.timeout.ms` is 0 and only free space is reported.
 const SPACE_ONLY_TICK_MS: u64 = 200;
@@ -98,11 +98,11 @@ struct Watchdog<'a> {
     disconnect_clients: &'a dyn Fn() -> usize,
     timeout_ms: u64,
     detectors: Vec<StallDetector>,
-    /// As measured in the previous tick.
+    /// The free space state of each directory in the previous tick.
     last_rooms: Vec<Room>,
     /// The last report, and when it may be repeated.
     sent: Option<(Vec<DirectoryId>, Tick)>,
-    /// While a stalled disk blocks this node: when client connections are closed next.
+    /// When client connections are next closed. Set only while a stalled disk blocks this node.
     disconnect_at: Option<Tick>,
 }
 
@@ -137,7 +137,7 @@ pub fn run(
         watchdog.report(now);
         watchdog.release_clients(now);
         if worst != Speed::Normal {
-            // The worker that polled the sockets may be stuck in a write. This wakes another one.
+            // The worker thread that polled the sockets may be stuck in a write. Spawning an empty task wakes another worker.
             runtime.spawn(async {});
         }
         if stop.wait_until(in_ms(tick_ms)) {
@@ -160,12 +160,12 @@ impl Watchdog<'_> {
                 ..DiskStatus::default()
             };
             if !place.dir.is_online() {
-                // Its partitions have other leaders already.
+                // The directory is offline, so its partitions already have other leaders.
                 *detector = StallDetector::new(self.timeout_ms);
                 *monitor.status.lock() = status;
                 continue;
             }
-            // One tick late, so that the produces appended before the disk filled up finish under this leader.
+            // Report a full disk one tick late, so that produce requests appended before the disk filled up complete under this leader.
             let room = monitor.room(&place.dir, now);
             status.health.room = room.min(std::mem::replace(last_room, room));
             if self.timeout_ms > 0 {
@@ -180,7 +180,7 @@ impl Watchdog<'_> {
                 status.probe_ms = detector.probe_ms();
                 status.is_degraded = match status.health.speed {
                     Speed::Stalled => detector.is_unresponsive() || is_outpaced(replicas),
-                    // Equally slow disks do not recover at the same moment.
+                    // A recovering disk does not become degraded just because a peer is faster: equally slow disks do not recover at the same moment.
                     Speed::Recovering => before.is_degraded && is_outpaced(replicas),
                     Speed::Normal | Speed::Slow => false,
                 };
@@ -212,15 +212,16 @@ impl Watchdog<'_> {
             *sent != entries || now >= *resend_at && broker.cordoned_directories != entries
         });
         if is_due {
-            // The first poll queues the command. The reply would need a worker thread, and the image shows the outcome.
+            // Poll only once, which queues the command. Waiting for the reply would need a worker thread, and the metadata image shows the outcome
+            // anyway.
             let command = disk_health::report(broker, entries.clone());
             let _ = replicas.cluster.metadata.submit(command).now_or_never();
             self.sent = Some((entries, now.plus_ms(RESEND_AFTER_MS)));
         }
     }
 
-    /// A stuck write blocks its connection, and the metadata thread as soon as that needs the partition. The node then loses its lease and is fenced, but
-    /// cannot answer its clients. Closing their connections sends them to the new leaders.
+    /// Closes client connections, so that clients move to the new leaders. A stuck write blocks its connection, and also blocks the metadata thread
+    /// once that thread needs the same partition. The node then loses its lease and is fenced, but cannot respond to its clients.
     fn release_clients(&mut self, now: Tick) {
         let replicas = self.replicas;
         let is_hanging = self.detectors.iter().any(StallDetector::is_hanging);
@@ -293,7 +294,8 @@ pub(crate) fn any_slow(replicas: &Replicas) -> bool {
     places.any(|place| place.flusher.monitor().status().health.speed != Speed::Normal)
 }
 
-/// Whether other brokers do better. If the ensemble does not hear this node, the stalled disk is the likely cause.
+/// Whether another broker has a faster disk. Also true if the ensemble has lost contact with this node, because the stalled disk is then the likely
+/// cause.
 fn is_outpaced(replicas: &Replicas) -> bool {
     !replicas.cluster.metadata.lease().is_heard()
         || disk_health::has_faster_peer(&replicas.cluster.newest_metadata(), replicas.cluster.id)

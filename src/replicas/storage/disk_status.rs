@@ -12,7 +12,7 @@ use dohle_host::monotonic_clock;
 /// A directory counts as out of space for this long after a write failed for that reason.
 const NO_SPACE_FOR_MS: i64 = 10_000;
 
-/// One kind of disk operation, run by one thread at a time.
+/// Tracks the progress of one kind of disk operation, which one thread at a time runs.
 #[derive(Debug, Default)]
 pub struct Progress {
     is_busy: AtomicBool,
@@ -28,7 +28,7 @@ impl Progress {
         outcome
     }
 
-    /// Part of the work is done, so its deadline starts again.
+    /// Records that the operation has made progress, which restarts its timeout.
     pub fn step(&self) {
         self.steps.fetch_add(1, Ordering::Relaxed);
     }
@@ -43,7 +43,7 @@ impl Progress {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DiskStatus {
     pub health: DiskHealth,
-    /// Far slower than the disks of its partitions' other replicas, or unresponsive. The readiness probe fails.
+    /// The disk is unresponsive, or far slower than the disks of its partitions' other replicas. The readiness probe then fails.
     pub is_degraded: bool,
     /// The duration of the last probe, or of the running one if that is longer.
     pub probe_ms: u64,
@@ -73,7 +73,7 @@ impl DiskMonitor {
         *self.status.lock()
     }
 
-    /// A write failed for lack of space. Quotas cause that, too, whatever the file system reports as free.
+    /// Records that a write failed for lack of space. Disk quotas can cause this even if the file system reports free space.
     pub(crate) fn on_no_space(&self) {
         let until = monotonic_clock().plus_ms(NO_SPACE_FOR_MS);
         self.no_space_until.store(until.0, Ordering::Relaxed);

@@ -1,12 +1,12 @@
 //! Group commit for partition logs: one thread per log directory, with one round of flushes in flight.
 //!
-//! Partitions with unflushed records queue here; records appended during a round join the next one. In each round, small writes from many
-//! partitions go through the directory's journal and share one sync. Large writes, and logs that cannot use the journal, are flushed
-//! through their own files. A failed sync is never retried: the affected partitions are notified and stop serving.
+//! Partitions with unflushed records queue here; records appended during a round join the next one. In each round, small writes from many partitions
+//! go through the directory's journal and share one sync. Large writes, and logs that cannot use the journal, are flushed through their own files. A
+//! failed sync is never retried: the affected partitions are notified and stop serving.
 //!
-//! When a journal file is full, a background thread flushes the logs that have batches in it, while the other journal file takes new
-//! writes. This work is paced so that it does not delay more urgent I/O; see `settling`. The first flushes of many logs also run in the
-//! background; see `newcomers`.
+//! When a journal file is full, a background thread flushes the logs that have batches in it, while the other journal file takes new writes. This
+//! work is paced so that it does not delay more urgent I/O; see `journal_release`. The first flushes of many logs also run in the background; see
+//! `first_flushes`.
 
 mod first_flushes;
 #[cfg(any(test, feature = "test-hooks"))]
@@ -31,10 +31,10 @@ use dohle_log::{FlushWork, Journal, JournalError, JournalPart, Urgency};
 
 /// A larger write is flushed in its own segment: writing it twice would cost more than the sync that the journal saves.
 const JOURNAL_PART_BYTES: u32 = 64 << 10;
-/// A log with this many bytes in the journal flushes its segment instead, one log per round. Otherwise its whole share of the journal
-/// would be written at once when the journal file is reused, and every producer would wait behind that write.
+/// A log with this many bytes in the journal flushes its segment instead, at most one log per round. Otherwise all of its journaled data would be
+/// written to the segment at once when the journal file is reused, and every producer would wait behind that write.
 const WRITE_BACK_BYTES: u64 = 256 << 10;
-/// Replaces `JOURNAL_PART_BYTES` in a round with one partition, where the journal saves only a metadata update.
+/// Replaces `JOURNAL_PART_BYTES` in a round with only one partition. In such a round, the journal saves only an update of the file system's metadata.
 const JOURNAL_LONE_PART_BYTES: u32 = 16 << 10;
 /// A journal is created for a single active partition after this many small flushes.
 const LONE_FLUSHES: u32 = 64;
@@ -47,8 +47,8 @@ const JOURNAL_GROUP_BYTES: usize = 4 << 20;
 const SYNC_THREADS: usize = 8;
 /// With this many files or more, the whole file system is synced instead.
 const MANY_FILES: usize = 32;
-/// The minimum time between the starts of rounds with several partitions. Disks limit the syncs per second, often by stalling once a 100 ms
-/// period has used its share. Batching a little is better than hitting that limit.
+/// The minimum time between the starts of rounds with several partitions. Disks limit the syncs per second, often by stalling for the rest of a 100
+/// ms period once that period's allowance is used up. A little batching is better than hitting that limit.
 const GATHER: Duration = Duration::from_micros(500);
 
 #[derive(Debug, Default)]
@@ -281,9 +281,9 @@ struct Journaling {
     lone_flushes: u32,
     /// The partitions with batches in the active file.
     members: HashMap<usize, Weak<Partition>>,
-    /// The flush of the segment files of the partitions in the other journal file.
+    /// The running flush of the segment files whose batches are in the other journal file.
     settling: Option<Settling>,
-    /// Opened before anything is written, so that it reports every later write error.
+    /// The handle for syncing the whole file system. It is opened before anything is written, so that a sync reports every later write error.
     file_system: Option<Arc<dyn FileSystem>>,
     metrics: Arc<Metrics>,
 }

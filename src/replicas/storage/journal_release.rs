@@ -1,8 +1,8 @@
 //! Frees a journal file by flushing the segment files of every log that has batches in it.
 //!
-//! Nothing waits for this until the other journal file is full, whereas producers wait for every journal sync on the same disk. Logs are
-//! therefore flushed one at a time with pauses, only as fast as the other file fills. If the work falls behind, and at the end, the
-//! remaining logs are flushed together. Owned by the directory's flusher.
+//! Nothing waits for this work until the other journal file is full, whereas producers wait for every journal sync on the same disk. Logs are
+//! therefore flushed one at a time with pauses, only as fast as the other file fills. The remaining logs are flushed together if the work falls
+//! behind or must finish now. Owned by the directory's flusher.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +20,7 @@ use dohle_log::FlushWork;
 
 /// The pause after each log, when there is time.
 const PAUSE: Duration = Duration::from_millis(2);
-/// The fill level of the other file by which all logs should be flushed, and the level at which the rest are flushed at once.
+/// Fill levels of the other journal file: all logs should be flushed by the first, and at the second the remaining logs are flushed at once.
 const DONE_AT_PERCENT: u64 = 50;
 const HURRY_AT_PERCENT: u64 = 75;
 /// If flushing falls behind by 1/BEHIND_SHARE of all logs, it cannot catch up one log at a time, so the rest are synced together.

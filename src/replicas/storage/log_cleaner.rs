@@ -315,7 +315,7 @@ impl Drop for WorkerGuard<'_> {
     }
 }
 
-/// If a cleaning is left unfinished, it has panicked, and the log is not cleaned again.
+/// A guard that marks the log as uncleanable if its cleaning panics before it finishes.
 struct Unfinished<'a>(&'a Partition);
 
 impl Drop for Unfinished<'_> {
@@ -341,8 +341,8 @@ impl Run<'_> {
     fn clean(&self) -> Result<CleanerStats, CleanError> {
         let _unfinished = Unfinished(self.partition);
         let dir = self.partition.dir();
-        // Checkpoint the recovery point first. Above it, crash recovery treats a gap between two segments as a lost end of the first, which
-        // must not apply to gaps left by cleaning.
+        // Checkpoint the recovery point first. Above the recovery point, crash recovery interprets an offset gap between two segments as data lost
+        // from the end of the first. That must not happen to the gaps that cleaning leaves.
         let partitions = &self.cleaner.partitions;
         if !partitions.checkpoint_dir(CheckpointKind::RecoveryPoint, dir.path()) {
             return Err(CleanError::Aborted);

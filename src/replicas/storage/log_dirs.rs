@@ -36,14 +36,14 @@ impl Place {
     }
 }
 
-/// The most preferred directories remembered for partitions that are not on this node.
+/// The maximum number of preferred directories that are remembered for partitions that are not on this node.
 const PREFERRED_AT_MOST: usize = 10_000;
 
 #[derive(Debug)]
 pub struct LogDirs {
-    /// In configured order. The first holds the metadata.
+    /// The directories, in configured order. The first holds the metadata.
     places: Vec<Place>,
-    /// The `meta.properties` of each directory. While it is open, no other file can get its inode number.
+    /// The open `meta.properties` file of each directory. While the file is open, no other file can get its inode number.
     identities: Vec<(Arc<LogDir>, Arc<dyn File>)>,
     fatal: watch::Sender<Option<String>>,
     /// The directories that AlterReplicaLogDirs requested for logs that do not exist yet.
@@ -79,7 +79,8 @@ impl LogDirs {
         &self.places
     }
 
-    /// Takes the directories offline that are no longer at their path. Writes to their open files would still succeed. Blocks on the disk.
+    /// Takes a directory offline if it is no longer at its configured path. This check is needed because writes to its open files would still
+    /// succeed. Blocks on the disk.
     pub fn fail_displaced(&self) {
         for (dir, file) in &self.identities {
             if dir.is_online() && is_displaced(&**file, &dir.path().join(META_PROPERTIES)) {

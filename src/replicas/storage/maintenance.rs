@@ -1,5 +1,5 @@
-//! Periodic log maintenance on one thread: retention, checkpoints, expiring idle producers, and delayed file deletion. It blocks a request
-//! for no longer than it holds a partition's lock.
+//! Periodic log maintenance on one thread: retention, checkpoints, expiring idle producers, and delayed file deletion. The thread delays a request
+//! only while it holds that partition's lock.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Rejects a reassignment that would delete the replicas from which the remaining ones have to repair their damage.
+//! Rejects a reassignment that would delete the replicas that the remaining replicas need in order to repair their damage.
 //!
 //! The metadata does not record damage, so the node that receives the request asks the remaining replicas. A reassignment that adds a replica needs
 //! no check: it completes only after the new replica has fetched every record, and damaged records are never served.
@@ -18,7 +18,7 @@ use dohle_controller::image::MetadataImage;
 use dohle_explain::damage::{DamagedReplica, RepairState, TAG};
 use dohle_protocol::messages::DescribeClusterRequest;
 
-/// A broker that does not respond by then is assumed to have no damage.
+/// A broker that does not respond within this time is assumed to have no damage.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Replicas {
@@ -41,7 +41,7 @@ impl Replicas {
         results.collect()
     }
 
-    /// `None` from an earlier release, and from a broker that cannot be reached.
+    /// Returns `None` if the broker is unreachable or runs an earlier release.
     async fn damage_on(&self, broker: NodeId) -> Option<Vec<DamagedReplica>> {
         if broker == self.cluster.id {
             return Some(damaged_replicas(self));

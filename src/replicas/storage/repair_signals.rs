@@ -7,7 +7,7 @@ use parking_lot::{Condvar, Mutex};
 
 use dohle_base::types::LeaderEpoch;
 
-/// In place of the diverging epoch in the response to a repair fetch: the range is only a suspected gap.
+/// Sent in the diverging epoch field of a repair fetch response. It means that the range is only a suspected gap.
 pub(crate) const SUSPECTED_GAP: LeaderEpoch = LeaderEpoch(-2);
 
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ struct Signals {
 pub(crate) struct RepairSignals {
     signals: Mutex<Signals>,
     signalled: Condvar,
-    /// Since the start of the process.
+    /// The number of damaged ranges found since the process started.
     pub(super) ranges_found: AtomicU64,
     pub(super) segments_repaired: AtomicU64,
 }

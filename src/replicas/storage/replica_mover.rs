@@ -23,7 +23,7 @@ use dohle_log::CheckpointKind;
 const PIECE_BYTES: usize = 1 << 20;
 /// The pause after a temporary error, such as a full disk or an unavailable controller.
 const BACKOFF: Duration = Duration::from_secs(1);
-/// About the duration of a flush.
+/// The wait before retrying a swap while the log is in use. It is about the duration of a flush.
 const IN_USE_WAIT: Duration = Duration::from_millis(1);
 
 #[derive(Debug)]
@@ -165,7 +165,8 @@ impl ReplicaMover {
         }
         match partition.swap_with_future(context.partitions.logs(), context.now)? {
             Swap::Done => {
-                // After a crash, a copy is recovered in full. Now that it is the current log, it is recovered from its recovery point.
+                // Write the checkpoints now. After a crash, a copy is recovered in full, but the current log should be recovered only from its
+                // recovery point.
                 for kind in CheckpointKind::ALL {
                     context.partitions.checkpoint_dir(kind, dir.path());
                 }

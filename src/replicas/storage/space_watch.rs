@@ -1,8 +1,8 @@
 //! A thread that monitors the free space in the log directories, and checks that they still exist.
 //!
-//! A produce request only reads the state that this thread publishes. When a directory falls below its minimum free space, produce requests
-//! are rejected, and segments past retention are deleted immediately. So are files awaiting delayed deletion, which is safe because readers
-//! keep them open.
+//! A produce request only reads the state that this thread publishes. When a directory falls below its minimum free space, produce requests are
+//! rejected, and segments past retention are deleted immediately. Files that await delayed deletion are also deleted immediately, which is safe
+//! because readers keep them open.
 
 use std::time::{Duration, Instant};
 
@@ -59,7 +59,7 @@ pub fn look(partitions: &Partitions, config: &BrokerConfig, since: Duration) -> 
         look_again: MAX_CHECK_INTERVAL,
         became_full: false,
     };
-    // First, so that producers are never rejected because of cached data.
+    // Free the remote tier's cache first, so that producers are never rejected because of cached data.
     if let Some(remote) = partitions.remote_log().get() {
         remote.release_space();
     }

@@ -217,7 +217,7 @@ async fn a_waiting_reader_is_woken_by_decisions_alone() {
     tokio::pin!(waiting);
     let second = Duration::from_secs(1);
     assert!(tokio::time::timeout(second, &mut waiting).await.is_err());
-    // More records are written, but they are behind the open transaction.
+    // More records are written, but the open transaction precedes them and keeps them unreadable.
     plain(&partition, 100);
     assert!(tokio::time::timeout(second, &mut waiting).await.is_err());
     let started = tokio::time::Instant::now();

@@ -5,7 +5,7 @@ use std::fmt;
 use dohle_base::types::TopicPartition;
 use dohle_controller::links::Note;
 
-/// A variant with only a `String` names its topic or group, unless it says otherwise.
+/// In a variant that has only a `String`, the string is the name of a topic or group, unless the variant's comment says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Blocker {
     /// The error of a request to either cluster.

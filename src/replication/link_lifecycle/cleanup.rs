@@ -1,7 +1,7 @@
-//! Decides which of this cluster's own cleanup applies to a partition while a cluster link copies it.
+//! Decides which local retention and compaction apply to a partition while a cluster link copies it.
 //!
-//! Retention and compaction work on whole segments, and a mirror's segments differ from the source's, most of all while it is catching
-//! up. Local cleanup would therefore delete records that the source still serves. A mirror follows the source's log start offset instead.
+//! Retention and compaction work on whole segments, and a mirror's segments differ from the source's, especially while it is catching up. Local
+//! cleanup would therefore delete records that the source still serves. A mirror follows the source's log start offset instead.
 
 /// Whether `retention.ms`, `retention.bytes` and DeleteRecords requests may move the log start offset.
 pub fn may_delete_records(is_mirrored: bool) -> bool {

@@ -1,8 +1,8 @@
 //! Schedules the copying of group offsets on a reverse link, and finishes the reverse link (`dohle link reverse --finish`).
 //!
-//! Finishing is a promotion in the other direction: writes have stopped, all records are on the source, and then the groups follow.
-//! A partition that has changed on the source can never be copied back. Everything else is completed first, and then the reverse link
-//! returns to the running state, which makes the waiting command fail.
+//! Finishing is a promotion in the other direction: it waits until writes have stopped and all records are on the source, and then copies the group
+//! offsets. A partition that has diverged on the source can never be copied back. In that case everything else is completed first, and then the
+//! reverse link returns to the running state, which makes the waiting command fail.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -123,7 +123,7 @@ impl Failback {
         Action::Query(Query::ReturnGroups { is_first, is_last })
     }
 
-    /// Groups keep following while records block the finish.
+    /// Keeps copying group offsets while the finish is waiting for records.
     fn return_groups_if_due(&mut self, context: &mut Context<'_>) -> Action {
         if context.now >= self.groups_due {
             return self.return_groups(false);
@@ -216,7 +216,7 @@ impl Finishing {
         Ok(())
     }
 
-    /// The stalled partitions with records on the source that may be another producer's.
+    /// The stalled partitions that have records on the source which another producer may have written.
     fn suspects(&self, now: Tick) -> Vec<(TopicPartition, Written)> {
         let suspects = self.stalls.iter().filter(|(_, stall)| {
             let is_longer = stall.position == Some(Ordering::Greater);

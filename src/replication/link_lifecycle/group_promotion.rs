@@ -1,6 +1,6 @@
 //! Promotes a group once it has no members on the source cluster and its offsets have been copied.
 //!
-//! An offset beyond the end of the source's log is copied as that end, so the promotion waits only for the end.
+//! A committed offset beyond the end of the source's log is capped at that end when it is copied, so the promotion waits only for the capped offset.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::mirrored_offsets::{Offsets, Owner, has_arrived};
 use dohle_base::types::TopicPartition;
 use dohle_controller::links::{GroupNews, LinkCommand, MirrorState};
 
-/// By group, partition and source offset.
+/// The offsets to wait for, by group, partition and source offset.
 type Targets = BTreeMap<(String, TopicPartition, i64), i64>;
 
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ pub(super) struct GroupPromotion {
     targets: Targets,
 }
 
-/// The reason why a group's offset on this cluster is not yet the one on the source.
+/// The reason why a group's offset on this cluster does not yet match its offset on the source.
 pub(super) fn offsets_blocker(group: &str, source: Option<i64>, owner: Owner) -> Blocker {
     let group = group.to_owned();
     match (source, owner) {
@@ -115,7 +115,7 @@ impl GroupPromotion {
             return Err(Blocker::Stopped(reason));
         }
         match check_on_source(linked, ends.source_id) {
-            // The source's offset belongs to a different topic.
+            // The topic was deleted or recreated on the source, so the source's offset does not apply to the local topic.
             Err(_) if is_promoted => return Ok(()),
             checked => checked?,
         }

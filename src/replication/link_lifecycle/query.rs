@@ -65,7 +65,7 @@ pub enum Response {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TopicEnds {
-    /// `None` if the source does not show the topic.
+    /// `None` if the source's metadata does not list the topic.
     pub source_id: Option<TopicId>,
     /// `None` if a partition has no leader.
     pub source: Option<Vec<SourceEnd>>,

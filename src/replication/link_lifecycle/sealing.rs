@@ -75,8 +75,8 @@ impl Sealer {
     }
 }
 
-/// Whether the local log may report `own_from`. Copied records above the high watermark can still be lost in a leader change, and the
-/// reverse link would then skip the records that take their offsets.
+/// Whether `own_from` is final and may be reported. Copied records above the high watermark can still be lost in a leader change, and the reverse
+/// link would then skip the local records that reuse their offsets.
 pub fn is_final(own_from: i64, high_watermark: i64) -> bool {
     own_from <= high_watermark
 }
@@ -95,7 +95,7 @@ pub fn is_copied(
     }
 }
 
-/// The reason why the first partition of a promoted topic that is not sealed yet is waiting.
+/// Why a promoted topic is not sealed yet, based on its first unsealed partition.
 pub fn blocker(image: &MetadataImage, linked: &LinkedTopic) -> Option<Blocker> {
     let indexes = (0..).zip(&linked.own_from);
     let mut unsealed = indexes.filter(|(_, own_from)| **own_from < 0);

@@ -113,7 +113,7 @@ impl Fixture {
     }
 }
 
-/// The ends of `t`, and the offsets of the group `g`: first on the source, then here.
+/// The end offsets of `t`, and the committed offsets of the group `g`. Each pair has the source's value first, then this cluster's.
 fn respond(query: Query, ends: (i64, i64), group: Option<(i64, i64)>) -> Response {
     match query {
         Query::CopySettings(_) => Response::CopySettings,

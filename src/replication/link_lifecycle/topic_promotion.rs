@@ -25,7 +25,8 @@ struct Pending {
     watch: Watch,
     /// Set while all records are copied.
     complete: Option<Promoted>,
-    /// The source's offsets when the topic became complete. A group that keeps consuming there is not waited for beyond them.
+    /// The groups' offsets on the source when the topic became complete. If a group keeps consuming there, the promotion waits only for these
+    /// offsets.
     targets: BTreeMap<(String, TopicPartition), i64>,
 }
 
@@ -198,7 +199,7 @@ impl Pending {
             None => self.targets.get(&key).copied(),
         };
         let here = group.here.get(partition).copied();
-        // A group with an open transaction is judged by its earlier offset.
+        // While an open transaction hides the group's offset on the source, use the offset that was seen earlier.
         let Some(source) = source.or(before.and(before.max(here))) else {
             return owner != Owner::Here;
         };

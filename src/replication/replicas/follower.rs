@@ -1,7 +1,7 @@
 //! A leader's record of one follower: what it has acknowledged, and when it was last caught up.
 //!
-//! As in Kafka, a fetch shows that the follower is caught up if it reaches the leader's log end, either now or at the time of the previous
-//! fetch. That moment counts only once the follower has also flushed those records, so a follower with a hanging disk leaves the ISR.
+//! As in Kafka, a fetch shows that the follower is caught up if it reaches the leader's log end, either now or at the time of the previous fetch. The
+//! caught-up time is updated only once the follower has also flushed those records, so a follower with a hanging disk leaves the ISR.
 
 use super::{Durable, FollowerFetch, LeaderLog};
 use crate::repair::FollowerAlert;
@@ -15,22 +15,22 @@ type LogEndAt = (Tick, Offset);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Follower {
     pub(super) node: NodeId,
-    /// The process that fetches, or -1. The controller lets no other process join the ISR.
+    /// The broker epoch of the fetching process, or -1. The controller lets no other process of that broker join the ISR.
     pub(super) broker_epoch: i64,
     /// Never above `fetch_offset`. `None` until the first fetch of this leadership term.
     pub(super) acknowledged: Option<Offset>,
     fetch_offset: Offset,
     /// The id of the follower's last fetch, if that fetch listed a durable offset.
     fetch_id: Option<FetchId>,
-    /// A flush report that overtook its fetch.
+    /// A flush report that arrived before the fetch that it belongs to.
     early_report: Option<Durable>,
     pub(super) log_start: Offset,
     /// Whether it has fetched in this leader epoch, and since it last left the ISR.
     pub(super) has_fetched: bool,
     /// `None` if it has not been caught up in this leadership term.
     pub(super) caught_up: Option<Tick>,
-    /// The oldest and the newest log end that it has received but not acknowledged. Keeping only the newest would starve a follower whose
-    /// flushes always trail its fetches.
+    /// The oldest and the newest leader log end that the follower has fetched up to but not acknowledged. If only the newest were kept, a follower
+    /// whose flushes always trail its fetches would never count as caught up.
     unacknowledged: Option<[LogEndAt; 2]>,
     pub(super) last_fetch: Option<LogEndAt>,
 }
@@ -75,7 +75,8 @@ impl Follower {
         std::mem::replace(&mut self.log_start, fetch.log_start) != fetch.log_start
     }
 
-    /// A waiting fetch is processed again when it wakes up. That must not undo the reports for it.
+    /// Combines the durable offset in a fetch with the flush reports for that fetch. A waiting fetch is processed again when it wakes up, which must
+    /// not undo those reports.
     fn with_reports(&mut self, listed: Durable) -> Offset {
         let early = self.early_report.take();
         let early = early.filter(|report| report.fetch == listed.fetch);

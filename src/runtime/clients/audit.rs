@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use dohle_security::Operation;
 
-/// Beyond this many topics, a connection reports every access, and the queue summarizes them.
+/// Once a connection has used this many topics, it reports every access to further topics, and the audit queue summarizes the events.
 const MAX_SEEN_TOPICS: usize = 20_000;
 
 /// The topics that one connection has read or written. Looking up a known topic needs neither a lock nor an allocation.

@@ -71,7 +71,7 @@ struct ActivityEntry {
     throttled_until: u64,
     /// Bytes written and read.
     topics: HashMap<Arc<str>, [Flow; 2]>,
-    /// The interval of the last sweep for idle topics. Topics only become idle between intervals.
+    /// The interval in which idle topics were last removed. A topic can become idle only when a new interval begins.
     swept_in: u64,
 }
 
@@ -80,11 +80,11 @@ struct ActivityEntry {
 pub struct Activity {
     from: SocketAddr,
     seen: Mutex<ActivityEntry>,
-    /// The connection owns the descriptor; this is only its number.
+    /// The number of the socket's file descriptor. The connection owns the descriptor.
     socket: OnceLock<RawFd>,
     was_refused: AtomicBool,
     is_dismissed: AtomicBool,
-    /// Between the fetches of a follower.
+    /// Holds a follower's `FollowerWatch` from one fetch request to the next.
     follower_watch: Mutex<Option<Box<FollowerWatch>>>,
     pub audited_topics: super::audit::SeenTopics,
 }
@@ -102,7 +102,7 @@ impl Activity {
         })
     }
 
-    /// A fetch that is abandoned does not put it back, so the next one starts with a new watch.
+    /// Takes the watch for the duration of a fetch. An abandoned fetch does not return it, so the next fetch starts with a new watch.
     pub fn take_follower_watch(&self) -> Box<FollowerWatch> {
         self.follower_watch.lock().take().unwrap_or_default()
     }
@@ -115,7 +115,7 @@ impl Activity {
         self.socket.get_or_init(|| socket);
     }
 
-    /// An isolated leader has refused a produce on this connection.
+    /// Records that an isolated leader has rejected a produce request on this connection.
     pub fn set_refused(&self) {
         self.was_refused.store(true, Ordering::Relaxed);
     }
@@ -124,7 +124,7 @@ impl Activity {
         self.was_refused.load(Ordering::Relaxed)
     }
 
-    /// The connection is closed once its requests are answered, so that the client asks another broker.
+    /// Marks the connection to be closed once its pending requests are answered, so that the client moves to another broker.
     pub fn dismiss(&self) {
         self.is_dismissed.store(true, Ordering::Relaxed);
     }
@@ -148,7 +148,7 @@ impl Activity {
         self.seen.lock().software.clone()
     }
 
-    /// Bindings of librdkafka either include its name in theirs, or are Confluent's.
+    /// Whether the client is based on librdkafka. The software name of a binding either contains librdkafka's name or identifies a Confluent client.
     pub fn is_librdkafka(&self) -> bool {
         let software = &self.seen.lock().software;
         software.contains("rdkafka") || software.starts_with("confluent-kafka-")
@@ -233,7 +233,7 @@ pub struct ClientActivities {
 #[derive(Debug, Default)]
 struct Open {
     all: Vec<Weak<Activity>>,
-    /// The number of entries after closed connections were last removed.
+    /// The number of entries that remained after closed connections were last removed.
     left: usize,
 }
 
@@ -249,7 +249,8 @@ impl ClientActivities {
         activity
     }
 
-    /// Shuts down every socket without the help of its task, which may be stuck. Returns how many. Needs `pidfd_getfd`, which some sandboxes forbid.
+    /// Shuts down every client socket directly, because the connection's task may be stuck. Returns the number of sockets. Needs `pidfd_getfd`, which
+    /// some sandboxes forbid.
     pub fn disconnect_all(&self) -> usize {
         let all: Vec<Arc<Activity>> = {
             let open = self.open.lock();
@@ -261,7 +262,7 @@ impl ClientActivities {
         let disconnected = all.iter().filter_map(|activity| {
             let copy = pidfd_getfd(&process, *activity.socket.get()?, PidfdGetfdFlags::empty());
             let socket = TcpStream::from(copy.ok()?);
-            // The number may belong to another file by now.
+            // The descriptor number may have been reused for another file by now.
             let is_same = socket.peer_addr().is_ok_and(|peer| peer == activity.from);
             is_same.then(|| socket.shutdown(Shutdown::Both).ok())?
         });

@@ -162,7 +162,8 @@ impl State {
         if prefixes.contains(ALL) {
             prefixes = BTreeSet::from([ALL.to_owned()]);
         }
-        // The id must be the same on every broker, since a client may push to any. It equals Kafka's, except for the order of multiple prefixes.
+        // The subscription id must be the same on every broker, since a client may push to any broker. It is computed as in Kafka, except that
+        // multiple prefixes may be in a different order.
         let listed = prefixes.iter().map(String::as_str).collect::<Vec<_>>();
         let checksum = crc32c::crc32c(format!("[{}]{interval_ms}", listed.join(", ")).as_bytes());
         let (most, least) = client.id.as_u64_pair();
@@ -185,7 +186,7 @@ impl State {
         }
     }
 
-    /// Records contact from the client. If its subscription has changed, it does not have to wait for the interval.
+    /// Records contact from the client. If its subscription has changed, the client does not have to wait for the interval to pass.
     fn touch(&mut self, client: &Client, subscription: &Wanted, now: Tick) -> &mut ClientInstance {
         let is_new = !self.clients.contains_key(&client.id);
         self.forget(now, MAX_CLIENTS - usize::from(is_new));
@@ -217,7 +218,7 @@ impl ClientMetrics {
         if now < known.next_request_at {
             return Err(ErrorCode::ThrottlingQuotaExceeded);
         }
-        // Clients spread their first push over the interval.
+        // Allow a push immediately, because a client sends its first push at a random point in the interval.
         (known.next_request_at, known.next_push_at) =
             (now.plus_ms(i64::from(subscription.interval_ms)), now);
         Ok(subscription)

@@ -19,7 +19,7 @@ const KEPT: usize = 10_000;
 #[derive(Debug, Default)]
 struct Meters {
     of: HashMap<(QuotaEntity, QuotaKey), Meter>,
-    /// The number of meters after idle ones were last removed.
+    /// The number of meters that remained after idle meters were last removed.
     left: usize,
 }
 
@@ -127,7 +127,7 @@ impl ClientQuotas {
         self.count_connection(now, limit, 1.0)
     }
 
-    /// Takes back the count for a connection that exceeded the limit of its address.
+    /// Removes a connection from the broker-wide count, after it was rejected for exceeding the limit of its IP address.
     pub fn turned_away(&self, now: Tick, limit: i32) {
         self.count_connection(now, limit, -1.0);
     }

@@ -1,8 +1,8 @@
 //! Uses the kernel's routing table to find the networks of this machine or container, and to recognize clients from outside them.
 //!
-//! A connection through a container's published port appears to come from the network's gateway, because Docker's proxy or the host's
-//! kernel forwards it from there. Connections from the host to its own address, and from other machines, keep their source address. A
-//! neighbor has an address within the network and is not a gateway.
+//! A connection through a container's published port appears to come from the network's gateway, because Docker's proxy or the host's kernel forwards
+//! it from there. Connections from the host to its own address, and from other machines, keep their source address. A client counts as a neighbor if
+//! its address is within one of the networks and is not that of a gateway.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -38,8 +38,8 @@ impl Networks {
         networks
     }
 
-    /// Whether the client is on a directly attached network, and reached `here` without a gateway. The local machine does not count, because
-    /// published ports are sometimes forwarded from it.
+    /// Whether the client is on a directly attached network, and reached the local address `here` without a gateway. A client on the local machine
+    /// does not count, because connections to published ports are sometimes forwarded from the local machine.
     pub fn has_neighbour(&self, client: IpAddr, here: IpAddr) -> bool {
         let mut networks = self.reached_directly.iter();
         client != here
@@ -75,7 +75,8 @@ fn ipv4_route(line: &str) -> Option<Route> {
     Route::new((address(1)?, bits), address(2)?, number(3)?)
 }
 
-/// `destination bits source bits gateway metric references use flags interface`. Loopback has routes for the machine's own addresses.
+/// Parses `destination bits source bits gateway metric references use flags interface`. The loopback interface has routes for the machine's own
+/// addresses.
 fn ipv6_route(line: &str) -> Option<Route> {
     let fields: Vec<&str> = line.split_whitespace().collect();
     let number = |at: usize| u128::from_str_radix(fields.get(at)?, 16).ok();

@@ -28,7 +28,7 @@ use dohle_controller::image::MetadataImage;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between plans is at least this multiple of the planning time, so large clusters are planned less often.
 const PLANNING_SHARE: u32 = 20;
-/// The most preferred leader elections per command.
+/// The maximum number of preferred leader elections per command.
 const ELECTIONS: u32 = 1_000;
 
 struct Balancer {
@@ -39,7 +39,7 @@ struct Balancer {
     last_logged: Option<(usize, usize)>,
     /// Partitions that need an operator's decision and have already been logged.
     undecided: BTreeMap<TopicId, Vec<PartitionId>>,
-    /// How long the last round computed. Waiting for handovers and commits does not count.
+    /// The computation time of the last round, excluding waits for handovers and commits.
     planning: Duration,
 }
 
@@ -87,7 +87,8 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
 }
 
 impl Balancer {
-    /// A report has its effect at once. This covers what comes later: new partitions, replicas that catch up, a controller of an earlier release.
+    /// Moves leadership and ISR membership away from impaired disks. The controller already does so when a disk is reported as impaired. This check
+    /// covers later changes: new partitions, replicas that catch up, and reports that a controller of an earlier release received.
     async fn avoid_impaired_disks(&self) {
         let image = self.node.metadata();
         if !disk_health::any_impaired(&image) {

@@ -276,7 +276,7 @@ fn groups(node: &Node, samples: &mut Samples) {
     });
     node.share_context
         .for_each_share_offset(|group, topic, index, done| {
-            // If another type of group has taken over the id, the series belongs to that group.
+            // Skip the share group if a group of another type now has the same id, because the metric series belongs to that group.
             if !committing.contains(group)
                 && let Some(lag) = node.lag_of(topic, index, done)
             {

@@ -10,7 +10,7 @@ use dohle_controller::records::ConfigResourceType;
 use dohle_controller::topic_image::TopicImage;
 use dohle_explain::tiers::{Problem, Query, Usage, Usages};
 
-/// The tiered storage service implements it.
+/// Implemented by the tiered storage service.
 pub trait TierMonitor: Debug + Send + Sync {
     /// The tiered partitions that this broker leads.
     fn usages(&self, query: &Query) -> Usages;

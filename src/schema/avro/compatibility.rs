@@ -1,6 +1,6 @@
-//! Decides whether one Avro schema can read the data of another, with the verdicts of Java's `SchemaCompatibility`.
+//! Decides whether one Avro schema can read the data of another, with the same results as Java's `SchemaCompatibility`.
 //!
-//! Logical types do not affect the verdict.
+//! Logical types do not affect the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -132,7 +132,7 @@ impl<'a> Checker<'a> {
             return true;
         }
         self.fail(None, &Problem::Branch(reader, writer));
-        // The branch of the same kind shows the actual change, such as a new field in an optional record.
+        // Also compare with the branch of the same kind, to report the actual change, such as a new field in an optional record.
         let similar = candidates
             .iter()
             .find(|id| self.reader.get(**id).shape.keyword() == written.shape.keyword());

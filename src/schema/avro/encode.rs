@@ -245,7 +245,7 @@ impl Encoder<'_> {
             (Some(logical), _) => logical.expectation(),
             (None, Shape::Fixed(size)) => format!("{size} bytes"),
             (None, Shape::Enum { .. }) => format!("a symbol of {}", self.schema.describe(id)),
-            // The name of a branch, such as `bytes`, does not show what its logical type requires.
+            // Describe each branch in full, because a name such as `bytes` does not show what the branch's logical type requires.
             (None, Shape::Union(branches))
                 if branches.len() <= MAX_BRANCHES && branches.iter().any(is_logical) =>
             {

@@ -154,7 +154,7 @@ impl Logical {
                 if let Some(decimal) = text.and_then(Decimal::parse) {
                     return unscaled_bytes(decimal.reduced(), precision, scale, size);
                 }
-                // Avro's JSON encoding has the raw bytes here, but printable text is more likely a mistyped number.
+                // Avro's JSON encoding writes a decimal as raw bytes, but a string of printable characters is more likely a mistyped number.
                 if text.is_some_and(|text| text.bytes().all(|byte| (b' '..=b'~').contains(&byte))) {
                     return None;
                 }

@@ -20,7 +20,7 @@ const TYPE_ATTRIBUTES: [&str; 10] = [
     "values",
 ];
 const FIELD_ATTRIBUTES: [&str; 6] = ["aliases", "default", "doc", "name", "order", "type"];
-/// A nested record takes an object, its array of fields, the field, and possibly a union.
+/// One level of nested records takes up to four JSON levels: the record's object, its array of fields, the field, and a union.
 const JSON_LEVELS_PER_TYPE: usize = 4;
 /// Every full name repeats its namespace, so the memory of a schema grows with the length of its names.
 const MAX_NAME_BYTES: usize = 1024;
@@ -275,7 +275,8 @@ impl Parser {
         Ok(id)
     }
 
-    /// The first definition of a name applies. A dependency's record may be repeated, because the canonical text does so for nested types.
+    /// Checks a repeated definition of a name. The first definition stays in effect. A record from a dependency may be repeated, because the
+    /// canonical text repeats nested types.
     fn check_redefinition(
         &self,
         json: &Json,

@@ -1,8 +1,8 @@
-//! Compares two JSON schemas keyword by keyword, with the verdicts and error types of Confluent's registry.
+//! Compares two JSON schemas keyword by keyword, with the same results and error types as Confluent's registry.
 //!
-//! The comparison is not a proof of inclusion. It ignores `format`, `contains`, `propertyNames`, `if` and changes of `patternProperties`,
-//! and it refuses some harmless changes, such as replacing an `enum` with the type of its values.
-//! Error types describe the change from the writer's schema to the reader's.
+//! The comparison does not prove that the reader accepts every value of the writer. It ignores `format`, `contains`, `propertyNames`, `if` and
+//! changes of `patternProperties`, and it rejects some harmless changes, such as replacing an `enum` with the type of its values. Error types
+//! describe the change from the writer's schema to the reader's.
 
 mod containers;
 mod scalars;
@@ -69,7 +69,8 @@ impl<'a> Checker<'a> {
         is_compatible
     }
 
-    /// If only one side is a combination, one alternative of the reader or one requirement of the writer is enough.
+    /// Handles the case in which only one side is a combination (`anyOf`, `oneOf` or `allOf`). It is enough that one of the reader's alternatives, or
+    /// one of the writer's `allOf` subschemas, is compatible.
     fn accepts_part(&mut self, reader: NodeId, writer: NodeId) -> bool {
         match (
             &self.reader.resolve(reader).shape,
@@ -284,7 +285,7 @@ impl<'a> Checker<'a> {
                 format!("a subschema of {writer} has no compatible counterpart in {reader}")
             },
         );
-        // A free subschema of the same kind shows the actual change, such as a new property in a nullable object.
+        // Also compare with an unmatched subschema of the same kind, to report the actual change, such as a new property in a nullable object.
         let Some(unmatched) = unmatched.filter(|_| self.comparison.wants_reasons()) else {
             return;
         };

@@ -150,7 +150,7 @@ impl Retrieve for Retriever {
         let (_, dependency) = matches
             .max_by_key(|(name, _)| name.len())
             .ok_or("the schema has no reference with this name")?;
-        // One document can be requested under endlessly many URIs, such as a/b, a/a/b and so on.
+        // Limit the number of retrievals, because one document can be requested under infinitely many URIs, such as a/b, a/a/b and so on.
         let count = self.retrieved.fetch_add(1, Ordering::Relaxed);
         let bytes = self
             .retrieved_bytes

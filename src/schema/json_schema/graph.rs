@@ -14,7 +14,7 @@ use super::validator::Pattern;
 use crate::json::{Decimal, quote};
 use crate::limits::MAX_DEPTH;
 
-/// The subschemas that may apply to one value, counting repetitions.
+/// The maximum number of subschemas that may apply to one value, counting repetitions.
 const MAX_APPLIED: usize = 100_000;
 
 /// The keywords that imply a type if the schema does not name it.
@@ -199,7 +199,8 @@ impl Graph {
         node
     }
 
-    /// The largest expansion of any node. Fails if a subschema applies itself to the same value, which no validator can finish.
+    /// The largest expansion of any node. Fails if a subschema recursively applies itself to the same value, because validation would never
+    /// terminate.
     pub(super) fn max_expansion(&self) -> Result<Expansion, String> {
         let (mut known, mut max) = (BTreeMap::new(), Expansion::default());
         for id in 0..self.nodes.len() {

@@ -1,6 +1,6 @@
-//! A view of a JSON value that counts every access of the validator, because the `jsonschema` crate has no work limit of its own.
+//! A view of a JSON value that counts every access by the validator, because the `jsonschema` crate has no work limit of its own.
 //!
-//! After the limit, arrays, objects and strings appear empty, so validation ends quickly. The caller then discards the verdict.
+//! Once the limit is reached, arrays, objects and strings appear empty, so validation ends quickly. The caller then discards the result.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -11,11 +11,11 @@ use serde_json::{Map, Number, Value};
 
 use crate::limits::MAX_STEPS;
 
-/// The validator accesses a value several times, and each access is cheap.
+/// Higher than `MAX_STEPS`, because the validator accesses each value several times, and each access is cheap.
 pub(super) const MAX_ACCESSES: usize = 10 * MAX_STEPS;
 const BYTES_PER_ACCESS: usize = 16;
 
-/// The work for which one access counts, where it depends on the schema.
+/// The cost of one access, for the kinds of access whose cost depends on the schema.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Costs {
     pub child: usize,

@@ -14,7 +14,7 @@ use crate::json::excerpt;
 use crate::limits::MAX_DEPTH;
 
 const MAX_PATTERNS: usize = 1000;
-/// The compiled size of all patterns of a schema, and of one.
+/// The limits on the compiled size of all patterns of a schema together, and of a single pattern.
 const MAX_PATTERNS_BYTES: usize = 128 << 20;
 const MAX_PATTERN_BYTES: usize = 10 << 20;
 /// The memory for one character of a pattern, and for one Unicode class, including the matcher's caches.
@@ -23,7 +23,7 @@ const UNICODE_CLASS_BYTES: usize = 420 << 10;
 const MAX_BACKTRACKS: usize = 20_000;
 /// The cost of a string if a pattern of the schema can backtrack.
 const BACKTRACKING_COST: usize = 1000;
-/// The subschemas that may be on the stack during validation.
+/// The maximum number of subschemas on the stack during validation.
 const MAX_NESTED_SUBSCHEMAS: usize = 600;
 /// The compiler recurses through several references at once, each of which may be nested `MAX_DEPTH` levels deep.
 const COMPILER_STACK_BYTES: usize = 64 << 20;
@@ -104,7 +104,7 @@ impl Validator {
         if is_valid {
             return Ok(());
         }
-        // Errors take memory, so the search for the reason gets a smaller budget.
+        // Collecting errors takes memory, so the search for the cause of the failure gets a smaller budget.
         let meter = Meter::new(Costs {
             child: self.costs.child * 100,
             ..self.costs

@@ -97,7 +97,7 @@ pub(super) struct Message {
 }
 
 impl Message {
-    /// The key and value types, if this is a well-formed entry type of a map. Descriptors spell maps this way.
+    /// The key and value types, if this message is a well-formed map entry type. Descriptors represent maps with such types.
     pub(super) fn as_map_entry(&self) -> Option<(Scalar, &Type)> {
         let [key, value] = self.fields.as_slice() else {
             return None;

@@ -112,7 +112,7 @@ pub(super) fn standard_message(name: &str) -> Option<MessageDescriptor> {
 
 pub(super) fn types() -> &'static Types {
     static TYPES: LazyLock<Types> = LazyLock::new(|| {
-        // An application that embeds dohle can add its own files to the library's pool.
+        // Select only the standard files, because an application that embeds dohle can add its own files to `prost-reflect`'s global pool.
         let standard = STANDARD
             .files()
             .filter(|file| file.name().starts_with("google/protobuf/"))

@@ -1,7 +1,8 @@
 //! Validates payloads, and converts them to and from JSON with `prost-reflect`.
 //!
-//! The library builds a whole value in memory, has no limit on work, and does not name the field in its errors. So every payload first passes
-//! `Checker`, which does not copy it. Validation needs nothing more. Unknown fields are valid, because a producer may be newer than the schema.
+//! That library builds the whole value in memory, has no limit on work, and does not name the field in its errors. Every payload therefore first
+//! passes through `Checker`, which does not copy it. Validation uses only `Checker`. Unknown fields are valid, because a producer may be newer than
+//! the schema.
 
 use std::collections::BTreeMap;
 

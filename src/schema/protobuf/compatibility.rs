@@ -12,7 +12,7 @@ use super::ast::{Field, Label, Message, Type, join};
 use super::types::Types;
 use crate::{Direction, Incompatibility};
 
-/// Further differences do not change the verdict.
+/// The maximum number of differences to report. Further ones would not change the result.
 const MAX_REPORTED: usize = 100;
 
 pub(super) fn check(
@@ -59,7 +59,7 @@ struct Comparison<'a> {
 
 /// A field's type, reduced to the properties that affect compatibility.
 enum Shape {
-    /// Types with the same representative are interchangeable.
+    /// A scalar type that represents its group of interchangeable types.
     Scalar(Scalar),
     Message(String),
     Group(String),

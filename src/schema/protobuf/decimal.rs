@@ -1,6 +1,6 @@
 //! Converts between text and `confluent.type.Decimal`, which is a big-endian two's complement integer and a scale.
 
-/// The conversion takes quadratic time. Larger values are shown as ordinary messages.
+/// The size limit for a decimal, because the conversion takes quadratic time. Larger values are shown as ordinary messages.
 const MAX_BYTES: usize = 128;
 const MAX_DIGITS: usize = 3 * MAX_BYTES;
 

@@ -273,7 +273,7 @@ fn add_fields(node: Node<'_>, parent: &mut Message, is_proto3: bool) -> Result<(
     Ok(())
 }
 
-/// A group takes its body from `unclaimed`.
+/// Converts a field. If it is a group, its body is taken from `unclaimed`.
 fn field(
     node: Node<'_>,
     is_proto3: bool,

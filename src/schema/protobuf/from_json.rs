@@ -50,7 +50,7 @@ struct Reader {
 }
 
 impl Reader {
-    /// `depth` is the level that `json` has if it is an object or an array.
+    /// `depth` is the nesting level of `json`, if it is an object or an array.
     fn message(
         &mut self,
         descriptor: &MessageDescriptor,
@@ -244,7 +244,7 @@ impl Reader {
     }
 }
 
-/// Whether `null` is a value of the field, and not its absence.
+/// Whether JSON `null` is a valid value of the field, rather than meaning that the field is absent.
 fn holds_null(member: &Member) -> bool {
     let is_null_type = match member.kind() {
         Kind::Message(message) => message.full_name() == "google.protobuf.Value",
@@ -360,7 +360,7 @@ fn set_unknown(message: &mut DynamicMessage, key: &str, json: &str) -> Option<()
             Some(_) => return None,
         }
     }
-    // The content of a group is arbitrary, so the limits apply to it.
+    // An unknown group can contain anything, so check it against the limits.
     Checker::default()
         .decode(message.descriptor(), out.0.clone().into(), 1)
         .ok()?;

@@ -40,7 +40,7 @@ pub(super) fn normalize(options: &[Setting], types: &Types, scope: &str) -> Vec<
     normalized
 }
 
-/// The option's value inside one map for each part of its path.
+/// Wraps the option's value in one map for each part of its path.
 pub(super) fn nest(option: &Setting) -> Constant {
     option
         .path

@@ -1,7 +1,8 @@
 //! Encodes a syntax tree as a `FileDescriptorProto`. The field numbers in this file are those of `google/protobuf/descriptor.proto`.
 //!
-//! Clients get the bytes that Confluent's registry returns: names as written, the fields of oneofs first, and the standard and Confluent options.
-//! The codec gets full names and only the declarations that affect values, so that an unusual option or default cannot prevent decoding.
+//! The descriptor for clients has the same bytes that Confluent's registry returns: names as written, the fields of oneofs first, and the standard
+//! and Confluent options. The descriptor for the codec has full names and only the declarations that affect values, so that an unusual option or
+//! default cannot prevent decoding.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

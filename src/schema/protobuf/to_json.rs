@@ -18,10 +18,10 @@ use super::codec::{Checker, check_depth, check_size};
 use super::decimal;
 use crate::ValueError;
 
-/// The seconds of the years 1 to 9999.
+/// The range of timestamps, in seconds, for the years 1 to 9999.
 const TIMESTAMP_SECONDS: std::ops::Range<i64> = -62_135_596_800..253_402_300_800;
 
-/// The fields of `Value`, which has the most.
+/// The number of fields of `Value`, the well-known type with the most fields.
 const MAX_WELL_KNOWN_FIELDS: usize = 6;
 
 /// The messages that have a JSON form of their own.
@@ -52,7 +52,8 @@ impl WellKnown {
             | "ListValue" => Self::Wrapper,
             _ => return None,
         };
-        // A schema can redefine these types. One that wraps itself would recurse without a bracket in the JSON, and so without a limit.
+        // A schema can redefine the well-known types. A wrapper that contains itself would recurse without adding a JSON level, and so would bypass
+        // the depth limit.
         let may_wrap = |field: FieldDescriptor| match field.kind() {
             Kind::Message(inner) if !field.is_list() && !field.is_map() => {
                 well_known == Self::Value

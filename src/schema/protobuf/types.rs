@@ -22,7 +22,7 @@ pub(super) struct Types {
     files: BTreeMap<String, Arc<File>>,
     /// By full name, without a leading dot.
     symbols: BTreeMap<String, Symbol>,
-    /// The number of lookups that resolving every name can take.
+    /// An upper bound on the number of lookups needed to resolve all names.
     steps: usize,
 }
 
@@ -205,7 +205,7 @@ impl Types {
             };
             match (ty, &field.default) {
                 (Type::Named(name), _) => self.check_name(file, scope, name, field.position)?,
-                // Confluent's registry also rejects these, because its text cannot represent them.
+                // Confluent's registry also rejects `bytes` defaults that need escapes, because its canonical text cannot represent them.
                 (Type::Scalar(Scalar::Bytes), Some(default))
                     if default
                         .chars()

@@ -146,7 +146,7 @@ impl Translator {
         Ok(format!("[{not}{class}]"))
     }
 
-    /// Behind `\p`.
+    /// Translates a Unicode property after `\p`.
     fn property(&mut self) -> Result<String, String> {
         let mut name = String::new();
         if self.takes('{') {

@@ -48,7 +48,7 @@ impl ReplayCache {
     }
 
     fn expire(&mut self, oldest_valid: i64) {
-        // Bounds the time that one login spends here after a burst.
+        // Limits the time that one login spends removing expired entries after a burst.
         const MAX_EXPIRED_PER_CALL: usize = 1000;
         for _ in 0..MAX_EXPIRED_PER_CALL {
             let Some(oldest) = self

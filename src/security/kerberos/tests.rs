@@ -373,7 +373,7 @@ fn an_authenticator_is_accepted_once() {
     let broker = Broker::new(BROKER);
     assert!(broker.log_in(ALICE).is_ok());
     assert_eq!(broker.log_in(ALICE), Err(Cause::Replay));
-    // The unauthenticated parts of the token do not disguise a replay.
+    // Changing the unauthenticated parts of the token does not hide a replay.
     assert_eq!(
         broker.log_in(ALICE.with(|c| c.key_version = 9)),
         Err(Cause::Replay)
@@ -440,7 +440,7 @@ proptest! {
     ) {
         let damage = |bytes| damage(bytes, &edits, cut);
         let _ = service(&damage(keytab(&[(BROKER, 1, 18)])), "*");
-        // The holder of a key controls the plaintext too.
+        // An attacker who has a key can also control the plaintext.
         for token in [
             damage(ALICE.token()),
             ALICE.token_with(&damage(ALICE.ticket()), &ALICE.authenticator()),

@@ -13,7 +13,8 @@ const MAX_RETURN_PATH_BYTES: usize = 1024;
 /// Browsers limit a cookie to 4096 bytes, including its name.
 const CHUNK_BYTES: usize = 3800;
 const MAX_CHUNKS: usize = 4;
-/// Each tab has its own attempt. The limit keeps abandoned attempts from filling the request headers.
+/// The maximum number of concurrent login attempts. Each browser tab has its own, and the limit keeps abandoned attempts from filling the request
+/// headers.
 const MAX_ATTEMPTS: usize = 4;
 const ATTEMPT_SECONDS: i64 = 15 * 60;
 const METHOD_SECONDS: i64 = 24 * 3600;
@@ -56,7 +57,7 @@ pub fn is_safe_origin(origin: &str) -> bool {
     }
 }
 
-/// The way of logging in that the user chose last.
+/// The login method that the user chose most recently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LoginMethod {
     Provider,
@@ -124,7 +125,7 @@ impl Cookies {
         changes
     }
 
-    /// Finds the attempt that a callback belongs to. A callback that another browser started has none.
+    /// Finds the login attempt that a callback belongs to. Returns `None` if the login was started in another browser.
     pub fn attempt(&self, state: &str) -> Option<Attempt> {
         let value = self.values.get(&format!("{ATTEMPT}{state}"))?;
         let (secret, path) = value.split_once('.')?;
@@ -198,16 +199,18 @@ pub enum Prompt {
     /// A 401 without a challenge, so that a page's script does not open the password dialog.
     NoChallenge,
     Redirect,
-    /// A page that continues to the provider by itself. The Content-Security-Policy blocks a redirect to another site after a form.
+    /// A page that forwards the browser to the provider automatically. An HTTP redirect cannot be used, because the Content-Security-Policy blocks
+    /// redirects to another site after a form submission.
     Refresh,
-    /// A page with a link for each way of logging in.
+    /// A page with a link for each login method.
     Page,
     /// The password dialog. The page appears if the user cancels it.
     PasswordDialog,
 }
 
 impl BrowserRequest<'_> {
-    /// Older browsers send no fetch metadata. Some HTTP libraries also accept `text/html`, so that header counts only for pages.
+    /// Whether the browser is navigating to a page. Older browsers send no fetch metadata, so `Accept: text/html` is the fallback. It counts only for
+    /// the console's pages, because some HTTP libraries send it too.
     fn is_navigation(&self) -> bool {
         let accepts_html = self.accept.is_some_and(|types| types.contains("text/html"));
         match self.fetch_mode {
@@ -216,7 +219,8 @@ impl BrowserRequest<'_> {
         }
     }
 
-    /// A change must prove that it comes from the console's own pages. Other sites may only link to the console.
+    /// Whether the session cookie may authenticate this request. A request that changes state must come from the console's own pages. Other sites may
+    /// only link to the console.
     pub fn may_use_session(&self) -> bool {
         let has_own_origin = self.origin.map(|origin| {
             let hosts = origin.split_once("://").zip(self.host);
@@ -238,7 +242,7 @@ impl BrowserRequest<'_> {
             _ if !self.is_navigation() => Prompt::Unchanged,
             Some(LoginMethod::Password) if accepts_passwords => Prompt::PasswordDialog,
             None if accepts_passwords => Prompt::Page,
-            // A redirect would drop the form without telling the user.
+            // A redirect would discard the submitted form without telling the user.
             _ if self.is_change => Prompt::Page,
             _ if may_be_form => Prompt::Refresh,
             _ => Prompt::Redirect,

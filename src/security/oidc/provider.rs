@@ -102,7 +102,7 @@ impl Provider {
         Some(with_query(url, &[("client_id", client_id)]))
     }
 
-    /// `callback` is the query with which the provider sent the browser back. Its state must have selected `attempt`.
+    /// `callback` is the query with which the provider redirected the browser back. `attempt` must be the attempt that matches its `state` parameter.
     pub fn token_request(
         &self,
         client: &Client<'_>,
@@ -170,7 +170,7 @@ fn text<'a>(object: &'a Value, field: &str) -> Option<&'a str> {
     object.get(field)?.as_str()
 }
 
-/// An HTTPS issuer cannot direct the client secret or the user's password to a plain HTTP endpoint.
+/// Whether `url` is an acceptable endpoint. An HTTPS issuer must not direct the client secret or the user's password to a plain HTTP endpoint.
 fn is_endpoint(url: &str, issuer: &str) -> bool {
     let has_scheme = url.starts_with("https://")
         || (url.starts_with("http://") && issuer.starts_with("http://"));
@@ -196,7 +196,7 @@ fn rejection(client: &Client<'_>, code: &str, description: Option<&str>) -> Logi
         Some(description) => format!("{code}: {description}"),
         None => code.to_owned(),
     };
-    // Some providers repeat the rejected credentials.
+    // Hide the client secret, because some providers include the rejected credentials in their error.
     if let Some(secret) = client.secret.filter(|secret| !secret.is_empty()) {
         error = error.replace(secret, "[hidden]");
     }

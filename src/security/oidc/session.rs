@@ -99,8 +99,8 @@ impl Verifier<'_> {
         })
     }
 
-    /// Detects a provider that identifies users differently in its two kinds of token. An access token that the listener would reject is
-    /// meant for another service, and is ignored.
+    /// Detects a provider whose ID token and access token name the same user differently. An access token that the listener would reject is meant for
+    /// another service, and is ignored.
     pub fn compare_access_token(
         &self,
         user: &SessionUser,
@@ -124,7 +124,7 @@ impl Verifier<'_> {
     }
 }
 
-/// Expiry has no tolerance: the cookie of an expired token would be dropped at once, and the browser would log in again in a loop.
+/// Clock skew is not tolerated for the expiry time. The browser would drop the cookie of an expired token at once, and then log in again in a loop.
 fn check_clock(token: &Token<'_>, skew_ms: i64, now_ms: i64) -> Result<(), LoginError> {
     let time_ms = |claim: &str| token.time_ms(claim).map_err(LoginError::InvalidToken);
     if let Some(expires_ms) = time_ms("exp")?.filter(|expires_ms| *expires_ms <= now_ms) {
@@ -145,7 +145,7 @@ pub fn is_console_token(token: &Token<'_>) -> bool {
     nonce.is_some_and(|nonce| nonce.starts_with(NONCE_PREFIX))
 }
 
-/// The sessions that were ended on this broker. At the limit, the session that expires first is forgotten.
+/// The sessions that have logged out on this broker. When the set is full, the session that expires first is evicted.
 #[derive(Debug, Default)]
 pub struct LoggedOut(BTreeSet<(i64, String)>);
 

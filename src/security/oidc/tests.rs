@@ -1,4 +1,4 @@
-//! Tests of the login's decisions, with locally signed tokens.
+//! Tests of the login logic, with locally signed tokens.
 
 use std::collections::BTreeMap;
 

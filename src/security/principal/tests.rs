@@ -266,27 +266,27 @@ fn a_server_is_who_has_the_key_of_its_process() {
     assert_eq!(by(3), None);
 }
 
-/// The files that create a principal, and how often. Every new place needs a test before it is listed here.
+/// The files that create a principal, and the number of places in each. Add a test for any new place before listing it here.
 const MADE_IN: [(&str, usize); 12] = [
-    // Only for a comparison.
+    // The principal is created only for a comparison.
     ("net/connection.rs", 1),
-    // `whoever_logs_in_by_http_is_a_user`
+    // Tested by `whoever_logs_in_by_http_is_a_user`.
     ("net/http_access.rs", 1),
-    // Only for the audit log.
+    // The principal is created only for the audit log.
     ("net/http_audit.rs", 1),
     // Anonymous until it authenticates, like a connection to a listener.
     ("net/in_process.rs", 1),
     ("net/listener.rs", 1),
-    // `a_certificate_makes_a_user`
+    // Tested by `a_certificate_makes_a_user`.
     ("net/listener_security.rs", 2),
-    // Compared with one alone. `tests/broker/login.rs` has logins that are renewed.
+    // The principal is created only for a comparison. `tests/broker/login.rs` tests re-authentication.
     ("net/login.rs", 1),
     // Used only to look up permissions, never as a client's identity: `the_right_of_a_server_is_that_of_its_certificates_user`.
     ("ensemble/zab_link/gate.rs", 1),
     ("security/delegation_token.rs", 1),
-    // `valid_variations_are_accepted`
+    // Tested by `valid_variations_are_accepted`.
     ("security/kerberos.rs", 1),
-    // `an_access_token_for_kafka_must_identify_the_same_user`
+    // Tested by `an_access_token_for_kafka_must_identify_the_same_user`.
     ("security/oidc/session.rs", 2),
     ("security/sasl.rs", 5),
 ];

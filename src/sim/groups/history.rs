@@ -1,4 +1,4 @@
-//! Records and checks the responses to members: partition owners by epoch, and committed offsets.
+//! Records and checks what the coordinator's responses report to members: each partition's owner in each epoch, and the committed offsets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

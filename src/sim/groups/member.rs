@@ -1,7 +1,7 @@
 //! A simulated group member for either protocol, which creates requests and handles their responses.
 //!
-//! Like a real client, it reads its partitions from their committed offsets, commits its position, and drops them as soon as they are revoked.
-//! It has one request in flight at a time.
+//! Like a real client, the member reads its partitions from their committed offsets, commits its position, and releases partitions as soon as they
+//! are revoked. It has one request in flight at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub(super) enum RequestKind {
 #[derive(Debug)]
 pub(super) struct ByPattern {
     text: &'static str,
-    /// The topics that the expression matches. The next field has those that it does not.
+    /// The topics that the expression matches. `unmatched` has the other topics.
     pub(super) matched: BTreeSet<TopicId>,
     unmatched: BTreeSet<TopicId>,
     pub(super) owned: BTreeSet<TopicId>,

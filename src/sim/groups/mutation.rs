@@ -20,7 +20,7 @@ pub(super) enum Mutation {
     RememberForEver,
     /// Regular expressions use the `regex` crate's dialect.
     ReadAnotherDialect,
-    /// A revoked task counts as released at the thread's next heartbeat, even if the thread still has it.
+    /// A revoked task counts as released at the thread's next heartbeat, even if the thread still owns the task.
     GiveAwayWhatIsHeld,
     /// The marker for an unknown changelog end offset is treated as an offset.
     UnknownEndIsLag,

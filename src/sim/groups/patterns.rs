@@ -26,7 +26,7 @@ pub(super) const PATTERNS: [Pattern; 6] = [
     // A brace that does not start a repetition is a literal.
     pattern(r"t|x{|b", &["b"]),
     pattern(r"t|a{,3}", &[]),
-    // In octal.
+    // Octal escapes.
     pattern(r"\164|\141", &["a"]),
     // RE2/J has no character class intersection.
     pattern(r"[t&&b]", &["b"]),

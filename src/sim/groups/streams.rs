@@ -1,11 +1,11 @@
-//! Simulates a streams group whose coordinator crashes and moves. Threads join, commit offsets for their tasks, close tasks slowly, lose
-//! responses and fall silent.
+//! Simulates a streams group whose coordinator crashes and moves. Threads join, commit offsets for their tasks, close tasks slowly, lose responses
+//! and stop sending heartbeats.
 //!
-//! No task may be assigned to two threads in one epoch, or to a new thread while the previous owner still runs it and cannot have been
-//! expelled. Once a task has moved, the previous owner's commits must be rejected. At the end, every task has one owner.
+//! No task may be assigned to two threads in one epoch. Nor may a task move to a new thread while the previous owner still runs it and cannot have
+//! been removed from the group. Once a task has moved, the previous owner's commits must be rejected. At the end, every task has one owner.
 //!
-//! The stateful variant has several subtopologies, with ids on both sides of 10, whose internal topics the classic protocol has created. Its
-//! threads do not know the end offsets of their warm-up tasks. In the end, the tasks must also be balanced.
+//! The stateful variant has several subtopologies, with ids both below and above 10. Their internal topics were created under the classic protocol.
+//! The threads of this variant do not know the end offsets of their warm-up tasks. At the end, the tasks must also be balanced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use dohle_group::streams::topology::{CopartitionGroup, InternalTopic, Subtopolog
 const TASKS: i32 = 7;
 const THREADS: u64 = 4;
 const STEPS: u64 = 15_000;
-/// A task's number is its subtopology times this, plus its partition.
+/// A task's number is `subtopology * PER_SUBTOPOLOGY + partition`.
 const PER_SUBTOPOLOGY: i32 = 100;
 /// The additional topics of the stateful variant, and the additional tasks that result from them.
 const STATEFUL_TOPICS: [(&str, i32); 6] = [
@@ -67,7 +67,7 @@ struct Call {
     since: u64,
     /// Whether the call commits for a task that was already known to belong to another thread.
     is_late: bool,
-    /// The thread's tasks when it sent the request. The coordinator does not know which it has closed since.
+    /// The thread's tasks when it sent the request. The coordinator does not know which tasks the thread has closed since then.
     owned: BTreeSet<i32>,
     warming: BTreeSet<i32>,
     reply: Receiver<Reply>,
@@ -400,7 +400,7 @@ fn stateful_tasks_are_balanced_although_their_lag_is_unknown() {
     soak::find(Mutation::UnknownEndIsLag, 1, "not balanced", play_stateful);
 }
 
-/// A thread closes a task while its heartbeat is in flight, falls silent, and is expelled for not releasing that task.
+/// A thread closes a task while its heartbeat is in flight, stops sending heartbeats, and is removed from the group for not releasing that task.
 #[test]
 fn a_task_counts_as_given_back_when_the_coordinator_hears_of_it() {
     assert_eq!(play(7_000_050, Mutation::None), Ok(()));

@@ -1,4 +1,4 @@
-//! The properties of a run: after every tick, when the life cycle completes a step, and after the faults have ended.
+//! The checks of a run. They apply after every tick, when the link's life cycle completes a step, and after the faults have ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use dohle_replication::link_lifecycle::blocker::Blocker;
 use dohle_replication::link_lifecycle::owner;
 use dohle_replication::mirrored_offsets::Owner;
 
-/// How long a step may be pending without a report, while no fault or operator disturbs it.
+/// How long a step may be pending without a reported blocker, as long as no fault or operator action interferes.
 const MAX_SILENCE_MS: u64 = 8_000;
 
 #[derive(Debug, Default)]
@@ -26,13 +26,13 @@ pub(super) struct History {
     pub(super) moved_here: BTreeMap<GroupPartition, u64>,
     /// The groups with local commits that the link has not seen yet.
     pub(super) unnoticed: BTreeSet<&'static str>,
-    /// The topics in which the source has lost records. The link must report that, but cannot prevent it.
+    /// The topics in which the source has lost records. The link must report the loss, but cannot prevent it.
     pub(super) truncated: BTreeSet<String>,
     pub(super) operated_at: u64,
     pub(super) disturbed_at: u64,
     /// The last time at which no step was pending, or a blocker was reported.
     explained_at: u64,
-    /// A group that the reverse link has moved back over records that only the source has.
+    /// A group whose offset on the source was rewound by the reverse link, so that it would reread records that only the source has.
     rewound: Option<GroupPartition>,
 }
 
@@ -94,7 +94,8 @@ impl World {
         linked.own_from(partition.partition)
     }
 
-    /// Called before the reverse link commits `wanted` on the source. `check_invariants` reports a violation.
+    /// Checks whether committing `wanted` on the source would rewind the group. Called before the reverse link commits. Any violation is reported
+    /// later, by `check_invariants`.
     pub(super) fn check_not_rewound(&mut self, key: &GroupPartition, wanted: i64) {
         let Some((own_from, stored)) = self.own_from(&key.1).zip(self.source.offsets.get(key))
         else {
@@ -163,7 +164,7 @@ impl World {
                 self.history.count("group promoted");
                 let requested = self.history.requested[&news.group];
                 let keys = self.source.offsets.keys().filter(|key| key.0 == news.group);
-                // A topic that was mirrored after the request is not part of it.
+                // Skip the check if the operator has acted since the request, because the promotion does not cover topics that were mirrored later.
                 let mut keys = keys.filter(|_| self.history.operated_at == requested);
                 keys.try_for_each(|key| self.check_copied_offset(key, requested))
             }
@@ -207,7 +208,7 @@ impl World {
         Ok(())
     }
 
-    /// An offset that was committed on the source before `requested` must have arrived, unless a local client has replaced it.
+    /// An offset that was committed on the source before `requested` must have been copied, unless a local client has overwritten it.
     fn check_copied_offset(&self, key: &GroupPartition, requested: u64) -> Result<(), String> {
         let (stored, partition) = (&self.source.offsets[key], &key.1);
         let Some(linked) = self.image.links().topic(&partition.topic) else {
@@ -239,7 +240,8 @@ impl World {
             };
             let theirs = &self.source.logs[&partition];
             let mut later = theirs.records.iter().skip(own_from as usize);
-            // The source may also delete records before the reverse link has recognized them, or hide them behind an open transaction.
+            // The source also counts as changed if it deletes records before the reverse link has recognized them, or if an open transaction hides
+            // them.
             let is_changed = later.any(|record| !record.is_local)
                 || theirs.start > own_from
                 || theirs.ends().stable < own_from
@@ -318,7 +320,7 @@ impl World {
                 .offsets
                 .get(key)
                 .map(|stored| stored.commit.offset);
-            // A group that is beyond the copied records counts as resumed on the source.
+            // A group whose offset is past the records that were copied back counts as having resumed on the source.
             let has_resumed = found > self.written(partition).map(|it| it.there);
             ensure(found == Some(expected) || has_resumed, || {
                 format!("{key:?} resumes at {found:?} instead of {expected} after the failback")
@@ -327,7 +329,8 @@ impl World {
         Ok(())
     }
 
-    /// After the faults have ended, only the source's data loss and a group that has moved on both clusters need an operator.
+    /// Checks the final state. After the faults have ended, only two cases may need an operator: data loss on the source, and a group that has
+    /// committed offsets on both clusters.
     pub(super) fn check_outcome(&self) -> Result<(), String> {
         let blockers = self.blockers();
         ensure(!self.is_finishing(), || {

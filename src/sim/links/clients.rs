@@ -60,7 +60,7 @@ impl Clients {
 }
 
 impl World {
-    /// Without `ends_transactions`, the open transactions hang.
+    /// If `ends_transactions` is false, the open transactions stay open.
     pub(super) fn run_producers(&mut self, ends_transactions: bool) -> Result<(), String> {
         let partition = self.pick_partition();
         let state = self.mirror_state(&partition.topic);

@@ -130,7 +130,7 @@ impl World {
         match query {
             Query::CopySettings(_) => Response::CopySettings,
             Query::Ends(names) => {
-                // Only a group's promotion reads the ends after the groups.
+                // Only a group promotion queries the log end offsets right after it has queried the groups.
                 let is_unbounded =
                     self.mutation == Mutation::WaitBeyondLogEnd && tasks.driver.has_read_groups;
                 let ends = names.into_iter().map(|name| {
@@ -285,14 +285,14 @@ impl World {
         kept
     }
 
-    /// How far a promoted partition is copied back.
+    /// The reverse link's progress in copying a promoted partition back to the source.
     pub(super) fn written(&self, partition: &TopicPartition) -> Option<Written> {
         let linked = self.image.links().topic(&partition.topic)?;
         let start = Written::at_promotion(linked.own_from(partition.partition)?);
         Some(self.checkpoint(partition).unwrap_or(start))
     }
 
-    /// A local commit in terms of the source's offsets.
+    /// Translates a local offset commit to the source cluster's offsets.
     fn translate(&self, key: &GroupPartition) -> Option<Commit> {
         let (commit, partition) = (&self.offsets.get(key)?.commit, &key.1);
         let linked = self.image.links().topic(&partition.topic)?;

@@ -10,19 +10,19 @@ pub(super) enum Mutation {
     TrustEarlierCheckpoint,
     /// Local retention applies to mirror topics.
     ApplyLocalRetention,
-    /// Copied offsets age from their first copy.
+    /// Copied offsets are never renewed, so their retention period starts when they are first copied.
     NeverRenewOffsets,
     /// A commit is copied only if its offset changes.
     IgnoreCommitMetadata,
     /// Sealing ends when the link is deleted.
     SealOnlyWithLink,
-    /// A leader reports where its own records start before the copied ones are replicated.
+    /// A leader reports the start offset of its locally written records before the mirrored records are replicated.
     SealBeforeReplication,
     /// A commit keeps a leader epoch that the mirror partition has not reached.
     CopyUnknownEpoch,
     /// The reverse link sends a whole fetch as one batch.
     SendOneBatch,
-    /// Finishing waits for a checkpoint of every partition.
+    /// Finishing a reverse link waits for a checkpoint of every partition.
     WaitForEveryCheckpoint,
     /// A group's offsets are committed in one request.
     CommitAllAtOnce,

@@ -1,4 +1,4 @@
-//! Runs a fixed set of seeds, the mutations, a single seed, or a soak.
+//! Test entry points: a fixed set of seeds, the mutation checks, replay of one seed, and a soak test.
 
 use std::collections::BTreeMap;
 

@@ -315,7 +315,7 @@ impl World {
         log.replicate();
     }
 
-    /// Records which groups local clients have moved, and renews copied offsets. Neither needs the source.
+    /// Records the groups for which local clients have committed offsets, and renews copied offsets. Neither step needs the source cluster.
     pub(super) fn maintain_groups(&mut self) {
         for group in std::mem::take(&mut self.history.unnoticed) {
             let (link, group) = (LINK.to_owned(), group.to_owned());
@@ -466,7 +466,7 @@ impl World {
         written.here = records
             .get(count)
             .map_or(stable.max(written.here), |next| next.0);
-        // A lost checkpoint makes the next round recognize these records.
+        // Sometimes the checkpoint is lost. The next round must then recognize that these records were already copied.
         if !self.chance.permille(self.profile.faults * 3) {
             self.source
                 .checkpoints

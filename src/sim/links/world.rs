@@ -18,7 +18,7 @@ use dohle_controller::{PartitionState, testing};
 
 pub(super) const LINK: &str = "old";
 const TICK_MS: u64 = 100;
-/// The operator acts until the first time. The faults of that moment last until the second, and the run ends at the third.
+/// When the operator stops acting, when the faults that are active at that moment end, and when the run ends.
 const PHASES_MS: [u64; 3] = [50_000, 60_000, 75_000];
 
 /// The features of a run. Rare sequences of steps need runs in which little else happens.
@@ -30,7 +30,7 @@ pub(super) struct Profile {
     pub(super) disorder: u64,
     /// The source's producers stop at this time.
     pub(super) source_writes_until: u64,
-    /// They also write to topics that are promoted or being promoted.
+    /// Whether the source's producers also write to topics that are promoted or being promoted.
     pub(super) has_stray_producers: bool,
     /// Local transactions abort until the link has been created again.
     pub(super) aborts_first_attempt: bool,
@@ -70,7 +70,7 @@ pub(super) struct World {
     pub(super) now: u64,
     pub(super) source: Source,
     pub(super) image: MetadataImage,
-    /// Each log is its leader's. Records above the high watermark are lost with that leader.
+    /// Only the leader's copy of each log is modeled. Records above the high watermark are lost when that leader fails.
     pub(super) logs: BTreeMap<TopicPartition, Log>,
     pub(super) offsets: Offsets,
     /// The local groups that have members.

@@ -78,7 +78,7 @@ impl RestoreWorld {
         }
     }
 
-    /// The faults end if they prevent progress for too long.
+    /// Runs until `is_done` holds. Ends the faults if they prevent progress for too long.
     fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) -> Result<(), String> {
         for round in 0..MAX_ROUNDS {
             if is_done(self) {
@@ -176,7 +176,7 @@ impl RestoreWorld {
             self.metadata.propose(leader, skip.into_iter().collect())?;
         }
         let image = self.metadata.speculative(leader);
-        // The skip may have used up the epoch's zxids, which ends the leadership and discards the proposals.
+        // The proposal that skips producer ids may have used up the epoch's zxids, which ends the leadership and discards the proposals.
         let leads = self.metadata.running(leader).unwrap().peer.is_leading();
         let Some(broker) = image.broker(BROKER).filter(|_| leads) else {
             return Ok(());

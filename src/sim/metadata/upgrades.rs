@@ -39,7 +39,7 @@ struct UpgradeWorld {
     mutation: Mutation,
     /// Every mark that was proposed.
     marks: BTreeMap<RequestId, u64>,
-    /// For each node, the number of its latest start and the mark that was in its log then. That mark may be uncommitted.
+    /// For each node, its start count and the cluster mark that was in its log at the latest start. That mark may be uncommitted.
     starts: BTreeMap<NodeId, (u64, Option<u64>)>,
 }
 

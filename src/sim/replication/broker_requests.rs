@@ -1,7 +1,7 @@
-//! Requests from a broker to the partition's leader, such as transaction markers, one at a time.
+//! Requests from a broker to the partition's leader, such as transaction markers. One request is in flight at a time.
 //!
-//! A paused node responds when it resumes, and a node without power never does. A sender must not wait for a leader that it knows was replaced,
-//! or abandon a request to a live one.
+//! A paused node responds when it resumes, and a node that has lost power never responds. A sender must stop waiting once it knows that the leader
+//! was replaced, but must not abandon a request to a live leader.
 
 use super::cluster::Cluster;
 use super::mutation::Mutation;

@@ -58,7 +58,7 @@ pub(crate) struct Cluster {
     pub(crate) is_unclean: bool,
     /// The terms of uncleanly elected leaders that the history has not recorded yet.
     pub(super) unclean: Vec<(TopicId, LeaderEpoch)>,
-    /// The last leader that asked to yield, and the partition epoch at that time.
+    /// The last leader that asked to give up its leadership, and the partition epoch at that time.
     pub(super) yielding: Option<(NodeId, i32)>,
     /// Whether machines occasionally get each other's disks.
     pub(super) mixes_up_disks: bool,
@@ -413,8 +413,8 @@ impl Cluster {
         self.nodes[at].owes = (topic, committed.max().unwrap_or(0));
     }
 
-    /// Gives a stopped node an empty disk. Does nothing if the node may have the last complete replica, or if the controller has not yet
-    /// learned of another replaced disk. No broker could survive those cases.
+    /// Gives a stopped node an empty disk. Does nothing if the node may have the last complete replica, or if the controller has not yet learned of
+    /// another replaced disk. No implementation could avoid data loss in those cases.
     fn replace_disk(&mut self, at: usize) {
         let state = self.state();
         let me = NodeId(self.nodes[at].id);
@@ -425,7 +425,7 @@ impl Cluster {
             .nodes
             .iter()
             .all(|node| node.id == me.0 || self.is_told_of_disk(node));
-        // The controller no longer counts a leader that is about to yield.
+        // Do not count a leader that has asked to give up its leadership, because the controller will no longer count it either.
         let stays = |id: &&NodeId| self.yielding != Some((**id, state.partition_epoch));
         let mut have_everything = state.isr.iter().chain(state.elr().iter()).filter(stays);
         if self.is_durable() && self.loses_disks && are_known && have_everything.any(|id| *id != me)

@@ -110,7 +110,7 @@ impl Consumer {
                 self.begins_again(cluster);
                 return Ok(());
             }
-            // This error is allowed only from a replica, which may lag.
+            // This error is allowed only if the consumer fetches from any replica, because a follower may lag.
             Err(ErrorCode::OffsetOutOfRange) if !at_replica => {
                 return Err(format!("a consumer at {} is out of range", self.position));
             }

@@ -1,10 +1,10 @@
 //! The storage fault model: one node at a time gets a damaged file, while it runs or while it is down, and all other faults continue.
 //!
-//! The world's own checks apply unchanged: nothing acknowledged is lost, consumers read every record in order, and all replicas are equal
-//! in the end. A node counts as healed when a scrub finds nothing and it has every committed record again.
+//! The checks in `world` apply unchanged: nothing acknowledged is lost, consumers read every record in order, and all replicas are equal in the end.
+//! A node counts as healed when a scrub finds no damage and the node has every committed record again.
 //!
-//! One combination is left out, because no replica can detect it: an active segment that loses its end in a crash, while every other
-//! replica with those records stays down long enough to be replaced.
+//! One combination is not simulated, because no replica can detect it: an active segment loses its tail in a crash, while every other replica with
+//! those records stays down long enough to be replaced.
 
 mod episodes;
 mod harm;
@@ -27,25 +27,25 @@ use dohle_log::integrity::{ReplicaAnswer, ReplicaSource};
 use dohle_runtime::replicas::partition::{Isolation, Partition, ReadRequest};
 use dohle_runtime::storage::repairs::answer_of;
 
-/// Faults of earlier releases, put back.
+/// Bugs of earlier releases, which the simulation reintroduces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum InjectedBug {
     #[default]
     None,
-    /// A missing first segment moves the log start.
+    /// If the first segment is missing, the log start offset advances past it.
     LogStartFollowsFiles,
     /// The log start checkpoint has neither a checksum nor a copy.
     UncheckedLogStart,
     /// Bytes from the disk are served without verification.
     UnverifiedReads,
-    /// Followers truncate committed records when their leader says so.
+    /// Followers truncate committed records if their leader tells them to.
     FollowersObey,
     NoRepair,
     /// Retention deletes the empty placeholder of a lost first segment.
     LostSegmentExpires,
     /// Retention takes a segment's age from its time index without checking it.
     UncheckedTimeIndex,
-    /// A hole between two segments passes for a gap left by compaction, whatever the other replicas have.
+    /// Missing offsets between two segments are treated as a compaction gap, even if other replicas have the records.
     HolesAccepted,
     /// A replica whose own copy of the records is damaged confirms that they never existed.
     DamageConfirmsGap,
@@ -53,7 +53,7 @@ enum InjectedBug {
     UncheckedTransactionIndex,
 }
 
-/// How the node fares when its file is damaged.
+/// The state of the node at the time when its file is damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NodeCondition {
     Running,
@@ -72,7 +72,7 @@ struct Counts {
 
 struct DamageWorld {
     world: World,
-    /// Apart from the cluster's, so that the other faults of a seed stay the same.
+    /// A separate generator from the cluster's, so that a seed's other faults stay the same.
     chance: Chance,
     mistake: InjectedBug,
     damaged: Option<usize>,
@@ -84,7 +84,7 @@ struct DamageWorld {
     counts: Counts,
 }
 
-/// The other replicas, as one node can reach them now.
+/// The other replicas that one node can currently reach.
 struct Replicas<'a> {
     cluster: &'a Cluster,
     at: usize,
@@ -143,7 +143,7 @@ impl DamageWorld {
             Mutation::None
         };
         let mut cluster = Cluster::new(Chance::new(seed), true, mutation);
-        // Keeps `min.insync.replicas` above 1: no record is acknowledged with a single copy.
+        // This flag keeps `min.insync.replicas` above 1, so that no record is acknowledged with a single copy.
         cluster.loses_disks = true;
         Self {
             earlier: vec![Snapshot::default(); cluster.nodes.len()],
@@ -200,7 +200,7 @@ impl DamageWorld {
         }
         if let Some(at) = self.damaged {
             let node = &mut cluster.nodes[at];
-            // Its files are not expected to be complete.
+            // The damaged node's files are not expected to be complete.
             node.owes = (TopicId::ZERO, 0);
             if let Some(partition) = node
                 .partition
@@ -394,7 +394,7 @@ impl DamageWorld {
             // These files are read only at startup.
             cluster.stop(at, CrashOutcome::Everything);
         } else if occasion == NodeCondition::Running {
-            // The page cache has dropped the file.
+            // Simulate the file's eviction from the page cache.
             partition.with_log(|log| log.distrust_files());
             return Ok(());
         }

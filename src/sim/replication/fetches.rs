@@ -1,7 +1,7 @@
 //! Replication between simulated nodes: fetches, flush reports and responses, each of which can be late or lost.
 //!
-//! This takes the place of the fetcher task and the Fetch handler, and drives the real partitions and flush pipeline. A node can restart
-//! as a release without pipelined replication, so every combination of leader and follower occurs.
+//! This module replaces the fetcher task and the Fetch handler, and drives the real partitions and flush pipeline. A node can restart as a release
+//! without pipelined replication, so leaders and followers occur in every combination of releases.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub(crate) struct SimFetchResponse {
     high_watermark: Offset,
     log_start: Offset,
     cut: Option<Truncation>,
-    /// The leader reads durable offsets.
+    /// Whether the leader supports the durable offsets that followers report in fetches.
     is_confirmed: bool,
 }
 
@@ -38,9 +38,9 @@ pub(crate) struct SimFetchResponse {
 #[derive(Debug)]
 enum Truncation {
     Diverging(LeadersEpoch),
-    /// The fetch offset is out of range, and the leader's local log starts here. A tiered partition adds its producer state.
+    /// The fetch offset is out of range. The values are the leader's local log start offset and, for a tiered partition, its producer state.
     StartAgain(Offset, Option<Vec<u8>>),
-    /// By the rule before KIP-279.
+    /// Truncate to this offset, as before KIP-279.
     To(Offset),
 }
 
@@ -49,7 +49,7 @@ enum Truncation {
 pub(crate) struct SimFetchRequest {
     topic: TopicId,
     position: Position,
-    /// Present if the log is not flushed up to the position.
+    /// The follower's durable offset. Set only if the log is not yet flushed up to `position`.
     durable: Option<Durable>,
     /// The log has already been compared with the leader's in this epoch.
     is_compared: bool,
@@ -59,7 +59,7 @@ pub(crate) struct SimFetchRequest {
 #[derive(Debug)]
 pub(crate) enum Fetch {
     Idle,
-    /// Sent to a leader with this broker epoch, or waiting there.
+    /// The request is in flight to a leader, or is waiting there. The fields are the leader, the broker epoch and the request.
     Asked(NodeId, i64, SimFetchRequest),
     Answered(SimFetchResponse),
 }
@@ -111,7 +111,7 @@ impl Cluster {
         let (me, to) = (NodeId(self.nodes[at].id), leader.0 as usize - 1);
         let ensemble = self.ensemble.as_ref();
         let is_cut = ensemble.is_some_and(|one| one.is_cut(at, to) || one.is_cut(to, at));
-        // Any other fetch may arrive arbitrarily late, but a pipelined one belongs to its connection.
+        // A pipelined fetch is dropped when its connection closes. Any other fetch may arrive arbitrarily late.
         let is_closed = request.durable.is_some()
             && self.nodes[at].connection != Some((leader, self.nodes[to].deaths));
         if is_cut || is_closed {
@@ -122,7 +122,7 @@ impl Cluster {
             self.nodes[at].fetch = waiting;
             return;
         }
-        // The first report may overtake its fetch.
+        // The first flush report may arrive before its fetch.
         if let Some(report) = self.nodes[at].flush_report(request, self.mutation)
             && let Ok(partition) = self.nodes[to].partition_of(request.topic)
             && !self.nodes[to].is_old_release
@@ -163,7 +163,7 @@ impl SimNode {
         })
     }
 
-    /// `None` if the node does not follow, or must wait for a flush.
+    /// Returns `None` if the node is not a follower, or must wait for a flush.
     fn next_fetch(&mut self, fetch: FetchId, mutation: Mutation) -> Option<SimFetchRequest> {
         let partition = self.partition.clone()?;
         let (position, _) = partition.begin_following()?;

@@ -1,7 +1,8 @@
-//! The cluster with slow, hanging and full disks, isolated leaders and planned handovers, and a producer without idempotence.
+//! Simulates slow, hanging and full disks, isolated leaders and planned handovers, with a producer that is not idempotent.
 //!
-//! The real `StallDetector`, controller and partitions decide; this file replaces their threads and tasks. `runs` has random runs together with the
-//! cluster's other faults, which check safety, and single faults in a calm cluster, which check how long the producer waits.
+//! The real `StallDetector`, controller and partitions make the decisions. This file replaces their threads and tasks. `runs` has two kinds of tests.
+//! Random runs add the cluster's other faults, and check safety. Scripted episodes inject a single fault into an otherwise healthy cluster, and check
+//! how long the producer waits.
 
 mod producer;
 mod runs;
@@ -36,7 +37,7 @@ const FLOOR_BYTES: u64 = 1 << 20;
 const PLENTY_BYTES: u64 = 1 << 30;
 const HANGS: u64 = u64::MAX / 2;
 
-/// Faults that dohle has had, or that a simpler design would have.
+/// Bugs that dohle has had, or that a simpler design would have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum HealthMutation {
     None,
@@ -46,15 +47,15 @@ enum HealthMutation {
     ReportOnlyStalls,
     /// The controller does not learn of a full disk.
     IgnoreFullDisks,
-    /// A leader without lease and followers keeps its producers waiting.
+    /// A leader that has lost its lease and its followers keeps its producers waiting.
     KeepProducersWhenCutOff,
     /// A follower's last known offset is enough to rejoin the ISR.
     RejoinWithoutFetch,
-    /// A planned change of leader does not wait for produces.
+    /// A planned leader change does not wait for pending produce requests.
     HandOverWithoutDraining,
-    /// The submitter predicts the leaders to drain, and the controller does not check them.
+    /// The node that submits a command predicts which leaders must be drained, and the controller does not verify the prediction.
     DrainOnlyPredictedLeaders,
-    /// A handover that does not take place also cancels the pauses of other handovers.
+    /// A handover that does not take place also resumes the appends that other handovers have paused.
     ShareOnePause,
 }
 
@@ -115,7 +116,7 @@ impl HealthWorld {
         }
     }
 
-    /// One turn of the node's flusher, probe, watchdog and isolation check. Without `is_connected` it cannot report.
+    /// Runs the node's flusher, disk probe, watchdog and isolation check once. If `is_connected` is false, the node cannot report to the controller.
     fn watch(&mut self, at: usize, is_connected: bool) {
         let Some(health) = self.measure(at) else {
             return;
@@ -221,7 +222,7 @@ impl HealthWorld {
         self.handovers.push(handover);
     }
 
-    /// Runs the controller's check, and pauses the leaders that it lists. Returns whether it lists any.
+    /// Runs the controller's check for undrained leaders, and pauses appends on those leaders. Returns whether there are any.
     fn pause_undrained(&self, handover: &mut Handover) -> bool {
         if self.mutation == HealthMutation::HandOverWithoutDraining {
             return false;
@@ -245,7 +246,7 @@ impl HealthWorld {
         true
     }
 
-    /// Submits each planned command once its leaders are drained, or the time is up.
+    /// Submits each planned command once its leaders are drained, or the drain has timed out.
     fn continue_handover(&mut self) {
         for mut handover in std::mem::take(&mut self.handovers) {
             let (now, commits) = (self.world.cluster.now, &mut handover.commits);
@@ -264,7 +265,7 @@ impl HealthWorld {
 
     fn submit(&mut self, handover: Handover) {
         let cluster = &mut self.world.cluster;
-        // With an ensemble no reply comes here, and the pause has to expire.
+        // With an ensemble, the call returns no reply, so appends stay paused until the pause expires.
         if cluster.ask_controller(0, handover.command).is_none() {
             return;
         }

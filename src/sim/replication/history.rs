@@ -24,7 +24,8 @@ pub(super) struct History {
     lossy: BTreeMap<TopicId, Loss>,
 }
 
-/// An unclean election. The new leader's log may end, and continue, below the offset up to which the old log was deleted.
+/// An unclean election. The new leader's log may end below the offset up to which the old leader had deleted records, so new records may reuse those
+/// offsets.
 #[derive(Debug)]
 struct Loss {
     /// Records written in this epoch or later must survive. Earlier ones may be lost.
@@ -123,7 +124,7 @@ impl History {
         };
         let topic = partition.topic_id;
         let high_watermark = partition.offsets().high_watermark.0;
-        // A truncation at the damage lowers the high watermark of a damaged replica.
+        // A damaged replica's high watermark decreases if its log is truncated at the damaged position.
         if high_watermark < node.shown && (self.is_lossy(topic) || node.is_damaged) {
             node.shown = high_watermark;
         }

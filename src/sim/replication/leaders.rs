@@ -1,8 +1,8 @@
-//! Simulates the leadership of many partitions while brokers stop, restart and join. It runs the real controller and its automatic actions,
-//! without any logs.
+//! Simulates the leadership of many partitions while brokers stop, restart and join. It runs the real controller and its automatic actions, without
+//! any logs.
 //!
-//! With `auto.leader.rebalance.enable`, every preferred replica must lead within one interval of being in sync, however many there are. Without
-//! it, a leader must keep leading while it is alive and has a replica.
+//! With `auto.leader.rebalance.enable`, every preferred replica must become the leader within one interval of being in sync, however many partitions
+//! need an election. Without that option, a leader must keep leading while it is alive and has a replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +36,8 @@ struct World {
     image: MetadataImage,
     elections: Elections,
     second: u64,
-    /// The second since which a preferred replica could have replaced an epoch's leader, under the current controller.
+    /// The time, in seconds, since which the current controller could have elected a partition's preferred replica. The key includes the leader
+    /// epoch.
     waiting: BTreeMap<(PartitionId, NodeId, LeaderEpoch), u64>,
     /// The number of leaders that the controller has moved automatically.
     returned: u64,

@@ -1,8 +1,8 @@
-//! Repeatedly starts one node with several log directories. The operator forgets to mount a disk, reorders the directories, or lists a
-//! directory of unrelated files.
+//! Repeatedly starts one node with several log directories. The operator forgets to mount a disk, reorders the directories, or lists a directory of
+//! unrelated files.
 //!
-//! A failed start must not write to any directory or blame a healthy one. The node must never start in a different cluster or take over an
-//! unrelated directory. At the end, it must have all its records.
+//! A failed start must not write to any directory or report a healthy one as the cause. The node must never start in a different cluster or take over
+//! an unrelated directory. At the end, it must have all its records.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -18,11 +18,11 @@ pub(crate) enum Mutation {
     FetchWithoutEpoch,
     /// A follower reports records that are not durable yet.
     AnswerBeforeFlush,
-    /// A follower lists the right durable offset in its fetch, but reports the flush before it has ended.
+    /// A follower sends the correct durable offset in its fetch, but sends the flush report before the flush has completed.
     ReportBeforeFlush,
     /// A follower fetches while it flushes, although its leader may be a release that ignores durable offsets.
     PipelineWithoutConfirmation,
-    /// A follower relies on the confirmation of an earlier connection, although the leader may have been rolled back since.
+    /// After reconnecting, a follower still assumes that its leader supports durable offsets, although the leader may have been downgraded.
     KeepConfirmationAfterReconnect,
     /// No replica waits for a flush, although machines lose power.
     CommitInMemory,
@@ -46,17 +46,17 @@ pub(crate) enum Mutation {
     EndWaitsWithEpoch,
     /// When `durable.acks` is enabled, records acknowledged earlier are assumed to be durable too.
     JudgeByTodaysOption,
-    /// A restarted replica always stops being in sync, whatever its disk has.
+    /// A restarted replica always leaves the ISR, even if its disk has all records.
     ForgetWhoStartsAgain,
     /// A replica that acknowledges from memory is assumed to have lost its tail, even after a clean shutdown has flushed it.
     ForgetCleanStops,
-    /// After unclean elections are enabled, none happens until something else moves leaders.
+    /// After unclean elections are enabled, no election happens until another event triggers a leader change.
     ElectLater,
     /// Records that a follower has truncated stay in its journal.
     ForgetCuts,
     /// Stored state is matched to a log by topic name, even if it belongs to an earlier topic.
     BelieveNames,
-    /// Any directory named like a log is treated as one, and is deleted if no topic has it.
+    /// Any directory named like a log is treated as one, and is deleted if it belongs to no topic.
     DeleteStrangers,
     /// A node that leads no partitions stops without notifying the leaders that it follows.
     StopWithoutLeave,
@@ -75,7 +75,8 @@ pub(crate) enum Mutation {
 }
 
 impl Mutation {
-    /// The mutations that random runs detect, each with the seed that last did. The scenarios cover those that need rarer sequences of events.
+    /// The mutations that random runs detect, each with the seed that last detected it. The scenarios cover the mutations that need rarer sequences
+    /// of events.
     pub(super) const FOUND_BY_CHANCE: [(Mutation, u64); 11] = [
         (Mutation::TruncateToHighWatermark, 28),
         (Mutation::TruncateNothing, 3),
@@ -90,7 +91,8 @@ impl Mutation {
         (Mutation::BelieveNames, 119),
     ];
 
-    /// Whether a leader yields to a replica with more records. The brokers that had these bugs did not, and yielding would mask some of them.
+    /// Whether a leader gives up its leadership to a replica with more records. The brokers that had these bugs did not do so, and it would mask some
+    /// of the bugs.
     pub(super) fn yields(self) -> bool {
         self == Mutation::None
     }

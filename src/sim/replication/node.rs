@@ -1,4 +1,4 @@
-//! One node of the simulation: its disk, and its replica of the partition if it has one. `fetches` has its part in replication.
+//! One node of the simulation: its disk, and its replica of the partition if it has one. Its replication logic is in `fetches`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -76,9 +76,9 @@ pub(crate) struct SimNode {
     /// The epoch in which the log was last compared with the leader's.
     pub(super) compared: LeaderEpoch,
     pub(super) pipeline: FlushPipeline,
-    /// The log end that the pipeline was last given.
+    /// The log end offset that was last passed to the flush pipeline.
     pub(super) tracked: Offset,
-    /// The leader that it is connected to, and how often that had died by then.
+    /// The leader that this node is connected to, and that leader's crash count when the connection opened.
     pub(super) connection: Option<(NodeId, u64)>,
     /// Whether the node runs a release without durable offsets.
     pub(super) is_old_release: bool,
@@ -102,7 +102,7 @@ pub(crate) struct SimNode {
     /// The node's leadership lease. It never expires unless the simulation manages leases.
     pub(super) lease: Arc<HeldLease>,
     lag_ms: i64,
-    /// No flush ends: the disk is slow or hangs.
+    /// Whether the disk is slow or hanging, so that no flush completes.
     pub(super) is_disk_busy: bool,
 }
 
@@ -402,7 +402,7 @@ impl SimNode {
         Some((partition.topic_id, deleted?))
     }
 
-    /// Whether a value is in the log, or may have been before records were deleted.
+    /// Whether a value is in the log, or may have been among its deleted records.
     pub(super) fn has(&self, value: Option<u64>) -> bool {
         let start = self.partition.as_ref().map(|one| one.offsets().log_start);
         let mut records = self.records(0, i64::MAX).into_iter();

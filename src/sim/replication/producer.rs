@@ -1,7 +1,7 @@
-//! An idempotent producer. It keeps a few batches in flight, resends them if there is no response, and bumps its epoch after it abandons any.
+//! An idempotent producer. It keeps a few batches in flight, resends them if there is no response, and bumps its epoch after it abandons a batch.
 //!
-//! The connections to nodes are in `clients`. Only one batch is in flight until a log is known to have the producer's state, because a log
-//! accepts any sequence number from an unknown producer.
+//! The connections to nodes are in `clients`. Only one batch is in flight until a log is known to have the producer's state, because a log accepts
+//! any sequence number from an unknown producer.
 
 use std::collections::VecDeque;
 

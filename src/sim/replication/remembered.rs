@@ -46,7 +46,7 @@ fn cut_records(world: &mut World, outcome: CrashOutcome) -> Result<(), String> {
     world.everybody_learns();
     world.cluster.copies(1);
     world.cluster.fails(1, outcome);
-    // Otherwise the node would be told to truncate them again.
+    // Write more records. Otherwise the restarted node would be told to truncate the same records again.
     (0..4).for_each(|_| world.writes(2));
     world.cluster.copies(3);
     world.cluster.starts(1);

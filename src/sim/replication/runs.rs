@@ -82,13 +82,13 @@ fn a_broker_that_waits_for_one_that_was_replaced_is_found() {
     soak::find(Mutation::WaitForTheReplaced, 3, "still waits", play);
 }
 
-/// An empty follower starts inside a batch, under a leader that has lost a deletion and its high watermark.
+/// A follower with an empty log starts fetching in the middle of a batch. Its leader has lost both a record deletion and its high watermark.
 #[test]
 fn a_log_may_begin_again_before_its_start() {
     assert_eq!(run(1_885_578_812_457_226, Mutation::None).1, Ok(()));
 }
 
-/// A leader yields to the only other complete replica, whose disk must not be replaced at that moment.
+/// A leader gives up its leadership to the only other complete replica, whose disk must not be replaced at that moment.
 #[test]
 fn a_yield_may_be_on_its_way_when_the_power_goes() {
     assert_eq!(run(7_000_190, Mutation::None).1, Ok(()));

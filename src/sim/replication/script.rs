@@ -5,7 +5,8 @@ use super::fetches::Fetch;
 use crate::disk::CrashOutcome;
 
 impl Cluster {
-    /// Replicates all of the leader's records to a follower, until the leader knows this. The last fetch response is not delivered.
+    /// Replicates all of the leader's records to a follower, until the leader knows that the follower has them. The last fetch response is not
+    /// delivered.
     pub(crate) fn copies(&mut self, node: usize) {
         let leader = self.state().leader.0 as usize - 1;
         let end = |cluster: &Cluster, at: usize| {

@@ -273,7 +273,7 @@ impl Call {
             if now < self.next_attempt {
                 return None;
             }
-            // Initialization arrives before the group has any member, and never later.
+            // In the simulation, an Initialize request always arrives before the group has any member. It is never delayed past that point.
             let is_sure = matches!(self.asked, Asked::Initialize { .. });
             self.attempt = to.send(*knows, self.asked.clone(), is_sure);
             return match self.attempt {

@@ -43,7 +43,7 @@ struct RecordHistory {
     deliveries: i16,
     /// The sequence number of this record's latest delivery.
     latest: u64,
-    /// Whether a worker that had the record accepted it, even if that was not stored.
+    /// Whether a worker that held the record accepted it, even if the acknowledgement was not stored.
     is_accepted: bool,
     is_rejected: bool,
     is_buried: bool,
@@ -79,7 +79,7 @@ impl History {
         }
     }
 
-    /// Records a delivery. `is_moved_away` is set if the leader has not learned that its replica was moved away.
+    /// Records a delivery. `is_moved_away` is set if the leader has not learned that its replica was reassigned.
     pub(super) fn give(
         &mut self,
         visit: Visit<'_>,

@@ -192,7 +192,7 @@ impl Leader {
         Ok(())
     }
 
-    /// `is_moved_away` is set if the leader has not learned that its replica was moved away.
+    /// `is_moved_away` is set if the leader has not learned that its replica was reassigned.
     pub(super) fn fetch(
         &mut self,
         request: &Wanted,

@@ -6,13 +6,13 @@ pub(super) enum Mutation {
     None,
     /// A worker gets its response before its acknowledgement is stored.
     ConfirmBeforeStoring,
-    /// A new leader reads the state without its epoch, so the previous leader can keep writing.
+    /// A new leader reads the share state without sending its leader epoch, so the previous leader can keep writing.
     LoadWithoutEpoch,
     /// A leader keeps delivering records until it learns of its successor.
     GiveWithoutLease,
     /// A lock renewal is confirmed but has no effect.
     ForgetRenewals,
-    /// Locks never expire, and end only with their connections.
+    /// Locks never expire. They are released only when the worker's connection closes.
     LockForEver,
     /// Delivered records are stored as finished.
     StoreWhatWasGiven,

@@ -23,7 +23,7 @@ fn active_head(image: &MetadataImage, topic: TopicId) -> Option<&Arc<TierHead>> 
         .filter(|head| !head.is_retired)
 }
 
-/// The content of a published list.
+/// The contents of a published segment list.
 #[derive(Default)]
 struct Listed {
     segments: Vec<Segment>,
@@ -113,7 +113,7 @@ impl Audit {
         Ok(())
     }
 
-    /// The published list has no overlaps and no unexplained gaps, and all of its objects exist.
+    /// Checks that the published segment list has no overlaps and no unexplained gaps, and that all of its objects exist.
     fn check_objects(
         &mut self,
         head: Option<&TierHead>,
@@ -192,7 +192,7 @@ impl Audit {
         Ok(())
     }
 
-    /// The bucket has only the objects of the current list, and the metadata has no head of a deleted topic.
+    /// Checks that the bucket has only the objects of the current segment list, and that the metadata has no tier head for a deleted topic.
     pub(super) fn check_no_garbage(
         &self,
         cluster: &Cluster,

@@ -58,7 +58,7 @@ pub(super) struct Producer {
     sequence: i32,
     batch: Vec<Record>,
     attempt: Option<Attempt>,
-    /// The producer retries a batch for as long as its records exist, so the retries also reach leaders that never had them.
+    /// If set, the producer retries a batch for as long as its records exist, so the retries also reach leaders that never had those records.
     loses_responses: bool,
 }
 
@@ -175,7 +175,7 @@ pub(super) fn begin_transaction(
         .producer(new_producer_id(chance), EPOCH, 0)
         .transactional(true);
     batch.append(now, None, Some(&chance.next().to_be_bytes()), &[]);
-    // This origin needs no verification by a transaction coordinator.
+    // `AppendOrigin::Coordinator` skips the verification by a transaction coordinator.
     append_unobserved(
         leader,
         &batch.build(),

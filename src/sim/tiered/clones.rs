@@ -1,5 +1,6 @@
-//! Simulates a cluster and its clone on one store, with the production guard and controller. Brokers crash, reboot and apply the metadata late, and
-//! the clone may take the bucket over. The brokers write probes in place of segments, whenever their guards permit it.
+//! Simulates a cluster and its clone that share one object store, with the production `Guard` and controller. Brokers crash, reboot and apply the
+//! metadata late, and the clone may take over the bucket. Instead of segments, the brokers write probe objects whenever their `Guard` permits a
+//! write.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -33,7 +34,7 @@ const SETTLE_MS: u64 = 8 * INTERVAL_MS;
 enum Mutation {
     #[default]
     None,
-    /// A clone takes itself for a restart, and does not watch the bucket first.
+    /// A clone mistakes its first start for a restart, and does not first watch the bucket for another cluster's claims.
     CloneHasSameMount,
     /// Brokers do not see the claims of others.
     ListNoClaims,
@@ -74,7 +75,7 @@ impl Process {
         self.applied.replace(self.cluster.image.borrow().clone());
     }
 
-    /// Does what the service's gate does.
+    /// Models the tiered storage service's gate, which runs the `Guard` checks that permit writes to the bucket.
     async fn run(self: Rc<Self>, is_busy: bool) {
         let mut guard = Guard::default();
         loop {
@@ -202,7 +203,7 @@ struct World {
     now: u64,
     mutation: Mutation,
     is_busy: bool,
-    /// The original, and later its clone.
+    /// The original cluster, and later also its clone.
     clusters: Vec<Cluster>,
     is_handed_over: bool,
 }
@@ -292,7 +293,7 @@ impl World {
         }
     }
 
-    /// Stops the faults. Then `owner` must write, and all other brokers must know that they may not.
+    /// Stops the faults. The cluster `owner` must then write to the bucket, and all other brokers must know that they may not write.
     fn settle(&mut self, owner: usize) -> Result<(), String> {
         self.run(SETTLE_MS, None)?;
         for (at, cluster) in self.clusters.iter().enumerate() {
@@ -325,7 +326,7 @@ impl World {
         self.add_cluster(image, disks);
     }
 
-    /// Does what `dohle bucket take-over --force` does.
+    /// Models `dohle bucket take-over --force`.
     fn take_over(&mut self) {
         let process = Rc::clone(&self.clusters[1].brokers[0].0);
         process.catch_up();
@@ -380,7 +381,7 @@ fn simulate(seed: u64, mutation: Mutation) -> Result<(), String> {
     ];
     let kind = world.chance.pick(&kinds).unwrap();
     world.start_clone(snapshot, kind);
-    // A rebooting original is silent, so a fresh volume snapshot could not know of it.
+    // The original cluster writes no claims while it reboots, so a clone newly started from a volume snapshot could not detect it.
     world.run(SETTLE_MS, Some(kind != CloneKind::VolumeSnapshot))?;
     world.settle(0)?;
     world.run(SETTLE_MS, Some(true))?;

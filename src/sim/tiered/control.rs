@@ -19,7 +19,7 @@ type Outcome = Result<Arc<TierHead>, ErrorKind>;
 struct Request {
     node: usize,
     command: TierCommand,
-    /// `None` after the sender has given up.
+    /// `None` once the sender has stopped waiting.
     reply: Option<Sender<Outcome>>,
 }
 
@@ -28,7 +28,7 @@ struct Request {
 pub(super) struct Outbox(Rc<RefCell<Vec<Request>>>);
 
 impl Outbox {
-    /// Sends the command immediately. The future returns a head that includes it.
+    /// Sends the command immediately. The future returns a tier head that includes the command's change.
     pub(super) fn send(
         &self,
         node: usize,
@@ -50,9 +50,9 @@ impl Outbox {
 #[derive(Default)]
 pub(super) struct Control {
     pub(super) outbox: Outbox,
-    /// With the time at which each reaches the controller.
+    /// The requests in flight, each with the time at which it reaches the controller.
     travelling: Vec<(u64, Request)>,
-    /// With the metadata version that the sender must apply before it gets the reply.
+    /// The decided requests, each with the metadata version that its sender must apply before it gets the reply.
     decided: Vec<(usize, Request, Result<(), ErrorCode>)>,
 }
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use dohle_base::types::{LeaderEpoch, TopicId};
 
-/// No simulated record takes more room in a log, even in a batch of its own.
+/// The maximum size of a simulated record in a log, even in a batch of its own.
 const MAX_RECORD_BYTES: i64 = 80;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,12 +71,12 @@ impl History {
         }
     }
 
-    /// Only the records of the tier are certain to survive an unclean election.
+    /// Only the records in the remote tier are certain to survive an unclean election.
     pub(super) fn on_unclean_election(&mut self, epoch: LeaderEpoch, tiered_end: Option<i64>) {
         self.unclean_epoch = Some(epoch);
         self.records.retain(|offset, _| Some(*offset) < tiered_end);
         if tiered_end.is_none() {
-            // Each replica applies the retention to its own records, whose offsets are now reused.
+            // Offsets are now reused, and each replica applies retention to its own records, so any existing offset may be deleted.
             self.allow_deletion(self.log_end);
         }
     }

@@ -1,8 +1,8 @@
 //! Simulates tiered storage on the cluster of `replication`, with an object store that is slow, fails, damages objects and completes requests late.
 //!
-//! The partitions, the logs, the controller and all of `dohle_tiering` are production code. `service`, `uploader` and `reader` take the place of the
-//! crate `dohle_tiered`, whose caches, quotas and timestamp lookups are not simulated. `history` and `audit` check the invariants after every step.
-//! `clones` is a simulation of its own, about the ownership of the bucket.
+//! The partitions, the logs, the controller and all of `dohle_tiering` are production code. `service`, `uploader` and `reader` replace the crate
+//! `dohle_tiered`, whose caches, quotas and timestamp lookups are not simulated. `history` and `audit` check the invariants after every step.
+//! `clones` is a separate simulation that tests which cluster owns the bucket.
 
 mod audit;
 mod clients;

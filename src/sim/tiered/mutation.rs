@@ -8,11 +8,11 @@ pub(super) enum Mutation {
     IgnoreLeaderEpoch,
     /// The controller publishes a list that is based on an earlier revision.
     IgnoreRevision,
-    /// Local segments are released although their copies were not read back.
+    /// Local segments are released for deletion although their remote copies were not read back.
     ReleaseUnverified,
     /// A segment is published without waiting for its objects.
     PublishBeforeUpload,
-    /// The head of a deleted topic is removed before its objects.
+    /// A deleted topic's tier head is removed before its objects are deleted.
     ForgetAtOnce,
     /// Leaders never find unlisted objects.
     NoSweep,

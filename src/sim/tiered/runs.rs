@@ -6,7 +6,7 @@ use crate::soak::{self, from_environment};
 use dohle_tiering::list::PAGE_SEGMENTS;
 
 const STEPS: u64 = 6_000;
-/// Every so many seeds, a run starts with a history that needs more than one page.
+/// One in this many seeds starts with so many remote segments that the segment list needs more than one page.
 const LONG_HISTORY_SEEDS: u64 = 50;
 
 fn run(seed: u64, mutation: Mutation) -> (World, Result<(), String>) {

@@ -1,5 +1,5 @@
-//! The tiered storage service of one simulated broker. It starts jobs as the production supervisor does, and polls them in a fixed order. A crash drops
-//! them at their current await.
+//! The tiered storage service of one simulated broker. It starts jobs as the production supervisor does, and polls them in a fixed order. A crash
+//! drops the jobs at their current await point.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -159,7 +159,7 @@ impl Service {
         if let Some(change) = view.metadata_change() {
             if !std::mem::replace(&mut term.is_changing_head, true) {
                 self.jobs.push(Box::pin(async move {
-                    // After a failure, a later survey finds the same change.
+                    // If the commit fails, a later scan of the partitions finds the same change again.
                     let _ = uploader.commit(change).await;
                     Finished::HeadChange(id)
                 }));

@@ -73,7 +73,7 @@ pub(super) struct Store {
     pub(super) bucket: Bucket,
     pub(super) chance: Chance,
     now: u64,
-    /// The time by which the services' clock is ahead. Healing skips the long waits of sweeps and purges.
+    /// How far the services' clock is ahead of the simulation's. `World::heal` advances it to skip the long waits before sweeps and purges.
     pub(super) skipped_ms: u64,
     pub(super) is_calm: bool,
     pub(super) damages_objects: bool,
@@ -158,7 +158,7 @@ impl Store {
         }
     }
 
-    /// Spares the second copy of a list, because nothing can replace both.
+    /// Occasionally damages an object. Never damages the second copy of a segment list, because the loss of both copies is unrecoverable.
     fn damage(&mut self, key: &str, data: Bytes) -> Bytes {
         let suffixes = [layout::LOG, layout::INDEXES, layout::ROOT, layout::PAGE];
         let is_exposed = suffixes.iter().any(|suffix| key.ends_with(suffix));
@@ -166,7 +166,7 @@ impl Store {
             return data;
         }
         self.damaged.insert(key.to_owned());
-        // Of the indexes, dohle reads only the segment table at their start.
+        // dohle reads only the segment table at the start of an indexes object.
         let len = if key.ends_with(layout::INDEXES) {
             8
         } else {

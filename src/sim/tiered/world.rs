@@ -1,4 +1,4 @@
-//! One simulated run: the cluster, its store and its clients, the faults and administrative changes, and the healing at the end.
+//! One simulated run: the cluster, its object store and its clients, the faults and administrative changes, and the recovery at the end.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -23,7 +23,7 @@ const MAX_WAIT_STEPS: u64 = 40_000;
 /// Longer than any pause between two sweeps or purges.
 const SKIP_MS: u64 = 25 * 3_600_000;
 const MAX_SKIPS: u32 = 20;
-/// How long a replica is kept away before an unclean election, so that it misses uploads.
+/// How long a replica stays down before an unclean election, so that it misses uploads.
 const ABSENCE_MS: u64 = 800;
 
 pub(super) struct World {
@@ -37,7 +37,7 @@ pub(super) struct World {
     mutation: Mutation,
     /// The retention of every new topic.
     retention: Retention,
-    /// When an option that an administrator has changed is set back.
+    /// The options that an administrator has changed, each with the time at which it is reset.
     resets: Vec<(u64, &'static str, &'static str)>,
     /// When all in-sync replicas crash.
     outage_at: Option<u64>,
@@ -130,7 +130,7 @@ impl World {
 
     fn step(&mut self) -> Result<(), String> {
         if let Some(at) = self.cluster.step() {
-            // Tiers add many metadata versions, which the cluster's own pace could not apply.
+            // Tiered storage creates many metadata versions. Apply them more often than `Cluster::step` does, or the node would fall behind.
             if self.cluster.chance.permille(300) {
                 self.cluster.learn(at);
             }
@@ -235,7 +235,7 @@ impl World {
         Ok(())
     }
 
-    /// Does what the DeleteRecords handler does.
+    /// Models the DeleteRecords handler.
     fn delete_records(&mut self, at: usize, replica: &Partition) {
         let (Ok(leader_epoch), offsets) = (replica.reign(), replica.offsets()) else {
             return;
@@ -320,7 +320,7 @@ impl World {
         result
     }
 
-    /// Runs until the replicas agree, and every broker has surveyed its partitions without starting a job. Returns the leader.
+    /// Runs until the replicas agree, and every broker has scanned its partitions without starting a job. Returns the leader.
     fn settle(&mut self) -> Result<Arc<Partition>, String> {
         let mut busy_at = self.cluster.now;
         for _ in 0..MAX_WAIT_STEPS {

@@ -41,7 +41,7 @@ pub(super) struct Client {
     added: BTreeSet<usize>,
     left: u64,
     gives_up: bool,
-    /// Set if it is unknown which batches were written. The producer then starts over with a new epoch.
+    /// Set if the producer does not know which of its batches were written. It then starts over with a new epoch.
     is_confused: bool,
     /// Set once a newer producer with the same transactional id has started.
     pub(super) is_elder: bool,

@@ -12,7 +12,7 @@ pub(super) enum Mutation {
     AskNobody,
     /// The abort of a timed-out transaction is not retried if it could not be stored.
     AbortOnce,
-    /// Delayed requests of the previous transaction arrive, although producers keep their epochs (KAFKA-17754).
+    /// Delayed requests of the previous transaction arrive, although the producer does not bump its epoch between transactions (KAFKA-17754).
     LateWithoutEpochs,
 }
 

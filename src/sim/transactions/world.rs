@@ -158,7 +158,7 @@ impl World {
                     self.post(Event::Hear(caller, Err(ErrorCode::NotCoordinator)));
                 }
                 if self.chance.permille(500) {
-                    // A producer ran on the same machine.
+                    // Simulate a producer that ran on the coordinator's machine and failed with it.
                     self.replace();
                 }
             }

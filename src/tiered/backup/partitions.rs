@@ -19,7 +19,7 @@ use dohle_tiering::backup::{self, BackupStore};
 use dohle_tiering::objects::Objects;
 use dohle_tiering::{ErrorKind, TierError, TierKey};
 
-/// A round may take one interval, and at least this long.
+/// A round may take one backup interval, or this long if the interval is shorter.
 const MIN_ROUND_TIME: Duration = Duration::from_secs(10);
 /// Long enough for a restart and the next election of preferred leaders, with the default options.
 const HANDOVER_INTERVALS: i64 = 3;
@@ -92,7 +92,7 @@ impl Source for RoundSource {
     }
 }
 
-/// A covered partition that this broker leads.
+/// A partition that the backup covers and that this broker leads.
 struct Term {
     reign: LeaderEpoch,
     /// The last round has saved the partition.

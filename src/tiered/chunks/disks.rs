@@ -1,4 +1,5 @@
-//! Stores downloaded chunks: on the disk with the most room, or in memory if no disk has any. `dohle_tiering::cache::room` defines room.
+//! Stores downloaded chunks on the disk with the most available space, or in memory if no disk has any. `dohle_tiering::cache::room` defines how much
+//! space is available.
 //!
 //! The minimum free space of the log directories also applies to `remote.log.cache.dir`, which may be on the same file system.
 
@@ -70,7 +71,7 @@ impl Disks {
         }
     }
 
-    /// How much more may be stored there, or how much must be released if it is negative. A failed disk must release everything.
+    /// How many more bytes may be stored on the medium or, if negative, how many must be released. A failed disk must release everything.
     pub(super) fn room(&self, medium: Medium, config: &BrokerConfig) -> i64 {
         self.get(medium)
             .and_then(|disk| disk.room(config))

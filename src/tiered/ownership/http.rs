@@ -27,7 +27,7 @@ use dohle_tiering::TierError;
 use dohle_tiering::ownership::claims::{Owner, topics_of};
 use dohle_tiering::ownership::{Access, Environment as _, OwnershipCommand, Refusal};
 
-/// Shorter than the time for which the command line waits.
+/// Shorter than the command line's own timeout.
 const STORE_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

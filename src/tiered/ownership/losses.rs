@@ -24,7 +24,7 @@ const MAX_LINES: usize = 200;
 /// The length of a topic id in the name of a topic's directory.
 const TOPIC_ID_BYTES: usize = 22;
 
-/// The previous owner's data that a takeover hides.
+/// The previous owner's data that this cluster cannot serve after a takeover.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Losses {
     /// One line for each topic or partition.
@@ -46,7 +46,7 @@ impl Losses {
         }
     }
 
-    /// Copies the previous owner's backup. It must precede the takeover.
+    /// Copies the previous owner's backup. Call this before the takeover.
     pub(super) async fn save(&self, store: &Store, cluster: &str) -> Result<(), String> {
         let Some(target) = &self.saved_as else {
             return Ok(());
@@ -151,7 +151,7 @@ impl Comparison<'_> {
         partitions
     }
 
-    /// Whether the backup has another batch at the offset of `local`. Compaction changes neither of the compared fields.
+    /// Whether the backup has a different batch at the offset of `local`. Compaction changes neither of the compared fields.
     async fn has_other_batch(
         &self,
         found: &PartitionBackup,

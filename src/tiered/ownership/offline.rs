@@ -32,7 +32,7 @@ use dohle_tiering::{ErrorKind, TierError, TierHead, TierKey};
 /// `dohle standalone` skips at least 65,536 epochs, and resets the counter within the epoch.
 const SKIPPED_ZXIDS: u64 = (1 << 48) - (1 << 32);
 pub(super) const CONCURRENT_TIERS: usize = 16;
-/// A node must be recoverable while the store is down.
+/// Limits the wait for the store, because a node must be recoverable while the store is down.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 const NO_STORE: &str = "no object store is configured; set remote.log.storage.system.enable=true and remote.log.storage.url";
 
@@ -52,8 +52,8 @@ pub async fn check_location(config: &BrokerConfig, image: &MetadataImage) -> Res
     checked.map_err(|error| error.to_string())
 }
 
-/// Stops the writes and deletes of every cluster that uses the tiers of `plan`, which the restored cluster in the directory `successor` takes over.
-/// Returns the era of this takeover.
+/// Stops the writes and deletes of every cluster that uses the tiers of `plan`, so that the restored cluster in the directory `successor` can take
+/// those tiers over. Returns the era of this takeover.
 pub async fn supersede(
     config: &BrokerConfig,
     plan: &RestorePlan,
@@ -113,7 +113,8 @@ impl StoppedLog for Replica<'_> {
     }
 }
 
-/// Empty heads for the partitions that have none although their topic has a directory in the bucket. The metadata is older than their tiers.
+/// Creates empty heads for the partitions that have no head although their topic has a directory in the bucket. This happens if the metadata is older
+/// than their tiers.
 async fn unknown_tiers(
     store: &Store,
     image: &MetadataImage,
@@ -150,12 +151,12 @@ async fn unknown_tiers(
     Ok(heads)
 }
 
-/// The records with which a partition continues from `head`.
+/// The metadata records that make a partition continue from `head`.
 fn continue_from(image: &MetadataImage, key: TierKey, head: &TierHead) -> Vec<Record> {
     let topic = image
         .topic_by_id(key.0)
         .filter(|_| image.tier(key).is_none());
-    // Without this option, the leader would delete the tier.
+    // Without `remote.storage.enable`, the leader would delete the remote tier.
     let enable = topic.map(|topic| {
         Record::Config(ConfigRecord {
             resource_type: ConfigResourceType::Topic,
@@ -226,22 +227,22 @@ pub struct Recovery {
     ownership: Ownership,
     /// Set for a takeover.
     takeover: Option<(Store, Owner)>,
-    /// The records of each partition that continues from a newer list.
+    /// The metadata records for each partition that continues from a newer list.
     heads: Vec<Vec<Record>>,
-    /// The number of partitions whose logs have other records than the bucket.
+    /// The number of partitions whose logs have different records than the bucket.
     pub diverged_tiers: usize,
     /// Empty unless this is a takeover.
     pub losses: Losses,
-    /// Describes the backups and tiers that lost metadata no longer names. May be empty.
+    /// Describes the backups and tiers that are no longer referenced because metadata was lost. May be empty.
     pub lost_directories: String,
     /// Why the bucket could not be examined.
     pub store_error: Option<String>,
-    /// Why the owner may be running.
+    /// The evidence that the owner may still be running.
     pub obstacle: Option<String>,
 }
 
 impl Recovery {
-    /// `None` if the cluster has never used a bucket. Writes nothing. A takeover fails if the store does.
+    /// Returns `None` if the cluster has never used a bucket. Writes nothing. For a takeover, an error from the store is fatal.
     pub async fn plan(
         config: &BrokerConfig,
         image: &MetadataImage,
@@ -298,7 +299,8 @@ impl Recovery {
         }
         let lost = lost_directory::describe(&store, image, folders).await;
         self.lost_directories = lost.map_err(|error| error.to_string())?;
-        // Otherwise, other replicas may have reused offsets, and the leaders compare their logs with the bucket after the takeover.
+        // Skip this comparison if the cluster has run read-only. Other replicas may then have reused offsets, so the leaders compare their logs with
+        // the bucket after the takeover instead.
         if !image.ownership().has_run_read_only {
             let lists = newer_lists(&store, image, folders).await;
             for (key, newer) in lists.map_err(|error| error.to_string())? {
@@ -338,7 +340,8 @@ impl Recovery {
         [self.ownership.record()].into_iter().chain(heads).collect()
     }
 
-    /// In a takeover, saves the previous owner's backup, and stops the restored clusters that use the same tiers. It must precede `records`, with which the brokers claim the bucket themselves.
+    /// In a takeover, saves the previous owner's backup, and stops the restored clusters that use the same tiers. Call this before appending
+    /// `records`, because those records let the brokers claim the bucket themselves.
     pub async fn begin_takeover(&self) -> Result<(), String> {
         let Some((store, owner)) = &self.takeover else {
             return Ok(());

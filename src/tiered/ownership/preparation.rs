@@ -14,7 +14,7 @@ use dohle_tiering::{ErrorKind, TierError};
 
 /// How long one request waits for the task.
 const WAIT: Duration = Duration::from_secs(1);
-/// The result of an interrupted command must not serve a much later one.
+/// How long a result is kept, so that the result of an interrupted command is not given to a much later one.
 const RESULT_LIFETIME: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

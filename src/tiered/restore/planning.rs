@@ -1,6 +1,6 @@
-//! Plans the restore of single partitions from a bucket that a running cluster may be changing.
+//! Plans the restore of individual partitions from a bucket that a running cluster may be changing.
 //!
-//! An object that vanishes between a listing and its download looks like damage. Damage therefore counts only if a second look finds the same.
+//! An object that vanishes between a listing and its download looks like damage. Damage therefore counts only if a second scan finds the same.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -13,7 +13,7 @@ use dohle_tiering::backup::recovery::{PartitionPlan, PlanOptions};
 use dohle_tiering::backup::saved;
 use dohle_tiering::{ErrorKind, TierError, TierKey, layout};
 
-/// The last look counts even if it differs from the one before.
+/// The maximum number of scans. The result of the last scan is used even if it differs from the previous one.
 pub(super) const MAX_SCANS: usize = 20;
 
 /// The backup of one cluster.

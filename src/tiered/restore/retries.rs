@@ -1,6 +1,7 @@
-//! Keeps a restore going while the store throttles or is briefly down.
+//! Keeps a restore running while the store throttles or is briefly down.
 //!
-//! The number of concurrent requests is fixed, and a request that waits for its retry counts toward it. Longer delays therefore lower the load.
+//! The number of concurrent requests is fixed, and a request that waits for its retry counts toward that number. Longer delays therefore lower the
+//! load.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -13,7 +14,7 @@ const FIRST_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(10);
 /// A request fails after this time.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
-/// The same for a store that has never responded, because its address may be wrong.
+/// The timeout for a store that has never responded. It is shorter because the store's address may be wrong.
 const FIRST_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]

@@ -51,7 +51,7 @@ impl Status {
 
     pub fn report(&self) -> Report {
         let mut report = self.report.lock().clone();
-        // A download that starts again counts twice.
+        // Cap the count, because a restarted download counts its bytes twice.
         report.bytes.0 = self.bytes.load(Relaxed).min(report.bytes.1);
         report.retrying = self.retries.current_error();
         report

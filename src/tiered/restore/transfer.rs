@@ -1,7 +1,7 @@
 //! Downloads a partition's local log, and copies its remote tier.
 //!
-//! If an object is gone, the original cluster may have replaced or expired it. The transfer then continues from a new plan, but its end stays fixed,
-//! so it finishes however fast that cluster advances.
+//! If an object is gone, the original cluster may have replaced or expired it. The transfer then continues from a new plan, but its end offset stays
+//! fixed, so it finishes however fast the original cluster advances.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
@@ -185,7 +185,8 @@ impl Archive {
             .await
     }
 
-    /// Copies the newest segment first. Retention deletes the oldest first, so the copies have no gap when the two meet.
+    /// Copies the newest segment first. Retention deletes the oldest first, so the copies have no gap when the copying reaches the segments that
+    /// retention has deleted.
     async fn copy_tier(
         &self,
         original: Original<'_>,

@@ -1,8 +1,8 @@
-//! Builds the table of an adopted segment from Kafka's indexes, without reading its records.
+//! Builds the segment table of an adopted segment from Kafka's indexes, without reading its records.
 //!
 //! An entry of the offset index has the position of a batch, and the last offset of that batch or of a later one before the next entry. It does not
 //! have the offset at which the batch starts. The chunks of an adopted segment therefore overlap: the bytes between two entries belong to both
-//! neighbors, and the entry's offset divides their records.
+//! neighboring chunks, and the entry's offset determines which records belong to which chunk.
 
 use std::ops::Range;
 

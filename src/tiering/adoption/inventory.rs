@@ -1,7 +1,8 @@
 //! Deletes Kafka's objects after their records have expired, if the operator allows it.
 //!
-//! An import writes an *inventory* of Kafka's objects for each partition. It is outside the partition's directory, so it outlives the segment tables and
-//! the topic, and the operator can allow the deletion at any later time. Its key contains its lowest end offset, so a listing shows whether it is due.
+//! An import writes an *inventory* of Kafka's objects for each partition. The inventory is stored outside the partition's directory, so it outlives
+//! the segment tables and the topic, and the operator can allow the deletion at any later time. The inventory's key contains the lowest end offset of
+//! its segments, so a listing shows whether any deletion is due.
 
 use crate::layout::{INDEXES, LOG, MANIFEST};
 use crate::objects::Objects;

@@ -31,7 +31,7 @@ pub enum SegmentState {
 pub struct KafkaSegment {
     pub offsets: Range<Offset>,
     pub bytes: u64,
-    /// The time of the last write if the records have no timestamps.
+    /// The largest record timestamp, or the time of the last write if the records have no timestamps.
     pub max_timestamp: TimestampMs,
     /// Each leader epoch with its first offset, in order.
     pub epochs: Vec<(LeaderEpoch, Offset)>,
@@ -92,7 +92,7 @@ impl RemoteMetadata {
     pub fn replay(&mut self, value: &[u8]) -> Option<()> {
         let mut fields = Fields(value);
         let kind = match (fields.varint()?, fields.varint()?, fields.varint()?) {
-            // It concerns a deleted topic, which is not imported.
+            // This record concerns a deleted topic, which is not imported.
             (FRAME_VERSION, PARTITION_DELETE_RECORD, _) => return Some(()),
             (FRAME_VERSION, kind @ (SEGMENT_RECORD | UPDATE_RECORD), 0) => kind,
             _ => return None,

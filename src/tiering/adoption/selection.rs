@@ -57,14 +57,14 @@ impl Replica {
         parts
     }
 
-    /// Returns adjacent parts that reach at least to the local log. The first one starts at the log start offset. The result is empty if the local
-    /// log is complete. The error is the first range of offsets that is in neither tier.
+    /// Returns contiguous parts of segments that reach at least to the start of the local log. The first part starts at the log start offset. The
+    /// result is empty if the local log is complete. The error is the first range of offsets that is in neither tier.
     pub fn select(&self, segments: &[KafkaSegment]) -> Result<Vec<Selected>, Range<Offset>> {
         let copied = || segments.iter().filter(|one| one.was_copied);
         let is_live = |one: &&KafkaSegment| one.state == SegmentState::CopyFinished;
         let live = self.valid_parts(copied().filter(is_live));
         let first_live = live.first().map_or(self.local.start, |first| first.0.start);
-        // The checkpoint of a follower can be older than the leader's last deletion.
+        // Skip the segments that were already deleted, because a follower's log start offset checkpoint can be older than the leader's last deletion.
         let mut next = self.start;
         for (valid, _) in self.valid_parts(copied().filter(|one| !is_live(one))) {
             if valid.start <= next {

@@ -12,7 +12,7 @@ use dohle_base::types::Offset;
 use dohle_protocol::compression::{Compression, decompress};
 use dohle_protocol::record_batch::{Batches, ensure_crc};
 
-/// The most that one request to the store returns.
+/// The maximum number of bytes that one request to the store returns.
 pub(super) const MAX_CHUNK_BYTES: u64 = 256 << 20;
 
 /// The object that holds the batches of an adopted segment.
@@ -133,7 +133,7 @@ impl Source {
     }
 
     /// Checks the CRCs and the offsets of a chunk's batches, because Kafka's objects have no other checksum. Returns the size of the batches that
-    /// start before the chunk's end offset; later ones belong to the next chunk, or to a history that was discarded.
+    /// start before the chunk's end offset. Later batches belong to the next chunk, or to a log history that was discarded.
     pub fn verify(&self, chunk: &Chunk, data: &[u8]) -> Result<usize, TierError> {
         let (mut next, mut position, mut kept) = (self.start, 0, 0);
         let damaged = |position: usize, reason: &str| {

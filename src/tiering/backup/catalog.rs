@@ -1,6 +1,7 @@
-//! Finds the newest backup of a partition among the indexes of all brokers, and the objects of format 1.
+//! Finds the newest backup of a partition among the indexes of all brokers and the objects of backup format 1.
 //!
-//! A manifest's generation starts with a zxid at which its writer led the partition, in both formats. A stale leader's manifest therefore loses.
+//! In both formats, a manifest's generation starts with a zxid at which its writer led the partition. A stale leader's manifest therefore never
+//! counts as the newest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,7 @@ pub struct Catalog {
     manifests: BTreeMap<TierKey, Vec<(NodeId, Manifest)>>,
     /// The sorted keys of all packs.
     packs: Vec<String>,
-    /// The error of a broker that has no intact index. Any partition may have been in it.
+    /// The error for a broker that has no intact index. Any partition may have been in the lost index.
     lost_index: Option<TierError>,
     /// The damage that cannot be attributed to a partition.
     pub warnings: Vec<String>,
@@ -31,7 +32,7 @@ pub struct Catalog {
 /// The backup of one partition.
 #[derive(Debug, Default)]
 pub struct PartitionBackup {
-    /// The common start of the keys of the manifest's pieces.
+    /// The common key prefix of the manifest's pieces.
     pub prefix: String,
     /// The newest complete generation.
     pub manifest: Option<Manifest>,
@@ -43,7 +44,8 @@ pub struct PartitionBackup {
 impl Catalog {
     /// `cluster` is the cluster's directory. Sends two requests per broker, and three listings.
     pub async fn load(store: &impl BackupStore, cluster: &str) -> Result<Self, TierError> {
-        // In this order, objects of format 1 cannot be superseded unnoticed, and the listing has the packs of all loaded indexes.
+        // The order of these requests matters: it ensures that objects of format 1 cannot be superseded unnoticed, and that the listing has the packs
+        // of all loaded indexes.
         let directories = store.directories(&super::directory(cluster)).await?;
         let (indexes, packs) = (index_directory(cluster), pack_directory(cluster));
         let keys = list_all(store, &indexes).await?;

@@ -1,4 +1,5 @@
-//! The object that a running cluster rewrites once per backup interval. `dohle restore --take-over` uses it to detect that the cluster still runs.
+//! The object that a running cluster rewrites once per backup interval. `dohle restore --take-over` uses it to detect that the cluster is still
+//! running.
 
 use minicbor::{Decode, Encode};
 

@@ -1,6 +1,6 @@
 //! One generation of a broker's backup: the manifests of its partitions, and the packs that they use.
 //!
-//! An index names only packs of its own broker, so a broker deletes packs without asking any other.
+//! An index names only packs of its own broker, so a broker can delete its packs without coordinating with other brokers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ pub fn pack_directory(cluster: &str) -> String {
     format!("{}v2-packs/", super::directory(cluster))
 }
 
-/// The common start of the keys of a broker's objects in `directory`.
+/// The common key prefix of a broker's objects in `directory`.
 pub(super) fn prefix(directory: &str, broker: NodeId) -> String {
     format!("{directory}{}.", broker.0)
 }

@@ -1,4 +1,4 @@
-//! One generation of a partition's backup, and the decision which of its pieces the next generation reuses.
+//! One generation of a partition's backup, and the logic that decides which of its pieces the next generation reuses.
 
 use bytes::Bytes;
 use minicbor::{Decode, Encode};
@@ -46,7 +46,7 @@ impl Piece {
         }
     }
 
-    /// `prefix` is the common start of the keys of the manifest's pieces.
+    /// `prefix` is the common key prefix of the manifest's pieces.
     pub async fn load(&self, store: &impl BackupStore, prefix: &str) -> Result<Bytes, TierError> {
         let key = self.key(prefix);
         let data = match self.position {

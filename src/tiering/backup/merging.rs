@@ -1,7 +1,7 @@
 //! Decides which pieces are read from the local log and uploaded again, so that their number and the number of packs stay small.
 //!
-//! Small things are merged as soon as together they are `GROWTH` times the largest of them. Their number is then logarithmic in the number of rounds,
-//! and so is the number of times that a record is uploaded.
+//! Small pieces or packs are merged as soon as their total size is `GROWTH` times that of the largest. Their number is then logarithmic in the number
+//! of rounds, and so is the number of times that a record is uploaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ const SMALL_PIECE_BYTES: u64 = 1 << 20;
 /// One round rewrites at most this many packs.
 const MAX_REWRITTEN_PACKS: usize = 64;
 
-/// The number of sizes at the end of `sizes` that are merged.
+/// How many of the last entries of `sizes` are merged.
 fn merged_count(sizes: impl DoubleEndedIterator<Item = u64>, small: u64) -> usize {
     let (mut total, mut merged) = (0, 0);
     for (size, count) in sizes.rev().take_while(|size| *size < small).zip(1..) {
@@ -36,12 +36,12 @@ pub(super) fn kept_pieces(pieces: &[Piece]) -> usize {
 /// The bytes of a pack that the next generation needs.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Usage {
-    /// The bytes of partitions that the broker can read now.
+    /// The bytes that belong to partitions that the broker can read now, and that can therefore be moved to a new pack.
     pub(super) movable: u64,
     pub(super) pinned: u64,
 }
 
-/// The packs whose pieces move to new packs. Unless the round `has_changes`, these are only the packs beyond their deadline.
+/// The packs whose pieces move to new packs. If `has_changes` is false, only packs that are past their deadline are rewritten.
 pub(super) fn rewritten_packs(
     packs: &BTreeMap<PackId, Pack>,
     usage: &BTreeMap<PackId, Usage>,

@@ -163,7 +163,8 @@ impl SavedMetadata {
         self
     }
 
-    /// Sets an option on each topic that would inherit another value from `config` than it did in the original cluster. Returns notes for the operator.
+    /// Sets an option explicitly on each topic that would inherit a different value from `config` than it did in the original cluster. Returns notes
+    /// for the operator.
     pub fn keep_retention(&mut self, config: &BrokerConfig) -> Vec<String> {
         let Some(original) = self.defaults.clone() else {
             let note = "not in the backup: the retention settings of the original configuration files. Topics without their own get this node's";

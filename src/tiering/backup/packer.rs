@@ -20,7 +20,7 @@ use dohle_base::types::{Offset, TimestampMs};
 /// A pack ends with the read that reaches this size.
 pub(super) const PACK_BYTES: usize = 8 << 20;
 const CONCURRENT_PACKS: usize = 6;
-/// A partition gets this many reads for merging, and as many for new records, even if the round is over. No partition therefore starves.
+/// A partition gets this many reads for merging, and as many for new records, even if the round has run out of time. No partition therefore starves.
 const GUARANTEED_READS: usize = 3;
 /// Deleted records stay in a pack for at most this long after its upload.
 const MAX_GARBAGE_MS: i64 = 24 * 3_600_000;
@@ -118,7 +118,7 @@ impl<'a, S: Source> Packer<'a, S> {
         Ok(())
     }
 
-    /// Pieces that cannot be read again stay where they are, so damage on the local disk neither stops nor spoils the backup.
+    /// Pieces that cannot be read again from the local log stay in their old pack, so damage on the local disk neither stops nor corrupts the backup.
     async fn rewrite(
         &mut self,
         key: TierKey,

@@ -1,7 +1,7 @@
 //! The completed steps of a restore, from which it resumes after an interruption.
 //!
-//! The progress file is a sequence of sealed steps, each after its length. A step is appended once its result is durable. Reading stops at the first
-//! step that is incomplete or damaged, so the steps from there on are repeated.
+//! The progress file is a sequence of checksummed steps, each preceded by its length. A step is appended once its result is durable. Reading stops at
+//! the first step that is incomplete or damaged, so the steps from there on are repeated.
 
 use std::collections::BTreeMap;
 

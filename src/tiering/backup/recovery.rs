@@ -19,12 +19,13 @@ use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestam
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{Batches, stored_prefix};
 
-/// A former owner of the directory that is still running can never reach the restored revision, so it notices the takeover.
+/// The revision is advanced by this much, so that a former owner of the directory that is still running can never reach the restored revision. That
+/// owner therefore notices the takeover.
 const SKIPPED_REVISIONS: u64 = 1 << 32;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct PartitionPlan {
-    /// The common start of the keys of the manifest's pieces.
+    /// The common key prefix of the manifest's pieces.
     #[n(0)]
     pub prefix: String,
     #[n(1)]
@@ -61,7 +62,7 @@ pub struct PlanOptions {
 /// The key of an object that `segment` needs, and that is not in `keys`, the sorted listing of `directory`.
 fn absent_object(directory: &str, keys: &[String], segment: &Segment) -> Option<String> {
     let [log, indexes, manifest] = layout::segment_keys(directory, segment.start, segment.id);
-    // An adopted segment has only its table here.
+    // For an adopted segment, this directory has only the segment table.
     let is_own = keys.binary_search(&manifest).is_ok();
     let mut needed = [indexes].into_iter().chain(is_own.then_some(log));
     needed.find(|key| keys.binary_search(key).is_err())
@@ -257,7 +258,8 @@ impl PartitionPlan {
 
     /// Whether a download of this plan that has reached `offset` can take the remaining records from the plan `newer`.
     ///
-    /// In a compacted topic, `newer` must still have the tombstones and markers that apply to the downloaded records. They are kept for `delete_retention_ms`.
+    /// In a compacted topic, `newer` must still have the tombstones and markers that apply to the downloaded records. Compaction keeps those for
+    /// `delete_retention_ms`.
     pub fn can_continue(&self, newer: &Self, offset: Offset, delete_retention_ms: i64) -> bool {
         let Some((old, new)) = self.manifest.as_ref().zip(newer.manifest.as_ref()) else {
             return false;
@@ -288,7 +290,8 @@ impl PartitionPlan {
         tiered.max(saved).unwrap_or(LeaderEpoch::UNKNOWN)
     }
 
-    /// Puts the restored revision above those of earlier takeovers, which leave no object in an empty tier. `era` counts them.
+    /// Raises the restored revision above those of earlier takeovers, which leave no object behind if the tier is empty. `era` is the number of those
+    /// takeovers.
     pub fn skip_takeovers(&mut self, era: u32) {
         self.revision += u64::from(era) * SKIPPED_REVISIONS;
     }

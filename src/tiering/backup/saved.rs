@@ -11,9 +11,10 @@ use crate::objects::Objects;
 use crate::{ErrorKind, TierError};
 
 const PREFIX: &str = "before-takeover-";
-/// A pack has about 8 MiB.
+/// Each copy holds one pack of about 8 MiB.
 const CONCURRENT_COPIES: usize = 8;
-/// A running owner replaces objects during the copy. Each pass copies only the new ones.
+/// The maximum number of copy passes. Several may be needed because a running owner replaces objects during the copy. Each pass copies only the new
+/// objects.
 const MAX_PASSES: usize = 20;
 
 /// The directory of the backup that is saved by the takeover which starts `era`.
@@ -44,7 +45,8 @@ async fn copy_object(store: &impl Objects, from: &str, to: &str) -> Result<bool,
     }
 }
 
-/// The keys of the objects that are not copied yet, each with the key of its copy. The metadata is last, so an interrupted copy is not taken for a backup.
+/// The keys of the objects that are not copied yet, each with the key of its copy. The metadata is last, so an interrupted copy is not mistaken for a
+/// complete backup.
 async fn remaining(
     store: &impl BackupStore,
     cluster: &str,

@@ -1,11 +1,12 @@
 //! Writes the generations of one broker's backup. A round with changes uploads packs and one index, however many partitions have changed.
 //!
-//! A writer stores a claim *before* it looks for a generation to continue, and looks for newer claims *after* it has stored an index and before it
-//! deletes anything. So either a replaced writer sees the claim and stops, or its successor sees that index and needs none of the deleted packs.
+//! A writer stores a claim *before* it looks for a generation to continue. It looks for newer claims *after* it has stored an index, and before it
+//! deletes anything. So either a replaced writer sees the new claim and stops, or its successor sees that index and needs none of the deleted packs.
 //!
 //! The manifest of a partition that the broker no longer leads stays in the index until another broker has a newer and complete one.
 //!
-//! A manifest from before a takeover of the bucket is *inherited*. It may describe another history, so any later one replaces it and reuses none of it.
+//! A manifest from before a takeover of the bucket is *inherited*. It may describe a different log history, so any later manifest replaces it and
+//! reuses none of its pieces.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +40,7 @@ pub trait Source: BackupStore {
     fn is_round_over(&self) -> bool;
 }
 
-/// A covered partition that the broker leads.
+/// A partition that the backup covers and that this broker leads.
 #[derive(Debug)]
 pub struct Leadership {
     /// The first epoch of the leadership term.
@@ -56,7 +57,7 @@ pub struct Round {
     /// The backup term of the last takeover, or 0.
     pub first_term: u64,
     pub now: TimestampMs,
-    /// How long the pieces of a partition are kept after its leadership has moved, in case it returns.
+    /// How long the pieces of a partition are kept after its leadership has moved, in case the leadership returns.
     pub handover_ms: i64,
     pub covered: BTreeSet<TopicId>,
     pub led: BTreeMap<TierKey, Leadership>,
@@ -72,15 +73,15 @@ impl Round {
 pub struct Outcome {
     /// The partitions with a view whose backup is not current.
     pub failures: BTreeMap<TierKey, TierError>,
-    /// The backup continues if deletion fails.
+    /// An error from deleting obsolete objects. The backup continues despite it.
     pub cleanup: Option<TierError>,
 }
 
-/// A leadership term whose predecessor has been looked up.
+/// A leadership term for which the previous leader's backup has been looked up.
 #[derive(Debug)]
 struct Term {
     reign: LeaderEpoch,
-    /// The end of the predecessor's backup.
+    /// The end offset of the previous leader's backup.
     floor: Offset,
     has_inherited: bool,
     /// The number of stored indexes with a manifest of this term.
@@ -94,7 +95,7 @@ struct Stored {
     index: Index,
     /// The kept generations and their packs, newest first.
     kept: Vec<(Generation, Vec<PackId>)>,
-    /// The previous generation may have records whose deletion is due, so another index follows even without a change.
+    /// The previous generation may have records whose deletion is due, so another index is written even if nothing has changed.
     has_overdue_fallback: bool,
 }
 
@@ -109,7 +110,7 @@ pub struct Writer {
     /// `None` until the first round, and after a failure.
     stored: Option<Stored>,
     terms: BTreeMap<TierKey, Term>,
-    /// Since when the broker has not led a partition in its index.
+    /// For each partition in the index that the broker no longer leads, when it stopped leading.
     released: BTreeMap<TierKey, TimestampMs>,
 }
 
@@ -198,7 +199,7 @@ impl Writer {
         else {
             return Ok(false);
         };
-        // The empty index goes last. If the broker returns meanwhile, it therefore reuses nothing.
+        // Delete the empty index last, so that the broker reuses no deleted pack if it returns meanwhile.
         stored.kept.truncate(1);
         let keys = self.list(source).await?;
         source.delete(self.garbage(keys, &stored)).await?;
@@ -263,7 +264,8 @@ impl Writer {
             kept,
             has_overdue_fallback,
         };
-        // The next generation retries a failed deletion, and reports the error. Damaged indexes stay until then, so that a restore notices them.
+        // Ignore a failed deletion: the next generation retries it and reports the error. Damaged indexes are kept until then, so that a restore
+        // notices them.
         if skipped.is_empty() {
             let _ = store.delete(self.garbage(keys, &stored)).await;
         }
@@ -272,7 +274,7 @@ impl Writer {
 
     /// The broker's keys, sorted. Fails if a later writer exists.
     async fn list(&self, store: &impl Objects) -> Result<Vec<String>, TierError> {
-        // In this order, the listing has no pack of a writer whose claim it lacks.
+        // List the packs before the claims, so that the listing cannot have a writer's pack without that writer's claim.
         let packs = list_all(store, &self.packs).await?;
         let mut keys = list_all(store, &self.indexes).await?;
         if newest(&self.indexes, &keys).is_some_and(|found| found.term > self.generation.term) {
@@ -297,7 +299,7 @@ impl Writer {
         keys
     }
 
-    /// Begins the terms of new leaderships, and drops the manifests that other brokers have superseded.
+    /// Starts tracking newly led partitions, and drops the manifests that other brokers have superseded.
     async fn hand_over(
         &mut self,
         store: &impl BackupStore,
@@ -383,7 +385,8 @@ impl Writer {
                 outcome.failures.insert(key, error);
                 continue;
             }
-            // The start moves back if the tier was discarded, and the previous generation then lacks the first records.
+            // The backup's start offset moves back if the tier was discarded. The previous generation then lacks the first records, and cannot be
+            // reused.
             let previous = index.drafts.get(&key).or(last);
             let previous = previous.filter(|previous| previous.bounds.start <= view.bounds.start);
             let mut previous = previous
@@ -464,7 +467,7 @@ impl Writer {
                     saved.insert(key);
                 }
                 Err(error) => {
-                    // A failure that repeats must not cause an index in every round.
+                    // Store the draft only if it has changed, so that a repeated failure does not cause a new index in every round.
                     if index
                         .drafts
                         .get(&key)
@@ -520,7 +523,8 @@ fn views(round: &Round) -> impl Iterator<Item = (TierKey, &BackupView)> {
     ready.filter(|(_, view)| view.log_end() > Offset::ZERO || round.first_term > 0)
 }
 
-/// Drops the manifests of deleted topics, unless their writer had newer metadata. Their packs become due for rewriting. Returns whether there were any.
+/// Drops the manifests of deleted topics, unless their writer had newer metadata. Their packs become due for rewriting. Returns whether any manifest
+/// was dropped.
 fn drop_uncovered(index: &mut Index, round: &Round) -> bool {
     let mut has_dropped = false;
     for manifests in [&mut index.manifests, &mut index.drafts] {
@@ -557,7 +561,7 @@ fn usage(index: &Index, updates: &[Update<'_>]) -> BTreeMap<PackId, Usage> {
     usage
 }
 
-/// A generation never ends before its predecessor, which ends at `end`.
+/// Checks that a generation does not end before the previous generation, which ends at `end`.
 fn check_progress(end: Offset, view: &BackupView) -> Result<(), TierError> {
     let log_end = view.log_end();
     if log_end < end {

@@ -2,7 +2,7 @@ use super::*;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
 
-/// Two records.
+/// A batch of two records.
 fn batch(offset: i64, epoch: i32, timestamp: i64) -> Vec<u8> {
     let mut batch =
         BatchBuilder::new(Offset(offset), Compression::None).leader_epoch(LeaderEpoch(epoch));

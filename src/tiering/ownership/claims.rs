@@ -1,10 +1,10 @@
 //! The claims in the bucket: `CLUSTER/owner/ERA-TERM-TOKEN-SEQUENCE.claim`.
 //!
-//! The name is the claim, and names sort like claims, so a request that completes late cannot hide a newer one. The content is only for operators'
-//! commands, which must know whether the owner is running, and which other clusters use its tiers.
+//! The object's name encodes the whole claim, and names sort in the order of their claims, so a request that completes late cannot hide a newer
+//! claim. The content is only for operators' commands, which must know whether the owner is running, and which other clusters use its tiers.
 //!
 //! A restored cluster has its own directory and watches only that one. A takeover therefore writes a claim to the directory of every cluster that has
-//! one of its topics. That claim names the new owner as the *successor*, so the next takeover finds it from any of these directories.
+//! one of its topics. That claim names the new owner as the *successor*, so the next takeover finds the owner from any of these directories.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::{ErrorKind, TierError, backup, sealed};
 use dohle_base::types::{TimestampMs, TopicId};
 use dohle_controller::MetadataImage;
 
-/// The most clusters that one takeover supersedes.
+/// The maximum number of clusters that one takeover supersedes.
 const MAX_CLUSTERS: usize = 1_000;
 
 pub type Topics = BTreeSet<TopicId>;
@@ -93,7 +93,7 @@ impl Listing {
         Ok(self.newest())
     }
 
-    /// Spares the newest claim, because a concurrent listing can miss both a claim that is being written and one that is being deleted.
+    /// Never returns the newest claim, because a concurrent listing can miss both a claim that is being written and one that is being deleted.
     pub(super) fn take_superseded(&mut self, cluster: &str) -> Vec<String> {
         let superseded = self.claims.drain(..self.claims.len().saturating_sub(1));
         superseded.map(|claim| key(cluster, claim)).collect()
@@ -205,8 +205,8 @@ impl Owner {
         Ok(successors)
     }
 
-    /// Makes all of the loaded clusters and their copies read-only, except for `successor`, which gets the topics. It must precede the successor's
-    /// own claim. A directory is written after its successors, so that an interruption hides none of them.
+    /// Makes all of the loaded clusters and their copies read-only, except for `successor`, which gets the topics. Call this before writing the
+    /// successor's own claim. Each directory is written after its successors, so that an interruption hides none of them.
     pub async fn supersede(
         &self,
         store: &impl Objects,
@@ -302,7 +302,7 @@ mod tests {
         run(body.store(store, cluster, claim)).unwrap();
     }
 
-    /// The clusters without a claim of another cluster.
+    /// The clusters whose directory has no claim from another cluster.
     fn writers(store: &TestStore) -> Vec<&'static str> {
         let may_write = |cluster: &&str| {
             load(store, cluster, &[])

@@ -42,7 +42,7 @@ fn a_bucket_that_is_newer_than_the_metadata_is_reported() {
     let root = store.publish(store.edit(root));
     store.publish(store.edit(root));
     assert_eq!(run(check_bucket(&store, &store.head())), Ok(()));
-    // Only this broker's image is old.
+    // Only this broker's metadata image is stale.
     assert_eq!(run(check_bucket(&store, &old)), Ok(()));
     store.head.replace(old.clone());
     let error = run(check_bucket(&store, &old)).unwrap_err();

@@ -108,7 +108,7 @@ fn read_pkcs12(bytes: &[u8], password: &str) -> Result<Contents, String> {
     let own = keys.iter().filter_map(|key| key.chain.first().cloned());
     let mut trusted: Chain = marked.map(|bag| der(&bag.cert)).chain(own).collect();
     if trusted.is_empty() {
-        // OpenSSL marks no certificates as trusted. In a store without a key, that must be their purpose.
+        // OpenSSL marks no certificates as trusted. A store without a key can only be a trust store, so trust all of its certificates.
         trusted = bags.certs.iter().map(|bag| der(&bag.cert)).collect();
     }
     Ok(Contents { keys, trusted })

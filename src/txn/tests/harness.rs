@@ -153,12 +153,12 @@ impl World {
         self.reply(token).expect("an answer at once")
     }
 
-    /// Later producer ids come from a range of the cluster's own.
+    /// Simulates the creation of a cluster link, after which producer ids come from the cluster's own range.
     pub(super) fn create_link(&mut self) {
         self.producer_ids = 5 << 40;
     }
 
-    /// Later producer ids follow the skip of a restore.
+    /// Simulates a restore, after which producer ids skip ahead.
     pub(super) fn restore(&mut self) {
         self.producer_ids += 1 << 32;
     }

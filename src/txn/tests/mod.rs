@@ -74,7 +74,7 @@ fn an_older_client_keeps_its_epoch() {
 #[test]
 fn an_end_without_a_transaction() {
     type Outcome = Result<i16, ErrorCode>;
-    // The state, and the responses to a retried abort, an abort, a retried commit and a commit. The epoch is 5.
+    // Columns: the state, and the responses to a retried abort, an abort, a retried commit and a commit. The epoch is 5.
     let table: [(State, [Outcome; 4]); 3] = [
         (
             State::Empty,
@@ -128,7 +128,7 @@ fn the_next_transaction_waits_for_the_markers_of_the_last() {
     assert!(world.reply(again).unwrap().is_ok());
     assert_eq!(world.hard.get("tx").unwrap().partitions, partitions(&["u"]));
 
-    // For a while.
+    // A request waits only for a limited time.
     let end = world.end(me, true, 2);
     let me = producer(world.ask(end)).unwrap();
     let waiting = world.send(world.add(me, &["u"], 2));
@@ -357,7 +357,7 @@ fn who_waits_is_told_when_the_leadership_is_gone() {
     }
 }
 
-/// A response to the previous coordinator does not count for this one. This coordinator's marker is still in flight, and would end the next
+/// A marker response to the previous coordinator does not count for this one. This coordinator's marker is still in flight, and would end the next
 /// transaction of a producer that keeps its epoch.
 #[test]
 fn what_the_coordinator_before_has_written_is_not_believed() {
@@ -443,8 +443,8 @@ fn a_decision_is_stored_until_it_is() {
     assert_eq!(world.state(), State::CompleteCommit);
 }
 
-/// Every change of the active controller ends a lease, and extending the timeout would keep `read_committed` consumers waiting. Clients can end
-/// their transactions without a lease.
+/// A transaction's timeout is not extended when the coordinator loses its lease. Every change of the active controller ends a lease, so an extension
+/// would keep `read_committed` consumers waiting. Clients can also end their transactions while the coordinator has no lease.
 #[test]
 fn a_transaction_has_no_more_time_where_its_coordinator_could_not_be_heard() {
     for has_moved in [false, true] {

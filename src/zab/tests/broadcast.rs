@@ -38,7 +38,7 @@ fn proposals_are_pipelined_and_share_a_flush() {
         let payload = Bytes::from(payload);
         ensemble.peer(3).propose(payload).unwrap();
     }
-    // One `ready` for all.
+    // A single `ready` covers all three proposals.
     ensemble.take_ready(NodeId(3));
     ensemble.run();
     assert_eq!(
@@ -242,7 +242,7 @@ fn sessions_end_at_once_with_a_connection_and_by_timeout_with_silence() {
     assert!(events.contains(&connected(NodeId(1))), "{events:?}");
 }
 
-/// Both nodes are observers, so the leader keeps its quorum. The second one answers another ping and sends another message before it fails.
+/// Two observers fail, so the leader keeps its quorum. The second observer answers one more ping and sends one more message before it fails.
 #[test]
 fn who_falls_silent_with_others_is_gone_with_them() {
     for later_ms in [200, 600] {

@@ -67,7 +67,7 @@ fn a_killed_leader_is_replaced_at_once() {
     assert!(ensemble.now <= Tick(killed.0 + 30));
 }
 
-/// Node 2 notices the failure first, and its vote reaches node 1 while that is still following.
+/// Node 2 notices the failure first, and its vote reaches node 1 while node 1 is still following.
 #[test]
 fn a_vote_that_came_before_its_hearer_looked_is_told_again() {
     let mut ensemble = Ensemble::started(3, 0);
@@ -242,7 +242,7 @@ fn an_introduction_that_comes_early_is_kept() {
     assert_eq!(ensemble.leader(), 3);
 }
 
-/// Node 3 is permanently down, and the other two keep passing its vote to each other.
+/// Node 3 is permanently down, and the other two keep passing the vote for node 3 to each other.
 #[test]
 fn a_vote_for_one_whom_nobody_can_reach_does_not_go_round_for_ever() {
     let mut ensemble = Ensemble::new(3);
@@ -267,7 +267,7 @@ fn a_vote_for_one_whom_nobody_can_reach_does_not_go_round_for_ever() {
     assert_eq!(ensemble.leader(), 2);
 }
 
-/// A node relies on this when it answers from its local state.
+/// A node relies on `is_cut_off` when it responds from its local state.
 #[test]
 fn a_server_knows_when_others_may_have_another_leader() {
     for (cut, is_cut_off) in [

@@ -172,8 +172,8 @@ fn an_old_disk_that_is_put_back_has_no_vote_any_more_and_gets_it_again() {
     ensemble.check_nothing_is_lost();
 }
 
-/// Node 3 leads and has lost contact with node 1 when node 2's new disk gets the vote. Node 1 and node 2's old disk, which once were a quorum,
-/// know nothing of what the other two then commit.
+/// Node 3 leads, and has lost contact with node 1 when node 2's new disk gets the vote. Node 1 and node 2's old disk once were a quorum, but know
+/// nothing of what node 3 and the new disk then commit.
 #[test]
 pub(super) fn a_vote_is_given_to_nobody_before_it_is_given_to_another_disk() {
     let mut ensemble = three();
@@ -229,7 +229,8 @@ fn end_refused(ensemble: &mut Ensemble) -> Vec<(i32, Conflict)> {
     refused
 }
 
-/// The old voters should have returned with empty disks, but continued with their old ones. The side that was running first stays.
+/// After `dohle standalone` on a surviving node, the old voters should have returned with empty disks, but they kept their old ones. The side that
+/// was running first keeps running.
 #[test]
 fn the_old_voters_and_the_survivor_do_not_serve_beside_each_other() {
     for (is_cut, expected) in [

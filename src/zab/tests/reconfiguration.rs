@@ -188,7 +188,7 @@ fn a_removal_that_only_the_removed_has_can_be_seen_through() {
     assert_eq!(ensemble.peer(2).status().role, Role::Observer);
 }
 
-/// The same after a restart, when the only configuration known to be committed predates the node's vote.
+/// The same case after a restart. The only configuration known to be committed is from before the node became a voter.
 #[test]
 fn a_removed_voter_that_was_added_before_sees_it_through_after_a_restart() {
     let mut ensemble = Ensemble::started(1, 1);

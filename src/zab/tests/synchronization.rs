@@ -303,7 +303,7 @@ fn a_crash_between_any_two_writes_of_a_learner_is_survived() {
             _ => (3, 1),
         };
         assert_eq!(epochs, expected, "{writes} writes");
-        // Together with either other node, it forms a quorum that has every proposal.
+        // The learner and either other node form a quorum that has every proposal.
         ensemble.crash(3);
         ensemble.start(1);
         ensemble.settle();
@@ -312,8 +312,8 @@ fn a_crash_between_any_two_writes_of_a_learner_is_survived() {
     }
 }
 
-/// Node 2's voters know an epoch that was never established. Their promise counts for choosing the next epoch, but not toward another leader of
-/// that epoch.
+/// A node has promised an epoch whose leader was never established. That promise counts for choosing the next epoch, but not toward the quorum of
+/// another leader of the same epoch.
 #[test]
 pub(super) fn an_epoch_promised_to_one_leader_does_not_count_for_another() {
     let mut ensemble = Ensemble::new(3);

@@ -108,7 +108,7 @@ impl Follower {
         after(&mut self.model);
         self.allowed = vec![self.model.clone()];
         if matches!(write, Write::Truncate(_)) {
-            // Cut less.
+            // An interrupted truncation may have removed fewer proposals.
             let longer = self.model.history.len() + 1..before.history.len();
             self.allowed.extend(longer.map(|len| Model {
                 history: before.history[..len].to_vec(),
@@ -275,7 +275,8 @@ fn every_prefix_of_a_followers_life_is_its_history_before_or_after() {
         };
         for luck in lucks(stops_at) {
             crashes += 1;
-            // Either the machine crashes, or the process is killed first, and what its successor recovered must survive the crash.
+            // There are two cases: the machine crashes directly, or the process is killed first. In the second case, whatever the next process
+            // recovers must survive the crash.
             let killed = disk.killed(usize::MAX);
             let after_kill = restart(&killed, &allowed, 0).unwrap().model;
             let killed = killed.crash(luck, usize::MAX);

@@ -65,7 +65,7 @@ impl ProducerContext for Acknowledged {
 /// Returns the time from the first send to the last acknowledgement.
 fn produce(bootstrap: &str, topic: &str, records: u64, size: usize, rest: &[String]) -> Result<Duration> {
     let mut config = ClientConfig::new();
-    // Deep enough that the client never waits for the application between two batches.
+    // Use a queue that is large enough that the client never waits for the application between two batches.
     config.set("bootstrap.servers", bootstrap).set("queue.buffering.max.messages", "500000");
     let mut payload: Vec<u8> = incompressible(size);
     for option in rest.iter().skip(1) {
@@ -143,8 +143,8 @@ fn consume(bootstrap: &str, topic: &str, records: u64, size: usize) -> Result<Du
     let mut batch: Vec<*mut c::rd_kafka_message_t> = vec![std::ptr::null_mut(); 10_000];
 
     let started = Instant::now();
-    // SAFETY: the client outlives the queue and the list, both are freed below, and each message that the call put
-    // into `batch` is read before it is destroyed, once.
+    // SAFETY: the client outlives the queue and the list, and both are freed below. Each message that the call puts into `batch` is read first, and
+    // then destroyed exactly once.
     unsafe {
         let client = consumer.client().native_ptr();
         let list = c::rd_kafka_topic_partition_list_new(1);

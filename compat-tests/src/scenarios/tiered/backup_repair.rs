@@ -9,7 +9,7 @@ use crate::scenarios::damage::flip_text;
 use crate::scenarios::metadata_recovery::{expect, run};
 use crate::scenarios::restore::wait_for_backup;
 
-/// The damage is found while the store is down, and its block also has a record that the backup lacks.
+/// The damage is found while the object store is down, and the damaged block also contains a record that the backup lacks.
 pub fn compacted() -> Result<()> {
     let mut store = Store::folder()?;
     let mut broker = with_options(&store, Broker::unstarted)?;

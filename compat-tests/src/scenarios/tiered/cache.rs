@@ -53,7 +53,7 @@ pub fn yields_space() -> Result<()> {
         "the cache is not on the disk"
     );
 
-    // Leaves 25 MiB without the cache, and less than the minimum with it.
+    // Fill the disk so that 25 MiB would be free without the cache, and less than the minimum is free with the cache.
     fs::write(
         mount.0.join("other"),
         vec![1; usize::try_from(without_cache - 25 * MIB)?],

@@ -1,4 +1,4 @@
-//! A copy of a node's files reads the bucket, but changes it only after an operator has handed it over.
+//! A node that runs on a copy of another node's files reads the bucket, but writes to it only after an operator has requested a takeover.
 
 use std::path::Path;
 use std::process::Command;
@@ -29,7 +29,7 @@ fn copy_files(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A stopped original with the records 0 to 5, of which the last two are local, and a stopped copy of it.
+/// Returns a stopped broker with the records 0 to 5, of which the last two are local, and a stopped copy of that broker.
 pub(super) fn original_and_copy(store: &Store) -> Result<(Broker, Broker, Topic)> {
     let (mut original, copy) = (unstarted(store)?, unstarted(store)?);
     original.launch()?;
@@ -54,11 +54,11 @@ pub(super) fn expect_failure(broker: &Broker, words: &[&str], text: &str) -> Res
     Ok(())
 }
 
-/// The copy reads through a newer list, and everything that its clients write and delete stays local.
+/// The copy reads remote segments through a newer segment list. Its clients' writes and deletions affect only its local data.
 pub fn beside_the_original() -> Result<()> {
     let store = Store::folder()?;
     let (mut original, mut copy, topic) = original_and_copy(&store)?;
-    // Three of these intervals outlast the test, so the original is visibly alive on any machine.
+    // Three heartbeat intervals are longer than the test, so the original always appears to be running, even on a slow machine.
     original.set("remote.log.owner.heartbeat.interval.ms=600000");
     original.launch()?;
     topic.wait_for_offset(LATEST, 6)?;
@@ -94,11 +94,11 @@ pub fn beside_the_original() -> Result<()> {
     topic.read(0..16)
 }
 
-/// The operator has skipped `dohle standalone`, and the original is stopped, so the bucket is exactly as the copy expects it.
+/// The operator has skipped `dohle standalone`, and the original is stopped, so the bucket is exactly in the state that the copy expects.
 pub fn copied_files() -> Result<()> {
     let store = Store::folder()?;
     let (mut original, mut copy, topic) = original_and_copy(&store)?;
-    // Without creation times, the copy looks like a reboot.
+    // Skip the test if the file system has no creation times, because the copy then cannot be distinguished from a reboot.
     if copy.data_dir().metadata()?.created().is_err() {
         return Ok(());
     }
@@ -117,7 +117,7 @@ pub fn copied_files() -> Result<()> {
     topic.read(0..10)?;
     original.end(Signal::KILL)?;
 
-    // No client has written to the copy, so it gets the records that were uploaded meanwhile.
+    // No client has written to the copy, so it adopts the records that the original has uploaded in the meantime.
     copy.command(&["bucket", "take-over", "--yes", "--force"])?;
     // The partition has no leader while its log restarts.
     wait_for("the log continues after the tier", true, || {
@@ -160,11 +160,11 @@ pub fn restored_snapshot() -> Result<()> {
     topic.read(0..14)
 }
 
-/// Both clusters have written other records at the same offsets, and the original keeps running.
+/// The two clusters have written different records at the same offsets, and the original keeps running.
 pub fn forced_takeover() -> Result<()> {
     let store = Store::folder()?;
     let (mut original, mut copy, stale) = original_and_copy(&store)?;
-    // The original gets higher zxids than the copy, and those order the backup.
+    // Restart the original so that it has higher zxids than the copy. Zxids determine the order of backups.
     original.launch()?;
     original.end(Signal::TERM)?;
     original.launch()?;
@@ -194,7 +194,7 @@ pub fn forced_takeover() -> Result<()> {
     Ok(())
 }
 
-/// The copy has acknowledged records without ever seeing the bucket, so its metadata does not show that it has run.
+/// The copy has acknowledged records without ever accessing the bucket, so its metadata does not show that it has run.
 pub fn diverged_snapshot() -> Result<()> {
     let store = Store::folder()?;
     let (mut original, mut copy, stale) = original_and_copy(&store)?;
@@ -238,7 +238,7 @@ fn init_transactions(at: &str) -> Result<(String, i64)> {
     ))
 }
 
-/// A tier or a running producer may know the epochs that the original has issued since the copy.
+/// A copy must not reuse the producer epochs that the original has issued since the copy was made. A remote tier or a running producer may know them.
 pub fn producer_epochs() -> Result<()> {
     let mut broker = Broker::unstarted(&["transaction.state.log.num.partitions=1"])?;
     broker.launch()?;

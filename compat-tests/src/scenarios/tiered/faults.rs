@@ -42,7 +42,7 @@ pub fn outage() -> Result<()> {
     single.wait_for_segments(&topic, 2)
 }
 
-/// The pending deletion survives a crash, and spares a new topic with the same name.
+/// The pending deletion survives a crash, and does not affect a new topic with the same name.
 pub fn deletion() -> Result<()> {
     let mut single = Single::on_folder()?;
     let old = single.topic("t", &[])?;
@@ -65,7 +65,7 @@ pub fn deletion() -> Result<()> {
     new.read(0..4)
 }
 
-/// The store responds to nothing in the first half, so any request that waited for it would time out.
+/// During the first half of the test, the store does not respond, so any request that waited for it would time out.
 pub fn slow_store() -> Result<()> {
     let single = Single::start(Store::minio()?)?;
     let (old, tail) = (single.topic("old", &[])?, single.topic("tail", &[])?);

@@ -329,7 +329,7 @@ impl Topic {
             let roots = lists.iter().filter(|key| key.contains(".root")).count();
             let is_exact = stems.len() == expected && others.len() == 3 * expected;
             let is_finished = !keys.iter().any(|key| key.ends_with(".upload"));
-            // Each object of a list has a copy.
+            // Each object of a segment list is stored twice.
             let is_one_list =
                 roots <= 2 && lists.len() - roots <= 2 * expected.div_ceil(PAGE_SEGMENTS);
             Ok((is_exact && is_finished && is_one_list).then_some(()))
@@ -368,7 +368,7 @@ impl Single {
         found.new_driver(&paths::unique("tiered"), &self.broker.address)
     }
 
-    /// Offloads a segment of a new topic. Uploads that were due before the call have then had their turn.
+    /// Offloads a segment of a new topic. Once that is done, all uploads that were due before the call have been attempted.
     pub fn wait_for_a_round(&self) -> Result<()> {
         self.topic(&paths::unique("witness"), &[])?
             .write_and_offload(0..4)

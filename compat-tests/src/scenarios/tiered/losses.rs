@@ -113,7 +113,7 @@ pub fn without_backup() -> Result<()> {
         .map(drop)
 }
 
-/// The timestamp of the record at `offset`, which tells the histories apart.
+/// The timestamp of the record at `offset`, which shows which cluster wrote the record.
 fn timestamp_at(topic: &Topic, offset: i64) -> Result<serde_json::Value> {
     let mut found = json!(null);
     wait_for("the record is fetched", true, || {
@@ -123,7 +123,7 @@ fn timestamp_at(topic: &Topic, offset: i64) -> Result<serde_json::Value> {
     Ok(found)
 }
 
-/// A copy with other records takes the bucket over, and uploads more than the original has.
+/// A copy with different records takes over the bucket, and uploads more records than the original has.
 pub fn undone_takeover() -> Result<()> {
     let store = Store::folder()?;
     let (mut original, mut copy, first) = original_and_copy(&store)?;

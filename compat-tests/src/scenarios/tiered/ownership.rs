@@ -58,7 +58,7 @@ pub fn former_owner() -> Result<()> {
     topic.read(0..12)
 }
 
-/// The new topic has no segment list yet, so only the old one reveals the mistake.
+/// The broker is configured with the wrong store. The new topic has no segment list yet, so only the old topic reveals the mistake.
 pub fn wrong_store() -> Result<()> {
     let wrong = Store::folder()?;
     let mut single = Single::on_folder()?;

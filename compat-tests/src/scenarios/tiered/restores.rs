@@ -106,7 +106,7 @@ fn keys(store: &Store, suffix: &str) -> Result<Vec<String>> {
         .collect())
 }
 
-/// After the restore has made its plan, the original cluster replaces all packs, and deletes the oldest segments.
+/// After the restore has made its plan, the original cluster replaces all packs in the backup, and deletes the oldest segments.
 pub fn beside_a_running_cluster() -> Result<()> {
     let store = Store::folder()?;
     let original = started(&store)?;
@@ -191,7 +191,7 @@ pub fn after_a_kill() -> Result<()> {
     );
     drop(restore);
 
-    // The completed steps are not repeated, so they need their originals no longer.
+    // Completed steps are not repeated, so their source objects are no longer needed.
     let newest = copied
         .iter()
         .max()

@@ -55,12 +55,12 @@ pub fn java_consumers() -> Result<()> {
     driver.call("share_close", json!({"member": "m"})).map(drop)
 }
 
-/// A segment is uploaded in parts. Many small fetches then download each byte once, although the store is slower than they wait.
+/// A segment is uploaded in parts. Many small fetches then download each byte only once, even though each download takes longer than a fetch waits.
 pub fn large_segment(store: Store) -> Result<()> {
     let single = Single::start(store)?;
     let topic = Topic::create_large(&single.broker.address, &[1])?;
     topic.write(0..LARGE_SEGMENT_RECORDS + 1)?;
-    // The broker has read the segment back by then, so that download is not counted.
+    // By the time the local segment is deleted, the broker has already read the uploaded segment back, so that download is not counted below.
     topic.wait_for_offset(EARLIEST_LOCAL, LARGE_SEGMENT_RECORDS)?;
     single.wait_for_segments(&topic, 1)?;
 

@@ -1,6 +1,6 @@
 //! The model: what the cluster has acknowledged, committed and deliberately deleted. It does no I/O, and times are inputs.
 //!
-//! A request is entered before it is sent. Until its response arrives, the model accepts both outcomes.
+//! A request is recorded in the model before it is sent. Until its response arrives, the model accepts both outcomes.
 
 mod registers;
 #[cfg(test)]
@@ -13,7 +13,7 @@ use std::time::Instant;
 
 pub use registers::Registers;
 
-/// A broken promise. Two failures count as the same if they have the same kind.
+/// A violated guarantee. Two failures count as the same if they have the same kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     pub kind: &'static str,
@@ -56,7 +56,7 @@ pub enum Outcome {
     /// The commit request has no response.
     Committing,
     Committed(Instant),
-    /// The commit was later than a restored backup, so any part of the transaction may remain.
+    /// The commit happened after a backup that was later restored, so any part of the transaction may remain.
     RolledBack,
 }
 
@@ -102,7 +102,7 @@ impl Model {
         self.partitions.entry(place).or_default()
     }
 
-    /// Enters the offset of a record, from a produce response or from a consumer.
+    /// Records the offset of a record, as reported by a produce response or by a consumer.
     pub fn acknowledge(
         &mut self,
         place: Place,
@@ -119,7 +119,7 @@ impl Model {
         }
     }
 
-    /// Enters a record that a `read_committed` consumer has received. The record must stay, even if its producer got no response.
+    /// Notes that a `read_committed` consumer has received a record. The record must then be kept, even if its producer got no response.
     pub fn consume(
         &mut self,
         place: Place,
@@ -152,7 +152,7 @@ impl Model {
         }
     }
 
-    /// Accepts the loss of everything that was acknowledged after a backup. `is_backed_up` tells which topics' records the backup has.
+    /// Accepts the loss of everything that was acknowledged after a backup. `is_backed_up` returns whether the backup includes a topic's records.
     pub fn roll_back(&mut self, backup: Instant, is_backed_up: impl Fn(&str) -> bool) {
         for ((topic, _), partition) in &mut self.partitions {
             for write in partition.writes.values_mut() {
@@ -184,7 +184,7 @@ impl Model {
             .map(|(offset, _)| offset)
     }
 
-    /// The offset after the last promised record.
+    /// The offset after the last record that was acknowledged and committed.
     pub fn promised_end(&self, place: Place) -> i64 {
         let offsets = self.partitions[&place]
             .writes

@@ -1,4 +1,4 @@
-//! Each check of the model must reject its fault, and accept the legal outcomes next to it.
+//! Each check of the model must reject the fault that it looks for, and accept similar outcomes that are legal.
 
 use std::time::Duration;
 

@@ -136,7 +136,7 @@ impl Operator<'_> {
                     .is_some_and(|last| last.base_offset <= copied_to)
             });
             let mut all: Vec<_> = segments.iter().flat_map(|file| batches(file)).collect();
-            // Cleaners and uploads are at work on the newest segments.
+            // Prefer the newest segments, on which compaction and uploads are still working.
             if self.random.random_bool(0.7) {
                 all.drain(..all.len().saturating_sub(12));
             }
@@ -144,7 +144,7 @@ impl Operator<'_> {
                 continue;
             };
             is_damaged = true;
-            // A running broker trusts the page cache, so there only a consumer's checksum reveals the damage at first.
+            // A running broker trusts the page cache, so at first only a consumer's checksum reveals the damage.
             match self.random.random_range(0..if is_stopped { 6 } else { 1 }) {
                 0 | 1 => self.flip_bit(
                     &batch.file,
@@ -209,7 +209,7 @@ impl Operator<'_> {
             .context("no leader")?;
         let deleted_below = self.shared.model().partition(place).deleted_below;
         self.cluster.kill_all()?;
-        // The damaged batch may hold the only record of a producer's sequence number.
+        // Restart the clients, because the damaged batch may be the only trace of a producer's sequence number.
         self.shared.generation.fetch_add(1, Ordering::Relaxed);
         let mut all: Vec<_> = self
             .closed_segments(leader, place)
@@ -276,7 +276,8 @@ impl Operator<'_> {
         Ok(true)
     }
 
-    /// The operator knows the `outcome` of a damaged marker from the application, but gives it only if dohle asks.
+    /// Runs `dohle log skip`. `outcome` is the outcome of a damaged transaction marker, which an operator would learn from the application. It is
+    /// passed only if dohle asks for it.
     fn skip(&mut self, node: u16, place: Place, scope: &str, outcome: Option<&str>) -> Result<()> {
         let line = format!("log skip {scope} --yes");
         let mut output = self.cluster.node_command(node, &line)?;

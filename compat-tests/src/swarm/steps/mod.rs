@@ -1,7 +1,7 @@
 //! Performs the steps of a run: operators' procedures as the manual describes them, and faults.
 //!
-//! A fault stays in effect during the next step, if that step can overlap it. Every other step starts on a cluster that has recovered,
-//! so no step removes the last copy of a record unless it enters that loss into the model.
+//! A fault stays in effect during the next step, if that step can overlap it. Every other step starts on a cluster that has recovered, so no step
+//! removes the last copy of a record unless it records that loss in the model.
 
 mod damage;
 mod faults;
@@ -27,7 +27,7 @@ use super::workloads::registers::register_schema;
 use crate::ensemble::Nodes as _;
 use crate::wait;
 
-/// Whether a step applied to the cluster as it was. A disk cannot be replaced in a single node, for example.
+/// Whether a step was applicable to the cluster in its current state. For example, a disk cannot be replaced in a single-node cluster.
 type Applied = bool;
 
 pub struct Operator<'a> {
@@ -220,7 +220,7 @@ impl<'a> Operator<'a> {
         self.pick(&self.cluster.data_brokers())
     }
 
-    /// A topic that clients can change, which a mirror topic is not.
+    /// A random topic that clients can change, which excludes mirror topics.
     fn any_writable_topic(&mut self) -> Result<&'a Topic> {
         let is_promoted = self.shared.is_promoted.load(Ordering::Relaxed);
         let writable = self

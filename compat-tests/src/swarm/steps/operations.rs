@@ -249,7 +249,7 @@ impl Operator<'_> {
 
     /// Deletes a topic, and creates an empty one with the same name.
     pub(super) fn recreate_topic(&mut self) -> Result<Applied> {
-        // The committed offsets refer to the plain topic.
+        // Exclude the plain topic, because the committed offsets refer to it.
         let topics: Vec<_> = self
             .shared
             .topics

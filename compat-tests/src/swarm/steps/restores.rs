@@ -21,7 +21,7 @@ use crate::swarm::topics::{COMPACTED, TIERED};
 use crate::swarm::workloads::Shared;
 use crate::wait;
 
-/// What someone who ignores the manual may do in a clone.
+/// Commands that an operator who ignores the manual might run on a cloned cluster.
 const CLONE_COMMANDS: [&str; 5] = [
     "produce tiered written-to-the-clone",
     "topics truncate tiered --yes",

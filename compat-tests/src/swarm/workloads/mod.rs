@@ -1,4 +1,4 @@
-//! The clients that run during all steps. Each has a thread, enters its requests into the model, and continues after errors.
+//! The clients that run during all steps. Each has a thread, records its requests in the model, and continues after errors.
 
 mod consumer;
 mod producer;

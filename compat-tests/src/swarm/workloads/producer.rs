@@ -24,7 +24,7 @@ use crate::swarm::plan::Feature;
 use crate::swarm::topics::{COMPACTED, EXPIRING, ID_HEADER, MIRRORED};
 
 const OLD_MS: i64 = 30 * 24 * 3600 * 1000;
-/// The keys in use change at this interval. A fault that revives a key is hidden if the key is written again.
+/// The set of keys in use changes at this interval. Writing a key again would hide a bug that brings back its deleted value.
 const KEY_LIFETIME_MS: i64 = 700;
 const KEYS_IN_USE: u64 = 6;
 const TRANSACTION_TIMEOUT_MS: i32 = 6000;
@@ -76,7 +76,7 @@ impl Producer {
         self.generation == shared.generation.load(Ordering::Relaxed)
     }
 
-    /// Enters a few new records into the model.
+    /// Builds a batch of a few new records, and adds them to the model.
     pub fn batch(
         &mut self,
         shared: &Shared,
@@ -96,7 +96,8 @@ impl Producer {
         let mut builder = BatchBuilder::new(Offset(0), codec.copied().unwrap_or_default())
             .transactional(transaction.is_some())
             .producer(ProducerId(self.id), ProducerEpoch(self.epoch), *sequence);
-        // An old record never rolls a segment that begins with a transaction marker, and the final compaction needs a roll.
+        // Do not use old timestamps while draining. The final compaction needs a segment roll, and a record with an old timestamp never rolls a
+        // segment that begins with a transaction marker.
         let is_draining = shared.is_draining.load(Ordering::Relaxed);
         let is_old = shared.has(Feature::OldTimestamps) && place.0 != EXPIRING && !is_draining;
         let timestamp_ms = now_ms() - if is_old { OLD_MS } else { 0 };
@@ -141,7 +142,7 @@ impl Producer {
         })
     }
 
-    /// Sends a batch with `acks=all`, and enters its offsets into the model.
+    /// Sends a batch with `acks=all`, and records its offsets in the model.
     pub fn send(&self, shared: &Shared, client: &mut Client, batch: &Batch) -> Result<()> {
         let partition = PartitionProduceData::default()
             .with_index(batch.place.1)

@@ -39,7 +39,7 @@ impl Watcher {
     }
 }
 
-/// The replica that is outside the leader's ISR both before and after the leader redirects a consumer to it.
+/// Returns a replica to which the leader redirects a consumer, although the replica is outside the leader's ISR both before and after the redirect.
 fn wrong_redirect(shared: &Shared, client: &mut Client, place: Place) -> Result<Option<u16>> {
     let leader = client.leader(place)?;
     let before = client.metadata_at(&leader)?.partition(place)?.clone();

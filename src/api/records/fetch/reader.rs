@@ -39,7 +39,7 @@ impl Reader<'_> {
         (targets, results)
     }
 
-    /// The same for the partitions of a follower's session that have changed.
+    /// Like `read`, for the partitions of a follower's session that have changed.
     pub(super) async fn read_changed(
         &self,
         session: &FetchSession,

@@ -125,7 +125,7 @@ impl Lookup<'_> {
         Some((TimestampMs::NONE, list.end.plus(-1), list.last_epoch))
     }
 
-    /// A follower gets the offset even if no record has it yet.
+    /// The earliest offset that is pending upload. A follower gets it even if no record has that offset yet.
     fn earliest_pending(&self) -> Result<Option<OffsetResult>, ErrorCode> {
         self.partition
             .with_leader_log(LeaderEpoch::UNKNOWN, |view| {
@@ -145,7 +145,7 @@ impl Lookup<'_> {
         if let Some(found) = self.search(largest).await? {
             return Ok(Some(found));
         }
-        // DeleteRecords may have deleted that record, while its segment remains in the list.
+        // DeleteRecords may have deleted the record with the largest timestamp, while its segment remains in the list.
         let timestamps = local.0.max(0)..largest.0;
         largest_within(timestamps, |timestamp| self.search(timestamp)).await
     }

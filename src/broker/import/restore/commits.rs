@@ -79,7 +79,7 @@ impl Commits {
         Ok(())
     }
 
-    /// The later record wins, also if the transaction of the earlier one commits after it.
+    /// The later record wins, even if the transaction of the earlier one commits after it.
     fn apply(&mut self, key: Key, commit: Commit) {
         if self
             .committed

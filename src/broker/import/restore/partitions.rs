@@ -25,7 +25,7 @@ use dohle_tiering::backup::recovery::{LogTail, PartitionPlan};
 use dohle_tiering::list::Segment;
 use dohle_tiering::{ErrorKind, TierError, TierKey};
 
-/// Each has a thread, and several concurrent requests.
+/// The number of partitions that are restored at once. Each has its own thread and several concurrent requests.
 const CONCURRENT_PARTITIONS: usize = 16;
 /// How often a log's download may start again because the original cluster has deleted its records.
 const MAX_RESTARTS: usize = 20;
@@ -108,7 +108,7 @@ impl Workers<'_> {
             .filter(|one| self.log_of(one).is_none())
             .collect();
         remaining.sort_by_cached_key(|one| one.plan.local_bytes());
-        // These are from the temporary node, or from an interrupted download.
+        // Remove the directories left by the temporary node or by an interrupted download.
         for path in remaining
             .iter()
             .flat_map(|one| self.dirs.iter().map(|dir| dir.join(one.folder())))
@@ -183,7 +183,7 @@ impl Workers<'_> {
             LogConfig::from(config),
             plan.local_start(),
         );
-        // For single topics, only the groups' offsets in those topics are restored.
+        // If only selected topics are restored, only the groups' offsets in those topics are restored.
         let keeps_records = !partition.has_commits() || original.backup.is_whole;
         let (mut tail, mut commits) = (LogTail::new(plan.local_start()), Commits::default());
         let mut append = |data: &[u8]| -> Result<()> {

@@ -1,7 +1,8 @@
-//! The file from which an interrupted restore resumes. `dohle_tiering::backup::progress` has the format.
+//! The progress file, from which an interrupted restore resumes. Its format is in `dohle_tiering::backup::progress`.
 //!
-//! It is in the first staging directory, so it vanishes with the logs that it describes. It is not synced: a lost step is only repeated.
-//! Once everything is staged, it moves up as a marker, which stays until the staged files have been moved too.
+//! The file is in the first staging directory, so it is deleted with the logs that it describes. It is not synced, because a step whose entry is lost
+//! is simply repeated. Once everything is staged, the file moves to the log directory as a marker, which stays until the staged files have been moved
+//! too.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read as _, Write as _};
@@ -93,7 +94,7 @@ pub fn complete_staged(config: &BrokerConfig) -> Result<bool> {
         dir.join(META_PROPERTIES).exists() || dir.join(IMPORTING).join(META_PROPERTIES).exists()
     };
     let is_staged = first.join(IMPORTING).exists() && config.log_dirs.iter().all(has_identity);
-    // The first directory has the metadata, so no node starts before all are complete.
+    // Complete the first directory last. It has the metadata, so no node can start before all directories are complete.
     for dir in config.log_dirs.iter().rev().filter(|_| is_staged) {
         let staging = dir.join(IMPORTING);
         if staging.join(META_PROPERTIES).exists() {

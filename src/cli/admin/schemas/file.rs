@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::terminal::print_error;
 
-/// Leaves room for UTF-16 and CRLF. The registry enforces the exact limit.
+/// The file size limit, which allows for UTF-16 and CRLF line endings. The registry enforces the exact limit.
 const MAX_FILE_BYTES: u64 = 4 * MAX_SCHEMA_BYTES as u64;
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -35,7 +35,7 @@ pub struct SchemaFile {
 }
 
 impl SchemaFile {
-    /// The subject's current format decides if the text could be either Avro or JSON Schema.
+    /// Reads the schema. If the text could be either Avro or JSON Schema, the subject's current format is used.
     pub fn read(&self, current: impl FnOnce() -> Option<Format>) -> Result<StoredSchema, String> {
         let text = read_text(&self.file);
         let text = text.map_err(|error| format!("{}: {error}", self.file.display()))?;
@@ -110,7 +110,7 @@ fn infer(path: &Path, text: &str) -> Option<Format> {
     }
     match serde_json::from_str::<Value>(text) {
         Ok(value) => infer_from_json(&value),
-        // The registry reports the position of the syntax error.
+        // Treat invalid JSON as JSON Schema here, so that the registry reports the position of the syntax error.
         Err(_) if text.contains("\"$schema\"") => Some(Format::Json),
         Err(_) if extension == "json" || text.trim_start().starts_with(['{', '[', '"']) => None,
         Err(_) => Some(Format::Protobuf),

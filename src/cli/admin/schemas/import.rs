@@ -46,13 +46,14 @@ struct Settings {
     /// The source's configuration, if the target's differs.
     config: Option<Map<String, Value>>,
     source_mode: Option<String>,
-    /// The target's mode before the import. `IMPORT` on a subject is left from an interrupted run, and does not count.
+    /// The target's mode before the import. If a subject is in `IMPORT` mode, an interrupted run set that mode, so it is ignored.
     previous_mode: Option<String>,
     current_mode: Option<String>,
 }
 
 impl Import {
-    /// With `--user`, `DOHLE_PASSWORD` is the cluster's password, which must not reach the source.
+    /// Requires a separate password for the source registry. With `--user`, `DOHLE_PASSWORD` is this cluster's password, which must not be sent to
+    /// the source.
     pub fn require_own_password(&self) -> Result<(), String> {
         let is_set = |name: &str| std::env::var(name).is_ok();
         let is_shared = is_set("DOHLE_PASSWORD") && !is_set("DOHLE_SOURCE_PASSWORD");
@@ -174,8 +175,9 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// The default context may override the global scope with a default value, such as `BACKWARD`. The target reports the same value, but would
-    /// inherit the global one after the import.
+    /// Preserves the explicit settings of the source's default context. That context may override the global scope with a value that is also the
+    /// default, such as `BACKWARD`. The target reports the same value, so the two look equal, but after the import the target would inherit the
+    /// global value.
     fn pin_default_context(&mut self, source: &RegistryClient) -> Result<(), String> {
         let global = self.settings.get(GLOBAL_SCOPE);
         let changes_config = global.is_some_and(|one| one.config.is_some());
@@ -201,7 +203,7 @@ impl Writer<'_> {
 
     fn write(&mut self, source: &Snapshot, steps: &[Step]) -> Result<(), String> {
         let copied = self.copy(source, steps);
-        // The whole registry comes last, because a read-only mode may prevent other changes.
+        // Set the mode of the whole registry last, because a read-only mode may prevent other changes.
         let modes = self.settings.iter().rev().map(|(scope, settings)| {
             let mode = settings.source_mode.clone().filter(|_| copied.is_ok());
             (scope.clone(), mode.or(settings.previous_mode.clone()))

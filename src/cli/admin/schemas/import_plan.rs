@@ -27,7 +27,8 @@ pub fn plan(source: &Snapshot, target: &Snapshot) -> Result<Vec<Step>, Vec<Strin
             steps.push(Step::Register(key.clone()));
         }
         if source.deleted.contains(key) && !target.deleted.contains(key) {
-            // An early deletion lets a later version of the subject have the same schema.
+            // Soft-delete an unreferenced version at once, so that a later version of the subject can have the same schema. Delete referenced
+            // versions last.
             match referenced.contains(key) {
                 true => last.push(Step::SoftDelete(key.clone())),
                 false => steps.push(Step::SoftDelete(key.clone())),
@@ -46,7 +47,7 @@ fn references<'a>(snapshot: &'a Snapshot, key: &Key) -> Vec<&'a Key> {
     found.map(|(key, _)| key).collect()
 }
 
-/// Each version follows its references and the earlier versions of its subject.
+/// Orders the versions so that each comes after the versions that it references and after the earlier versions of its subject.
 fn dependency_order(source: &Snapshot) -> Result<Vec<&Key>, Vec<String>> {
     let mut pending: Vec<&Key> = source.versions.keys().collect();
     let (mut ordered, mut done) = (Vec::new(), BTreeSet::<&Key>::new());
@@ -72,7 +73,7 @@ fn dependency_order(source: &Snapshot) -> Result<Vec<&Key>, Vec<String>> {
     Ok(ordered)
 }
 
-/// The first version that has an id, and the registry that it is in.
+/// The first version found with a given schema id, and the registry that contains it.
 type Holder<'a> = (&'a Key, &'a StoredSchema, &'a Snapshot);
 
 fn conflicts(source: &Snapshot, target: &Snapshot) -> Vec<String> {
@@ -107,7 +108,7 @@ fn conflicts(source: &Snapshot, target: &Snapshot) -> Vec<String> {
     conflicts
 }
 
-/// Registries print the same schema differently.
+/// Whether two schemas are the same. Comparing their text is not enough, because registries format the same schema differently.
 fn is_same(
     left: &StoredSchema,
     left_source: &Snapshot,

@@ -35,7 +35,7 @@ pub fn optional<T: DeserializeOwned>(
     }
 }
 
-/// The prefixes of all contexts. That of the default context is empty.
+/// The prefixes of all contexts. The default context has an empty prefix.
 fn contexts(registry: &RegistryClient) -> Result<BTreeSet<String>, RegistryError> {
     let names: Vec<String> = optional(registry, "/contexts")?.unwrap_or_default();
     let named = names
@@ -96,13 +96,13 @@ pub fn scope_path(resource: &str, scope: &str) -> String {
     }
 }
 
-/// The scope's own mode.
+/// The mode that is set on this scope itself, not an inherited one.
 pub fn mode(registry: &RegistryClient, scope: &str) -> Result<Option<String>, RegistryError> {
     let found: Option<Value> = optional(registry, &scope_path("mode", scope))?;
     Ok(found.and_then(|found| found.get("mode")?.as_str().map(str::to_owned)))
 }
 
-/// The scope's own configuration, as the body of the request that sets it.
+/// The configuration that is set on this scope itself, in the form of a request body that sets it.
 pub fn config(registry: &RegistryClient, scope: &str) -> Result<Map<String, Value>, RegistryError> {
     let found = optional(registry, &scope_path("config", scope))?;
     let mut config: Map<String, Value> = found.unwrap_or_default();
@@ -113,7 +113,7 @@ pub fn config(registry: &RegistryClient, scope: &str) -> Result<Map<String, Valu
     Ok(config)
 }
 
-/// A registry without that scope may reject its name.
+/// Whether the global scope has a configuration or a mode. A registry that does not support this scope may reject its name.
 fn has_global_scope(registry: &RegistryClient) -> Result<bool, RegistryError> {
     let has_settings = config(registry, GLOBAL_SCOPE)
         .and_then(|found| Ok(!found.is_empty() || mode(registry, GLOBAL_SCOPE)?.is_some()));

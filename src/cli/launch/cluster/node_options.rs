@@ -40,7 +40,7 @@ pub(super) fn options(node: &Node, layout: &Layout) -> Result<String, String> {
     Ok(options.to_string())
 }
 
-/// Validates a node's options without touching its file, which `dohle cluster restart` still needs.
+/// Validates a node's options without overwriting its config file, which `dohle cluster restart` still needs.
 pub(super) fn check_options(node: &Node, layout: &Layout) -> Result<(), String> {
     let table = options(node, layout)?.parse::<toml::Table>();
     let pairs = table.into_iter().flatten().map(|(key, value)| match value {

@@ -32,7 +32,7 @@ impl Dashboard {
                 [] => return true,
                 [0x1b, b'[' | b'O', b'A', rest @ ..] => (b'k', rest),
                 [0x1b, b'[' | b'O', b'B', rest @ ..] => (b'j', rest),
-                // Other escape sequences contain letters that are not commands.
+                // Ignore other escape sequences, whose letters must not be treated as commands.
                 [0x1b, _, ..] => return true,
                 [key, rest @ ..] => (key.to_ascii_lowercase(), rest),
             };

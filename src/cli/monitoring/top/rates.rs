@@ -71,7 +71,7 @@ impl History {
         ]
     }
 
-    /// Explains why figures or rows are missing.
+    /// Explains why values or rows are missing.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         let Some((_, latest)) = self.0.back() else {
@@ -125,7 +125,7 @@ impl History {
                 continue;
             }
             let (mut written, read) = byte_rates(latest, &activities);
-            // The records came from a coordinator, or from a client that has disconnected.
+            // If records were written but no client reports any bytes, they came from a coordinator or from a client that has disconnected.
             written.is_partial |= records.at_least > 0.0 && written.at_least <= 0.0;
             rows.push(vec![
                 Cell::Text(name.to_owned()),

@@ -1,4 +1,4 @@
-//! The tables of `dohle top`: figures that may be incomplete, sorting, and output as text or JSON. Performs no I/O.
+//! The tables of `dohle top`: numbers that may be incomplete, sorting, and output as text or JSON. Performs no I/O.
 
 use std::cmp::Ordering;
 
@@ -125,7 +125,7 @@ impl Cell {
         }
     }
 
-    /// Text ascends and figures descend. An unknown figure comes before 0.
+    /// Text sorts in ascending order, and numbers in descending order. An unknown number comes before 0.
     fn compare(&self, other: &Self) -> Ordering {
         if let (Self::Text(own), Self::Text(other)) = (self, other) {
             return own.cmp(other);
@@ -149,7 +149,7 @@ pub struct Table {
     pub rows: Vec<Vec<Cell>>,
 }
 
-/// The number of terminal columns. Overestimates for some scripts, which only wastes space.
+/// The width of a character in terminal columns. It is too high for some writing systems, which only wastes space.
 fn char_width(c: char) -> usize {
     match c {
         '\u{300}'..='\u{36f}' => 0,
@@ -175,7 +175,7 @@ pub fn fitted(text: &str, limit: usize) -> String {
     kept.chain((limit > 0).then_some('…')).collect()
 }
 
-/// Shortens text columns, then drops columns from the right. A figure is never truncated.
+/// Shortens text columns, then drops columns from the right. A number is never truncated.
 fn fit_widths(widths: &mut Vec<usize>, limit: usize) {
     let Some(name) = widths.first().copied() else {
         return;

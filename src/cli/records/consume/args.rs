@@ -144,7 +144,7 @@ pub enum Style {
 pub struct Plan {
     pub topics: Vec<String>,
     pub range: Range,
-    /// The user chose `range.from`.
+    /// Whether the user specified `range.from`.
     pub has_start: bool,
     pub group: Option<String>,
     pub style: Style,

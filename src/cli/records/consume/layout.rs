@@ -18,7 +18,7 @@ use crate::terminal::plain;
 
 const MAX_COLUMN_WIDTH: usize = 40;
 
-/// Why a key or value has a text that differs from its bytes.
+/// The reason why a key or value is displayed as something other than its raw bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Source {
     Schema,
@@ -74,7 +74,7 @@ impl<'a> Field<'a> {
         })
     }
 
-    /// The output of `--raw` and `--format`, which is converted only on request.
+    /// The bytes that `--raw` and `--format` print. They are decoded only if the user asked for it.
     fn data(&self, options: &Consume) -> &[u8] {
         match (&self.converted, self.bytes.unwrap_or_default()) {
             (_, []) if options.show_null => b"NULL",
@@ -180,7 +180,7 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// Keeps the bytes, so that `dohle produce --json` writes the same record.
+    /// Formats the record as JSON. The original bytes are preserved, so that `dohle produce --json` writes the same record.
     fn json(&self, is_pretty: bool) -> String {
         let TopicPartition { topic, partition } = self.partition;
         let mut line = record_json::write(topic, partition.0, self.record);

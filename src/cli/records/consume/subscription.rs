@@ -22,10 +22,11 @@ use crate::terminal::{plain, print_error};
 
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
-/// The pause of a member without partitions, and the pause between attempts of the last commit.
+/// How long a member without partitions sleeps, and the delay between retries of the final commit.
 const PAUSE: Duration = Duration::from_millis(200);
 const LAST_COMMIT_ATTEMPTS: usize = 10;
-/// A single response may come from a broker that has not learned of a new topic yet.
+/// How many consecutive metadata responses must report a topic as unknown before it counts as deleted. A single response may come from a broker that
+/// has not learned of a new topic yet.
 const RESPONSES_UNTIL_DELETED: u32 = 2;
 const MAX_FETCH_BYTES: i32 = 50 << 20;
 
@@ -36,7 +37,7 @@ pub struct Subscription<'a> {
     client: &'a Client,
     plan: &'a Plan,
     member: Option<Member<'a>>,
-    /// The range of every partition. An offset of the group takes precedence over its start.
+    /// The offset range to read in each partition. The group's committed offset, if any, overrides the start of the range.
     selected: Positions,
     assigned: Positions,
     /// The group's offsets, as far as this member knows.
@@ -94,7 +95,7 @@ impl<'a> Subscription<'a> {
         counts.fold(0, i64::saturating_add)
     }
 
-    /// Returns the records of one response, which may be none. After it is cancelled, only `close` may be called.
+    /// Returns the records of one fetch response, which may be empty. If this future is canceled, only `close` may be called afterwards.
     pub async fn fetch(&mut self) -> Result<Vec<Fetched>, Failure> {
         self.maintain().await?;
         self.discover().await?;
@@ -126,7 +127,7 @@ impl<'a> Subscription<'a> {
         Ok(records)
     }
 
-    /// All records before `next` have been printed or filtered out.
+    /// Advances the partition's position to `next`. All records before `next` must have been printed or filtered out.
     pub fn advance(&mut self, partition: &TopicPartition, next: i64) {
         if let Some(position) = self.assigned.get_mut(partition) {
             // Skipped batches can extend beyond the range.
@@ -198,7 +199,8 @@ impl<'a> Subscription<'a> {
         Ok(())
     }
 
-    /// Detects deleted topics, and selects new partitions from their start. After a failed request, the next attempt finds them again.
+    /// Detects deleted topics and new partitions. New partitions are read from their start. If a request fails, the next attempt detects the same
+    /// partitions again.
     async fn discover(&mut self) -> Result<(), Failure> {
         let (client, plan) = (self.client, self.plan);
         if plan.range.to.is_some() || self.last_discovery.elapsed() < DISCOVERY_INTERVAL {

@@ -89,7 +89,7 @@ fn starts_with_digit(text: &[u8], radix: u32) -> bool {
     first.is_some_and(|byte| char::from(*byte).is_digit(radix))
 }
 
-/// Like kcat, consumes all digits and keeps the lowest byte of the number.
+/// Parses a numeric escape. As in kcat, all digits are consumed, and only the lowest byte of the number is kept.
 fn number(mut text: &[u8], radix: u32) -> (u8, &[u8]) {
     let mut number = 0_u32;
     while let Some((byte, rest)) = text.split_first()

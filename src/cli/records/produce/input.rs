@@ -83,7 +83,7 @@ pub fn check_first_line(line: &[u8]) -> Result<(), String> {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => ("UTF-16", 2),
         _ => return Ok(()),
     };
-    // Binary values may start with the same bytes, but text also has mostly ASCII characters.
+    // A binary value may start with the same bytes as a byte order mark, so also require that most characters are ASCII.
     let is_ascii = |unit: &&[u8]| {
         let mut bytes = unit.iter().filter(|byte| **byte != 0);
         let first = bytes.next();

@@ -7,7 +7,7 @@ use dohle_client::{NewRecord, Placed, Producer};
 
 use super::input;
 
-/// Why writing stopped, and how far it had come. Lines are numbered from 1.
+/// Why writing stopped, and which lines had been written by then. Lines are numbered from 1.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Stopped {
     pub cause: String,
@@ -60,7 +60,8 @@ impl Stopped {
 struct Pending(BTreeMap<i32, Vec<u64>>);
 
 impl Pending {
-    /// Locates the failure of a flush. `rejected` is a partition, and an index into its unwritten records.
+    /// Determines which lines a failed flush wrote. `rejected` identifies the rejected record by its partition and its index among that partition's
+    /// unwritten records.
     fn stopped(self, placed: &[Placed], rejected: Option<(i32, usize)>, cause: String) -> Stopped {
         let (mut written, mut unwritten) = (Vec::new(), self.0);
         for batch in placed {
@@ -152,7 +153,7 @@ pub async fn write_lines(
                 Err(cause) => break 'input Err(Stopped::at(number, cause)),
             }
         }
-        // A typed line is sent at once.
+        // Flush when no more input is waiting, so that a line typed by the user is sent at once.
         if lines.is_empty() {
             pending.flush(producer, &mut on_written).await?;
         }

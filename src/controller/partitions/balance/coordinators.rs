@@ -140,7 +140,8 @@ pub fn spare_copies(
     (!command.partitions.is_empty()).then_some(Command::AlterReassignments(command))
 }
 
-/// Reduces `stuck` to the replicas worth reporting as blocking a drain. Replicas of managed topics are removed once the last other replica has moved.
+/// Reduces `stuck` to the replicas that should be reported as blocking a drain. Replicas of managed internal topics are normally omitted, because the
+/// balancer removes them once all other replicas have moved.
 pub fn without_spare(
     image: &MetadataImage,
     mut stuck: Vec<(NodeId, TopicId, PartitionId)>,
@@ -157,8 +158,8 @@ pub fn without_spare(
     stuck
 }
 
-/// Raises a topic's existing `min.insync.replicas` once the topic has `wanted` replicas and all are in sync. A value that an operator lowers in
-/// an emergency is therefore restored afterwards.
+/// Raises a topic's existing `min.insync.replicas` to `wanted`, once the topic has that many replicas and all are in sync. A value that an operator
+/// lowers in an emergency is therefore restored afterwards.
 pub fn missing_min_isr(image: &MetadataImage, name: &str, wanted: i32) -> Option<Command> {
     let states = || image.topic(name).into_iter().flat_map(|t| t.partitions());
     let is_whole =
@@ -311,7 +312,7 @@ mod tests {
             };
             let row = format!("{other_copies} copies of the other, {min_isr} in sync");
             assert_eq!(stuck(&image).0, None, "{row}: nobody has asked for it");
-            // Not through the command, which rejects the drains that cannot finish.
+            // Write the record directly, because the command rejects a drain that cannot finish.
             let draining = BrokerChangeRecord {
                 id: NodeId(2),
                 epoch: image.broker(NodeId(2)).unwrap().epoch,
@@ -325,7 +326,7 @@ mod tests {
             commit(&mut image, &[Record::BrokerChange(draining)]);
             let command = stuck(&image).0;
             assert_eq!(command.is_some(), copies_left.is_some(), "{row}");
-            // The four replicas of one topic.
+            // If no replica can be removed, the four replicas of one topic are reported as blocking the drain.
             assert_eq!(told(&image), if command.is_some() { 0 } else { 4 }, "{row}");
             let Some(command) = command else {
                 continue;

@@ -1,7 +1,7 @@
-//! Schedules the controller's periodic leader elections. Pure: `runtime/ensemble/balancer.rs` owns the clock.
+//! Schedules the controller's periodic leader elections. This module is pure, and `runtime/ensemble/balancer.rs` owns the clock.
 //!
-//! Preferred leaders are restored by one command after another until a command has no effect, which means that the remaining ones cannot
-//! lead yet. The check for partitions without a leader runs even if preferred leader election is disabled.
+//! Preferred leaders are restored by one command after another until a command has no effect, which means that the remaining preferred replicas
+//! cannot lead yet. The check for partitions without a leader runs even if preferred leader election is disabled.
 
 use crate::command::Command;
 use crate::image::MetadataImage;
@@ -61,7 +61,8 @@ impl Elections {
         config: &BrokerConfig,
         now: Tick,
     ) -> Option<Command> {
-        // Unclean elections usually happen immediately. This check covers those that a new controller's config file allows.
+        // Unclean elections usually happen immediately. This periodic check covers those that become allowed when a controller with a different
+        // config file takes over.
         let unclean_ms = config.unclean_leader_election_interval_ms;
         if self.unclean.is_due(now, unclean_ms) {
             return Some(Command::RebalanceLeaders(0));

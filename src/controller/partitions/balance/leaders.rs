@@ -59,8 +59,8 @@ impl Turns {
 }
 
 impl Spread<'_> {
-    /// Reorders the partitions that `may_change` until no broker can pass a leadership, directly or through other brokers, to a broker
-    /// that has at least two fewer.
+    /// Reorders the replicas of the partitions that `may_change` accepts. Stops when no broker can pass a preferred leadership, directly or through
+    /// other brokers, to a broker that has at least two fewer.
     pub(super) fn even_leaders(&mut self, may_change: fn(&PlacedPartition) -> bool) {
         let mut turns = Turns::of(self, may_change);
         loop {

@@ -146,7 +146,7 @@ fn who_is_away_gets_nothing_and_what_moves_is_left_alone() {
     };
     run(&mut image, Command::AlterReassignments(moves));
     assert!(planned(&image, &[], Scope::Everything).moves.is_empty());
-    // Unless its destination is being drained.
+    // A partition that is being reassigned moves again only if its destination is being drained.
     let plan = planned(&image, &[3], Scope::Leaving);
     assert_eq!(plan.moves.len(), 1);
 }

@@ -200,7 +200,7 @@ fn who_is_away_when_the_option_is_switched_on_has_promised_by_the_old_rule() {
     fence(&mut image, 2);
     assert_eq!(**state(&image).elr(), [NodeId(2)]);
     set(&mut image, (TOPIC, "t"), OF_TOPIC, true);
-    // The leader cannot vouch for broker 2.
+    // The leader's report covers only the ISR. Broker 2 is in the ELR, so the partition stays volatile.
     says(&mut image, Some(true));
     assert!(state(&image).volatile);
     fence(&mut image, 1);

@@ -97,7 +97,7 @@ fn partitions_go_back_to_their_preferred_leaders_by_themselves() {
     assert!(rebalance(&image, &SETTINGS, 10).is_empty());
 }
 
-/// Also when preferred elections are disabled, as with `auto.leader.rebalance.enable=false`.
+/// Leaderless partitions get a leader even if preferred elections are disabled, as with `auto.leader.rebalance.enable=false`.
 #[test]
 fn who_has_no_leader_gets_one_beside_those_that_go_back() {
     let mut image = cluster_of(&[(1, None), (2, None)]);

@@ -177,7 +177,7 @@ fn a_restart_begins_a_reign_and_keeps_only_what_is_on_disk() {
     is(&restarts(both, RULES, &[1, 2], false), both);
     let without: Short = (&[1, 2], &[2], &[], &[], 2);
     is(&restarts(both, RULES, &[1, 2], true), without);
-    // The replica is removed from the ELR.
+    // A replica that may have lost records is also removed from the ELR.
     let eligible: Short = (&[1, 2], &[2], &[1], &[], 2);
     is(&restarts(eligible, RULES, &[1, 2], false), eligible);
     is(&restarts(eligible, RULES, &[1, 2], true), without);

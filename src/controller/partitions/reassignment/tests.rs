@@ -30,7 +30,7 @@ fn a_reassignment_is_over_when_what_stays_can_do_without_the_rest() {
             [&[2, 3, 1], &[], &[1], &[2, 3, 1]],
             Some((&[2, 3], &[2, 3])),
         ),
-        // More.
+        // More replicas than before.
         ([&[1, 2], &[2], &[], &[1]], None),
         ([&[1, 2], &[2], &[], &[1, 2]], Some((&[1, 2], &[1, 2]))),
     ];

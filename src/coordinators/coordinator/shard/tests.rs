@@ -27,7 +27,7 @@ struct FakeLog {
     /// Pending commits. With `None`, every append commits immediately.
     commits: Mutex<Option<Commits>>,
     failure: Mutex<Option<ErrorCode>>,
-    /// The commit of the log's earlier contents.
+    /// Fires when the records that were already in the log are committed.
     tail: Mutex<Option<oneshot::Receiver<Result<(), ErrorCode>>>>,
     /// Another broker may have become the leader.
     has_heir: AtomicBool,
@@ -398,7 +398,7 @@ async fn offsets_and_groups_are_shown() {
     assert_eq!(groups, ["g Empty"]);
 }
 
-/// An unknown member may have joined at the next coordinator.
+/// A member that is unknown here may have joined at a new coordinator, so the error is sent only after the replicas confirm the leadership.
 #[tokio::test(start_paused = true)]
 async fn who_may_have_an_heir_speaks_when_the_replicas_know_of_none() {
     let log = FakeLog::hold();

@@ -108,7 +108,7 @@ pub(super) fn tls_showing(own: Option<Arc<SingleCertAndKey>>) -> io::Result<Arc<
 }
 
 /// The keys that identify this node to other nodes: its process key and its listeners' keys. If a peer requests a client certificate
-/// (`ssl.client.auth`), this node presents that of its own listener with the same name, as Kafka's brokers do.
+/// (`ssl.client.auth`), this node presents the certificate of its own listener with the same name, as Kafka's brokers do.
 #[derive(Clone)]
 pub struct OwnKeys {
     of_listener: Arc<KeyOf>,
@@ -202,7 +202,7 @@ impl Entry<'_> {
         other: &BrokerRegistration,
         image: &MetadataImage,
     ) -> Result<(), ConnectionError> {
-        // If the registration is missing, or belongs to the previous process, the new one will arrive.
+        // A registration that is missing or belongs to the previous process is about to be replaced by one with this process's key.
         let is_registered = image.broker(me).is_none_or(|own| own.process_key.is_some());
         let known = KnownKeys {
             own: is_registered,

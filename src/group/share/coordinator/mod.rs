@@ -1,10 +1,10 @@
-//! The share coordinator for one partition of `__share_group_state` (KIP-932), which stores the progress of share groups. Pure.
+//! The share coordinator for one partition of `__share_group_state` (KIP-932), which stores the progress of share groups. It is a pure state machine.
 //!
-//! A partition leader reads a group's state from it and writes every change to it. The coordinator makes no delivery decisions. It stores
-//! updates and periodic snapshots, and everything before the oldest snapshot still in use can be deleted.
+//! A partition leader reads a group's state from the coordinator and writes every change to it. The coordinator makes no delivery decisions. It
+//! stores updates and periodic snapshots, and everything before the oldest snapshot still in use can be deleted.
 //!
-//! Invariants: of two leaders of a partition, only the newer one can write; writes are rejected for an uninitialized share partition and
-//! from before an offset reset; no write decreases the start offset.
+//! Invariants: of two leaders of a partition, only the newer one can write; a write is rejected if its share partition is uninitialized or if it
+//! predates an offset reset; no write decreases the start offset.
 
 mod records;
 mod state;
@@ -254,7 +254,7 @@ impl Coordinator for ShareCoordinator {
         let mut out = ShareDecision::default();
         if soft.timers.pop_due(now.tick).is_some() {
             out = soft.snapshot_cold(hard, now);
-            // These tombstones could not be stored when the topics were deleted.
+            // Retry the tombstones that could not be stored when their topics were deleted.
             let is_gone = |topic| {
                 soft.image
                     .as_ref()
@@ -298,7 +298,8 @@ impl ShareCoordinatorShard {
         let interval_ms = self.config.cold_snapshot_interval_ms;
         let is_cold =
             |state: &ShareState| now.wall.0.saturating_sub(state.written.0) >= interval_ms;
-        // If all share partitions are idle, snapshots gain nothing. Check the time too, because an active one may have written only snapshots.
+        // If all share partitions are idle, new snapshots gain nothing. A count of zero updates does not prove idleness, because an active share
+        // partition may have written only snapshots, so check the last write time too.
         let mut states = hard.iter();
         if states.all(|(_, state)| state.updates == 0 && is_cold(state)) {
             return ShareDecision::default();
@@ -388,7 +389,8 @@ impl ShareCoordinatorShard {
                         "The last offset of a state batch is less than its first offset.",
                     ));
                 }
-                // A lower start offset means that this write was abandoned and later writes overtook it. The state of the records in between is gone.
+                // A lower start offset means that the leader abandoned this write and later writes overtook it. Keep the stored start offset, because
+                // the state of the records between the two offsets is gone.
                 let (start_offset, complete) =
                     match (0..state.start_offset).contains(&write.start_offset) {
                         true => (state.start_offset, state.complete),
@@ -462,7 +464,8 @@ fn initial_state(
     }
 }
 
-/// A leader stores its initial start offset without a count and without batches, and may retry that write.
+/// The count of completed records to store. A leader stores its initial start offset without a count and without batches, and may retry that write.
+/// Such a write marks the share partition as unused.
 fn count_to_store(state: &ShareState, write: &Write) -> i32 {
     let is_unused = state.start_offset == -1 || state.complete == COMPLETE_UNUSED;
     let is_initial = write.complete == COMPLETE_UNKNOWN && write.batches.is_empty();
@@ -472,7 +475,8 @@ fn count_to_store(state: &ShareState, write: &Write) -> i32 {
     }
 }
 
-/// Kafka 4.1 stored no count. Without batches the count is 0, so only an unused share partition is reported with neither.
+/// The count of completed records to report. Kafka 4.1 stored no count. If such a state has no batches, its count is reported as 0, so that only an
+/// unused share partition has neither a count nor batches.
 fn count_to_report(state: &ShareState) -> i32 {
     match state.complete {
         COMPLETE_UNUSED => COMPLETE_UNKNOWN,

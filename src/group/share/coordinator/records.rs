@@ -15,8 +15,8 @@ const UPDATE_KEY: i16 = 1;
 
 /// The number of completed records is unknown.
 pub const COMPLETE_UNKNOWN: i32 = -1;
-/// Marks an unused share partition, whose start offset only `share.auto.offset.reset` has set. It is stored as an explicit -1. Kafka omits
-/// the field if it has that value, and every reader treats both forms as an unknown count.
+/// Marks an unused share partition, whose start offset was set only by `share.auto.offset.reset`. The marker is stored as an explicit -1, whereas
+/// Kafka omits the field if it is -1. Readers treat both forms as an unknown count.
 pub(super) const COMPLETE_UNUSED: i32 = -2;
 
 #[derive(Debug, Clone, PartialEq, Eq)]

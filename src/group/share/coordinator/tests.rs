@@ -220,7 +220,7 @@ fn what_nobody_writes_does_not_keep_old_records_alive() {
     deadline(&mut shard);
     assert_eq!(shard.hard.needed_from(), Some(Offset(3)));
     assert_eq!(shard.hard.get(&cold).unwrap().start_offset, 0);
-    // The last of these is a snapshot.
+    // The last of these writes is stored as a snapshot.
     for start in 2..5 {
         shard.write(-1, start, &[]).unwrap();
         shard.now.wall.0 += 1;
@@ -313,7 +313,7 @@ fn state_from_kafka_4_1_is_not_mistaken_for_an_unused_share_partition() {
         complete: COMPLETE_UNKNOWN,
         batches: Vec::new(),
     });
-    // The difference survives retries, new leaders and snapshots.
+    // An unused share partition stays distinguishable from an imported one across retries, new leaders and snapshots.
     for leader_epoch in 1..5 {
         unused.ask(initial.clone()).unwrap();
         unused.read(leader_epoch);

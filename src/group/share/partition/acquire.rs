@@ -25,9 +25,9 @@ pub struct ReadBatch {
 pub struct Wanted {
     pub member: Arc<str>,
     pub records: i64,
-    /// `records` is a strict limit. Otherwise the member also acquires the rest of the last batch (`share.acquire.mode`).
+    /// Whether `records` is a strict limit. If not, the member also acquires the rest of the last batch (`share.acquire.mode`).
     pub is_exact: bool,
-    /// The request's batch size. A longer range is split at the next log batch.
+    /// The request's batch size. A longer range of acquired records is split at the next log batch boundary.
     pub part: i64,
 }
 
@@ -221,7 +221,7 @@ struct Acquisition<'a> {
 struct Throttle {
     /// The size of the whole in-flight batch, including finished records.
     batch_records: i64,
-    /// Determined by the first record that has reached the threshold.
+    /// The maximum number of records in this delivery. The first record that has reached the throttling threshold determines it.
     max_records: Option<i64>,
 }
 

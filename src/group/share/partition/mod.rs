@@ -125,12 +125,12 @@ pub struct SharePartition {
     /// One past the highest offset that was ever delivered.
     end: i64,
     runs: Runs<InFlight>,
-    /// The ranges that were first delivered together, or loaded as one state batch. The value only keeps adjacent ranges apart.
+    /// The ranges that were first delivered together, or loaded as one state batch. The value only prevents adjacent ranges from being merged.
     in_flight_batches: Runs<i64>,
     /// The changes since the last call of `take_write`.
     unsent: Vec<StateBatch>,
-    /// The number of offsets stored as complete, and the number in the last write. `None` if nothing is stored, in which case another leader
-    /// would start at a different offset.
+    /// `stored` is the number of offsets stored as complete, and `sent` is that number in the last write. `stored` is `None` if nothing is stored, in
+    /// which case another leader would start at a different offset.
     stored: Option<i64>,
     sent: i64,
     next_write: u64,
@@ -164,7 +164,7 @@ impl SharePartition {
         }
     }
 
-    /// Restores the stored state. Offsets between the batches are only known to have been delivered, so they are delivered again.
+    /// Restores the stored state. Offsets between the stored batches were delivered, but their outcome is unknown, so they are delivered again.
     pub fn load(start: i64, batches: &[StateBatch]) -> Result<Self, Inconsistent> {
         let mut loaded = Self::begin(start);
         for batch in batches {

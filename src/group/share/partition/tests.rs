@@ -401,7 +401,7 @@ fn every_record_is_delivered_exactly_as_often_as_the_limit_allows() {
         for offset in 0..records {
             let sizes = sizes_with(offset);
             assert_eq!(sizes.len(), first_sizes.len(), "{records}: {offset}");
-            // Uneven halves leave shorter deliveries.
+            // If a batch cannot be halved evenly, some deliveries are shorter.
             assert!(
                 records == 500 || sizes == first_sizes,
                 "{offset}: {sizes:?}"

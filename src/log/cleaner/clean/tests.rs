@@ -286,7 +286,7 @@ fn a_batch_larger_than_the_buffer_is_read_whole() {
 #[test]
 fn damage_ends_a_cleaning_and_leaves_the_log() {
     use crate::cleaner::tests::model::batches_of as batches_in_files;
-    // The base offset, the length, the epoch, the CRC, and what it covers; in the second batch.
+    // Corrupt the second batch in its base offset, length, epoch, CRC, and the bytes that the CRC covers.
     for at in [1, 7, 9, 11, 15, 17, 22, 60, 69] {
         let storage = storage();
         let mut log = log_of(&storage, compacted(), 3);

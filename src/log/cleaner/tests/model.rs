@@ -486,7 +486,8 @@ impl Life {
             };
             let all = self.log.producers().entries();
             let after = all.iter().find(|(known, _)| *known == id);
-            // A snapshot may refer to a batch that compaction removed in favor of a later one, which was then truncated.
+            // A producer snapshot may refer to a batch that no longer exists: compaction removed it in favor of a later batch, and the later batch
+            // was then truncated.
             let is_there = |offset| self.model.batches.iter().any(|batch| batch.last == offset);
             if last(entry).is_some_and(|(_, offset)| is_there(offset)) {
                 assert_eq!(after.and_then(|(_, entry)| last(entry)), last(entry));

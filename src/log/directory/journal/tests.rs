@@ -89,8 +89,8 @@ fn one_sync_makes_many_logs_safe() {
     }
 }
 
-/// A new segment's directory entry can be durable while the tail of the previous segment is only in the journal. Kafka's cleaner leaves gaps
-/// that look the same, but dohle's never does above the recovery point.
+/// A new segment's directory entry can be durable while the tail of the previous segment is only in the journal. Kafka's cleaner leaves gaps that
+/// look the same, but dohle's cleaner never leaves one above the recovery point.
 #[test]
 fn a_lost_end_is_not_taken_for_a_hole_of_compaction() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());

@@ -1,9 +1,9 @@
 //! The four offset checkpoints of a log directory, and how each entry is matched to the right log.
 //!
 //! Kafka's checkpoints identify partitions by name, but a name can be reused by another topic or by a replica that left and came back. So all
-//! checkpoints in a directory are numbered from one counter, and a log stores the counter's value at its creation or reset in
-//! `partition.metadata`. Entries in earlier checkpoints do not apply to it, so deleting a log needs no checkpoint write. The number is taken
-//! before the offsets are collected, so a log created during collection does not inherit its predecessor's entry.
+//! checkpoints in a directory are numbered from one counter. When a log is created or reset, it stores the counter's value in `partition.metadata`.
+//! Entries in earlier checkpoints do not apply to that log, so deleting a log needs no checkpoint write. A checkpoint takes its number before the
+//! offsets are collected, so a log created during collection does not inherit its predecessor's entry.
 //!
 //! A checkpoint without a number was written by Kafka or an earlier release, which kept it accurate. It is trusted, and numbered at startup.
 
@@ -48,7 +48,7 @@ impl CheckpointKind {
     }
 }
 
-/// Before a topic's name, in a line of the high watermark checkpoint that holds its `fingerprint`.
+/// The prefix of the topic name in the high watermark checkpoint lines that hold a topic's `fingerprint`.
 const TOPIC_ID: &str = "#id:";
 
 /// The part of a topic id that fits in an offset field.
@@ -139,7 +139,7 @@ impl LoadedCheckpoints {
         };
         let cleaned = say(CheckpointKind::Cleaner);
         CheckpointedOffsets {
-            // Only flushed data is ever cleaned.
+            // The recovery point is at least the cleaner's checkpoint, because only flushed data is ever cleaned.
             recovery_point: say(CheckpointKind::RecoveryPoint)
                 .max(cleaned)
                 .unwrap_or_default(),
@@ -161,7 +161,7 @@ impl LoadedCheckpoints {
         offsets.by_name.get(&fingerprint_key(topic)).copied()
     }
 
-    /// Whether this checkpoint could be read. Earlier releases and Kafka write no number.
+    /// Whether this checkpoint could be read: it has a number or, since earlier releases and Kafka write none, at least one entry.
     pub(super) fn is_readable(&self, kind: CheckpointKind) -> bool {
         let offsets = self.0.get(&kind);
         offsets.is_some_and(|offsets| offsets.number.is_some() || !offsets.by_name.is_empty())
@@ -237,7 +237,7 @@ impl ReplicaStore {
             &self.path().join(checkpoint::LOG_START_OFFSETS_COPY),
         )?;
         let starts = found.0.entry(CheckpointKind::LogStartOffset).or_default();
-        // A checkpoint without a number is Kafka's, which does not maintain the copy.
+        // A checkpoint without a number was written by Kafka, which does not maintain the second copy.
         let is_kafkas = starts.number.is_none() && !starts.by_name.is_empty();
         if copy.number > starts.number && !is_kafkas {
             *starts = copy;
@@ -245,8 +245,8 @@ impl ReplicaStore {
         Ok(found)
     }
 
-    /// Writes a checkpoint unless it is unchanged. With many idle partitions, rewriting it would be most of a node's work. `gather` adds every
-    /// log of the directory.
+    /// Writes a checkpoint unless it is unchanged. With many idle partitions, rewriting unchanged checkpoints would be most of a node's work.
+    /// `gather` adds every log of the directory.
     pub fn checkpoint(
         &self,
         kind: CheckpointKind,

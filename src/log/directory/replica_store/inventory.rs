@@ -29,9 +29,9 @@ pub struct LogFolder {
     pub last_epoch: LeaderEpoch,
     pub bytes: u64,
     pub is_stray: bool,
-    /// According to the cleaner checkpoint, which has no entries for strays.
+    /// Whether the cleaner checkpoint lists the log. That checkpoint has no entries for strays.
     pub was_compacted: bool,
-    /// Otherwise, earlier records were deleted, or are only in the object store.
+    /// If false, earlier records were deleted, or are only in the object store.
     pub starts_at_zero: bool,
     segments: Vec<PathBuf>,
 }
@@ -103,7 +103,7 @@ impl ReplicaStore {
             let segments: Vec<PathBuf> = files.iter().map(|file| path.join(&file.name)).collect();
             let mut epochs = checkpoint::read_epochs(storage, &path.join(LEADER_EPOCHS))?;
             epochs.extend(manifest.into_iter().flat_map(|manifest| manifest.epochs));
-            // A crash can leave both lists incomplete.
+            // A crash can leave both epoch lists incomplete. If they are empty, take the epoch from the newest segment.
             let newest = segments
                 .last()
                 .and_then(|path| storage.open(path, OpenMode::Read).ok());
@@ -146,7 +146,7 @@ impl ReplicaStore {
                 position += header.size_in_bytes().max(HEADER_BYTES) as u64;
             }
             if position < file.len()? {
-                // The offsets after a damaged batch prove nothing.
+                // A gap after a damaged batch is no evidence of compaction.
                 next = None;
             }
         }

@@ -58,7 +58,8 @@ pub struct ReplicaStore {
     count: Arc<checkpoints::CheckpointCount>,
     written: checkpoints::Written,
     journal: OnceLock<Arc<Journal>>,
-    /// Opened before any write, so that it reports every later error. `None` if the file system cannot be synced as a whole.
+    /// The handle for syncing the whole file system, or `None` if that is not possible. It is opened before any write, so that a sync reports every
+    /// later error.
     file_system: OnceLock<Option<Arc<dyn FileSystem>>>,
     doomed: Mutex<PendingDeletions>,
     /// Logs that had committed records and are missing, each with its topic's fingerprint if the checkpoint has one.
@@ -152,9 +153,10 @@ impl ReplicaStore {
         self.rename_aside(path, name, "its directory name is needed for a new log")
     }
 
-    /// Deletes a replica. Its directory is renamed, and the files are deleted after the delay, when reads have finished. Nothing is synced and
-    /// nothing else is written: the next log with this name ignores the existing checkpoints, and `make` invalidates the journal entries if
-    /// this replica returns. After a crash, the directory may reappear although the metadata no longer lists it.
+    /// Deletes a replica. Its directory is renamed, and the files are deleted after the delay, when reads have finished.
+    ///
+    /// Nothing is synced and nothing else is written: the next log with this name ignores the existing checkpoints, and `make` invalidates the
+    /// journal entries if this replica returns. After a crash, the directory may reappear although the metadata no longer lists it.
     pub fn delete(&self, log: &mut PartitionLog, now: TimestampMs) -> io::Result<()> {
         self.dir.log_removed();
         log.is_out_of_use();
@@ -169,7 +171,7 @@ impl ReplicaStore {
         self.storage.rename(log.directory(), &to)?;
         let remove_at = now.0.saturating_add(log.config().file_delete_delay_ms);
         log.moved_to(to.clone());
-        // After a rollback, an earlier release would not delete a directory that contains an unknown file.
+        // Remove the manifest first. After a downgrade, an earlier release would not delete a directory that contains an unknown file.
         let _ = log.remove_manifest();
         let mut doomed = self.doomed.lock();
         doomed.folders.push((to, TimestampMs(remove_at)));

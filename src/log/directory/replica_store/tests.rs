@@ -116,7 +116,7 @@ fn checkpoints_speak_of_the_log_that_had_the_name_then() {
     }
 }
 
-/// Damage below the recovery point of a previous incarnation would go unnoticed.
+/// If the recovery point of a previous incarnation were applied, damage below it would go unnoticed.
 #[test]
 fn what_a_torn_write_has_damaged_comes_from_the_journal() {
     type Renewal = fn(&LogManager, PartitionLog) -> PartitionLog;
@@ -301,7 +301,7 @@ fn what_was_cut_does_not_come_back_from_the_journal() {
     }
 }
 
-/// The flusher collects the data, but reaches the journal only after another log has taken the name.
+/// The flusher collects the data, but writes it to the journal only after another log has taken the name.
 #[test]
 fn what_was_on_its_way_to_the_journal_is_not_written_of_a_log_that_is_gone() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());

@@ -77,7 +77,7 @@ fn apply(table: &mut Table, key: &[u8], value: Option<&[u8]>) {
     };
 }
 
-/// Tombstones and markers that an earlier call has seen expire.
+/// Compacts the log. Tombstones and markers that an earlier call has already seen are removed as expired.
 fn compact(log: &mut PartitionLog, day: i64) {
     let end = log.log_end_offset().0;
     let mut cleaner = Cleaner::new(1 << 16, 0.9, 4096);

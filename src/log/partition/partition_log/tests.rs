@@ -655,10 +655,10 @@ fn a_recovery_tells_damage_from_an_unfinished_write() {
     }
     let path = Path::new(DIR).join("00000000000000000000.log");
     let file = storage.open(&path, OpenMode::Write).unwrap();
-    // In the value of the second batch.
+    // A position inside the value of the second batch.
     let at = first.size_bytes() / 3 + 100;
     let unwritten = vec![0; first.size_bytes() as usize / 3];
-    // The bad bytes and their position, the recovery point; then the log end, and whether damage is known.
+    // Each row has the bad bytes, their position and the recovery point, followed by the expected log end and whether damage is reported.
     for (bad, at, recovery_point, expected) in [
         (&b"?"[..], at, 3, (3, true)),
         (b"?", at, 1, (3, true)),

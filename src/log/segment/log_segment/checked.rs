@@ -29,7 +29,7 @@ pub(crate) enum WalkStep {
 }
 
 impl LogSegment {
-    /// Applies what verifications have found, so the caller must hold the partition's lock.
+    /// Applies the results of finished verifications first, so the caller must hold the partition's lock.
     pub fn state(&self) -> MutexGuard<'_, SegmentState> {
         let mut state = self.state.lock();
         state.apply_findings();
@@ -51,7 +51,7 @@ impl LogSegment {
         )
     }
 
-    /// Adjacent damaged blocks are one range.
+    /// Adjacent damaged blocks are merged into one range.
     pub fn damaged_ranges(&self) -> Vec<DamagedRange> {
         let state = self.state();
         let mut ranges: Vec<DamagedRange> = Vec::new();
@@ -117,7 +117,7 @@ impl LogSegment {
         }
     }
 
-    /// Covers the bytes that the manifest does not list. `end` is an upper bound of their offsets.
+    /// Adds an unchecked block for the bytes that the manifest does not list. `end` is an upper bound of their offsets.
     pub(crate) fn cover_unchecked(&self, end: Offset) {
         self.state().blocks.extend_unchecked(Point {
             position: self.size,
@@ -125,7 +125,7 @@ impl LogSegment {
         });
     }
 
-    /// Whether records of unknown size and age are missing. Retention cannot judge such a segment by itself.
+    /// Whether records of unknown size and age are missing. Retention cannot evaluate such a segment on its own.
     pub(crate) fn has_unknown_loss(&self) -> bool {
         let state = self.state();
         let mut blocks = state.blocks.iter_from(0);
@@ -187,7 +187,7 @@ impl LogSegment {
             let (verdict, scanned) =
                 files.check(Some(&*file), (start, block), offsets.start, Depth::HEADERS)?;
             self.state().apply(verdict);
-            // Otherwise the block is divided now, and its parts are visited one by one.
+            // If the check found damage, the block has now been split, and the loop visits its parts one by one.
             if !scanned.has_damage()
                 && let Some(last) = scanned
                     .blocks
@@ -225,7 +225,8 @@ impl LogSegment {
         Ok(())
     }
 
-    /// The newest record may be among the damaged ones, and retention depends on its timestamp.
+    /// If the segment is damaged, keeps the previously known largest timestamp. The newest record may be among the damaged ones, and retention
+    /// depends on its timestamp.
     pub(crate) fn keep_largest(&mut self, known: Option<Largest>) {
         let is_newer = |known: &Largest| {
             self.largest
@@ -293,7 +294,7 @@ impl LogSegment {
         let is_sound = found.is_some()
             && match summary {
                 Some(summary) => summary.aborted == found,
-                // If the other indexes are missing, this one may be missing, too.
+                // If the other indexes are missing, the transaction index may have been lost too.
                 None if self.lacks_indexes && self.size > 0 => false,
                 None => match self
                     .aborted
@@ -307,7 +308,7 @@ impl LogSegment {
         Ok(is_sound)
     }
 
-    /// Readers of committed records get an error until a repair has rebuilt the transaction index.
+    /// Makes `read_committed` readers get an error until a repair has rebuilt the transaction index.
     pub(crate) fn mark_aborted_incomplete(&mut self) {
         self.aborted.set_checksum(None);
         self.state().damaged_index = Some(".txnindex");

@@ -1,4 +1,4 @@
-//! Segment files that are missing without a manifest to prove it, have the wrong name, or should not exist.
+//! Handles segment files that have the wrong name, that should not exist, or that are missing when there is no manifest to prove it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -37,7 +37,7 @@ fn is_listed(manifest: &Manifest, segment: &LogSegment) -> bool {
 }
 
 impl FolderContents<'_> {
-    /// Marks the offsets that the other files suggest, and that neither a segment nor the manifest accounts for.
+    /// Marks offsets as possibly lost if the other files suggest that they existed, but neither a segment nor the manifest accounts for them.
     pub(super) fn add_unlisted_losses(
         &mut self,
         dir: &Arc<Path>,
@@ -62,7 +62,7 @@ impl FolderContents<'_> {
             // Above the recovery point, an empty segment is an unfinished write.
             let is_durable = |end: &Offset| open.clean || *end <= durable_end;
             let end = next.replace(segment.base_offset()).filter(is_durable);
-            // The cleaner may empty a segment, but then it empties the index too.
+            // An empty segment with a nonempty index has lost data. The cleaner may empty a segment, but it then empties the index too.
             let is_indexed = || {
                 let name = file_name(segment.base_offset(), ".index");
                 entries
@@ -100,19 +100,20 @@ impl FolderContents<'_> {
         }
     }
 
-    /// The first leader epoch begins at the log start. If the first segment begins later, its predecessors are lost, or retention
-    /// deleted them just before a crash. The log start stays where it is until the other replicas have answered.
+    /// The first leader epoch begins at the log start. If the first segment begins later, the earlier segments are lost, or retention deleted them
+    /// just before a crash. The log start offset stays unchanged until the other replicas have responded.
     fn add_lost_beginning(&mut self, dir: &Arc<Path>, entries: &[DirEntry], open: &OpenLog) {
         let Some(mut end) = self.segments.first().map(LogSegment::base_offset) else {
             return;
         };
         let start = match self.checkpointed_epochs.first() {
             Some((_, first_epoch)) => self.log_start.max(*first_epoch),
-            // A log that was flushed has epochs, so their file is lost too.
+            // A log that was flushed has leader epochs, so the epoch file was lost too.
             None if open.recovery_point > end => self.log_start,
             None => return,
         };
-        // The cleaner and a repair leave renamed files too, but they also write a new index.
+        // Renamed files without a new index mean that retention deleted the segment. The cleaner and a repair leave renamed files too, but they also
+        // write a new index.
         let exists = |suffix| {
             offsets_in_names(entries, suffix)
                 .first()
@@ -125,7 +126,7 @@ impl FolderContents<'_> {
         if was_deleted || self.segments.iter().all(|segment| segment.size() == 0) {
             return;
         }
-        // The remaining files show where the segments began. One segment could not hold them all.
+        // The remaining files show where the lost segments began. A single segment might not be able to cover all of their offsets.
         let mut bases = offsets_in_names(entries, ".index");
         bases.extend(offsets_in_names(entries, ".snapshot"));
         while start < end {
@@ -137,7 +138,7 @@ impl FolderContents<'_> {
         }
     }
 
-    /// Renames a file back that has the size and the first offset of a missing segment. Its blocks are verified like any others.
+    /// If a file has the size and the first offset of a missing segment, renames it to that segment's name. Its blocks are verified like any others.
     pub(super) fn restore_names(
         &mut self,
         storage: &dyn Storage,
@@ -173,7 +174,7 @@ impl FolderContents<'_> {
         Ok(())
     }
 
-    /// Deletes empty files whose names lie inside a listed segment. They would hide the rest of that segment.
+    /// Deletes empty segment files whose base offset lies inside a segment that the manifest lists. They would hide the rest of that segment.
     pub(super) fn remove_empty_within(
         &mut self,
         storage: &dyn Storage,
@@ -191,7 +192,7 @@ impl FolderContents<'_> {
             .try_for_each(|segment| remove_foreign(storage, segment))
     }
 
-    /// Deletes empty files whose names lie beyond the end of a cleanly closed log. They would move that end.
+    /// Deletes empty segment files whose base offset lies beyond the end of a cleanly closed log. They would move the log end.
     pub(super) fn remove_empty_beyond(
         &mut self,
         storage: &dyn Storage,

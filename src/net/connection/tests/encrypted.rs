@@ -77,7 +77,7 @@ async fn a_large_frame_takes_one_read_per_batch_and_no_reallocation() {
         assert_eq!(buffer.capacity(), frame);
         assert!(buffer == expected);
     }
-    // One read per record would be 128.
+    // One read per TLS record would take 128 reads.
     assert!(socket.reader().reads <= 10, "{}", socket.reader().reads);
 }
 

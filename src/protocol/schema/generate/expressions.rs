@@ -61,7 +61,7 @@ pub(super) fn default_value(field: &Field) -> String {
     }
 }
 
-/// Whether `self.field` holds anything but its default, as an expression.
+/// The expression that tests whether `self.field` differs from its default.
 pub(super) fn is_set(field: &Field) -> String {
     let name = rust_name(field);
     match (field.default, is_optional(field)) {
@@ -93,7 +93,7 @@ pub(super) fn has_length(kind: &Kind) -> bool {
     )
 }
 
-/// [`default_value`] with its type named, so that a comparison needs no inference.
+/// Like [`default_value`], but with an explicit type, so that a comparison needs no type inference.
 pub(super) fn plain_default(field: &Field) -> String {
     match (&field.kind, field.default) {
         (Kind::Bool, None) => "false".into(),
@@ -107,7 +107,7 @@ pub(super) fn plain_default(field: &Field) -> String {
     }
 }
 
-/// The condition that `version` is within `inner`, given that it is within `outer`. `None` if that always holds.
+/// The expression that tests whether `version` is within `inner`, given that it is within `outer`. `None` if that is always true.
 pub(super) fn condition(inner: Versions, outer: Versions) -> Option<String> {
     let from = inner.min > outer.min;
     let to = inner.max < outer.max;

@@ -68,14 +68,14 @@ impl Task {
                 let end = before.map(|position| position.offset);
                 let position = match partition.truncate_to_leader(epoch, leaders) {
                     Ok(position) => {
-                        // A former leader diverges even if it wrote nothing.
+                        // Warn only if records were removed. A former leader's log is reported as diverging even if that leader wrote nothing.
                         if let Some(end) = end.filter(|end| *end > position.offset) {
                             let (first, last) = (position.offset.0, end.0 - 1);
                             dohle_base::warn!(%partition, first, last, "truncated offsets {first} to {last}, which the leader does not have");
                         }
                         Some(position)
                     }
-                    // It has a new leader, or a refusal to report.
+                    // The partition has a new leader, or must report that it refused the truncation.
                     Err(FollowError::Stale) => {
                         partition.position().filter(|now| Some(*now) != before)
                     }

@@ -152,7 +152,7 @@ fn much_of_one_partition_goes_to_its_own_files() {
     assert_eq!((round.parts.len(), round.files.len()), (0, 2));
     flush_files(round.files, None, &world.metrics);
     assert_eq!(world.high_watermarks(), [2; 2]);
-    // Data that is worth journaling alongside other partitions is not worth it alone.
+    // A write that is journaled in a round with other partitions is flushed directly if its partition is alone.
     world.append_to_all(JOURNAL_LONE_PART_BYTES as usize);
     let mut queued = world.queued();
     let alone = Round::begin(&world.flusher, queued.split_off(1), JOURNAL_LONE_PART_BYTES);
@@ -240,7 +240,7 @@ fn what_the_journal_cannot_take_goes_to_the_files() {
     }
 }
 
-/// The other file's turn would end with nothing written, and the next group would overwrite the data that invalidates older entries.
+/// Switching would leave the other file unwritten, and the next group would overwrite the data that invalidates older entries.
 #[test]
 fn a_group_that_no_file_can_hold_does_not_turn_to_the_other_one() {
     let world = World::new(3, &[]);

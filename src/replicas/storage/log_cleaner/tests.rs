@@ -364,7 +364,7 @@ fn a_stop_ends_a_cleaning_that_waits_for_its_rate() {
         plan: &plan,
         now: NOW,
     };
-    // The throttle does not check any earlier. Its first check then finds the rate far exceeded.
+    // Wait for the throttle's first rate check, which then finds the limit far exceeded.
     while node.cleaner.started.elapsed() < Duration::from_millis(300) {
         std::thread::yield_now();
     }

@@ -1,4 +1,4 @@
-//! Reads the batches of a damaged range from the backup in the bucket, which is a repair's last source.
+//! Reads the batches of a damaged range from the backup in the bucket, which is the last source that a repair tries.
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -43,7 +43,7 @@ impl<'a> Backup<'a> {
         })
     }
 
-    /// `None` if the store fails.
+    /// Returns `None` if the request to the object store fails.
     fn download(&self, offset: Offset) -> Option<Bytes> {
         let remote = self.replicas.partitions.remote_log().get()?;
         let cluster = cluster_directory(&self.replicas.cluster.metadata());
@@ -77,7 +77,8 @@ impl ReplicaSource for Backup<'_> {
             return ReplicaAnswer::Unreachable;
         };
         self.last.replace(Some((offsets, records.clone())));
-        // Only the exact bytes of the local log are accepted, so its transaction index applies.
+        // No list of aborted transactions is needed. The repair accepts only bytes identical to the original local ones, so the local transaction
+        // index still applies.
         let aborted = Vec::new();
         ReplicaAnswer::Records { records, aborted }
     }

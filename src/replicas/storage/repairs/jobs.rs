@@ -20,10 +20,10 @@ use dohle_log::integrity::Skip;
 use dohle_replication::repair::RepairStatus;
 
 pub const MAX_RUNNING_JOBS: usize = 4;
-/// Including the running ones.
+/// The number of jobs that are remembered, including running ones.
 const REMEMBERED_JOBS: usize = 32;
 const ABANDONED_AFTER: Duration = Duration::from_secs(30);
-/// A skip has no effect while a repair holds the segment.
+/// A skip is retried this many times, because it has no effect while a repair holds the segment.
 const SKIP_ATTEMPTS: usize = 50;
 const SKIP_RETRY_AFTER: Duration = Duration::from_millis(200);
 const LISTED_TRANSACTIONS: usize = 20;
@@ -32,13 +32,13 @@ const STOPPING: &str = "the broker is stopping";
 #[derive(Debug)]
 pub enum Task {
     Verify(Vec<Arc<Partition>>),
-    /// The outcome applies to transactions whose own outcome is unknown.
+    /// The `Outcome` is applied to transactions whose real outcome is unknown.
     Skip(Arc<Partition>, OffsetRange, Option<Outcome>),
 }
 
 #[derive(Debug)]
 struct Job {
-    /// Random, so that the id of a job before a restart matches nothing.
+    /// Random, so that a job id from before a restart matches no job.
     id: u64,
     report: Mutex<JobReport>,
     polled: Mutex<Instant>,
@@ -156,7 +156,8 @@ fn verify(
         .sum();
     job.report.lock().total_bytes = total_bytes;
     for partition in partitions {
-        // An operator may have restored the file since the last attempt. The repair's status reports a failure.
+        // Retry the repair, because an operator may have restored the file since the last attempt. Ignore a failure, which the repair's status
+        // reports.
         if partition
             .damage_report()
             .is_some_and(|report| report.status == RepairStatus::NoCopy)
@@ -187,7 +188,7 @@ fn verify(
         };
         let outcome = scrub.run(Offset::ZERO);
         let is_offline = !partition.dir().is_online();
-        // A partition that was deleted or moved to another broker meanwhile is no error.
+        // It is not an error if the partition was deleted or moved to another broker meanwhile.
         let is_gone = !partition.is_online();
         match outcome {
             Ok(false) if repairs.is_stopping() => return Err(STOPPING.to_owned()),

@@ -1,7 +1,7 @@
-//! The thread that looks after damaged replicas: it starts repairs, and tells the fetchers when a follower's role changes.
+//! The thread that handles damaged replicas: it starts repairs, and notifies the fetchers when a follower's role changes.
 //!
-//! A read or the scrubber that finds damage wakes the thread. It also looks at all partitions every few seconds, for damage that the cleaner or
-//! a replica move has found. Repairs run on threads of their own, so that a long one does not delay the decisions about the others.
+//! The thread is woken when a read or the scrubber finds damage. It also checks all partitions every few seconds, for damage that the cleaner or a
+//! replica move has found. Each repair runs on its own thread, so that a long repair does not delay the decisions about other replicas.
 
 mod backup;
 pub mod jobs;
@@ -65,8 +65,8 @@ impl Repairs {
 /// A damaged replica, and the log start that its fetcher last reported to the leader.
 type Watched = (Arc<Partition>, Option<Offset>);
 
-/// Repairs a replica now, and gives up the offsets in `skip` that no reachable replica has.
-/// Blocks, so it must not run on a worker of `runtime`.
+/// Repairs a replica now, and abandons the offsets in `skip` that no reachable replica has. Blocks, so it must not run on a worker thread of
+/// `runtime`.
 pub(crate) fn repair(
     replicas: &Replicas,
     runtime: &Handle,
@@ -92,7 +92,7 @@ pub fn run(replicas: &Replicas, fetchers: &ReplicaFetchers, runtime: &Handle) {
         let (mut next_look, mut wake_at) = (Instant::now(), Instant::now());
         while let Some(has_new_damage) = replicas.repairs.signals.wait(wake_at) {
             if has_new_damage || Instant::now() >= next_look {
-                // A partition that is being opened is not in the table yet.
+                // After new damage, check again soon: the damaged partition may still be opening, and is then not in the table yet.
                 next_look = Instant::now()
                     + if has_new_damage {
                         REVIEW_EVERY

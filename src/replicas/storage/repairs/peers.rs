@@ -1,7 +1,7 @@
 //! Fetches the batches of a damaged range from the partition's other replicas, and then from its remote tier.
 //!
-//! The request is an ordinary Fetch with `REPAIR_REPLICA_ID`. A broker answers it whether or not it leads, up to its log end. An earlier
-//! release takes it for a consumer's, and answers up to its high watermark.
+//! The request is an ordinary Fetch with `REPAIR_REPLICA_ID`. A broker serves it up to its log end, whether or not it is the leader. An earlier
+//! release treats it as a consumer's fetch, and serves it up to the high watermark.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use dohle_protocol::messages::fetch_request::{FetchPartition, FetchTopic, Replic
 use dohle_protocol::messages::fetch_response::PartitionData;
 use dohle_protocol::messages::{BrokerId, FetchRequest};
 
-/// Kafka uses -1 to -3.
+/// The replica id of a repair fetch. It avoids Kafka's special ids, which are -1 to -3.
 pub const REPAIR_REPLICA_ID: NodeId = NodeId(-100);
 pub(super) const FETCH_BYTES: i32 = 4 << 20;
 const READ_COMMITTED: i8 = 1;
@@ -47,7 +47,7 @@ impl Peers<'_> {
             .with_replica_state(
                 ReplicaState::default().with_replica_id(BrokerId(REPAIR_REPLICA_ID.0)),
             )
-            // For the list of aborted transactions.
+            // For a compacted log, use `read_committed` to get the list of aborted transactions.
             .with_isolation_level(if self.partition.config().cleanup_policy.compact {
                 READ_COMMITTED
             } else {
@@ -75,7 +75,7 @@ impl ReplicaSource for Peers<'_> {
         let image = self.replicas.cluster.metadata();
         let topic = image.topic_by_id(self.partition.topic_id);
         let Some(state) = topic.and_then(|topic| topic.partition(self.partition.index)) else {
-            // The topic is deleted, or the metadata is not published yet. Nothing may be given up.
+            // The topic is deleted, or the metadata is not published yet. Return an unreachable replica, so that the repair abandons no offsets.
             return vec![NodeId::NONE];
         };
         let mut others: Vec<NodeId> = state

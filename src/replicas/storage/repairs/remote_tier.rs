@@ -14,7 +14,7 @@ use dohle_log::integrity::ReplicaAnswer;
 use dohle_log::{AbortedTxn, FetchedSlice};
 
 pub(super) const REMOTE_TIER: NodeId = NodeId(OBJECT_STORE);
-/// The download continues after this time, so the next attempt may find it complete.
+/// How long a repair waits for a download. The download continues after this time, so the next attempt may find it complete.
 const DOWNLOAD_WITHIN: Duration = Duration::from_secs(20);
 const POLL_EVERY: Duration = Duration::from_millis(5);
 

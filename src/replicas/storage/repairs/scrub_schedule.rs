@@ -1,13 +1,13 @@
-//! When the background scrubber may take its next step. Pure: the time and the options are inputs.
+//! Decides when the background scrubber may take its next step. Pure: the time and the options are inputs.
 //!
-//! Each step is paid for by a pause after it, so idle time never adds up to a burst. The pause is computed from the current options,
-//! so a change takes effect at once.
+//! Each step is followed by a pause that keeps the scrubber within its rate, so idle time never accumulates into a burst. The pause is computed from
+//! the current options, so a change takes effect at once.
 
 use dohle_base::state_machine::Tick;
 
-/// Leaves the first seconds after a start to the clients.
+/// Delays the first pass, so that it does not compete with clients right after startup.
 const FIRST_PASS_AFTER_MS: u64 = 3_000;
-/// A small broker scrubs for about 1 % of the time.
+/// The pause between passes, as a multiple of a pass's duration. A small broker therefore scrubs for about 1% of the time.
 const PAUSE_PER_PASS_DURATION: u64 = 100;
 const MIN_PAUSE_MS: u64 = 30_000;
 /// Opening a file costs about as much as reading this many bytes.
@@ -152,7 +152,7 @@ mod tests {
     fn a_new_rate_applies_to_the_current_pause() {
         let mut schedule = Schedule::new(Tick(0));
         schedule.on_pass_started(Tick(0));
-        // Idle time has earned no credit.
+        // Idle time does not allow a later burst.
         schedule.on_step(BLOCK, Tick(60_000));
         let due = |bytes_per_second| {
             schedule.due(Limits {

@@ -1,7 +1,7 @@
-//! Reads every segment and index in the background, so that damage in data that no client reads is found while good copies exist.
+//! Reads every segment and index in the background, so that damage in data that no client reads is found while intact copies still exist.
 //!
-//! `scrub_schedule` sets the pace. A pass takes the partitions in random order and starts each at a random segment, so frequent restarts
-//! starve nothing. Files are read without the partition's lock. Findings go to the partition, which starts the repair.
+//! `scrub_schedule` sets the pace. A pass visits the partitions in random order and starts each at a random segment, so that all data gets checked
+//! even if the broker restarts often. Files are read without the partition's lock. Damage is reported to the partition, which starts the repair.
 
 use std::io;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -19,7 +19,7 @@ use dohle_log::integrity::{DamagedRange, SegmentVerifier};
 
 /// How soon a waiting scrubber notices changed options.
 const CHECK_OPTIONS_EVERY_MS: u64 = 1000;
-/// A segment that is replaced this often during its scrub is left to the next pass.
+/// A segment that is replaced this many times while it is being scrubbed is left for the next pass.
 const ATTEMPTS_PER_SEGMENT: usize = 3;
 const INDEX_FILES: u64 = 2;
 
@@ -27,7 +27,7 @@ const INDEX_FILES: u64 = 2;
 pub(super) struct Scrubber {
     is_stopping: Mutex<bool>,
     stopped: Condvar,
-    /// Since the start of the process, including `dohle log verify`.
+    /// The bytes verified since the process started, including those of `dohle log verify`.
     pub bytes: AtomicU64,
     /// When the last background pass ended, in Unix milliseconds; 0 until one has.
     pub last_pass_ms: AtomicI64,
@@ -48,7 +48,7 @@ impl Scrubber {
     }
 }
 
-/// Receives each step and the damage that the log knows of after it. Returns whether to continue.
+/// Called after each step, with the damage that is known in the log at that point. Returns whether to continue.
 pub(super) type OnStep<'a> = &'a mut dyn FnMut(Step, &[DamagedRange]) -> bool;
 
 /// The scrub of one partition.
@@ -107,7 +107,8 @@ impl PartitionScrub<'_> {
             if !self.report(Step { files: 1, bytes }) {
                 return Ok(false);
             }
-            // A finding is dropped if its block has grown meanwhile. The block is sealed then, so a second check is final.
+            // Check the last block again if it has grown meanwhile, because damage found in a growing block is discarded. The block is sealed after
+            // that, so the second check is final.
             match u64::from(next) >= size && verifier.bytes() > size && !has_repeated {
                 true => has_repeated = true,
                 false => position = next,
@@ -122,7 +123,7 @@ impl PartitionScrub<'_> {
 
     fn report(&mut self, step: Step) -> bool {
         self.scrubber.bytes.fetch_add(step.bytes, Ordering::Relaxed);
-        // Read before the repair starts, which may be over in a moment.
+        // Read the damage before starting the repair, which may finish almost immediately.
         let segments = self.partition.with_log(|log| log.damage());
         let damage: Vec<DamagedRange> = segments
             .into_iter()

@@ -36,7 +36,8 @@ pub fn damaged_replicas(replicas: &Replicas) -> Vec<DamagedReplica> {
     damaged
 }
 
-/// The replicas whose repair may need another broker. Waiting does not help those without a copy.
+/// The number of damaged replicas whose repair may need another broker. Excludes replicas for which no intact copy exists, because waiting does not
+/// help them.
 pub fn repairable_replicas(replicas: &Replicas) -> usize {
     damaged_replicas(replicas)
         .iter()

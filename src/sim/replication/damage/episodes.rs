@@ -1,7 +1,7 @@
 //! Damage that random runs rarely or never produce, because it needs retention, transactions or several damaged replicas.
 //!
-//! Each episode starts from the state that a random run has left, and damages chosen files. Retention runs throughout, although no record is old
-//! enough to expire. In addition to the world's checks, a `read_committed` consumer reads each replica from its start.
+//! Each episode is a scripted scenario that starts from the final state of a random run, and damages specific files. Retention runs throughout,
+//! although no record is old enough to expire. In addition to the checks in `world`, a `read_committed` consumer reads each replica from its start.
 
 use std::path::{Path, PathBuf};
 
@@ -100,7 +100,7 @@ impl DamageWorld {
         Ok(world)
     }
 
-    /// Makes sure that the leader knows of its leadership.
+    /// Returns the leader's index, after ensuring that the node knows that it is the leader.
     fn current_leader(&mut self) -> usize {
         let cluster = &mut self.world.cluster;
         let at = cluster.state().leader.0 as usize - 1;
@@ -109,7 +109,7 @@ impl DamageWorld {
         at
     }
 
-    /// Slowly enough for the followers to stay in sync.
+    /// Produces records slowly enough for the followers to stay in sync.
     fn produce(&mut self, records: usize) -> Result<(), String> {
         for _ in 0..records {
             let leader = self.current_leader();
@@ -184,7 +184,7 @@ impl DamageWorld {
         Ok(())
     }
 
-    /// Runs at a time when only a timestamp of zero has expired. The simulated clock starts at 1.
+    /// Applies retention at a time when only a segment with a timestamp of zero would have expired. The simulated clock starts at 1.
     fn apply_retention(&mut self, at: usize) {
         let (Some(partition), Some(path)) = (self.partition(at), self.folder(at)) else {
             return;
@@ -324,7 +324,7 @@ fn no_good_copy(seed: u64, bug: InjectedBug) -> Result<(), String> {
 
 type Episode = fn(u64, InjectedBug) -> Result<(), String>;
 
-/// Each episode with the mistake that it finds, the seed that found it last, and words of the check that fails.
+/// Each episode with the bug that it detects, the seed that last detected the bug, and part of the failing check's message.
 #[rustfmt::skip]
 const EPISODES: [(Episode, InjectedBug, u64, &str); 5] = [
     (lost_first_segment, InjectedBug::LostSegmentExpires, 3, "unexpired records"),
@@ -334,7 +334,7 @@ const EPISODES: [(Episode, InjectedBug, u64, &str); 5] = [
     (no_good_copy, InjectedBug::DamageConfirmsGap, 1, "skips"),
 ];
 
-/// `soak::find` also runs each episode without its mistake.
+/// `soak::find` also runs each episode without the injected bug.
 #[test]
 fn every_mistake_is_found() {
     for (episode, bug, seed, words) in EPISODES {

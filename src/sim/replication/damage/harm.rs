@@ -11,7 +11,7 @@ use dohle_base::disk::storage::{OpenMode, Storage};
 
 const SECTOR_BYTES: usize = 512;
 
-/// The files of a partition's folder and of the log directory around it.
+/// The files in a partition's directory and in the log directory that contains it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Snapshot(BTreeMap<PathBuf, Vec<u8>>);
 
@@ -19,7 +19,7 @@ impl Snapshot {
     pub(super) fn of(disk: &SimDisk, folder: &Path) -> Self {
         let mut files = disk.files_in(folder);
         files.extend(disk.files_in(folder.parent().unwrap()));
-        // The ensemble's simulation covers the directory's identity.
+        // The ensemble simulation tests damage to `meta.properties`.
         files.retain(|path, _| !path.ends_with("meta.properties"));
         Self(files)
     }
@@ -41,9 +41,9 @@ pub(super) struct Harm {
     file: PathBuf,
     kind: Kind,
     position: usize,
-    /// The end of the log may be lost without a trace on this disk.
+    /// Whether the damage may remove the log's tail in a way that this node cannot detect.
     pub(super) may_hide_loss: bool,
-    /// The file ties the log to the directory's checkpoints.
+    /// Whether the file is `partition.metadata`, which associates the log with the log directory's checkpoints.
     pub(super) is_of_identity: bool,
 }
 
@@ -73,7 +73,7 @@ impl Harm {
     ) -> Self {
         put_back(disk, folder, bug);
         let mut files = Snapshot::of(disk, folder).0;
-        // Only a start reads the journal.
+        // The journal is read only at startup.
         files.retain(|path, _| occasion != NodeCondition::Running || !is_named(path, "journal"));
         let is_segment =
             |path: &PathBuf| path.extension().is_some_and(|extension| extension == "log");
@@ -105,7 +105,7 @@ impl Harm {
             Kind::Unreadable,
         ];
         let kind = match chance.pick(&kinds).unwrap() {
-            // A simulated file stays unreadable even where it is overwritten, so this is only for files that are replaced as a whole.
+            // A simulated file stays unreadable even if it is overwritten, so `Unreadable` applies only to files that are replaced as a whole.
             Kind::Unreadable if !is_closed && !is_named(&file, "checkpoint") => Kind::Flipped,
             kind => kind,
         };
@@ -128,7 +128,7 @@ impl Harm {
         if !matches!(kind, Kind::Missing | Kind::Unreadable) {
             overwrite(disk, &file, &bytes);
         }
-        // As after an upgrade, or a job that deletes `*.tmp`.
+        // Sometimes remove the manifest too. It can be missing after an upgrade, or after a job has deleted `*.tmp`.
         if is_closed && occasion != NodeCondition::Running && position.is_multiple_of(3) {
             let manifests = files.keys().filter(|path| is_named(path, "manifest"));
             manifests.for_each(|path| remove(disk, path));
@@ -147,7 +147,7 @@ impl Harm {
     }
 }
 
-/// Removes the protection that a mistake is about.
+/// Reintroduces `bug` by removing the on-disk protection against it.
 fn put_back(disk: &SimDisk, folder: &Path, bug: InjectedBug) {
     for (path, bytes) in Snapshot::of(disk, folder).0 {
         match bug {

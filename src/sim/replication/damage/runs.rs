@@ -1,4 +1,4 @@
-//! A few seeds in every test run, each mistake that must be found, and damage on all replicas at once.
+//! Test entry points: a few seeds for every test run, each bug that must be detected, and damage on all replicas at once.
 
 use super::harm::overwrite;
 use super::{Counts, DamageWorld, InjectedBug};

@@ -1,4 +1,4 @@
-//! Random runs with bad disks, one episode for each fault, and the mutations that the episodes find.
+//! Random runs with faulty disks, one scripted episode for each fault, and the mutations that the episodes detect.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ const MAX_WAIT_MS: u64 = 2 * TIMEOUT_MS;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Network {
     Whole,
-    /// Only clients reach this node.
+    /// Only clients can reach this node.
     CutOff(usize),
     NoEnsemble,
     NoReplication,
@@ -37,7 +37,7 @@ impl HealthWorld {
         Ok(world)
     }
 
-    /// One millisecond in which every node does all that it can.
+    /// Simulates one millisecond, in which every node does all its pending work.
     fn tick(&mut self, network: Network) -> Result<(), String> {
         self.world.cluster.pass(1);
         let first = self.world.cluster.chance.below(NODES as u64) as usize;
@@ -72,7 +72,7 @@ impl HealthWorld {
         Ok(())
     }
 
-    /// The same for some time, in which the producer must not wait long.
+    /// Calls `tick` for `ms` milliseconds, and checks that the producer never waits long.
     fn serve(&mut self, ms: u64, network: Network) -> Result<(), String> {
         for _ in 0..ms {
             self.tick(network)?;
@@ -124,7 +124,7 @@ fn one_bad_disk(world: &mut HealthWorld) -> Result<(), String> {
     world.recover()
 }
 
-/// They become slow at slightly different times, hang together, and recover together.
+/// The disks become slow at slightly different times, hang together, and recover together.
 fn equally_slow_disks(world: &mut HealthWorld) -> Result<(), String> {
     let typical_ms = world.world.cluster.chance.between(4, TIMEOUT_MS / 5);
     let before = world.world.cluster.state();
@@ -160,7 +160,7 @@ fn one_full_disk(world: &mut HealthWorld) -> Result<(), String> {
 }
 
 fn cut_off_leader(world: &mut HealthWorld) -> Result<(), String> {
-    // Replication alone keeps a leader in office.
+    // Without the ensemble, a leader keeps serving as long as its followers replicate from it.
     world.serve(3 * SESSION_MS, Network::NoEnsemble)?;
     world.serve(5, Network::Whole)?;
     world.serve(SESSION_MS, Network::CutOff(0))?;
@@ -188,7 +188,7 @@ fn silent_followers(world: &mut HealthWorld) -> Result<(), String> {
     world.recover()
 }
 
-/// The former rule: a replica whose log reaches the high watermark is in sync.
+/// For a mutation: treats a replica as in sync as soon as its log reaches the high watermark.
 fn rejoin_by_last_offset(cluster: &mut Cluster) {
     let offsets = |id: NodeId| {
         let partition = cluster.nodes[id.0 as usize - 1].partition.as_ref();
@@ -229,7 +229,7 @@ fn reassignment(replicas: &[i32]) -> Command {
 }
 
 fn planned_handovers(world: &mut HealthWorld) -> Result<(), String> {
-    // The third one removes the leader.
+    // The third reassignment removes the leader.
     for replicas in [&[2, 1, 3][..], &[3, 2, 1], &[2, 1], &[1, 2, 3]] {
         world.plan(reassignment(replicas));
         let ms = world.world.cluster.chance.between(50, 60);
@@ -245,7 +245,7 @@ fn planned_handovers(world: &mut HealthWorld) -> Result<(), String> {
     recover_without_duplicates(world)
 }
 
-/// The election has nothing to do when it is planned, and replaces the leader when it is decided.
+/// A preferred leader election changes nothing at the time it is planned, but replaces the leader by the time the controller executes it.
 fn overtaken_election(world: &mut HealthWorld) -> Result<(), String> {
     for replicas in [[2, 1, 3], [1, 2, 3]] {
         let delay_ms = world.world.cluster.chance.between(3, 10);
@@ -257,7 +257,7 @@ fn overtaken_election(world: &mut HealthWorld) -> Result<(), String> {
     recover_without_duplicates(world)
 }
 
-/// Two commands pause broker 1. The election then has nothing to do, while the reassignment is still on its way.
+/// Two commands pause appends on broker 1. The election then turns out to change nothing, while the reassignment is still in flight.
 fn overlapping_handovers(world: &mut HealthWorld) -> Result<(), String> {
     world.plan(reassignment(&[2, 1, 3]));
     world.serve(10, Network::Whole)?;
@@ -288,7 +288,7 @@ fn recover_without_duplicates(world: &mut HealthWorld) -> Result<(), String> {
 
 type Episode = fn(&mut HealthWorld) -> Result<(), String>;
 
-/// With the mutation that it finds, and the words by which it does.
+/// Each episode with the mutation that it detects, and part of the failing check's message.
 #[rustfmt::skip]
 const EPISODES: [(Episode, HealthMutation, &str); 8] = [
     (one_bad_disk, HealthMutation::IgnoreStalls, "the producer waits"),
@@ -305,7 +305,7 @@ fn play(episode: Episode, seed: u64, mutation: HealthMutation) -> Result<(), Str
     episode(&mut HealthWorld::calm(seed, mutation)?)
 }
 
-/// Bad disks on one node at a time and planned handovers, together with the cluster's own faults. Returns the number of reports.
+/// Injects disk faults on one node at a time and planned handovers, in addition to the cluster's own faults. Returns the number of reports.
 fn random_run(seed: u64) -> Result<usize, String> {
     let cluster = Cluster::new(Chance::new(seed), true, Mutation::None);
     let cluster = match seed % 2 {

@@ -67,7 +67,7 @@ fn last_offset(log: &PartitionLog) -> Option<i64> {
     entry.batches.back().map(|batch| batch.last_offset.0)
 }
 
-/// Calls `check` with the log that each crash from step `first` on leaves, after one and after two recoveries.
+/// Simulates a crash at each step from `first` on. Calls `check` with the resulting log after one recovery, and again after a second.
 fn after_each_crash(disk: &CrashStorage, first: usize, check: impl Fn(&PartitionLog, &str)) {
     for step in first..=disk.steps() {
         let seeded = (1..=4).map(|seed| CrashOutcome::Seed(seed * 7919 + step as u64));
@@ -126,7 +126,7 @@ fn a_restart_and_its_producers_become_durable_together() {
     let (_, _leader_logs, mut leader) = tiered(&[DIR]);
     fill(&mut leader, 5);
     produce(&mut leader, 0);
-    // The replica must not depend on this batch, which it may never receive.
+    // The replica's producer state must not include this batch, which it may never receive.
     produce(&mut leader, 1);
     let (disk, logs, mut log) = tiered(&[DIR]);
     fill(&mut log, 2);
