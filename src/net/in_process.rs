@@ -54,7 +54,7 @@ pub async fn serve(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
         let shutdown = shutdown.clone();
         connections.spawn(async move {
             let closed = connection.serve(shutdown).await;
-            report(&node, &*listener, PEER, &closed, &bad_input);
+            report(&node, &listener, PEER, &closed, &bad_input);
         });
     }
     drop(backlog);

@@ -306,7 +306,7 @@ impl Listener {
         }
         let admission = match self
             .counts
-            .admit(peer.ip(), &config, &*self.name, &self.own.open)
+            .admit(peer.ip(), &config, &self.name, &self.own.open)
         {
             Ok(admission) => admission,
             Err(Exceeded { limit, at_most }) => {
@@ -352,13 +352,7 @@ impl Listener {
                 }
                 Err(closed) => login_audit::rejected(&node.hooks, &listener, peer, closed),
             };
-            report(
-                &node,
-                &*listener,
-                peer,
-                &closed,
-                &admission.counts.bad_input,
-            );
+            report(&node, &listener, peer, &closed, &admission.counts.bad_input);
             drop(admission);
         });
     }

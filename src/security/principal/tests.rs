@@ -268,6 +268,8 @@ fn a_server_is_who_has_the_key_of_its_process() {
 
 /// The files that create a principal, and the number of places in each. Add a test for any new place before listing it here.
 const MADE_IN: [(&str, usize); 12] = [
+    // Used only to look up permissions, never as a client's identity: `the_right_of_a_server_is_that_of_its_certificates_user`.
+    ("ensemble/zab_link/gate.rs", 1),
     // The principal is created only for a comparison.
     ("net/connection.rs", 1),
     // Tested by `whoever_logs_in_by_http_is_a_user`.
@@ -281,8 +283,6 @@ const MADE_IN: [(&str, usize); 12] = [
     ("net/listener_security.rs", 2),
     // The principal is created only for a comparison. `tests/broker/login.rs` tests re-authentication.
     ("net/login.rs", 1),
-    // Used only to look up permissions, never as a client's identity: `the_right_of_a_server_is_that_of_its_certificates_user`.
-    ("ensemble/zab_link/gate.rs", 1),
     ("security/delegation_token.rs", 1),
     // Tested by `valid_variations_are_accepted`.
     ("security/kerberos.rs", 1),
