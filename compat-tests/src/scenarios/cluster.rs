@@ -304,18 +304,28 @@ fn quorum(_shared: &str) -> Result<()> {
     ];
     let by_controller = tools::ok(tools::METADATA_QUORUM, &args, "")?;
     ensure!(by_controller.contains("Leader"), "{by_controller}");
-    let replication = describe("--replication")?;
-    let count = |text: &str, word: &str| text.lines().filter(|line| line.contains(word)).count();
-    ensure!(
-        count(&replication, "Leader") == 1 && count(&replication, "Follower") == 2,
-        "{replication}"
-    );
+    // The tool asks any node, and that node may not have applied the last change yet.
+    let wait_for_roles = |followers: usize, observers: usize| {
+        let mut replication = String::new();
+        let outcome = wait::until("the tool shows the roles", wait::SOON, || {
+            replication = describe("--replication")?;
+            let count = |role: &str| {
+                replication
+                    .lines()
+                    .filter(|line| line.contains(role))
+                    .count()
+            };
+            let counts = ["Leader", "Follower", "Observer"].map(count);
+            Ok((counts == [1, followers, observers]).then_some(()))
+        });
+        outcome.context(replication)
+    };
+    wait_for_roles(2, 0)?;
 
     // A fourth node joins as an observer, becomes a voter, and is demoted again.
     let listener = free_port()?;
     let observer = cluster.join(4, listener, &[])?;
-    let replication = describe("--replication")?;
-    ensure!(count(&replication, "Observer") == 1, "{replication}");
+    wait_for_roles(2, 1)?;
     let properties = observer.data_dir().join("controller.properties");
     fs::write(
         &properties,
@@ -333,8 +343,7 @@ fn quorum(_shared: &str) -> Result<()> {
         "add-controller",
     ];
     tools::ok(tools::METADATA_QUORUM, &args, "")?;
-    let replication = describe("--replication")?;
-    ensure!(count(&replication, "Follower") == 3, "{replication}");
+    wait_for_roles(3, 0)?;
     let meta = fs::read_to_string(observer.data_dir().join("meta.properties"))?;
     let directory = meta
         .lines()
@@ -350,10 +359,5 @@ fn quorum(_shared: &str) -> Result<()> {
         directory,
     ];
     tools::ok(tools::METADATA_QUORUM, &args, "")?;
-    let replication = describe("--replication")?;
-    ensure!(
-        count(&replication, "Follower") == 2 && count(&replication, "Observer") == 1,
-        "{replication}"
-    );
-    Ok(())
+    wait_for_roles(2, 1)
 }

@@ -173,8 +173,10 @@ fn growth(_: &str) -> Result<()> {
     crate::spoken::shown(&second.address, "_schemas", |partition| {
         partition.in_sync == 2
     })?;
-    ensure!(!explain().contains("_schemas"), "{}", explain());
-    Ok(())
+    // A finding about a full disk would also name the topic.
+    wait::until("the finding is gone", wait::SOON, || {
+        Ok((!explain().contains("_schemas has only")).then_some(()))
+    })
 }
 
 fn foreign_topic(_: &str) -> Result<()> {
