@@ -197,7 +197,7 @@ pub(crate) fn mark(
             kept.map(|line| format!("{line}\n")).collect()
         }
     };
-    let id = dir.id().unwrap_or_else(|| TopicId(Uuid::new_v4()));
+    let id = dir.id().unwrap_or_else(new_directory_id);
     let cluster = new_cluster.map_or(String::new(), |id| format!("cluster.id={id}\n"));
     let node = match dir.meta {
         Some(_) => String::new(),
@@ -207,6 +207,16 @@ pub(crate) fn mark(
     let path = dir.path.join(META_PROPERTIES);
     write_atomically(storage, &path, text.as_bytes()).map_err(OpenError::at(&path))?;
     Ok(id)
+}
+
+/// The id never starts with a dash, because the `kafka-*` tools would parse it as an option.
+fn new_directory_id() -> TopicId {
+    loop {
+        let id = TopicId(Uuid::new_v4());
+        if !id.to_string().starts_with('-') {
+            return id;
+        }
+    }
 }
 
 #[cfg(test)]
