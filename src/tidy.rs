@@ -38,6 +38,7 @@ const FORBIDDEN_IN_MACHINES: &[&str] = &[
     "SystemTime",
     "rand::",
     "Uuid::new_v4",
+    "random_uuid",
     "HashMap",
     "HashSet",
 ];

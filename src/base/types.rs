@@ -149,6 +149,17 @@ impl TopicId {
     }
 }
 
+/// A random id for a cluster, topic, directory, member, client or token. Its text form has no dash, because a command line would parse an id that
+/// starts with one as an option. State machines do not call this: they receive ids as inputs.
+pub fn random_uuid() -> Uuid {
+    loop {
+        let id = Uuid::new_v4();
+        if !TopicId(id).to_string().contains('-') {
+            return id;
+        }
+    }
+}
+
 /// Kafka's format for ids: URL-safe base64 without padding.
 impl fmt::Display for TopicId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -264,6 +275,14 @@ mod tests {
         let zxid = Zxid::new(7, 42);
         assert_eq!((zxid.epoch(), zxid.counter()), (7, 42));
         assert!(Zxid::new(8, 0) > Zxid::new(7, u32::MAX));
+    }
+
+    #[test]
+    fn random_ids_have_no_dash() {
+        for _ in 0..1000 {
+            let text = TopicId(random_uuid()).to_string();
+            assert!(!text.contains('-'), "{text}");
+        }
     }
 
     #[test]

@@ -5,13 +5,12 @@
 
 use kafka_protocol::messages::{CreateDelegationTokenRequest, CreateDelegationTokenResponse};
 use ring::rand::{SecureRandom, SystemRandom};
-use uuid::Uuid;
 
 use crate::RequestContext;
 use crate::groups::group_text::wire;
 use crate::submit::{submit, unexpected};
 use dohle_base::error::ErrorCode;
-use dohle_base::types::TopicId;
+use dohle_base::types::{TopicId, random_uuid};
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::delegation_tokens::TokenCommand;
 use dohle_controller::security_changes::{SecurityCommand, SecurityReply};
@@ -123,7 +122,7 @@ async fn create(
         _ => config.delegation_token_max_lifetime_ms,
     };
     let max_ms = now_ms.saturating_add(lifetime_ms);
-    let id = TopicId(Uuid::new_v4()).to_string();
+    let id = TopicId(random_uuid()).to_string();
     let password = password(secret.text(), &id);
     let mut salt = [0; 16];
     let filled = SystemRandom::new().fill(&mut salt);

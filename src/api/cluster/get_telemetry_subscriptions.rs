@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use crate::RequestContext;
 use crate::groups::group_text::wire;
-use dohle_base::types::TopicId;
+use dohle_base::types::{TopicId, random_uuid};
 use dohle_runtime::clients::client_metrics::Client;
 use dohle_runtime::monotonic_clock;
 
@@ -22,7 +22,7 @@ pub(crate) async fn handle(
     request: GetTelemetrySubscriptionsRequest,
 ) -> GetTelemetrySubscriptionsResponse {
     let id = match request.client_instance_id {
-        id if id.is_nil() => Uuid::new_v4(),
+        id if id.is_nil() => random_uuid(),
         id => id,
     };
     let (image, client) = (ctx.node.metadata(), client(&ctx, id));

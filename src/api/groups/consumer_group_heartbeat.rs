@@ -10,12 +10,11 @@ use kafka_protocol::messages::consumer_group_heartbeat_response::{
     Assignment, TopicPartitions as WirePartitions,
 };
 use kafka_protocol::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
-use uuid::Uuid;
 
 use super::group_text::{client_host, shared, shared_option, wire};
 use crate::RequestContext;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::TopicId;
+use dohle_base::types::{TopicId, random_uuid};
 use dohle_controller::features::GROUP_VERSION;
 use dohle_group::assignor::Assignor;
 use dohle_group::command::{ConsumerGroupHeartbeat, ConsumerGroupHeartbeatReply, Reply, Request};
@@ -152,7 +151,7 @@ fn translate(
         sees: Visibility(Arc::new(move |topic| {
             seen_by.authorize(Operation::Describe, ResourceType::Topic, topic)
         })),
-        fresh_id: Uuid::new_v4(),
+        fresh_id: random_uuid(),
     }
 }
 

@@ -15,6 +15,7 @@ use super::group_text::{
 };
 use crate::RequestContext;
 use dohle_base::error::ErrorCode;
+use dohle_base::types::random_uuid;
 use dohle_group::command::{JoinGroup, JoinGroupReply, Reply, Request};
 use dohle_security::Operation;
 
@@ -22,7 +23,7 @@ pub(crate) async fn handle(ctx: RequestContext, request: JoinGroupRequest) -> Jo
     let join = JoinGroup {
         client_id: ctx.client_id().into(),
         client_host: client_host(ctx.client.ip()),
-        fresh_id: Uuid::new_v4(),
+        fresh_id: random_uuid(),
         ..translate(&request, ctx.version)
     };
     let group_id = join.group_id.clone();

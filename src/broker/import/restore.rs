@@ -33,7 +33,7 @@ use super::{Result, alone, at, begin, check_target};
 use dohle_base::config::{self, BrokerConfig, ConfigOverrides, Origin, TopicConfig};
 use dohle_base::disk::log_dir::{IMPORTING, META_PROPERTIES};
 use dohle_base::logging::LogLevels;
-use dohle_base::types::{NodeId, PartitionId, ProducerId, TopicId, Zxid};
+use dohle_base::types::{NodeId, PartitionId, ProducerId, TopicId, Zxid, random_uuid};
 use dohle_controller::command::{Command, ConfigEntry};
 use dohle_controller::links::{LinkCommand, MirrorTopic};
 use dohle_controller::records::{ConfigRecord, ConfigResourceType, ProducerIdsRecord};
@@ -230,8 +230,7 @@ impl<'a> Restore<'a> {
         let cluster_id = match &config.cluster_id {
             Some(id) => id.clone(),
             None if plan.is_whole => plan.metadata.saved.cluster_id.clone(),
-            // Kafka's tools would take an id that starts with a dash for a flag.
-            None => TopicId(uuid::Uuid::from_u128(rand::random::<u128>() >> 1)).to_string(),
+            None => TopicId(random_uuid()).to_string(),
         };
         let temporary = self.temporary_config(&cluster_id)?;
         let runtime = dohle_runtime::build(2).map_err(|error| error.to_string())?;

@@ -5,10 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::TopicId;
+use dohle_base::types::{TopicId, random_uuid};
 use dohle_client::{Client, ClientError, Refusal, To};
 use dohle_protocol::messages::share_acknowledge_request::{AcknowledgePartition, AcknowledgeTopic};
 use dohle_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
@@ -59,7 +57,7 @@ impl<'a> ShareMember<'a> {
             group,
             topic,
             topic_id: TopicId::ZERO,
-            id: text(&URL_SAFE_NO_PAD.encode(rand::random::<[u8; 16]>())),
+            id: text(&TopicId(random_uuid()).to_string()),
             epoch: 0,
             next_heartbeat: Instant::now(),
             assignment: BTreeSet::new(),

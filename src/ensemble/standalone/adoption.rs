@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dohle_base::config::BrokerConfig;
-use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId, TopicPartition};
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId, TopicPartition, random_uuid};
 use dohle_controller::command::ConfigEntry;
 use dohle_controller::records::{ConfigResourceType, RemoveTopicRecord};
 use dohle_controller::salvage::{Draft, TopicOnDisk};
@@ -322,8 +322,7 @@ impl RecoveredNode {
         // Keep the topic id if possible, because committed offsets refer to it. A deleted tiered topic needs a new id, because its remote tier is
         // being purged.
         let id = match old_id.is_zero() || name != old_name || !is_known && draft.has_tier(old_id) {
-            // Kafka's tools would take an id that starts with a dash for a flag.
-            true => TopicId(uuid::Uuid::from_u128(rand::random::<u128>() >> 1)),
+            true => TopicId(random_uuid()),
             false => old_id,
         };
         let mut evidence = self.evidence(folders, draft);

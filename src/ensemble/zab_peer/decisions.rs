@@ -15,7 +15,7 @@ use super::leader_requests::{
     AddVoter, LeaderRequest, LeaderResponse, Quorum, Relayed, RemoveVoter, Submitter,
 };
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{NodeId, TopicId, Zxid};
+use dohle_base::types::{NodeId, TopicId, Zxid, random_uuid};
 use dohle_controller::command::{ApiError, Command, FormatCluster};
 use dohle_controller::handover::{LeadershipTerm, check_drained};
 use dohle_controller::lease;
@@ -206,7 +206,7 @@ impl Driver {
             &self.speculative,
             command,
             &mut Environment {
-                new_id: &mut new_id,
+                new_id: &mut random_uuid,
                 schema: &*self.options.schema,
                 settings: &self.options.settings,
                 mutations: Mutations::new(&mut self.buckets, now),
@@ -270,7 +270,7 @@ impl Driver {
             return Ok(false);
         }
         let wanted = self.options.wanted_cluster.clone();
-        let cluster_id = wanted.unwrap_or_else(|| TopicId(new_id()).to_string());
+        let cluster_id = wanted.unwrap_or_else(|| TopicId(random_uuid()).to_string());
         dohle_base::info!("formatted the new cluster {cluster_id}");
         let command = Command::FormatCluster(FormatCluster {
             cluster_id,
@@ -330,16 +330,6 @@ fn decode_request(payload: &[u8]) -> Option<(Uuid, LeaderRequest)> {
     let (incarnation, asked) = payload.split_at_checked(16)?;
     let incarnation = Uuid::from_slice(incarnation).ok()?;
     Some((incarnation, minicbor::decode(asked).ok()?))
-}
-
-/// A random id. Like Kafka's, it has no dash, which a command line could mistake for an option.
-fn new_id() -> Uuid {
-    loop {
-        let id = Uuid::new_v4();
-        if !TopicId(id).to_string().contains('-') {
-            return id;
-        }
-    }
 }
 
 #[cfg(test)]

@@ -6,14 +6,12 @@
 
 use std::path::{Path, PathBuf};
 
-use uuid::Uuid;
-
 use super::checkpoint;
 use super::log_manager::{OpenError, ZAB_DIR};
 use super::replica_store::is_file_systems_own;
 use dohle_base::disk::log_dir::{IMPORTING, META_PROPERTIES};
 use dohle_base::disk::storage::{Storage, write_atomically};
-use dohle_base::types::{NodeId, TopicId};
+use dohle_base::types::{NodeId, TopicId, random_uuid};
 
 /// Entries that only Kafka creates: its metadata log, and the file that `kafka-storage.sh format` writes for the first start.
 const KAFKAS_OWN: [&str; 2] = ["__cluster_metadata-0", "bootstrap.checkpoint"];
@@ -197,7 +195,7 @@ pub(crate) fn mark(
             kept.map(|line| format!("{line}\n")).collect()
         }
     };
-    let id = dir.id().unwrap_or_else(new_directory_id);
+    let id = dir.id().unwrap_or_else(|| TopicId(random_uuid()));
     let cluster = new_cluster.map_or(String::new(), |id| format!("cluster.id={id}\n"));
     let node = match dir.meta {
         Some(_) => String::new(),
@@ -207,16 +205,6 @@ pub(crate) fn mark(
     let path = dir.path.join(META_PROPERTIES);
     write_atomically(storage, &path, text.as_bytes()).map_err(OpenError::at(&path))?;
     Ok(id)
-}
-
-/// The id never starts with a dash, because the `kafka-*` tools would parse it as an option.
-fn new_directory_id() -> TopicId {
-    loop {
-        let id = TopicId(Uuid::new_v4());
-        if !id.to_string().starts_with('-') {
-            return id;
-        }
-    }
 }
 
 #[cfg(test)]
