@@ -55,6 +55,7 @@ impl OurLog {
             log_start: Offset(opening.log_start),
             clean: opening.clean,
             has_journal: false,
+            was_compacted: false,
         };
         Ok(open(Arc::new(RealStorage), dir, opened, &|_| {})?)
     }

@@ -89,6 +89,7 @@ fn open_log(storage: &Arc<dyn Storage>, dir: &Path) -> io::Result<PartitionLog> 
         log_start: Offset::ZERO,
         clean: true,
         has_journal: false,
+        was_compacted: false,
     };
     open(Arc::clone(storage), dir, open_log, &|_| {})
 }

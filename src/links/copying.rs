@@ -640,11 +640,12 @@ impl Copying {
         let (partition, here) = (Arc::clone(&followed.partition), followed.here);
         let partitions = Arc::clone(&self.node.partitions);
         let begun = tokio::task::spawn_blocking(move || {
-            partitions.start_again(vec![Beginning {
+            let beginning = Beginning {
                 partition: Arc::clone(&partition),
                 leader_epoch: here,
                 offset,
-            }]);
+            };
+            partitions.restart_logs(vec![beginning], &HashMap::new());
             let taken = sent.map(|data| {
                 partition.append_from_source(from(&data, (here, offset)), wall_clock())
             });

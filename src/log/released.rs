@@ -6,7 +6,16 @@ use std::io;
 
 use dohle_base::types::{Offset, TimestampMs};
 
-use crate::{FilesToDelete, PartitionLog, TimestampOffset};
+use crate::{FilesToDelete, LogManager, PartitionLog, TimestampOffset};
+
+impl LogManager {
+    /// Deletes the renamed files whose delay has expired.
+    pub fn remove_doomed(&self, now: TimestampMs) {
+        for store in self.stores() {
+            store.remove_doomed(|remove_at| remove_at <= now, || true);
+        }
+    }
+}
 
 impl PartitionLog {
     pub fn delete_old_segments(

@@ -62,6 +62,7 @@ pub fn open_log(config: LogConfig, clean: bool, recovery_point: i64) -> OpenLog 
         log_start: Offset::ZERO,
         clean,
         has_journal: true,
+        was_compacted: false,
     }
 }
 

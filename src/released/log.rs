@@ -9,11 +9,40 @@ pub use dohle_log::{
     AbortedTxn, Admitted, AppendError, AppendInfo, CheckpointDraft, CheckpointKind,
     CompactionConfig, CopyBounds, CutLog, FetchedSlice, FilesToDelete as DoomedFiles, FlushPoint,
     FlushWork, FoundLog, Journal, JournalError, JournalPart, LeaderEpochCache, LogConfig,
-    LogManager, NewTransaction, NotCached, OpenError, OpenLog, PartitionLog, ProducerEntry,
+    LogManager, NewTransaction, NotCached, OpenError, PartitionLog, ProducerEntry,
     ProducerStateManager, ReadError, Reads, RecordProblem, RecoveryProgress, ReplicaStore,
     TimeSearch, TimestampOffset, Urgency, Validated, VerificationGuard, ZAB_DIR, can_be_moved,
-    open,
 };
+
+#[derive(Debug, Clone)]
+pub struct OpenLog {
+    pub topic_partition: super::types::TopicPartition,
+    pub topic_id: super::types::TopicId,
+    pub config: LogConfig,
+    pub recovery_point: super::types::Offset,
+    pub log_start: super::types::Offset,
+    pub clean: bool,
+    pub has_journal: bool,
+}
+
+pub fn open(
+    storage: std::sync::Arc<dyn storage::Storage>,
+    dir: &std::path::Path,
+    open: OpenLog,
+    progress: &dyn Fn(u64),
+) -> std::io::Result<PartitionLog> {
+    let open = dohle_log::OpenLog {
+        topic_partition: open.topic_partition,
+        topic_id: open.topic_id,
+        config: open.config,
+        recovery_point: open.recovery_point,
+        log_start: open.log_start,
+        clean: open.clean,
+        has_journal: open.has_journal,
+        was_compacted: false,
+    };
+    dohle_log::open(storage, dir, open, progress)
+}
 
 pub fn validate<'a>(
     records: &'a [u8],

@@ -2,15 +2,34 @@
 //!
 //! They belong in the facade of the `dohle` crate, but Rust allows inherent methods only in the crate of their type.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
+use dohle_replication::fetcher::{FollowedPartition, Position};
 use dohle_replication::quota::Throttled;
 use dohle_replication::replicas::FollowerFetch;
 
 use crate::partition::Partition;
+use crate::partition::following::{FollowError, FromLeader, OnDisk};
+use crate::partitions::Partitions;
+use crate::storage::checkpoints::Beginning;
+
+impl Partitions {
+    pub fn start_again(&self, logs: Vec<Beginning>) -> Vec<(FollowedPartition, Option<Position>)> {
+        self.restart_logs(logs, &HashMap::new())
+    }
+}
 
 impl Partition {
+    pub fn append_from_leader(
+        self: &Arc<Self>,
+        sent: FromLeader<'_>,
+        now: TimestampMs,
+    ) -> Result<(Position, Option<OnDisk>), FollowError> {
+        self.append_fetched(sent, None, now)
+    }
+
     pub fn on_follower_fetch(self: &Arc<Self>, fetch: FollowerFetch) -> (Throttled, bool) {
         self.on_pipelined_fetch(fetch, None)
     }

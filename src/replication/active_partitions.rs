@@ -95,7 +95,7 @@ mod tests {
             by_id,
             from_follower,
         };
-        match cache.begin(request, now) {
+        match cache.begin_fetch(request, now) {
             Begun::Incremental(session) => session,
             other => panic!("{other:?}"),
         }

@@ -160,7 +160,7 @@ impl FetchSession {
     }
 
     /// Reorders the partitions before the next fetch.
-    fn take_turns(&mut self) {
+    pub(crate) fn take_turns(&mut self) {
         if !self
             .partitions
             .values()
@@ -254,16 +254,8 @@ impl SessionCache {
         self.evictions
     }
 
-    pub fn begin(&mut self, request: SessionRequest, now: TimestampMs) -> Begun {
-        let mut begun = self.begin_unordered(request, now);
-        if let Begun::Incremental(session) = &mut begun {
-            session.take_turns();
-        }
-        begun
-    }
-
-    /// Like `begin`, but does not sort the session, for a fetch that reads only its `ActivePartitions`.
-    pub fn begin_unordered(&mut self, request: SessionRequest, now: TimestampMs) -> Begun {
+    /// Finds or closes the session of a fetch request. Does not sort the session, because a fetch reads only its `ActivePartitions`.
+    pub fn begin_fetch(&mut self, request: SessionRequest, now: TimestampMs) -> Begun {
         match request.epoch {
             FINAL_EPOCH => {
                 self.remove(request.session_id);
@@ -515,7 +507,7 @@ mod tests {
     fn only_news_is_told() {
         let mut cache = SessionCache::new(10);
         let id = open(&mut cache, &["a", "b"], 0);
-        let mut session = incremental(cache.begin(request(id, 1, vec![]), TimestampMs(1)));
+        let mut session = incremental(cache.begin_fetch(request(id, 1, vec![]), TimestampMs(1)));
         assert!(!session.tell(&key("a", 0), state(5, false)));
         assert!(session.tell(&key("b", 0), state(6, false)));
         assert!(!session.tell(&key("b", 0), state(6, false)));
@@ -537,17 +529,17 @@ mod tests {
         let id = open(&mut cache, &["a"], 0);
         let now = TimestampMs(1);
         assert_eq!(
-            refused(cache.begin(request(id + 1, 1, vec![]), now)),
+            refused(cache.begin_fetch(request(id + 1, 1, vec![]), now)),
             ErrorCode::FetchSessionIdNotFound
         );
         assert_eq!(
-            refused(cache.begin(request(id, 2, vec![]), now)),
+            refused(cache.begin_fetch(request(id, 2, vec![]), now)),
             ErrorCode::InvalidFetchSessionEpoch
         );
-        let session = incremental(cache.begin(request(id, 1, vec![]), now));
+        let session = incremental(cache.begin_fetch(request(id, 1, vec![]), now));
         // While the first fetch waits, a second one on the same session is rejected.
         assert_eq!(
-            refused(cache.begin(request(id, 2, vec![]), now)),
+            refused(cache.begin_fetch(request(id, 2, vec![]), now)),
             ErrorCode::InvalidFetchSessionEpoch
         );
         cache.finish(session);
@@ -556,7 +548,7 @@ mod tests {
             ..request(id, 2, vec![])
         };
         assert_eq!(
-            refused(cache.begin(by_id, now)),
+            refused(cache.begin_fetch(by_id, now)),
             ErrorCode::FetchSessionTopicIdError
         );
         assert_eq!(next_epoch(i32::MAX), 1);
@@ -631,14 +623,14 @@ mod tests {
     fn closing_and_reopening_drop_the_old_session() {
         let mut cache = SessionCache::new(10);
         let id = open(&mut cache, &["a"], 0);
-        let closed = cache.begin(
+        let closed = cache.begin_fetch(
             request(id, FINAL_EPOCH, vec![(key("a", 0), ask(1))]),
             TimestampMs(1),
         );
         assert!(matches!(closed, Begun::Sessionless(p) if p.len() == 1));
         assert!(cache.is_empty());
         let id = open(&mut cache, &["a"], 0);
-        let reopened = cache.begin(request(id, INITIAL_EPOCH, vec![]), TimestampMs(1));
+        let reopened = cache.begin_fetch(request(id, INITIAL_EPOCH, vec![]), TimestampMs(1));
         assert!(matches!(reopened, Begun::Full(_)));
         assert!(cache.is_empty());
     }
@@ -662,9 +654,10 @@ mod tests {
         assert!(!cache.sessions.contains_key(&first));
         // A consumer never evicts an active follower, regardless of size. An old session that is still in use is evicted by a larger one.
         let later = EVICTION_MS + 15;
-        let session = incremental(cache.begin(request(second, 1, vec![]), TimestampMs(later)));
+        let session =
+            incremental(cache.begin_fetch(request(second, 1, vec![]), TimestampMs(later)));
         cache.finish(session);
-        let session = cache.begin(
+        let session = cache.begin_fetch(
             SessionRequest {
                 from_follower: true,
                 ..request(follower, 1, vec![])
@@ -686,7 +679,7 @@ mod tests {
     fn an_evicted_session_does_not_come_back() {
         let mut cache = SessionCache::new(1);
         let id = open(&mut cache, &["a"], 0);
-        let session = incremental(cache.begin(request(id, 1, vec![]), TimestampMs(0)));
+        let session = incremental(cache.begin_fetch(request(id, 1, vec![]), TimestampMs(0)));
         let other = open(&mut cache, &["b"], EVICTION_MS + 1);
         assert_ne!(other, 0);
         cache.finish(session);

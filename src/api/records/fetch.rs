@@ -88,7 +88,7 @@ pub(crate) async fn handle(
             ctx.node
                 .fetch_sessions
                 .lock()
-                .begin_unordered(session_fetch, ctx.node.now())
+                .begin_fetch(session_fetch, ctx.node.now())
         }
         None => ctx
             .node

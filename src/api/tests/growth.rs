@@ -175,7 +175,7 @@ async fn a_fetch_session_forgets_many_partitions() {
         by_id: true,
         from_follower: false,
     };
-    let begun = quickly(async { sessions.begin(request, TimestampMs(0)) }).await;
+    let begun = quickly(async { sessions.begin_fetch(request, TimestampMs(0)) }).await;
     let Begun::Incremental(session) = begun else {
         panic!("{begun:?}")
     };

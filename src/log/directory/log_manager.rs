@@ -339,17 +339,10 @@ impl LogManager {
         }
     }
 
-    /// Deletes the renamed files whose delay has expired.
-    pub fn remove_doomed(&self, now: TimestampMs) {
-        for store in &self.stores {
-            store.remove_doomed(|remove_at| remove_at <= now);
-        }
-    }
-
     /// Deletes all renamed files in a directory without waiting for the delay, because its disk is full.
     pub fn remove_doomed_in(&self, dir: &LogDir) {
         if let Ok(store) = self.store_of(dir.path()) {
-            store.remove_doomed(|_| true);
+            store.remove_doomed(|_| true, || true);
         }
     }
 }

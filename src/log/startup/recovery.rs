@@ -35,27 +35,18 @@ pub struct OpenLog {
     pub clean: bool,
     /// The log directory has a journal, so any compaction took place below the recovery point.
     pub has_journal: bool,
+    /// The cleaner may have compacted the log under an earlier `cleanup.policy`.
+    pub was_compacted: bool,
 }
 
 /// Opens an existing log. `progress` is called with the bytes that recovery reads.
 pub fn open(
     storage: Arc<dyn Storage>,
     dir: &Path,
-    open: OpenLog,
-    progress: &dyn Fn(u64),
-) -> io::Result<PartitionLog> {
-    open_cleaned(storage, dir, open, false, progress)
-}
-
-/// Like `open`, for a log that the cleaner may have compacted under an earlier `cleanup.policy`.
-pub(crate) fn open_cleaned(
-    storage: Arc<dyn Storage>,
-    dir: &Path,
     mut open: OpenLog,
-    was_compacted: bool,
     progress: &dyn Fn(u64),
 ) -> io::Result<PartitionLog> {
-    let is_dense = !was_compacted && !open.config.cleanup_policy.compact;
+    let is_dense = !open.was_compacted && !open.config.cleanup_policy.compact;
     let dir: Arc<Path> = dir.into();
     let contents = FolderContents::find(&*storage, &dir, &open, is_dense)?;
     let listed_end = contents

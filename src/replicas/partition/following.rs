@@ -215,17 +215,9 @@ impl Partition {
         Some(FlushProgress { durable, log_end })
     }
 
-    pub fn append_from_leader(
-        self: &Arc<Self>,
-        sent: FromLeader<'_>,
-        now: TimestampMs,
-    ) -> Result<(Position, Option<OnDisk>), FollowError> {
-        self.append_fetched(sent, None, now)
-    }
-
     /// Appends the leader's batches, but only if the log still ends at `fetch_offset`. The log itself accepts gaps, because compaction leaves them.
     /// Without this check, the response to a fetch from before a truncation would skip records.
-    pub(crate) fn append_fetched(
+    pub fn append_fetched(
         self: &Arc<Self>,
         sent: FromLeader<'_>,
         fetch_offset: Option<Offset>,

@@ -70,12 +70,9 @@ impl Partitions {
 
     /// Restarts logs at their leaders' log start offsets. Returns each new position, or `None` on failure. After a long downtime there may be
     /// thousands, and the node's other partitions wait meanwhile. Blocks on the disk.
-    pub fn start_again(&self, logs: Vec<Beginning>) -> Vec<(FollowedPartition, Option<Position>)> {
-        self.start_with_producers(logs, &HashMap::new())
-    }
-
-    /// Like `start_again`. `producers` has the leaders' producer state for tiered partitions, whose earlier records still exist.
-    pub fn start_with_producers(
+    ///
+    /// `producers` has the leaders' producer state for tiered partitions, whose earlier records still exist.
+    pub fn restart_logs(
         &self,
         logs: Vec<Beginning>,
         producers: &HashMap<FollowedPartition, Bytes>,
@@ -173,7 +170,8 @@ mod tests {
         let mut following: Vec<Beginning> = following.collect();
         let mut begin = |many: usize| {
             let before = disk.syncs();
-            let begun = partitions.start_again(following.split_off(following.len() - many));
+            let begun = partitions
+                .restart_logs(following.split_off(following.len() - many), &HashMap::new());
             assert_eq!(begun.len(), many);
             for (_, position) in begun {
                 assert_eq!(position.unwrap().offset, Offset(5));

@@ -127,7 +127,7 @@ fn perform(replicas: &Replicas, metrics: &Metrics, task: Task, stop: &Maintenanc
         Task::RemoveFiles => {
             let now = wall_clock();
             for store in replicas.partitions.logs().stores() {
-                store.remove_doomed_while(|remove_at| remove_at <= now, goes_on);
+                store.remove_doomed(|remove_at| remove_at <= now, goes_on);
             }
             metrics.run_upkeep();
         }

@@ -50,6 +50,7 @@ pub(crate) fn partition_of(name: &str, options: &[(&str, &str)]) -> Arc<Partitio
         log_start: Offset::ZERO,
         clean: true,
         has_journal: true,
+        was_compacted: false,
     };
     let log = open(storage, dir, found, &|_| {}).unwrap();
     let place = Place {

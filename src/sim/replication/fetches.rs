@@ -317,11 +317,11 @@ impl SimNode {
             high_watermark: answer.high_watermark,
             log_start: answer.log_start,
         };
-        let taken = match partition.append_from_leader(sent, now) {
+        let taken = match partition.append_fetched(sent, None, now) {
             Err(FollowError::BeginsWithin(offset)) => {
                 let begun = partition.start_again_at(answer.leader_epoch, offset);
                 settle_cut();
-                let taken = begun.and_then(|_| partition.append_from_leader(sent, now));
+                let taken = begun.and_then(|_| partition.append_fetched(sent, None, now));
                 // As after a restart, the follower learns from its leader how much of this batch is committed.
                 self.shown = self.shown.min(offset.0);
                 taken

@@ -53,6 +53,7 @@ impl NewLog {
                 log_start: Offset::ZERO,
                 clean: false,
                 has_journal: false,
+                was_compacted: false,
             },
             start,
             log: None,

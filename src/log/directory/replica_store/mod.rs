@@ -212,16 +212,9 @@ impl ReplicaStore {
     }
 
     /// Deletes the renamed files whose delay has expired.
-    pub fn remove_doomed(&self, is_due: impl Fn(TimestampMs) -> bool) {
-        self.remove_doomed_while(is_due, || true);
-    }
-
+    ///
     /// If this stops early, the next startup finds the remaining files by their names.
-    pub fn remove_doomed_while(
-        &self,
-        is_due: impl Fn(TimestampMs) -> bool,
-        goes_on: impl Fn() -> bool,
-    ) {
+    pub fn remove_doomed(&self, is_due: impl Fn(TimestampMs) -> bool, goes_on: impl Fn() -> bool) {
         let (files, folders) = {
             let mut doomed = self.doomed.lock();
             let files: Vec<_> = doomed

@@ -222,6 +222,7 @@ impl ReplicaStore {
                     clean,
                     has_journal,
                     topic_partition: log,
+                    was_compacted: remembered.cleaned.is_some(),
                 },
                 remembered,
                 after_checkpoint: metadata.after_checkpoint,
@@ -367,14 +368,7 @@ impl ReplicaStore {
     ) -> io::Result<FoundLog> {
         let bytes_read = |bytes| progress.bytes_read(bytes);
         let storage = Arc::clone(&self.storage);
-        let was_compacted = waiting.remembered.cleaned.is_some();
-        let mut log = recovery::open_cleaned(
-            storage,
-            &waiting.path,
-            waiting.open,
-            was_compacted,
-            &bytes_read,
-        )?;
+        let mut log = recovery::open(storage, &waiting.path, waiting.open, &bytes_read)?;
         log.incarnation = LogIncarnation::since(waiting.after_checkpoint, &self.count);
         let is_future = log.is_future();
         // The journal has no entries for future replicas.

@@ -20,13 +20,13 @@ fn a_log_begins_within_a_batch_where_its_leaders_does() {
         log_start: start,
     };
     let now = TimestampMs(0);
-    let refused = follower.append_from_leader(sent, now);
+    let refused = follower.append_fetched(sent, None, now);
     assert!(matches!(refused, Err(FollowError::BeginsWithin(Offset(0)))));
     follower.start_again_at(epoch, Offset(0)).unwrap();
-    let (position, _) = follower.append_from_leader(sent, now).unwrap();
+    let (position, _) = follower.append_fetched(sent, None, now).unwrap();
     assert_eq!((position.log_start, position.offset), (start, Offset(4)));
     // Records that the follower already has are still rejected.
-    let again = follower.append_from_leader(sent, now);
+    let again = follower.append_fetched(sent, None, now);
     assert!(matches!(again, Err(FollowError::Append(_))));
     // The exception is a longer batch that contains the leader's log start, when the follower's records are all below that.
     let records = batch(0, 6, 1);
@@ -35,7 +35,7 @@ fn a_log_begins_within_a_batch_where_its_leaders_does() {
         log_start: Offset(4),
         ..sent
     };
-    let refused = follower.append_from_leader(sent, now);
+    let refused = follower.append_fetched(sent, None, now);
     assert!(matches!(refused, Err(FollowError::BeginsWithin(Offset(0)))));
 }
 
@@ -67,7 +67,7 @@ fn unflushed_records_are_never_acknowledged() {
             high_watermark: Offset::ZERO,
             log_start: Offset::ZERO,
         };
-        follower.append_from_leader(sent, TimestampMs(0)).unwrap();
+        follower.append_fetched(sent, None, TimestampMs(0)).unwrap();
         let durable = || Some(follower.flush_progress(epoch, &listener)?.durable.0);
         assert_eq!(durable(), Some(0));
         assert_eq!(listener.notified().now_or_never(), None);

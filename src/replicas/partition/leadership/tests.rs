@@ -119,7 +119,7 @@ async fn readers_are_woken_when_what_a_leader_inherited_is_committed() {
         high_watermark: Offset(0),
         log_start: Offset(0),
     };
-    partition.append_from_leader(sent, NOW).unwrap();
+    partition.append_fetched(sent, None, NOW).unwrap();
     changed(&mut state, |change| change.leader = Some(ME));
     partition.on_metadata(&state, ME, &Arc::default());
 
@@ -158,7 +158,7 @@ fn what_was_asked_of_the_same_leader_under_an_earlier_epoch_is_taken() {
             high_watermark: Offset(0),
             log_start: Offset(0),
         };
-        partition.append_from_leader(sent, NOW).is_ok()
+        partition.append_fetched(sent, None, NOW).is_ok()
     };
     let before = state.leader_epoch;
     changed(&mut state, |change| {

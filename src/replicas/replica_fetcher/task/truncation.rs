@@ -35,11 +35,11 @@ impl Task {
                 leader_epoch: begins.leader_epoch,
                 offset: begins.offset,
             });
-            partitions.start_again(beginnings.collect());
+            partitions.restart_logs(beginnings.collect(), &HashMap::new());
             let take = |begins: BeginsWithin| {
                 let partition = begins.partition;
                 let sent = from_leader(&begins.data, begins.leader_epoch);
-                let taken = partition.append_from_leader(sent, wall_clock());
+                let taken = partition.append_fetched(sent, None, wall_clock());
                 let taken = taken.inspect_err(|error| {
                     dohle_base::warn!(%partition, %error, "failed to start the log at the leader's log start offset, which is in the middle of a batch");
                 });
@@ -108,9 +108,8 @@ impl Task {
             logs.iter().map(|log| (log.topic_id, log.index)).collect();
         let (beginnings, producers) = self.find_beginnings(logs).await.unwrap_or_default();
         let partitions = Arc::clone(&self.parts.partitions);
-        let begun = tokio::task::spawn_blocking(move || {
-            partitions.start_with_producers(beginnings, &producers)
-        });
+        let begun =
+            tokio::task::spawn_blocking(move || partitions.restart_logs(beginnings, &producers));
         let mut begun = begun.await.unwrap_or_default();
         for (key, _) in &begun {
             missing.remove(key);

@@ -48,6 +48,7 @@ impl World {
                     log_start: Offset::ZERO,
                     clean: true,
                     has_journal: true,
+                    was_compacted: false,
                 };
                 let log = open(Arc::new(disk.clone()), &dir, found, &|_| {}).unwrap();
                 let partition = Arc::new(Partition::new(

@@ -145,7 +145,7 @@ fn neither_a_start_nor_a_stop_waits_for_many_deleted_logs_to_be_removed() {
             .filter(|one| one.name.ends_with("-delete"))
             .count()
     };
-    partitions.logs().stores()[0].remove_doomed_while(|_| true, || false);
+    partitions.logs().stores()[0].remove_doomed(|_| true, || false);
     assert_eq!(left(), MANY_LOGS);
     drop(partitions);
     let started = start(disk.clone(), &image);
