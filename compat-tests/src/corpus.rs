@@ -107,15 +107,15 @@ impl Corpus {
         }
     }
 
-    fn key(&self, line: &(usize, String)) -> &str {
-        self.files.get(line.0).map_or("", String::as_str)
+    fn key(&self, file: usize) -> &str {
+        self.files.get(file).map_or("", String::as_str)
     }
 
     /// `key<TAB>value` lines, as the console producer reads them.
     fn write(&self, path: &Path) -> Result<()> {
         let mut out = BufWriter::new(File::create(path)?);
         for line in &self.lines {
-            writeln!(out, "{}\t{}", self.key(line), line.1)?;
+            writeln!(out, "{}\t{}", self.key(line.0), line.1)?;
         }
         Ok(out.flush()?)
     }
@@ -337,7 +337,7 @@ fn compare(corpus: &Corpus, shared: &Shared) -> Result<()> {
             .unwrap_or_else(PoisonError::into_inner);
         for (index, (read, &line)) in read.iter().zip(wanted).enumerate() {
             let same = read.offset == index as i64
-                && *read.key == *corpus.key(line).as_bytes()
+                && *read.key == *corpus.key(line.0).as_bytes()
                 && *read.value == *line.1.as_bytes();
             if !same {
                 let (key, value) = (

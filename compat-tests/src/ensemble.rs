@@ -130,20 +130,16 @@ impl Cluster {
     }
 
     /// Starts the given numbers of brokers and dedicated controllers. The controllers' ids follow the brokers'.
-    pub fn start_apart((brokers, controllers): (u16, u16), set: &[&str]) -> Result<Self> {
-        Self::start_layout(&binary::dohle()?, (brokers, controllers), set)
+    pub fn start_apart(brokers: u16, controllers: u16, set: &[&str]) -> Result<Self> {
+        Self::start_layout(&binary::dohle()?, brokers, controllers, set)
     }
 
     /// Starts the nodes with another release's binary. A node that is restarted later runs the current release.
     pub fn start_of(program: &Path, nodes: u16, set: &[&str]) -> Result<Self> {
-        Self::start_layout(program, (nodes, 0), set)
+        Self::start_layout(program, nodes, 0, set)
     }
 
-    fn start_layout(
-        program: &Path,
-        (brokers, controllers): (u16, u16),
-        set: &[&str],
-    ) -> Result<Self> {
+    fn start_layout(program: &Path, brokers: u16, controllers: u16, set: &[&str]) -> Result<Self> {
         let nodes = brokers + controllers;
         let dir = paths::work_dir().join("run").join(paths::unique("cluster"));
         fs::create_dir_all(&dir)?;

@@ -30,7 +30,8 @@ pub fn create_topic(address: &str, name: &str, within: Duration) -> Result<i16> 
 pub fn set_topic_option(
     address: &str,
     topic: &str,
-    (name, value): (&str, &str),
+    name: &str,
+    value: &str,
     within: Duration,
 ) -> Result<(i16, Option<String>)> {
     const TOPIC: u8 = 2;
@@ -139,7 +140,7 @@ pub fn set_topic_config(
     value: &str,
     within: Duration,
 ) -> Result<i16> {
-    set_config(address, (TOPIC, topic), option, value, within)
+    set_config(address, TOPIC, topic, option, value, within)
 }
 
 /// Sets one broker config.
@@ -150,19 +151,14 @@ pub fn set_broker_config(
     value: &str,
     within: Duration,
 ) -> Result<i16> {
-    set_config(
-        address,
-        (BROKER, &broker.to_string()),
-        option,
-        value,
-        within,
-    )
+    set_config(address, BROKER, &broker.to_string(), option, value, within)
 }
 
 /// IncrementalAlterConfigs, version 0.
 fn set_config(
     address: &str,
-    (kind, name): (u8, &str),
+    kind: u8,
+    name: &str,
     option: &str,
     value: &str,
     within: Duration,

@@ -19,7 +19,8 @@ pub struct RoundTrip {
 fn round_trip<T: Decodable + Encodable>(
     body: Bytes,
     version: i16,
-    (correlation_id, header_version): (i32, i16),
+    correlation_id: i32,
+    header_version: i16,
 ) -> Result<RoundTrip, String> {
     let mut input = body;
     let value = T::decode(&mut input, version).map_err(|error| error.to_string())?;
@@ -34,8 +35,8 @@ fn round_trip<T: Decodable + Encodable>(
     })
 }
 
-/// Decodes a body and encodes it again; `head` is the correlation id and the header version of a response.
-pub type Codec = fn(Bytes, i16, (i32, i16)) -> Result<RoundTrip, String>;
+/// Decodes a body and encodes it again; the last two parameters are the correlation id and the header version of a response.
+pub type Codec = fn(Bytes, i16, i32, i16) -> Result<RoundTrip, String>;
 
 macro_rules! codecs {
     ($($key:literal $request:ident $response:ident,)*) => {

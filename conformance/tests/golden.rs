@@ -103,9 +103,13 @@ fn every_message_is_read_and_written_to_the_same_bytes() {
         };
         let guarded = guard::check(found, message.version, &body);
         assert_eq!(guarded, Ok(body.len()), "{}", name(&message));
-        let head = (CORRELATION_ID, header_version);
-        let out = codec(body.clone(), message.version, head)
-            .unwrap_or_else(|error| panic!("{}: {error}", name(&message)));
+        let out = codec(
+            body.clone(),
+            message.version,
+            CORRELATION_ID,
+            header_version,
+        )
+        .unwrap_or_else(|error| panic!("{}: {error}", name(&message)));
         assert_eq!(out.left, 0, "{}", name(&message));
         assert_eq!(out.body, body, "{}", name(&message));
         if !message.is_request {

@@ -24,9 +24,8 @@ fn actor(ctx: &RequestContext) -> Actor {
     Actor::kafka(ctx.client, &ctx.listener, ctx.client_id.as_deref()).with_principal(&ctx.principal)
 }
 
-pub(crate) fn denial(ctx: &RequestContext, operation: Operation, resource: (ResourceType, &str)) {
-    let resource = (resource.0.name(), resource.1);
-    let event = || Event::denial(actor(ctx), operation.name(), resource);
+pub(crate) fn denial(ctx: &RequestContext, operation: Operation, kind: ResourceType, name: &str) {
+    let event = || Event::denial(actor(ctx), operation.name(), kind.name(), name);
     ctx.node.hooks.emit(event);
 }
 

@@ -82,8 +82,8 @@ impl RequestContext {
     pub(crate) fn report_denial(&self, operation: Operation, resource: ResourceType, name: &str) {
         self.node
             .denials
-            .tell(&self.principal, self.client, operation, (resource, name));
-        crate::audit::denial(self, operation, (resource, name));
+            .tell(&self.principal, self.client, operation, resource, name);
+        crate::audit::denial(self, operation, resource, name);
     }
 
     /// Authorizes an operation on the cluster. Fails with Kafka's error message.
@@ -105,7 +105,7 @@ impl RequestContext {
         }
         let image = self.node.metadata();
         let acls = image.security().acls();
-        if self.node.hooks.requires_acl(operation, (resource, name)) {
+        if self.node.hooks.requires_acl(operation, resource, name) {
             let strict = self.node.authorizer.strict();
             return strict.allows(acls, self.requester(), operation, (resource, name));
         }
@@ -122,7 +122,7 @@ impl RequestContext {
         resource: ResourceType,
         name: &str,
     ) -> bool {
-        self.node.hooks.forbids(operation, (resource, name)) && !self.principal.is_server()
+        self.node.hooks.forbids(operation, resource, name) && !self.principal.is_server()
     }
 
     /// Checks a write to `topic` that a permission on the cluster authorizes. Only a service that protects the topic can deny it.

@@ -51,11 +51,11 @@ impl EventHook for Queues {
 pub(crate) struct TopicProtection;
 
 impl AccessHook for TopicProtection {
-    fn forbids(&self, operation: Operation, resource: (ResourceType, &str)) -> bool {
-        audit_topic::is_forbidden(operation, resource)
+    fn forbids(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
+        audit_topic::is_forbidden(operation, kind, name)
     }
 
-    fn requires_acl(&self, operation: Operation, resource: (ResourceType, &str)) -> bool {
-        audit_topic::requires_acl(operation, resource)
+    fn requires_acl(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
+        audit_topic::requires_acl(operation, kind, name)
     }
 }

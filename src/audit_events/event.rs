@@ -174,7 +174,7 @@ impl Event {
         event.with_user(user).with_reason(reason)
     }
 
-    pub fn denial(actor: Actor, operation: &str, (kind, name): (&str, &str)) -> Self {
+    pub fn denial(actor: Actor, operation: &str, kind: &str, name: &str) -> Self {
         Self::new(Kind::Denial, Outcome::Failure, actor, operation).with_resource(kind, Some(name))
     }
 
@@ -286,7 +286,7 @@ mod tests {
     #[test]
     fn the_encoding_follows_the_documented_schema() {
         let actor = Actor::kafka("[::ffff:10.0.0.1]:7".parse().unwrap(), "SSL", Some("app"));
-        let event = Event::denial(actor.with_principal(&"User:a"), "READ", ("TOPIC", "t"));
+        let event = Event::denial(actor.with_principal(&"User:a"), "READ", "TOPIC", "t");
         let event = event.with_details(&Value::Object(vec![("n", Value::Integer(1))]));
         assert_eq!(
             event.encode(2, 9, TimestampMs(86_400_050)),

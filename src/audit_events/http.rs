@@ -129,10 +129,9 @@ impl Exchange {
         let actor = self.actor.clone();
         let event = match &self.refusal {
             Some(refusal) => {
-                let resource = (refusal.kind, refusal.name.as_str());
-                Event::denial(actor, refusal.operation.name(), resource)
+                Event::denial(actor, refusal.operation.name(), refusal.kind, &refusal.name)
             }
-            None => Event::denial(actor, &self.method, ("PATH", self.path.as_str())),
+            None => Event::denial(actor, &self.method, "PATH", self.path.as_str()),
         };
         Some(event.with_details(&Value::Object(self.details())))
     }

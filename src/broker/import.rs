@@ -182,7 +182,8 @@ fn held(dir: &Path) -> Result<Vec<PathBuf>> {
 /// Blocks on the disk.
 pub async fn import(
     config: BrokerConfig,
-    (import, links): (Import, bool),
+    import: Import,
+    links: bool,
     log_levels: Arc<LogLevels>,
 ) -> Result<Taken> {
     let Import(found) = import;

@@ -199,15 +199,16 @@ async fn open_and_start(
     let (shutdown, _) = watch::channel(false);
     let schema_registry = registry.and_then(|socket| {
         let (address, stop) = (socket.local_addr().ok(), shutdown.subscribe());
-        let (socket, routes) = ((socket, pages.clone()), schemas.dedicated_routes());
-        let served = dohle_net::http::serve_routes(socket, shown.clone(), routes, stop);
+        let (tls, routes) = (pages.clone(), schemas.dedicated_routes());
+        let served = dohle_net::http::serve_routes(socket, tls, shown.clone(), routes, stop);
         tokio::spawn(served);
         address
     });
     let http = http.map(|socket| {
         let address = socket.local_addr().ok();
         tokio::spawn(dohle_net::http::serve(
-            (socket, pages),
+            socket,
+            pages,
             shown.clone(),
             services.routes(&shown),
             shutdown.subscribe(),

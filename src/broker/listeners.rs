@@ -265,7 +265,8 @@ impl Service for ClientListeners {
         tokio::spawn(security::refresh(
             Arc::clone(node),
             Arc::clone(self.secured()),
-            (changed.clone(), shutdown.clone()),
+            changed.clone(),
+            shutdown.clone(),
         ));
         let task = tokio::spawn(listeners.run(changed, shutdown));
         Ok(Stop::new(join_listeners(task)))

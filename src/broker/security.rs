@@ -199,7 +199,8 @@ async fn begin_later(metadata: MetadataHandle, command: Command) {
 pub(crate) async fn refresh(
     node: Arc<Node>,
     listeners: Arc<ArcSwap<Secured>>,
-    (mut options, mut shutdown): (watch::Receiver<()>, watch::Receiver<bool>),
+    mut options: watch::Receiver<()>,
+    mut shutdown: watch::Receiver<bool>,
 ) {
     let has_something =
         |security: &ListenerSecurity| security.tls.is_some() || security.sasl.is_some();

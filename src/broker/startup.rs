@@ -66,11 +66,11 @@ pub(crate) async fn start_node(
     live.store(Arc::new(dynamic(config, &image, me)));
 
     let ended_cleanly = logs.ended_cleanly();
-    let partitions = load_partitions(config, &live, logs, (&metadata, &image), http)?;
+    let partitions = load_partitions(config, &live, logs, &metadata, &image, http)?;
     partitions.compare_stops(&image, ended_cleanly);
     http.readiness.show_log_dirs(&partitions);
     partitions.cordon(&live.load());
-    let node = new_node(config, &live, (metadata, partitions), listeners, http);
+    let node = new_node(config, &live, metadata, partitions, listeners, http);
     enable_http_logins(config, &node, listeners, http);
 
     let bound = listeners.settle(config, &live.load());
@@ -150,7 +150,8 @@ fn load_partitions(
     config: &BrokerConfig,
     live: &LiveConfig,
     logs: LogManager,
-    (metadata, image): (&MetadataHandle, &MetadataImage),
+    metadata: &MetadataHandle,
+    image: &MetadataImage,
     http: &HttpState,
 ) -> Result<Arc<Partitions>, BrokerError> {
     let defaults = live.load_full();
@@ -170,7 +171,8 @@ fn load_partitions(
 fn new_node(
     config: &BrokerConfig,
     live: &LiveConfig,
-    (metadata, partitions): (MetadataHandle, Arc<Partitions>),
+    metadata: MetadataHandle,
+    partitions: Arc<Partitions>,
     listeners: &ClientListeners,
     http: &HttpState,
 ) -> Arc<Node> {

@@ -399,6 +399,8 @@ pub(crate) fn decode<R: Request>(
     R::Response::decode(&mut body, version).map_err(ConnectionError::message)
 }
 
+pub(crate) const TLS: &str = "TLS";
+
 /// The protocol that dohle nodes use among themselves.
 pub(crate) const ENSEMBLE: &str = "the ensemble protocol";
 
@@ -411,7 +413,7 @@ pub fn is_refusal_of_ensemble(frame: &[u8]) -> bool {
 fn foreign_protocol(first_bytes: [u8; LENGTH_BYTES]) -> Option<&'static str> {
     match &first_bytes {
         // A TLS alert: the peer interpreted the request as a malformed handshake.
-        [0x15, 0x03, ..] => Some("TLS"),
+        [0x15, 0x03, ..] => Some(TLS),
         b"HTTP" => Some("HTTP"),
         _ => None,
     }

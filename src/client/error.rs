@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::ErrorKind;
 
-use crate::connection::{ConnectionError, ENSEMBLE};
+use crate::connection::{ConnectionError, ENSEMBLE, TLS};
 use crate::login::LoginError;
 use crate::versions::Unsupported;
 use dohle_base::error::ErrorCode;
@@ -104,7 +104,7 @@ fn login_cause(message: &str) -> &str {
 fn unreachable(error: &ConnectionError) -> String {
     let ConnectionError::Io(io) = error else {
         return match error {
-            ConnectionError::Speaks("TLS") => {
+            ConnectionError::Speaks(TLS) => {
                 "this listener requires TLS: set security.protocol to SSL or SASL_SSL".to_owned()
             }
             ConnectionError::Speaks(ENSEMBLE) => {
@@ -236,11 +236,7 @@ mod tests {
                 "may require authentication",
                 true,
             ),
-            (
-                connection(ConnectionError::Speaks("TLS")),
-                "SASL_SSL",
-                false,
-            ),
+            (connection(ConnectionError::Speaks(TLS)), "SASL_SSL", false),
             (
                 connection(ConnectionError::Speaks("HTTP")),
                 "not a Kafka listener",

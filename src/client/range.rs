@@ -47,11 +47,11 @@ impl Client {
                     Some(Err(refusal)) => Err(refusal.clone().about(partition)),
                     None => Ok(-1),
                 };
-                let ends = (of(&starts)?, of(&ends)?);
-                let until = offset(wanted[1], ends, of(&to)?);
+                let (start, end) = (of(&starts)?, of(&ends)?);
+                let until = offset(wanted[1], start, end, of(&to)?);
                 let position = Position {
                     leader: *leader,
-                    next: offset(wanted[0], ends, of(&from)?),
+                    next: offset(wanted[0], start, end, of(&from)?),
                     until: if range.to.is_none() { i64::MAX } else { until },
                 };
                 positions.insert(partition.clone(), position);
@@ -106,7 +106,7 @@ impl Client {
 }
 
 /// The result is clamped to the log. `by_time` is -1 if every record is older than the requested time.
-fn offset(moment: Moment, (start, end): (i64, i64), by_time: i64) -> i64 {
+fn offset(moment: Moment, start: i64, end: i64, by_time: i64) -> i64 {
     let offset = match moment {
         Moment::Start => start,
         Moment::Offset(offset) => offset,
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_moment_is_an_offset_within_the_log() {
-        let log = (10, 100);
+        let (start, end) = (10, 100);
         let table = [
             (Moment::Start, -1, 10),
             (Moment::End, -1, 100),
@@ -136,7 +136,7 @@ mod tests {
             (Moment::Time(1), -1, 100),
         ];
         for (moment, by_time, expected) in table {
-            assert_eq!(offset(moment, log, by_time), expected, "{moment:?}");
+            assert_eq!(offset(moment, start, end, by_time), expected, "{moment:?}");
         }
     }
 }

@@ -31,15 +31,30 @@ fn bytes(name: &'static str, base64: &'static str, bytes: Option<&[u8]>) -> (&'s
 
 /// The JSON object, without a trailing newline.
 pub fn write(topic: &str, partition: i32, record: &Record<'_>) -> String {
-    let place = (topic, partition, record.offset.0, record.timestamp.0);
+    let position = RecordPosition {
+        topic,
+        partition,
+        offset: record.offset.0,
+        timestamp: record.timestamp.0,
+    };
     let headers = record.headers.map(|header| (header.key, header.value));
-    write_parts(place, (record.key, record.value), headers)
+    write_parts(position, record.key, record.value, headers)
+}
+
+/// Where and when a record was written.
+#[derive(Debug, Clone, Copy)]
+pub struct RecordPosition<'a> {
+    pub topic: &'a str,
+    pub partition: i32,
+    pub offset: i64,
+    pub timestamp: i64,
 }
 
 /// Like `write`, but takes the record's fields separately.
 pub fn write_parts<'a>(
-    (topic, partition, offset, timestamp): (&str, i32, i64, i64),
-    (key, value): (Option<&[u8]>, Option<&[u8]>),
+    position: RecordPosition<'_>,
+    key: Option<&[u8]>,
+    value: Option<&[u8]>,
     headers: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
 ) -> String {
     let headers = headers.map(|(name, value)| {
@@ -48,10 +63,10 @@ pub fn write_parts<'a>(
         json!({"name": name, field: value})
     });
     object([
-        ("topic", json!(topic)),
-        ("partition", json!(partition)),
-        ("offset", json!(offset)),
-        ("timestamp", json!(timestamp)),
+        ("topic", json!(position.topic)),
+        ("partition", json!(position.partition)),
+        ("offset", json!(position.offset)),
+        ("timestamp", json!(position.timestamp)),
         bytes("key", "key_base64", key),
         bytes("value", "value_base64", value),
         ("headers", headers.collect()),

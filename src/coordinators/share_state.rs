@@ -78,7 +78,7 @@ impl ShareContext {
             to if to == self.cluster.id => self.share_coordinators.request(request).await,
             to => {
                 let send = |all| self.ask_for_share_states(to, all);
-                let reply = self.state_requests.ask((to, kind), request, send).await;
+                let reply = self.state_requests.ask(to, kind, request, send).await;
                 reply.unwrap_or(Err(ErrorCode::NetworkException.into()))
             }
         }

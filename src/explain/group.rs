@@ -208,7 +208,10 @@ pub fn explain(facts: &GroupFacts) -> Vec<Finding> {
     // If a single partition is overloaded, report the skew rather than its consumer.
     match skewed(facts) {
         Some(finding) if slow.len() == 1 => findings.push(finding),
-        _ => findings.extend(slow.iter().map(|slow| slow_member(facts, slow))),
+        _ => findings.extend(
+            slow.iter()
+                .map(|(member, sum)| slow_member(facts, *member, sum)),
+        ),
     }
     if !slow.is_empty() {
         findings.extend(idle_members(facts));
@@ -435,11 +438,11 @@ fn throttled(facts: &GroupFacts) -> Vec<Finding> {
     held.map(finding).collect()
 }
 
-fn slow_member(facts: &GroupFacts, (member, sum): &(usize, Progress)) -> Finding {
-    let name = facts.member(*member);
+fn slow_member(facts: &GroupFacts, member: usize, sum: &Progress) -> Finding {
+    let name = facts.member(member);
     let fetches = facts
         .members
-        .get(*member)
+        .get(member)
         .and_then(|member| member.reads_bytes);
     let cause = match (sum.read, fetches) {
         (0, Some(0)) => format!(

@@ -19,7 +19,7 @@ use crate::consumer::metadata_hash::TopicHashes;
 use crate::consumer::{Cluster, PatternCache, Seen};
 use crate::coordinator::{Coordinator, InTransaction, Outcome, Release, ReplyToken};
 use crate::records::Record;
-use crate::server_assigned::listed;
+use crate::server_assigned::{ExpiredTimer, listed};
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::{Now, Tick, Timers};
 use dohle_base::types::{Offset, ProducerId};
@@ -587,13 +587,23 @@ impl GroupCoordinatorShard {
                 }
             }
             TimerKey::Consumer(timer, group_id, member_id) => {
-                self.consumer_timer(hard, (timer, group_id, member_id), &mut out, now);
+                let expired = ExpiredTimer {
+                    timer,
+                    group_id,
+                    member_id,
+                };
+                self.consumer_timer(hard, expired, &mut out, now);
             }
             TimerKey::Share(group_id, member_id) => {
                 self.share_timer(hard, &group_id, &member_id, &mut out, now);
             }
             TimerKey::Streams(timer, group_id, member_id) => {
-                self.streams_timer(hard, (timer, group_id, member_id), &mut out, now);
+                let expired = ExpiredTimer {
+                    timer,
+                    group_id,
+                    member_id,
+                };
+                self.streams_timer(hard, expired, &mut out, now);
             }
             TimerKey::Expiration => self.expire(hard, &mut out, now),
         }

@@ -513,7 +513,7 @@ impl Copying {
         });
         match mirroring::next(requested, error, diverging) {
             Next::Take => {
-                let sent = from(&data, (followed.here, requested.offset));
+                let sent = from(&data, followed.here, requested.offset);
                 match partition.append_from_source(sent, wall_clock()) {
                     Ok(position) => {
                         self.moved(key, position);
@@ -646,9 +646,8 @@ impl Copying {
                 offset,
             };
             partitions.restart_logs(vec![beginning], &HashMap::new());
-            let taken = sent.map(|data| {
-                partition.append_from_source(from(&data, (here, offset)), wall_clock())
-            });
+            let taken = sent
+                .map(|data| partition.append_from_source(from(&data, here, offset), wall_clock()));
             if let Some(Err(error)) = taken {
                 dohle_base::warn!(%partition, %error, "failed to initialize the mirror log at a start offset that is inside a batch");
             }
@@ -687,7 +686,7 @@ impl Copying {
     }
 }
 
-fn from(data: &PartitionData, (leader_epoch, offset): (LeaderEpoch, Offset)) -> FromSource<'_> {
+fn from(data: &PartitionData, leader_epoch: LeaderEpoch, offset: Offset) -> FromSource<'_> {
     FromSource {
         leader_epoch,
         offset,

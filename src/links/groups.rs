@@ -245,7 +245,7 @@ impl Groups {
             let mut gone = known.remove(group.group.as_str()).unwrap_or_default();
             gone.retain(|partition| !positions.contains_key(partition));
             if !positions.is_empty() || !gone.is_empty() {
-                notes.extend(self.take_over(&group, (positions, gone), &common).await);
+                notes.extend(self.take_over(&group, positions, gone, &common).await);
             }
         }
         Ok(notes)
@@ -334,7 +334,8 @@ impl Groups {
     async fn take_over(
         &mut self,
         listed: &ListedGroup,
-        (positions, gone): (Positions, Vec<TopicPartition>),
+        positions: Positions,
+        gone: Vec<TopicPartition>,
         common: &Common,
     ) -> Option<Note> {
         let group: Arc<str> = listed.group.as_str().into();

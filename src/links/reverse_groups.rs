@@ -65,8 +65,8 @@ impl<'a> OffsetCopy<'a> {
                 )));
                 continue;
             }
-            let offsets = self.translate(&here, (group, positions), &noted).await?;
-            match self.commit_on_source((&image, &noted), &listed, offsets, is_last).await {
+            let offsets = self.translate(&here, group, positions, &noted).await?;
+            match self.commit_on_source(&image, &noted, &listed, offsets, is_last).await {
                 Ok(None) => {}
                 Ok(Some(partition)) => notes.push(Note::Lacks(format!(
                     "group {group} keeps its offset for {partition} on the source cluster, because that offset is beyond the records \
@@ -90,7 +90,8 @@ impl<'a> OffsetCopy<'a> {
     async fn translate(
         &mut self,
         here: &Client,
-        (group, positions): (&str, Positions),
+        group: &str,
+        positions: Positions,
         noted: &WrittenPositions,
     ) -> Result<Commits, ClientError> {
         let image = self.node.metadata();
@@ -107,7 +108,13 @@ impl<'a> OffsetCopy<'a> {
             // A partition has no checkpoint if the reverse link has never been able to write to it.
             let written = noted.get(&key.1).copied();
             let how = match own_from.zip(written.or(own_from.map(Written::at_promotion))) {
-                Some(known) => translation(at.offset, known, last, is_compacted(self.node, &key.1)),
+                Some((own_from, written)) => translation(
+                    at.offset,
+                    own_from,
+                    written,
+                    last,
+                    is_compacted(self.node, &key.1),
+                ),
                 None if linked.state == MirrorState::Own => continue,
                 None => Translation::Known(at.offset),
             };
@@ -143,7 +150,8 @@ impl<'a> OffsetCopy<'a> {
     /// Commits a group's offsets on the source. Skips partitions in which the commit would rewind the group, and returns the first of them.
     async fn commit_on_source(
         &mut self,
-        (image, noted): (&MetadataImage, &WrittenPositions),
+        image: &MetadataImage,
+        noted: &WrittenPositions,
         listed: &ListedGroup,
         mut offsets: Commits,
         is_last: bool,

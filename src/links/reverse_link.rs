@@ -275,8 +275,9 @@ impl<'a> Writing<'a> {
             let known = known.unwrap_or(Written::at_promotion(promotion.own_from));
             let resumed = match (ends.get(partition), leaders.get(partition)) {
                 (Some(Ok(end)), Some(leader)) => {
-                    let at = (*leader, end.offset);
-                    let resumed = self.resume(here, partition, known, at).await?;
+                    let resumed = self
+                        .resume(here, partition, known, *leader, end.offset)
+                        .await?;
                     resumed.ok_or_else(|| foreign(known.there, end.offset))
                 }
                 (Some(Err(refusal)), _) => Err(refusal.to_string()),
@@ -305,7 +306,8 @@ impl<'a> Writing<'a> {
         here: &Client,
         partition: &TopicPartition,
         mut written: Written,
-        (leader, end): (i32, i64),
+        leader: i32,
+        end: i64,
     ) -> Result<Option<Written>, ClientError> {
         while written.there < end {
             let at = |leader, next, until| Position {
@@ -460,7 +462,7 @@ impl<'a> Writing<'a> {
         };
         let mut moved = WrittenPositions::new();
         for (partition, before, added) in sent {
-            let written = self.settle((partition, before), added, &placed, failure.as_ref());
+            let written = self.settle(partition, before, added, &placed, failure.as_ref());
             if let Some(written) = written.await? {
                 self.written.insert(partition.clone(), written);
                 moved.insert(partition.clone(), written);
@@ -469,12 +471,13 @@ impl<'a> Writing<'a> {
         Ok(moved)
     }
 
-    /// Evaluates a producer flush for one partition, whose `count` records end at the local offset `next`. `failure` has the flush's error, and the
+    /// Evaluates a producer flush for one partition. `failure` has the flush's error, and the
     /// partition that the source rejected, if any. Returns the new position if all records were written.
     async fn settle(
         &mut self,
-        (partition, mut before): (&TopicPartition, Written),
-        (next, count): (i64, i64),
+        partition: &TopicPartition,
+        mut before: Written,
+        Added { next, count }: Added,
         placed: &[Placed],
         failure: Option<&(Option<i32>, ClientError)>,
     ) -> Result<Option<Written>, ClientError> {
@@ -547,8 +550,10 @@ impl<'a> Writing<'a> {
         let Some(leader) = leaders.get(partition) else {
             return Ok(None);
         };
-        let (here, end) = (offset_lookup::own_client(self.node)?, (*leader, sent.there));
-        let found = self.resume(&here, partition, before, end).await?;
+        let here = offset_lookup::own_client(self.node)?;
+        let found = self
+            .resume(&here, partition, before, *leader, sent.there)
+            .await?;
         if found.is_some_and(|found| found.here > before.here) {
             self.compared.insert(partition.clone());
         }
@@ -616,12 +621,19 @@ fn size_of(record: &Record<'_>) -> usize {
     RECORD_OVERHEAD_BYTES + len(record.key) + len(record.value) + headers.sum::<usize>()
 }
 
-/// Adds as many records to the producer as fit the round. Returns the next offset to read, and the number of records.
+/// The records of one partition that were added to the producer.
+struct Added {
+    /// The next local offset to read.
+    next: i64,
+    count: i64,
+}
+
+/// Adds as many records to the producer as fit the round.
 fn add(
     producer: &mut Producer<'_>,
     fetched: &Fetched,
     round: &mut Round,
-) -> Result<(i64, i64), ClientError> {
+) -> Result<Added, ClientError> {
     let partition = fetched.partition.partition.0;
     let (mut added, mut count, mut deferred) = (Ok(false), 0, None);
     let next = each_record(fetched, |batch, record| {
@@ -650,7 +662,10 @@ fn add(
     });
     added?;
     let next = next.map_err(|error| unreadable(fetched, error))?;
-    Ok((deferred.unwrap_or(next), count))
+    Ok(Added {
+        next: deferred.unwrap_or(next),
+        count,
+    })
 }
 
 /// Hashes the committed records of one fetch, and returns the next offset to read. Timestamps are excluded, because a topic may set its own.

@@ -110,11 +110,14 @@ pub(super) async fn run(
     client: &Client,
     link: &Link,
 ) -> ClientError {
-    let mut of_options = (Instant::now(), Vec::new());
+    let mut configs = ConfigComparison {
+        next_at: Instant::now(),
+        last_notes: Vec::new(),
+    };
     loop {
         let started = Instant::now();
         let outcome = match is_coordinator(&node.metadata(), node.id) {
-            true => look(node, client, link, &mut of_options).await,
+            true => look(node, client, link, &mut configs).await,
             false => Ok(Vec::new()),
         };
         if let Some(error) = state.record_outcome(link, Part::Topics, outcome) {
@@ -125,23 +128,28 @@ pub(super) async fn run(
     }
 }
 
-/// `of_options` holds the time of the next config comparison, and the notes from the last one.
+/// The periodic comparison of the topics' configs with those of the source cluster.
+struct ConfigComparison {
+    next_at: Instant,
+    last_notes: Vec<Note>,
+}
+
 async fn look(
     node: &Node,
     client: &Client,
     link: &Link,
-    of_options: &mut (Instant, Vec<Note>),
+    configs: &mut ConfigComparison,
 ) -> Result<Vec<Note>, ClientError> {
     let mut notes = mirror_changes(node, client, link).await?;
-    if Instant::now() >= of_options.0 {
+    if Instant::now() >= configs.next_at {
         let image = node.metadata();
         let topics = image.links().topics_of(&link.name);
         let mirrored = topics.filter(|topic| topic.state != MirrorState::Own);
         let names: Vec<&str> = mirrored.map(|topic| topic.name.as_str()).collect();
-        let found = follow_options(node, client, &names).await?;
-        *of_options = (Instant::now() + OPTIONS_EVERY, found);
+        configs.last_notes = follow_options(node, client, &names).await?;
+        configs.next_at = Instant::now() + OPTIONS_EVERY;
     }
-    notes.extend(of_options.1.iter().cloned());
+    notes.extend(configs.last_notes.iter().cloned());
     Ok(notes)
 }
 

@@ -182,15 +182,17 @@ impl crate::cleaner::CleaningHost for TestHost<'_> {
 pub fn clean(
     log: &mut PartitionLog,
     cleaner: &mut crate::cleaner::Cleaner,
-    (bound, now): (i64, i64),
+    bound: i64,
+    now: i64,
 ) -> Option<Result<crate::cleaner::CleanerStats, crate::cleaner::CleanError>> {
-    clean_while(log, cleaner, (bound, now), Box::new(|_| ()))
+    clean_while(log, cleaner, bound, now, Box::new(|_| ()))
 }
 
 pub(crate) fn clean_while<'a>(
     log: &'a mut PartitionLog,
     cleaner: &mut crate::cleaner::Cleaner,
-    (bound, now): (i64, i64),
+    bound: i64,
+    now: i64,
     meanwhile: Box<dyn Fn(&mut PartitionLog) + 'a>,
 ) -> Option<Result<crate::cleaner::CleanerStats, crate::cleaner::CleanError>> {
     let bounds = Offset(bound);

@@ -189,15 +189,21 @@ async fn rest(until: Option<Instant>) {
     }
 }
 
+/// The authentication state of a new connection, after its TLS handshake if it has one.
+pub(crate) struct Authentication {
+    pub principal: Principal,
+    pub login: Login,
+}
+
 impl Connection {
     pub(crate) fn new(
         node: Arc<Node>,
         transport: Transport,
-        (listener, broker_hosts): (Arc<str>, BrokerHosts),
+        listener: Arc<str>,
+        broker_hosts: BrokerHosts,
         limits: Limits,
-        entry: (Principal, Login),
+        Authentication { principal, login }: Authentication,
     ) -> Self {
-        let (principal, login) = entry;
         let activity = node.clients.open(transport.peer);
         if let Some(socket) = transport.socket() {
             activity.set_socket(socket);

@@ -71,7 +71,8 @@ pub struct HttpState {
 
 /// Serves the built-in routes and `routes` until `shutdown` becomes true.
 pub async fn serve(
-    socket: (TcpListener, Option<Arc<ListenerSecurity>>),
+    socket: TcpListener,
+    tls: Option<Arc<ListenerSecurity>>,
     state: HttpState,
     routes: Routes,
     shutdown: watch::Receiver<bool>,
@@ -93,7 +94,7 @@ pub async fn serve(
         .authorize("/loggers", Authorization::Cluster(Operation::AlterConfigs))
         .merge(Routes::new(draining))
         .merge(routes);
-    serve_routes(socket, state, routes, shutdown).await
+    serve_routes(socket, tls, state, routes, shutdown).await
 }
 
 /// Schema registry clients expect an empty object here.
@@ -116,7 +117,8 @@ pub fn is_registry_client(headers: &axum::http::HeaderMap) -> bool {
 
 /// Like `serve`, but without the built-in routes.
 pub async fn serve_routes(
-    (socket, tls): (TcpListener, Option<Arc<ListenerSecurity>>),
+    socket: TcpListener,
+    tls: Option<Arc<ListenerSecurity>>,
     state: HttpState,
     routes: Routes,
     mut shutdown: watch::Receiver<bool>,
@@ -512,7 +514,7 @@ mod tests {
             address: socket.local_addr().unwrap(),
             state: state.clone(),
             shutdown,
-            task: tokio::spawn(serve((socket, None), state, routes, stopping)),
+            task: tokio::spawn(serve(socket, None, state, routes, stopping)),
         }
     }
 

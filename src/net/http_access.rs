@@ -78,7 +78,13 @@ pub trait Users: Send + Sync {
         kind == ResourceType::Topic && self.allow_topic(requester, operation, name)
     }
     /// Like `allow_on`, but ignores `allow.everyone.if.no.acl.found`.
-    fn allow_explicitly(&self, _: Requester<'_>, _: Operation, _: (ResourceType, &str)) -> bool {
+    fn allow_explicitly(
+        &self,
+        _: Requester<'_>,
+        _: Operation,
+        _: ResourceType,
+        _name: &str,
+    ) -> bool {
         false
     }
     /// Whether the user may describe every topic and group, including those that do not exist yet.
@@ -277,13 +283,18 @@ impl Access {
         &self,
         requester: Requester<'_>,
         operation: Operation,
-        resource: (ResourceType, &str),
+        kind: ResourceType,
+        name: &str,
     ) -> bool {
         let known = self.known.get();
-        known.is_some_and(|known| match self.hooks.requires_acl(operation, resource) {
-            true => known.users.allow_explicitly(requester, operation, resource),
-            false => known.users.allow_on(requester, operation, resource),
-        })
+        known.is_some_and(
+            |known| match self.hooks.requires_acl(operation, kind, name) {
+                true => known
+                    .users
+                    .allow_explicitly(requester, operation, kind, name),
+                false => known.users.allow_on(requester, operation, (kind, name)),
+            },
+        )
     }
 
     pub(crate) fn allows_describing_all(&self, user: Requester<'_>) -> bool {
@@ -500,10 +511,11 @@ impl Users for NodeUsers {
         &self,
         user: Requester<'_>,
         operation: Operation,
-        resource: (ResourceType, &str),
+        kind: ResourceType,
+        name: &str,
     ) -> bool {
         let (image, strict) = (self.metadata.image(), self.authorizer.strict());
-        strict.allows(image.security().acls(), user, operation, resource)
+        strict.allows(image.security().acls(), user, operation, (kind, name))
     }
 
     fn allow_describing_all(&self, user: Requester<'_>) -> bool {

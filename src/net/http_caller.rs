@@ -151,8 +151,8 @@ impl Caller {
     }
 
     pub fn may(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
-        let is_allowed = !self.access.hooks.forbids(operation, (kind, name))
-            && self.check(|user| self.access.allows(user, operation, (kind, name)));
+        let is_allowed = !self.access.hooks.forbids(operation, kind, name)
+            && self.check(|user| self.access.allows(user, operation, kind, name));
         if !is_allowed {
             http_audit::note_refusal(operation, kind.name(), name);
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::connection::{Connection, Limits};
+use crate::connection::{Authentication, Connection, Limits};
 use crate::listener::report;
 use crate::listener_security::ListenerSecurity;
 use crate::login::Login;
@@ -42,12 +42,13 @@ pub async fn serve(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
         let connection = Connection::new(
             Arc::clone(&node),
             Transport::in_process(stream, PEER),
-            (Arc::clone(&listener), BrokerHosts::Registered),
+            Arc::clone(&listener),
+            BrokerHosts::Registered,
             Limits::of(&node.config()),
-            (
-                Principal::anonymous(),
-                Login::new(Arc::clone(&security), Vec::new()),
-            ),
+            Authentication {
+                principal: Principal::anonymous(),
+                login: Login::new(Arc::clone(&security), Vec::new()),
+            },
         );
         node.metrics.connection_opened();
         let (node, bad_input) = (Arc::clone(&node), Arc::clone(&bad_input));

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::kernel_tls;
-use crate::connection::{Closed, Connection, Limits};
+use crate::connection::{Authentication, Closed, Connection, Limits};
 use crate::listener_security::ListenerSecurity;
 use crate::login::Login;
 use crate::login_audit;
@@ -344,11 +344,18 @@ impl Listener {
         node.metrics.connection_opened();
         connections.spawn(async move {
             let closed = match enter(stream, peer, security).await {
-                Ok((transport, entry)) => {
-                    let reached = (Arc::clone(&listener), broker_hosts);
-                    Connection::new(Arc::clone(&node), transport, reached, limits, entry)
-                        .serve(shutdown)
-                        .await
+                Ok((transport, authentication)) => {
+                    let listener = Arc::clone(&listener);
+                    Connection::new(
+                        Arc::clone(&node),
+                        transport,
+                        listener,
+                        broker_hosts,
+                        limits,
+                        authentication,
+                    )
+                    .serve(shutdown)
+                    .await
                 }
                 Err(closed) => login_audit::rejected(&node.hooks, &listener, peer, closed),
             };
@@ -363,10 +370,13 @@ async fn enter(
     stream: TcpStream,
     peer: SocketAddr,
     security: Arc<ListenerSecurity>,
-) -> Result<(Transport, (Principal, Login)), Closed> {
+) -> Result<(Transport, Authentication), Closed> {
     if security.tls.is_none() {
-        let entry = (Principal::anonymous(), Login::new(security, Vec::new()));
-        return Ok((Transport::new(stream, peer), entry));
+        let authentication = Authentication {
+            principal: Principal::anonymous(),
+            login: Login::new(security, Vec::new()),
+        };
+        return Ok((Transport::new(stream, peer), authentication));
     }
     let (stream, by_kernel) = security
         .shake_hands(stream, true)
@@ -379,9 +389,15 @@ async fn enter(
         exported.map(drop).map_err(std::io::Error::other)
     });
     let binding = binding.map_err(Closed::Handshake)?;
-    let entry = (principal, Login::new(security, binding));
+    let authentication = Authentication {
+        principal,
+        login: Login::new(security, binding),
+    };
     let by_kernel = by_kernel.then_some(kernel_tls::MOST_BYTES);
-    Ok((Transport::encrypted(stream, by_kernel, peer), entry))
+    Ok((
+        Transport::encrypted(stream, by_kernel, peer),
+        authentication,
+    ))
 }
 
 pub(crate) fn report(

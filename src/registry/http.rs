@@ -139,7 +139,7 @@ async fn serve(
 ) -> Result<String, Error> {
     let node = http.node.get().ok_or_else(starting)?;
     registry.requests.fetch_add(1, Ordering::Relaxed);
-    let outcome = dispatch(registry, node, http, (parts, body)).await;
+    let outcome = dispatch(registry, node, http, parts, body).await;
     if outcome.as_ref().is_err_and(|error| error.status() >= 500) {
         registry.errors.fetch_add(1, Ordering::Relaxed);
     }
@@ -150,7 +150,8 @@ async fn dispatch(
     registry: &Arc<Registry>,
     node: &Arc<Node>,
     http: &HttpState,
-    (parts, body): (&Parts, Body),
+    parts: &Parts,
+    body: Body,
 ) -> Result<String, Error> {
     let mut caller = Caller::log_in(parts, &http.access)
         .await

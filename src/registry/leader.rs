@@ -110,7 +110,8 @@ pub(crate) async fn write(
         .map_err(Failure::retriable)?;
     let reign = partition.reign().map_err(Failure::retriable)?;
     let epoch = partition.leader_epoch().map_err(Failure::retriable)?;
-    let (term, end) = ((partition.topic_id, epoch), partition.offsets().log_end);
+    let topic_id = partition.topic_id;
+    let (term, end) = ((topic_id, epoch), partition.offsets().log_end);
     let mut state = match tip
         .take()
         .filter(|tip| tip.term == term && tip.state.next_offset == end.0)
@@ -137,13 +138,13 @@ pub(crate) async fn write(
             &before,
             &decider.cache,
             &change,
-            &environment(&host, term, end),
+            &environment(&host, topic_id, epoch, end),
         )
     })
     .await;
     let commit = match &decided {
         Ok(decision) if !decision.records.is_empty() => {
-            let commit = append(node, &partition, (epoch, end), &decision.records)?;
+            let commit = append(node, &partition, epoch, end, &decision.records)?;
             state.replay_batch(epoch.0, &decision.records);
             commit
         }
@@ -172,7 +173,8 @@ async fn committed(commit: Commit) -> CommitOutcome {
 fn append(
     node: &Node,
     partition: &Arc<Partition>,
-    at: (LeaderEpoch, Offset),
+    epoch: LeaderEpoch,
+    end: Offset,
     records: &[Record],
 ) -> Result<Commit, Failure> {
     let (mut batch, now) = (
@@ -187,7 +189,7 @@ fn append(
             &[],
         );
     }
-    match partition.append_at(at, &batch.build(), now) {
+    match partition.append_at(epoch, end, &batch.build(), now) {
         Ok(appended) => Ok(appended.commit),
         Err(ProduceError::Unavailable(code)) => Err(Failure::retriable(code)),
         Err(error) if error.code() == ErrorCode::MessageTooLarge => {
@@ -202,7 +204,7 @@ fn append(
     }
 }
 
-fn environment(node: &Node, (topic_id, epoch): (TopicId, LeaderEpoch), end: Offset) -> Environment {
+fn environment(node: &Node, topic_id: TopicId, epoch: LeaderEpoch, end: Offset) -> Environment {
     let image = node.metadata();
     let mut first_partitions = image
         .topics()

@@ -12,9 +12,14 @@ use serde::de::DeserializeOwned;
 
 use crate::{IdSource, RegistryError, Source, StoredSchema};
 
+struct RegistryNode {
+    url: String,
+    /// Created on first use, because that reads the trust store.
+    client: OnceLock<HttpClient>,
+}
+
 pub struct RegistryClient {
-    /// A client is created on first use, because that reads the trust store.
-    nodes: Vec<(String, OnceLock<HttpClient>)>,
+    nodes: Vec<RegistryNode>,
     /// The node that responded last.
     current: AtomicUsize,
     tls: ClientTls,
@@ -49,7 +54,10 @@ impl RegistryClient {
         authorization: Option<String>,
         timeout: Duration,
     ) -> Self {
-        let nodes = split_urls(urls).map(|url| (url.to_owned(), OnceLock::new()));
+        let nodes = split_urls(urls).map(|url| RegistryNode {
+            url: url.to_owned(),
+            client: OnceLock::new(),
+        });
         Self {
             nodes: nodes.collect(),
             current: AtomicUsize::new(0),
@@ -69,7 +77,10 @@ impl RegistryClient {
 
     /// The URLs, without credentials.
     pub fn address(&self) -> String {
-        let urls = self.nodes.iter().map(|(url, _)| url_credentials::hide(url));
+        let urls = self
+            .nodes
+            .iter()
+            .map(|node| url_credentials::hide(&node.url));
         urls.collect::<Vec<_>>().join(",")
     }
 
@@ -125,7 +136,7 @@ impl RegistryClient {
 
     fn send_to(
         &self,
-        (url, client): &(String, OnceLock<HttpClient>),
+        RegistryNode { url, client }: &RegistryNode,
         method: &str,
         path: &str,
         body: Option<&str>,

@@ -5,7 +5,15 @@ pub use dohle_broker::{
 };
 
 pub mod import {
-    pub use dohle_broker::import::{Import, Taken, check_target, examine, import};
+    pub use dohle_broker::import::{Import, Taken, check_target, examine};
+
+    pub async fn import(
+        config: dohle_base::config::BrokerConfig,
+        (import, links): (Import, bool),
+        log_levels: std::sync::Arc<dohle_base::logging::LogLevels>,
+    ) -> Result<Taken, String> {
+        dohle_broker::import::import(config, import, links, log_levels).await
+    }
 }
 
 pub mod supervisor {

@@ -25,5 +25,19 @@ pub mod moment {
 }
 
 pub mod record_json {
-    pub use dohle_client::record_json::{OwnedRecord, object, read, write, write_parts};
+    pub use dohle_client::record_json::{OwnedRecord, object, read, write};
+
+    pub fn write_parts<'a>(
+        (topic, partition, offset, timestamp): (&str, i32, i64, i64),
+        (key, value): (Option<&[u8]>, Option<&[u8]>),
+        headers: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+    ) -> String {
+        let position = dohle_client::record_json::RecordPosition {
+            topic,
+            partition,
+            offset,
+            timestamp,
+        };
+        dohle_client::record_json::write_parts(position, key, value, headers)
+    }
 }

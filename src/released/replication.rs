@@ -46,8 +46,17 @@ pub mod replicas {
 
 pub mod returning {
     pub use dohle_replication::reverse_link::{
-        Digest, Translation, Written, producer, recognize, sequence, translation,
+        Digest, Translation, Written, producer, recognize, sequence,
     };
+
+    pub fn translation(
+        offset: i64,
+        (own_from, written): (i64, Written),
+        last: Option<Written>,
+        is_compacted: bool,
+    ) -> Translation {
+        dohle_replication::reverse_link::translation(offset, own_from, written, last, is_compacted)
+    }
 }
 
 pub mod trust {

@@ -48,13 +48,14 @@ impl IsolatedPartitions {
     /// Returns why a partition is isolated, if it is. Call it only for a partition that this node leads according to its own metadata.
     pub fn get(
         &self,
-        partition: (TopicId, PartitionId),
+        topic_id: TopicId,
+        index: PartitionId,
         state: &PartitionState,
     ) -> Option<Isolated> {
         if self.is_frozen.load(Ordering::Acquire) && state.isr.len() > 1 {
             return Some(Isolated::CutOff);
         }
-        self.verdicts.load().get(&partition).copied()
+        self.verdicts.load().get(&(topic_id, index)).copied()
     }
 
     pub fn any(&self) -> bool {

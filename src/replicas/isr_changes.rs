@@ -177,7 +177,8 @@ impl IsrChanges {
     /// Whether the controller keeps a replica out of the ISR because its disk is slow, full or offline.
     pub(crate) fn is_sidelined(
         &self,
-        (topic, index): (TopicId, PartitionId),
+        topic: TopicId,
+        index: PartitionId,
         node: NodeId,
         min_insync: i32,
     ) -> bool {

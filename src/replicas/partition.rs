@@ -219,7 +219,8 @@ impl Partition {
         self.append_locked(
             dohle_host::long_work::lock(&self.state),
             records,
-            (source.into(), wait),
+            source.into(),
+            wait,
             now,
         )
     }
@@ -227,7 +228,8 @@ impl Partition {
     /// Appends like a client with `acks=all`, but only if the leader epoch and the log end are still those that the caller saw.
     pub fn append_at(
         self: &Arc<Self>,
-        (epoch, end): (LeaderEpoch, Offset),
+        epoch: LeaderEpoch,
+        end: Offset,
         records: &[u8],
         now: TimestampMs,
     ) -> Result<Appended, ProduceError> {
@@ -235,14 +237,15 @@ impl Partition {
         if state.leading != Some(epoch) || state.log.log_end_offset() != end {
             return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
         }
-        self.append_locked(state, records, (AppendOrigin::Client.into(), true), now)
+        self.append_locked(state, records, AppendOrigin::Client.into(), true, now)
     }
 
     fn append_locked(
         self: &Arc<Self>,
         mut state: parking_lot::MutexGuard<'_, State>,
         records: &[u8],
-        (source, wait): (AppendSource<'_>, bool),
+        source: AppendSource<'_>,
+        wait: bool,
         now: TimestampMs,
     ) -> Result<Appended, ProduceError> {
         let epoch = state.leading_epoch().map_err(ProduceError::Unavailable)?;

@@ -478,7 +478,7 @@ impl Partitions {
             }
             None => {
                 let log = self.create_log(&name, topic.id, log_config, state)?;
-                self.note_created((topic.id, index), state);
+                self.note_created(topic.id, index, state);
                 (log, Offset::ZERO)
             }
         };

@@ -170,7 +170,8 @@ pub enum Translation {
 /// makes the group repeat records, while counting backward would make it skip them.
 pub fn translation(
     offset: i64,
-    (own_from, written): (i64, Written),
+    own_from: i64,
+    written: Written,
     last: Option<Written>,
     is_compacted: bool,
 ) -> Translation {
@@ -323,10 +324,10 @@ pub(crate) mod tests {
             (110, Some(at(120, 116)), false, CountTo(written)),
         ];
         for (offset, last, is_compacted, expected) in table {
-            let found = translation(offset, (100, written), last, is_compacted);
+            let found = translation(offset, 100, written, last, is_compacted);
             assert_eq!(found, expected, "{offset}");
         }
-        let same = translation(130, (100, at(150, 150)), None, false);
+        let same = translation(130, 100, at(150, 150), None, false);
         assert_eq!(same, Known(130));
     }
 

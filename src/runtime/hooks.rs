@@ -60,10 +60,10 @@ pub trait EventHook: Send + Sync {
 /// Protects the resources that a service owns, in addition to the ACLs.
 pub trait AccessHook: Send + Sync {
     /// Whether the operation is forbidden to all clients, including super users.
-    fn forbids(&self, operation: Operation, resource: (ResourceType, &str)) -> bool;
+    fn forbids(&self, operation: Operation, kind: ResourceType, name: &str) -> bool;
 
     /// Whether the operation needs an ACL in spite of `allow.everyone.if.no.acl.found`.
-    fn requires_acl(&self, operation: Operation, resource: (ResourceType, &str)) -> bool;
+    fn requires_acl(&self, operation: Operation, kind: ResourceType, name: &str) -> bool;
 }
 
 /// An `AppendHook` together with its options for one topic.
@@ -153,15 +153,15 @@ impl Hooks {
     }
 
     /// Whether any `AccessHook` forbids the operation.
-    pub fn forbids(&self, operation: Operation, resource: (ResourceType, &str)) -> bool {
+    pub fn forbids(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
         let mut hooks = self.access.iter();
-        hooks.any(|hook| hook.forbids(operation, resource))
+        hooks.any(|hook| hook.forbids(operation, kind, name))
     }
 
     /// Whether any `AccessHook` requires an ACL for the operation.
-    pub fn requires_acl(&self, operation: Operation, resource: (ResourceType, &str)) -> bool {
+    pub fn requires_acl(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
         let mut hooks = self.access.iter();
-        hooks.any(|hook| hook.requires_acl(operation, resource))
+        hooks.any(|hook| hook.requires_acl(operation, kind, name))
     }
 
     pub fn tier_monitor(&self) -> Option<&dyn TierMonitor> {

@@ -5,7 +5,7 @@ use crate::{Operation, ResourceType};
 pub const AUDIT_TOPIC: &str = dohle_base::internal_topics::AUDIT;
 
 /// Whether this operation is forbidden to all clients, including super users.
-pub fn is_forbidden(operation: Operation, (kind, name): (ResourceType, &str)) -> bool {
+pub fn is_forbidden(operation: Operation, kind: ResourceType, name: &str) -> bool {
     if kind != ResourceType::Topic || name.len() != AUDIT_TOPIC.len() {
         return false;
     }
@@ -20,7 +20,7 @@ pub fn is_forbidden(operation: Operation, (kind, name): (ResourceType, &str)) ->
 }
 
 /// Whether this operation needs an explicit ACL even if `allow.everyone.if.no.acl.found` is set.
-pub fn requires_acl(operation: Operation, (kind, name): (ResourceType, &str)) -> bool {
+pub fn requires_acl(operation: Operation, kind: ResourceType, name: &str) -> bool {
     operation == Operation::Read && kind == ResourceType::Topic && name == AUDIT_TOPIC
 }
 
@@ -43,13 +43,12 @@ mod tests {
             (Write, "__other_audit", (false, false)),
             (Read, "__other_audit", (false, false)),
         ] {
-            let resource = (ResourceType::Topic, name);
             let verdicts = (
-                is_forbidden(operation, resource),
-                requires_acl(operation, resource),
+                is_forbidden(operation, ResourceType::Topic, name),
+                requires_acl(operation, ResourceType::Topic, name),
             );
             assert_eq!(verdicts, expected, "{operation:?} {name}");
         }
-        assert!(!is_forbidden(Delete, (ResourceType::Group, AUDIT_TOPIC)));
+        assert!(!is_forbidden(Delete, ResourceType::Group, AUDIT_TOPIC));
     }
 }

@@ -71,7 +71,8 @@ async fn download_piece(store: &Store, key: String, piece: Piece) -> Result<Byte
 /// The part of a piece that belongs to a chunk.
 async fn get_part(
     store: &Store,
-    (segment, source): (ObjectId, &Source),
+    segment: ObjectId,
+    source: &Source,
     piece: Piece,
     chunk: Chunk,
 ) -> Result<Bytes, TierError> {
@@ -84,7 +85,8 @@ async fn get_part(
 /// Downloads and verifies a chunk, which is one of `chunks`. The result ends at the chunk's end offset, so it can be shorter than the chunk.
 pub(crate) async fn get_chunk(
     store: &Store,
-    (segment, source): (ObjectId, &Source),
+    segment: ObjectId,
+    source: &Source,
     chunks: &[Chunk],
     chunk: Chunk,
 ) -> Result<Bytes, TierError> {
@@ -93,7 +95,7 @@ pub(crate) async fn get_chunk(
         Some(blocks) => {
             let mut downloads = Vec::new();
             for piece in blocks.pieces(source.bytes, chunks, &chunk) {
-                downloads.push(get_part(store, (segment, source), piece, chunk));
+                downloads.push(get_part(store, segment, source, piece, chunk));
             }
             try_join_all(downloads).await?
         }

@@ -153,7 +153,8 @@ pub(crate) struct Lookup<'a> {
 impl Lookup<'_> {
     async fn get<T>(
         &self,
-        (id, bytes): (ObjectId, usize),
+        id: ObjectId,
+        bytes: usize,
         download: impl Future<Output = Result<T, TierError>>,
         variant: fn(Arc<T>) -> Object,
     ) -> Result<Object, TierError> {
@@ -174,7 +175,7 @@ impl Lookup<'_> {
         let bytes = (segments.min(page) + 2 * segments / page) * size_of::<Segment>();
         let download = succession::load_root_or_newer(self.store, self.head, list.id);
         let download = download.map_err(maybe_replaced);
-        match self.get((list.id, bytes), download, Object::Root).await? {
+        match self.get(list.id, bytes, download, Object::Root).await? {
             Object::Root(root) => Ok(root),
             _ => Err(not_cached()),
         }
@@ -200,7 +201,7 @@ impl Lookup<'_> {
         let bytes = page.segments as usize * size_of::<Segment>();
         let download =
             list::load_page(self.store, &self.head.directory, page.id).map_err(maybe_replaced);
-        match self.get((page.id, bytes), download, Object::Page).await? {
+        match self.get(page.id, bytes, download, Object::Page).await? {
             Object::Page(segments) => Ok(first(&segments)),
             _ => Err(not_cached()),
         }

@@ -247,7 +247,7 @@ impl Store {
         chunk: Chunk,
     ) -> Result<Bytes, TierError> {
         if let Some(source) = &table.source {
-            let data = adopted::get_chunk(self, (segment.id, source), &table.chunks, chunk).await;
+            let data = adopted::get_chunk(self, segment.id, source, &table.chunks, chunk).await;
             return self.count_damage(data);
         }
         let key = layout::segment_key(directory, segment.start, segment.id, layout::LOG);

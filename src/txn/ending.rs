@@ -39,7 +39,7 @@ pub(crate) fn end(
         .get(&end.transactional_id)
         .ok_or(ErrorCode::InvalidProducerIdMapping)?;
     let last_epoch = turn.last_epoch(&end.transactional_id);
-    if known.has_just_replaced((end.producer_id, end.epoch), last_epoch) {
+    if known.has_just_replaced(end.producer_id, end.epoch, last_epoch) {
         return end_again(turn, known, end);
     }
     match asked(known, end)? {

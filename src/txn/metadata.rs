@@ -123,7 +123,8 @@ impl TransactionMetadata {
     /// producer had then. An instance with any other epoch is fenced.
     pub(crate) fn has_just_replaced(
         &self,
-        (producer_id, epoch): (ProducerId, ProducerEpoch),
+        producer_id: ProducerId,
+        epoch: ProducerEpoch,
         last_epoch: ProducerEpoch,
     ) -> bool {
         (producer_id, epoch) == (self.previous_producer_id, last_epoch)

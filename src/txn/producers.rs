@@ -40,16 +40,16 @@ pub(crate) fn init(
         return Ok(begin(turn, id, new, ProducerEpoch::NONE));
     };
     let last_epoch = turn.last_epoch(id);
-    if let Some(expected) = init.expected
+    if let Some((producer_id, epoch)) = init.expected
         && known.state.is_over()
-        && known.has_just_replaced(expected, last_epoch)
+        && known.has_just_replaced(producer_id, epoch, last_epoch)
     {
         // A retry: the response with the new id was lost.
         let answer = Answer::Producer(known.producer_id, known.epoch);
         return Ok(RequestOutcome::Answer(answer));
     }
-    if let Some(expected) = init.expected
-        && !is_its_producer(known, expected)
+    if let Some((producer_id, epoch)) = init.expected
+        && !is_its_producer(known, producer_id, epoch)
     {
         return Err(ErrorCode::ProducerFenced);
     }
@@ -98,8 +98,11 @@ pub(crate) fn init(
 
 /// Whether the id and epoch that a producer reports belong to this transactional id. This includes the previous producer id if its epochs were
 /// exhausted, because the producer may have missed the new id.
-fn is_its_producer(known: &TransactionMetadata, expected: (ProducerId, ProducerEpoch)) -> bool {
-    let (producer_id, epoch) = expected;
+fn is_its_producer(
+    known: &TransactionMetadata,
+    producer_id: ProducerId,
+    epoch: ProducerEpoch,
+) -> bool {
     producer_id == known.producer_id
         || (producer_id == known.previous_producer_id && epoch >= LAST_EPOCH)
 }

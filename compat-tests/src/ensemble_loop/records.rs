@@ -74,8 +74,14 @@ pub fn create(cluster: &dyn Nodes, topics: &[Topic]) -> Result<()> {
     let admin: AdminClient<DefaultClientContext> = config(cluster).create()?;
     let options = AdminOptions::new().operation_timeout(Some(PATIENCE));
     for topic in topics {
-        let place = (topic.name.as_str(), topic.partitions, REPLICAS);
-        create_topic(&admin, place, topic.configs, &options)?;
+        create_topic(
+            &admin,
+            &topic.name,
+            topic.partitions,
+            REPLICAS,
+            topic.configs,
+            &options,
+        )?;
     }
     Ok(())
 }

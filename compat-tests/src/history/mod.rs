@@ -65,7 +65,9 @@ impl Topic {
 
 pub fn create_topic(
     client: &AdminClient<DefaultClientContext>,
-    (name, partitions, replicas): (&str, i32, i32),
+    name: &str,
+    partitions: i32,
+    replicas: i32,
     configs: &[(&str, &str)],
     options: &AdminOptions,
 ) -> Result<()> {

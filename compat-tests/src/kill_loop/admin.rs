@@ -53,7 +53,7 @@ impl Admin {
     }
 
     pub fn create(&self, name: &str, partitions: i32, configs: &[(&str, &str)]) -> Result<()> {
-        create_topic(&self.client, (name, partitions, 1), configs, &options())
+        create_topic(&self.client, name, partitions, 1, configs, &options())
     }
 
     /// Runs until `stop` is set, ignoring errors.

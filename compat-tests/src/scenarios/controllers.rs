@@ -127,7 +127,7 @@ fn at_its_port(_shared: &str) -> Result<()> {
 }
 
 fn killed_in_turn(_shared: &str) -> Result<()> {
-    let cluster = Cluster::start_apart((2, 3), &OPTIONS)?;
+    let cluster = Cluster::start_apart(2, 3, &OPTIONS)?;
     cluster.wait_until_whole()?;
     let bootstrap = cluster.bootstrap();
     let started = ["java-4.4.0", "rdkafka"].map(|name| {

@@ -90,14 +90,23 @@ pub fn stop(cluster: &Cluster, node: u16, signal: Signal) -> Result<()> {
     })
 }
 
+/// The result of a command.
+pub struct Outcome {
+    pub is_success: bool,
+    pub text: String,
+}
+
 /// Whether a command succeeded, and its complete output.
-pub fn outcome(output: &Output) -> (bool, String) {
+pub fn outcome(output: &Output) -> Outcome {
     let text = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    (output.status.success(), text.concat())
+    Outcome {
+        is_success: output.status.success(),
+        text: text.concat(),
+    }
 }
 
 /// Runs `dohle log …` with a node's options.
-pub fn log_command(cluster: &Cluster, node: u16, words: &str) -> Result<(bool, String)> {
+pub fn log_command(cluster: &Cluster, node: u16, words: &str) -> Result<Outcome> {
     let args = format!("log {words} --config dohle.toml");
     let args: Vec<String> = args.split(' ').map(str::to_owned).collect();
     Ok(outcome(&run_dohle(&cluster.node_dir(node), &args)?))

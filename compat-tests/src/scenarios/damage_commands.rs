@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
 
 use super::Test;
-use super::damage::{Fault, files, flip_text, log_command, metric, outcome, stop};
+use super::damage::{Fault, Outcome, files, flip_text, log_command, metric, outcome, stop};
 use crate::broker::run_dohle;
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::spoken::{self, settled};
@@ -55,7 +55,11 @@ fn folder(cluster: &Cluster, node: u16, topic: &str) -> PathBuf {
     cluster.data_dir(node).join(format!("{topic}-0"))
 }
 
-fn expect((is_success, text): (bool, String), should_succeed: bool, parts: &[&str]) -> Result<()> {
+fn expect(
+    Outcome { is_success, text }: Outcome,
+    should_succeed: bool,
+    parts: &[&str],
+) -> Result<()> {
     ensure!(
         is_success == should_succeed && parts.iter().all(|part| text.contains(part)),
         "expected success: {should_succeed}, and {parts:?}, in:\n{text}"
@@ -150,7 +154,7 @@ fn running() -> Result<()> {
     Ok(())
 }
 
-fn dohle(cluster: &Cluster, args: &str) -> Result<(bool, String)> {
+fn dohle(cluster: &Cluster, args: &str) -> Result<Outcome> {
     let args: Vec<String> = args.split(' ').map(str::to_owned).collect();
     Ok(outcome(&run_dohle(&cluster.node_dir(1), &args)?))
 }
@@ -227,7 +231,7 @@ fn stopped() -> Result<()> {
     snapshot(&cluster.data_dir(1), &mut before)?;
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     expect(log_command(&cluster, 1, "verify")?, false, &parts)?;
-    let (_, json) = log_command(&cluster, 1, "verify --json")?;
+    let json = log_command(&cluster, 1, "verify --json")?.text;
     ensure!(json.matches("\"damaged\"").count() == 6, "{json}");
     snapshot(&cluster.data_dir(1), &mut after)?;
     ensure!(before == after, "the verification has changed a file");

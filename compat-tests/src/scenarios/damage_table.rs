@@ -16,7 +16,7 @@ use rdkafka::{Message as _, Offset, TopicPartitionList};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::damage::{Fault, files, log_command, metric, stop};
+use super::damage::{Fault, Outcome, files, log_command, metric, stop};
 use super::{Test, only_when_long};
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::spoken::{self, each, number, settled};
@@ -226,7 +226,10 @@ fn round(cluster: &Cluster, cells: &mut [Cell], signal: Signal) -> Result<()> {
             Ok((has_passed && cluster.http_get(VICTIM, "/health/in-sync").is_ok()).then_some(()))
         },
     )?;
-    let (is_clean, found) = log_command(cluster, VICTIM, "verify")?;
+    let Outcome {
+        is_success: is_clean,
+        text: found,
+    } = log_command(cluster, VICTIM, "verify")?;
     for cell in cells
         .iter_mut()
         .filter(|cell| found.contains(&format!("{}-0", cell.topic)))

@@ -42,7 +42,7 @@ fn empty(cluster: &Cluster, node: u16) -> Result<()> {
 
 /// The only controller bootstraps a new cluster on an empty disk, while the old cluster's brokers try to connect.
 fn only_controller_emptied(_shared: &str) -> Result<()> {
-    let cluster = Cluster::start_apart((2, 1), &["cluster.id=MkU3OEVBNTcwNTJENDM2Qk"])?;
+    let cluster = Cluster::start_apart(2, 1, &["cluster.id=MkU3OEVBNTcwNTJENDM2Qk"])?;
     create(&cluster.address(1), "kept")?;
     let (disk, shelf) = (cluster.data_dir(3), cluster.node_dir(3).join("shelf"));
     cluster.kill(3)?;

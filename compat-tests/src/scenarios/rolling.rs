@@ -77,8 +77,9 @@ fn tiering(_shared: &str) -> Result<()> {
         cluster.restart(node)?;
         cluster.wait_until_whole()
     };
-    let option = ("remote.storage.enable", "true");
-    let enable = || requests::set_topic_option(&cluster.address(1), TOPIC, option, wait::SOON);
+    let option = "remote.storage.enable";
+    let enable =
+        || requests::set_topic_option(&cluster.address(1), TOPIC, option, "true", wait::SOON);
     upgrade(1)?;
     upgrade(2)?;
     wait::until("the error names the last old node", wait::SOON, || {

@@ -53,7 +53,7 @@ const CALM: [&str; 3] = [
 /// Starts brokers with a dedicated controller, so that any broker can be paused or killed without a controller election.
 pub(super) fn brokers(count: u16, options: &[&str]) -> Result<Cluster> {
     let all: Vec<&str> = CALM.iter().chain(options).copied().collect();
-    Cluster::start_apart((count, 1), &all)
+    Cluster::start_apart(count, 1, &all)
 }
 
 fn set(address: &str, topic: &str, option: &str, value: &str) -> Result<()> {

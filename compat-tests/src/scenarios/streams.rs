@@ -43,12 +43,13 @@ const STREAMS_GROUP: [&str; 4] = [
 const PARTITIONS: i32 = 2;
 
 fn send(driver: &mut Driver, topic: &str, records: Vec<(Option<String>, String)>) -> Result<()> {
-    send_to(driver, (topic, 0), records)
+    send_to(driver, topic, 0, records)
 }
 
 fn send_to(
     driver: &mut Driver,
-    (topic, partition): (&str, i32),
+    topic: &str,
+    partition: i32,
     records: Vec<(Option<String>, String)>,
 ) -> Result<()> {
     let records: Vec<Outgoing> = records
@@ -188,7 +189,7 @@ fn start(dir: &Path, address: &str, state: &Path, options: &[&str]) -> Result<Ru
 fn count_on(driver: &mut Driver, sent: &mut usize, is_awaited: bool) -> Result<()> {
     for partition in 0..PARTITIONS {
         let lines = (0..LINES).map(|line| (None, format!("all w{}", line % 10)));
-        send_to(driver, ("lines", partition), lines.collect())?;
+        send_to(driver, "lines", partition, lines.collect())?;
         *sent += 2 * LINES;
     }
     match is_awaited {

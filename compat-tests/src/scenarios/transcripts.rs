@@ -145,7 +145,7 @@ impl Terminal {
         let mut jvm = crate::tools::runner()?;
         jvm.current_dir(&dir).env("TZ", "UTC");
         let scripts = Scripts::start(programs.path(), jvm)?;
-        Self::new(servers, (programs, Some(scripts)), dir)
+        Self::new(servers, programs, Some(scripts), dir)
     }
 
     fn with_ours(servers: Servers) -> Result<Self> {
@@ -158,12 +158,13 @@ impl Terminal {
             installed.status.success(),
             "dohle install-tools: {installed:?}"
         );
-        Self::new(servers, (programs, None), tempfile::tempdir()?)
+        Self::new(servers, programs, None, tempfile::tempdir()?)
     }
 
     fn new(
         servers: Servers,
-        (programs, scripts): (tempfile::TempDir, Option<Scripts>),
+        programs: tempfile::TempDir,
+        scripts: Option<Scripts>,
         dir: tempfile::TempDir,
     ) -> Result<Self> {
         Ok(Self {

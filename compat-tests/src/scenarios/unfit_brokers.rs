@@ -171,7 +171,7 @@ fn pipelined_follower() -> Result<()> {
         "broker.session.timeout.ms=600000",
         "replica.fetch.wait.max.ms=25000",
     ];
-    let cluster = Cluster::start_apart((3, 1), &options)?;
+    let cluster = Cluster::start_apart(3, 1, &options)?;
     let bootstrap = prepare(&cluster)?;
     send_to_all(&load::producer(&bootstrap)?)?;
     let leaders = requests::leaders(&cluster.address(2), TOPIC, RESPONSE_TIMEOUT)?;
@@ -265,7 +265,7 @@ fn silent_followers() -> Result<()> {
         "broker.session.timeout.ms=600000",
         "replica.lag.time.max.ms=1500",
     ];
-    let cluster = Cluster::start_apart((3, 1), &options)?;
+    let cluster = Cluster::start_apart(3, 1, &options)?;
     prepare(&cluster)?;
     let state = || requests::leaders(&cluster.address(1), TOPIC, RESPONSE_TIMEOUT);
     let led = state()?.iter().position(|(leader, _)| *leader == 1);
@@ -292,7 +292,7 @@ fn silent_followers() -> Result<()> {
 
 /// A clean stop, the preferred election after it, and reassignments that remove a leader. The controller runs on a node of its own.
 fn planned_handovers() -> Result<()> {
-    let cluster = Cluster::start_apart((3, 1), &[QUICK_PREFERRED_ELECTIONS])?;
+    let cluster = Cluster::start_apart(3, 1, &[QUICK_PREFERRED_ELECTIONS])?;
     let bootstrap = prepare(&cluster)?;
     let producer: BaseProducer<Acknowledged> = ClientConfig::new()
         .set("bootstrap.servers", &bootstrap)

@@ -77,7 +77,10 @@ fn structure(
     {
         let default = default_of(field);
         let value = values.get(field.name).unwrap_or(&default);
-        let kind = (&field.kind, field.nullable.contains(version));
+        let kind = ValueType {
+            kind: &field.kind,
+            nullable: field.nullable.contains(version),
+        };
         match field.tag {
             None => self::value(kind, field, form, value, names, out)?,
             Some(tag) if *value != default => {
@@ -108,8 +111,15 @@ fn length(length: Option<usize>, wide: bool, flexible: bool, out: &mut Vec<u8>) 
     }
 }
 
+/// The type of a field or of an array's elements.
+#[derive(Clone, Copy)]
+struct ValueType<'a> {
+    kind: &'a Kind,
+    nullable: bool,
+}
+
 fn value(
-    (kind, nullable): (&Kind, bool),
+    ValueType { kind, nullable }: ValueType<'_>,
     field: &Field,
     form: Form,
     value: &Value,
@@ -134,7 +144,11 @@ fn value(
             };
             length(elements.map(Vec::len), true, flexible, out);
             for value in elements.into_iter().flatten() {
-                self::value((element, false), field, form, value, names, out)?;
+                let kind = ValueType {
+                    kind: element,
+                    nullable: false,
+                };
+                self::value(kind, field, form, value, names, out)?;
             }
         }
         Kind::String | Kind::GroupId | Kind::TopicName | Kind::TransactionalId => {

@@ -48,7 +48,7 @@ impl Line {
         let known = schema::apis().iter().find(|known| known.name == api);
         let api = known.ok_or_else(|| ScriptError::syntax(format!("there is no {api}")))?;
         let body = encode::body(&api.request, version, fields, &mut names())?;
-        write_frame(&mut self.stream, (1, api, version), &body)?;
+        write_frame(&mut self.stream, 1, api, version, &body)?;
         self.waiting.push_back((api, version));
         Ok(())
     }

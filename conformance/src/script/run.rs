@@ -90,7 +90,9 @@ pub(super) fn read_frame(stream: &mut TcpStream) -> io::Result<Result<Vec<u8>, A
 /// Writes a request with its header.
 pub(super) fn write_frame(
     stream: &mut TcpStream,
-    (correlation, api, version): (i32, &Api, i16),
+    correlation: i32,
+    api: &Api,
+    version: i16,
     body: &[u8],
 ) -> io::Result<()> {
     const CLIENT_ID: &[u8] = b"script";
@@ -247,7 +249,7 @@ impl Runner<'_> {
         let connection = self.connection(connection)?;
         let correlation = connection.next_correlation;
         connection.next_correlation += 1;
-        write_frame(&mut connection.stream, (correlation, api, version), body)?;
+        write_frame(&mut connection.stream, correlation, api, version, body)?;
         connection.waiting.push_back((correlation, api, version));
         Ok(())
     }

@@ -208,24 +208,25 @@ fn append_all(
                     let before = before.map(|code| ProducePartitionResponse::failed(index, code));
                     let rejection = before.or(pending.verdicts.rejections.remove(&place));
                     let summary = pending.verdicts.summaries.get(&place);
-                    let produced = (produced, summary);
                     let appended = match (&name, rejection) {
                         (Ok(_), Some(rejection)) => Err(rejection),
-                        (Ok(name), None) => match append(ctx, name, produced, options, now) {
-                            Ok(Appending::Appended(appended)) => Ok(appended),
-                            Ok(Appending::Postponed(unverified, records)) => {
-                                pending.postponed.push(DeferredBatch {
-                                    place,
-                                    index,
-                                    unverified,
-                                    records,
-                                    summary: summary.copied(),
-                                });
-                                // A placeholder, which `append_postponed` replaces.
-                                Err(ProducePartitionResponse::failed(index, ErrorCode::None))
+                        (Ok(name), None) => {
+                            match append(ctx, name, produced, summary, options, now) {
+                                Ok(Appending::Appended(appended)) => Ok(appended),
+                                Ok(Appending::Postponed(unverified, records)) => {
+                                    pending.postponed.push(DeferredBatch {
+                                        place,
+                                        index,
+                                        unverified,
+                                        records,
+                                        summary: summary.copied(),
+                                    });
+                                    // A placeholder, which `append_postponed` replaces.
+                                    Err(ProducePartitionResponse::failed(index, ErrorCode::None))
+                                }
+                                Err(refused) => Err(refused),
                             }
-                            Err(refused) => Err(refused),
-                        },
+                        }
                         (Err(code), _) => Err(ProducePartitionResponse {
                             error_message: message.clone().map(StrBytes::from_string),
                             ..ProducePartitionResponse::failed(index, *code)
@@ -234,7 +235,7 @@ fn append_all(
                     if let (Some(batch), Err(refused)) = (batch, &appended) {
                         ctx.refused.refused(target, batch, refused.error);
                     }
-                    answer_of(appended, place, &mut pending.committing)
+                    answer_of(appended, at, partition, &mut pending.committing)
                 })
                 .collect();
             ProduceTopicResponse {
@@ -342,7 +343,8 @@ fn topic_name(ctx: &RequestContext, topic: &ProduceTopic) -> Result<Arc<str>, Er
 /// Returns the provisional response, and records the commit that it waits for.
 fn answer_of(
     appended: Result<AppendedPartition, ProducePartitionResponse>,
-    (topic, partition): (usize, usize),
+    topic: usize,
+    partition: usize,
     committing: &mut Vec<Waiting>,
 ) -> ProducePartitionResponse {
     match appended {
@@ -371,7 +373,8 @@ type AppendedPartition = (ProducePartitionResponse, Option<Uncommitted>);
 fn append(
     ctx: &RequestContext,
     topic: &str,
-    (produced, summary): (ProducePartition, Option<&RecordSummary>),
+    produced: ProducePartition,
+    summary: Option<&RecordSummary>,
     RequestOptions {
         transactional_id,
         acks,
@@ -403,7 +406,7 @@ fn append(
         let unverified = Unverified { partition, guard };
         return Ok(Appending::Postponed(unverified, records));
     }
-    append_now(&partition, (&*records, summary), acks, now).map(Appending::Appended)
+    append_now(&partition, &records, summary, acks, now).map(Appending::Appended)
 }
 
 /// Verifies the postponed partitions with the transaction coordinator, and appends to those that pass.
@@ -440,9 +443,9 @@ fn append_verified(
     for (postponed, verified) in batches {
         let (topic, index) = postponed.place;
         let partition = postponed.unverified.partition;
-        let records = (&*postponed.records, postponed.summary.as_ref());
-        let append = || append_now(&partition, records, acks, ctx.node.now());
-        let answer = answer_of(verified.and_then(|()| append()), (topic, index), committing);
+        let (records, summary) = (&*postponed.records, postponed.summary.as_ref());
+        let append = || append_now(&partition, records, summary, acks, ctx.node.now());
+        let answer = answer_of(verified.and_then(|()| append()), topic, index, committing);
         let Some(topic) = response.topics.get_mut(topic) else {
             continue;
         };
@@ -462,7 +465,8 @@ fn append_verified(
 
 fn append_now(
     partition: &Arc<Partition>,
-    (records, summary): (&[u8], Option<&RecordSummary>),
+    records: &[u8],
+    summary: Option<&RecordSummary>,
     acks: i16,
     now: TimestampMs,
 ) -> Result<AppendedPartition, ProducePartitionResponse> {
@@ -600,7 +604,7 @@ impl RequestContext {
             image.topic_by_id(id)
         };
         let (id, state) = (topic?.id, topic?.partition(index)?);
-        let leader = serving_leader(self, &image, (id, index), state, true);
+        let leader = serving_leader(self, &image, id, index, state, true);
         let broker = image.broker(leader.ok()?)?;
         let endpoint = broker.endpoint(&self.listener)?;
         Some((

@@ -179,7 +179,7 @@ fn describe_partition(
     index: PartitionId,
     state: &PartitionState,
 ) -> DescribeTopicPartitionsResponsePartition {
-    let leader = serving_leader(ctx, image, (topic, index), state, false);
+    let leader = serving_leader(ctx, image, topic, index, state, false);
     let leader_id = leader.map_or(-1, |leader| leader.0);
     DescribeTopicPartitionsResponsePartition::default()
         .with_partition_index(index.0)

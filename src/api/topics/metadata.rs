@@ -156,7 +156,7 @@ fn redirect(ctx: &RequestContext, image: &MetadataImage, response: &mut Metadata
             continue;
         };
         for (shown, (index, state)) in topic.partitions.iter_mut().zip(known.partitions()) {
-            match serving_leader(ctx, image, (known.id, index), state, is_producer) {
+            match serving_leader(ctx, image, known.id, index, state, is_producer) {
                 _ if state.leader != me => {}
                 Err(ErrorCode::LeaderNotAvailable) => {
                     hides_any = true;
@@ -402,7 +402,7 @@ fn describe_partition(
     index: PartitionId,
     state: &PartitionState,
 ) -> MetadataResponsePartition {
-    let (leader_id, error) = match serving_leader(ctx, image, (topic, index), state, false) {
+    let (leader_id, error) = match serving_leader(ctx, image, topic, index, state, false) {
         Ok(leader) => (leader.0, ErrorCode::None),
         Err(ErrorCode::ListenerNotFound) if ctx.version < 6 => (-1, ErrorCode::LeaderNotAvailable),
         Err(code) => (-1, code),

@@ -60,12 +60,14 @@ pub(crate) fn leader(
 pub(crate) fn serving_leader(
     ctx: &RequestContext,
     image: &MetadataImage,
-    id: (TopicId, PartitionId),
+    topic_id: TopicId,
+    index: PartitionId,
     state: &PartitionState,
     is_producer: bool,
 ) -> Result<NodeId, ErrorCode> {
     let leader = leader(ctx, image, state)?;
-    let isolated = (leader == ctx.node.id).then(|| ctx.node.replicas.isolated.get(id, state));
+    let isolated =
+        (leader == ctx.node.id).then(|| ctx.node.replicas.isolated.get(topic_id, index, state));
     match isolated.flatten() {
         Some(Isolated::CutOff) => Err(ErrorCode::LeaderNotAvailable),
         Some(Isolated::PeersDown) if is_producer => Err(ErrorCode::LeaderNotAvailable),

@@ -19,7 +19,7 @@ fn change(outcome: Outcome, port: u16, details: &str) -> Event {
 }
 
 fn denial(host: u32, topic: &str) -> Event {
-    Event::denial(actor(host, 1), "READ", ("TOPIC", topic))
+    Event::denial(actor(host, 1), "READ", "TOPIC", topic)
 }
 
 /// Ends the window, and returns all lines.

@@ -270,7 +270,8 @@ fn open_logs(dir: &Path, folders: Vec<Folder>) -> Result<Vec<KafkaLog>> {
         for (known, checkpoint) in offsets.iter_mut().zip(&checkpoints) {
             *known = checkpoint.get(&key).copied();
         }
-        logs.push(KafkaLog::open(path, key, offsets)?);
+        let (topic, partition) = key;
+        logs.push(KafkaLog::open(path, topic, partition, offsets)?);
     }
     Ok(logs)
 }

@@ -72,7 +72,8 @@ impl Indexes {
     /// Checks the next batch. For a transaction marker, `marker` is whether it commits.
     pub(super) fn see(
         &mut self,
-        (header, position): (&BatchHeader, u64),
+        header: &BatchHeader,
+        position: u64,
         marker: Option<bool>,
         transactions: &mut Transactions,
     ) {
@@ -143,7 +144,7 @@ mod tests {
             batch.append(TimestampMs(time), None, None, &[]);
             let header = BatchHeader::parse(&batch.build()).unwrap();
             let marker = (number == 2).then_some(false);
-            indexes.see((&header, number as u64 * 100), marker, &mut open);
+            indexes.see(&header, number as u64 * 100, marker, &mut open);
         }
         indexes.fit()
     }

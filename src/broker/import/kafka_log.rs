@@ -61,7 +61,8 @@ impl KafkaLog {
     /// Reads the log's small metadata files.
     pub(super) fn open(
         dir: PathBuf,
-        (topic, partition): (String, i32),
+        topic: String,
+        partition: i32,
         offsets: [Option<i64>; 4],
     ) -> Result<Self> {
         let path = dir.join(EPOCHS);
@@ -185,7 +186,8 @@ fn check_segment(path: &Path, transactions: &mut Transactions) -> Result<Segment
             false => None,
         };
         indexes.see(
-            (header, position),
+            header,
+            position,
             marker.map(|marker| marker.committed),
             transactions,
         );

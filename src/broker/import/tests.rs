@@ -338,7 +338,7 @@ async fn an_import_opens_nothing_to_other_users_of_the_machine() {
     let config = dohle_base::config::load(None, &[dirs]).unwrap();
     let levels = LogLevels::detached("error").unwrap();
     let found = examine(&[old.path().to_owned()]).unwrap();
-    import(config, (found, true), levels.into()).await.unwrap();
+    import(config, found, true, levels.into()).await.unwrap();
     assert_eq!((closed(&made) & 0o027, closed(&waiting)), (0o027, 0o077));
     assert!([made, waiting].iter().any(|dir| dir.join("a-0").is_dir()));
 }
@@ -426,7 +426,7 @@ async fn the_import_follows_the_configuration_of_the_new_node() {
     let found = examine(&paths(&[&old])).unwrap();
     assert_eq!(found.advice(&config), Ok(Vec::new()));
     let levels = Arc::new(LogLevels::detached("error").unwrap());
-    let imported = import(config.clone(), (found, true), Arc::clone(&levels));
+    let imported = import(config.clone(), found, true, Arc::clone(&levels));
     imported.await.unwrap();
 
     let config = alone(&config, &paths(&[&new]), id).unwrap();

@@ -62,7 +62,7 @@ pub(crate) fn run(config: BrokerConfig, args: &ImportArgs) -> Result<(), String>
     let log_levels = log_levels.map_err(|error| format!("log.level: {error}"))?;
     let threads = usize::try_from(config.worker_threads).unwrap_or(0);
     let runtime = dohle_runtime::build(threads).map_err(|error| error.to_string())?;
-    let taken = runtime.block_on(import(config, (found, !args.copy), log_levels))?;
+    let taken = runtime.block_on(import(config, found, !args.copy, log_levels))?;
     println_line(&taken.to_string());
     println_line(&format!(
         "{}: import complete; start dohle with the same options",

@@ -24,7 +24,7 @@ pub fn dead_letters<'a>(
     group: &'a GroupFacts,
 ) -> BoxFuture<'a, Option<DeadLetterFacts>> {
     Box::pin(async move {
-        let of_group = soon(options(client, To::Any, (GROUP, &group.group)))
+        let of_group = soon(options(client, To::Any, GROUP, &group.group))
             .await
             .ok()?;
         let topic = of_group.get(TOPIC_NAME).filter(|name| !name.is_empty())?;
@@ -47,7 +47,7 @@ fn flag(options: &Options, name: &str) -> Option<bool> {
 async fn broker_options(client: &Client) -> Option<Options> {
     let id = client.live_brokers().await.ok()?.first()?.node_id.0;
     let name = id.to_string();
-    soon(options(client, To::Broker(id), (BROKER, &name)))
+    soon(options(client, To::Broker(id), BROKER, &name))
         .await
         .ok()
 }

@@ -116,15 +116,16 @@ async fn topic_configs(
     client: &Client,
     topic: &str,
 ) -> Result<BTreeMap<String, String>, ClientError> {
-    options(client, To::Any, (TOPIC, topic)).await
+    options(client, To::Any, TOPIC, topic).await
 }
 
 async fn options(
     client: &Client,
     to: To,
-    resource: (i8, &str),
+    kind: i8,
+    name: &str,
 ) -> Result<BTreeMap<String, String>, ClientError> {
-    let configs = client.configs(to, resource).await?.into_iter();
+    let configs = client.configs(to, (kind, name)).await?.into_iter();
     let configs =
         configs.filter_map(|config| Some((config.name.to_string(), config.value?.to_string())));
     Ok(configs.collect())

@@ -94,7 +94,7 @@ impl Settings {
 }
 
 pub async fn is_retention_held(client: &Client) -> Result<bool, ClientError> {
-    let configs = super::options(client, To::Any, (BROKER, "")).await?;
+    let configs = super::options(client, To::Any, BROKER, "").await?;
     Ok(configs.get(OPTION).is_some_and(|value| is_on(value)))
 }
 

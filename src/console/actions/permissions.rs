@@ -36,7 +36,7 @@ pub(super) fn authorize(viewer: &Viewer, action: Action, name: &str) -> Result<(
     // A permission on the cluster must not override the protection of the audit topic.
     let forbids = |operation| {
         node.hooks
-            .forbids(operation, (ResourceType::Topic, name.trim()))
+            .forbids(operation, ResourceType::Topic, name.trim())
     };
     let is_protected = match action {
         Action::CreateTopic => forbids(Operation::Create),

@@ -15,7 +15,9 @@ use dohle_schema::wire::{Framed, SchemaId};
 use dohle_security::http_login;
 
 use crate::admission::viewer::Viewer;
-use crate::records::record::{Encoding, ListedRecord, ShownField, ShownFields, StoredRecord};
+use crate::records::record::{
+    Encoding, Formats, ListedRecord, ShownField, ShownFields, StoredRecord,
+};
 use crate::state::ConsoleState;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -57,16 +59,11 @@ impl Registry {
         }
     }
 
-    pub(crate) fn show(
-        &self,
-        topic: &str,
-        record: &StoredRecord,
-        formats: (Format, Format),
-    ) -> ShownFields {
+    pub(crate) fn show(&self, topic: &str, record: &StoredRecord, formats: Formats) -> ShownFields {
         let mut shown = ShownFields::plain(record, formats);
         for (field, format, target) in [
-            (Field::Key, formats.0, &mut shown.key),
-            (Field::Value, formats.1, &mut shown.value),
+            (Field::Key, formats.key, &mut shown.key),
+            (Field::Value, formats.value, &mut shown.value),
         ] {
             if matches!(format, Format::Auto | Format::Json)
                 && let (Some(framed), Some(target)) = (frame(record, field), target)
@@ -160,7 +157,7 @@ pub(crate) fn show_page(
     registry: Option<&Registry>,
     topic: &str,
     records: Vec<StoredRecord>,
-    formats: (Format, Format),
+    formats: Formats,
 ) -> Vec<ListedRecord> {
     let deadline = Instant::now() + PAGE_TIMEOUT;
     let over_limit = Registry::Unavailable(

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::admission::viewer::Viewer;
 use crate::records::decoding::Registry;
+use crate::records::record::Formats;
 use crate::records::record_query::{self, param};
 use crate::records::record_routes::read_one;
 use crate::records::write_form::{self, Form, Notice};
@@ -20,7 +21,6 @@ use crate::render::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::topics::topic_pages::path;
 use crate::topics::topic_routes::require_topic;
-use dohle_client::record_format::Format;
 use dohle_client::record_json::{self, OwnedRecord};
 use dohle_client::{NewRecord, Placed, Producer, ProducerOptions, partition_of_key};
 use dohle_net::http_audit;
@@ -160,7 +160,7 @@ async fn record_of_form(
 ) -> Result<OwnedRecord, PageError> {
     let mut original = None;
     if write_form::uses_schema(form) {
-        let (position, formats) = (param(form, "copy"), (Format::Auto, Format::Auto));
+        let (position, formats) = (param(form, "copy"), Formats::default());
         let record = read_one(state, viewer, topic, position, formats).await?;
         original = Some((record.stored, Registry::open(state, viewer).await));
     }

@@ -6,6 +6,13 @@ use dohle_client::record_format::{Format, Shown};
 use dohle_client::{Outcome, record_json};
 use dohle_protocol::record::Record;
 
+/// How a record's key and value are displayed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Formats {
+    pub(crate) key: Format,
+    pub(crate) value: Format,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StoredRecord {
     pub(crate) partition: i32,
@@ -137,12 +144,12 @@ pub(crate) struct ShownFields {
 
 impl ShownFields {
     /// Displays a record without decoding schemas.
-    pub(crate) fn plain(record: &StoredRecord, formats: (Format, Format)) -> Self {
+    pub(crate) fn plain(record: &StoredRecord, formats: Formats) -> Self {
         let text = |bytes: &[u8]| Format::Auto.show(bytes).text.into_owned();
         let (key, value) = (record.key.as_deref(), record.value.as_deref());
         Self {
-            key: key.map(|bytes| ShownField::plain(formats.0.show_key(bytes))),
-            value: value.map(|bytes| ShownField::plain(formats.1.show(bytes))),
+            key: key.map(|bytes| ShownField::plain(formats.key.show_key(bytes))),
+            value: value.map(|bytes| ShownField::plain(formats.value.show(bytes))),
             headers: record
                 .headers()
                 .map(|(name, value)| (text(name), value.map(text)))
@@ -166,9 +173,14 @@ impl ListedRecord {
     /// One line in the format of `dohle consume --json`.
     pub(crate) fn to_json(&self, topic: &str) -> String {
         let stored = &self.stored;
-        let place = (topic, stored.partition, stored.offset, stored.timestamp);
-        let content = (stored.key.as_deref(), stored.value.as_deref());
-        let mut line = record_json::write_parts(place, content, stored.headers());
+        let position = record_json::RecordPosition {
+            topic,
+            partition: stored.partition,
+            offset: stored.offset,
+            timestamp: stored.timestamp,
+        };
+        let (key, value) = (stored.key.as_deref(), stored.value.as_deref());
+        let mut line = record_json::write_parts(position, key, value, stored.headers());
         // Reopen the object to append the optional fields.
         line.pop();
         for (name, field) in [("key", &self.shown.key), ("value", &self.shown.value)] {
@@ -184,7 +196,7 @@ impl ListedRecord {
 
     #[cfg(test)]
     pub(crate) fn plain(stored: StoredRecord) -> Self {
-        let shown = ShownFields::plain(&stored, (Format::Auto, Format::Auto));
+        let shown = ShownFields::plain(&stored, Formats::default());
         Self { stored, shown }
     }
 }

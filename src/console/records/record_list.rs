@@ -8,7 +8,7 @@ use maud::{Markup, html};
 
 use crate::admission::viewer::Viewer;
 use crate::records::pager::Direction;
-use crate::records::record::{Encoding, ListedRecord, ShownField};
+use crate::records::record::{Encoding, Formats, ListedRecord, ShownField};
 use crate::records::record_query::{self, MAX_COUNT, RecordQuery, param};
 use crate::records::record_source::{Page, PageRequest};
 use crate::render::formats::{one_line, truncated};
@@ -54,9 +54,9 @@ pub(crate) fn link(path: &str, params: &Params, kept: &[&str], added: &[(&str, &
 
 pub(crate) fn permanent_link(topic: &str, params: &Params, partition: i32, offset: i64) -> String {
     let record = path(topic, &format!("/records/{partition}-{offset}"));
-    match record_query::formats(params) {
-        (Format::Auto, Format::Auto) => record,
-        _ => link(&record, params, FORMAT_PARAMS, &[]),
+    match record_query::formats(params) == Formats::default() {
+        true => record,
+        false => link(&record, params, FORMAT_PARAMS, &[]),
     }
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn page(
 }
 
 fn form(params: &Params) -> Markup {
-    let (key_format, value_format) = record_query::formats(params);
+    let formats = record_query::formats(params);
     let select = |name: &str, chosen: Format| {
         html! { select name=(name) { @for (format, value, label) in Format::ALL {
             option value=(value) selected[format == chosen] { (label) }
@@ -97,8 +97,8 @@ fn form(params: &Params) -> Markup {
                     title="newest, start, an offset, an age (15m), or a time such as 2026-12-23T06:15Z";
             }
             label.short { "Partition" input name="partition" value=(param(params, "partition")) placeholder="all" inputmode="numeric"; }
-            label { "Key format" (select("key_as", key_format)) }
-            label { "Value format" (select("as", value_format)) }
+            label { "Key format" (select("key_as", formats.key)) }
+            label { "Value format" (select("as", formats.value)) }
             label { "Aborted" select name="aborted" {
                 option value="mark" { "Mark" }
                 option value="hide" selected[hides_aborted] { "Hide" }

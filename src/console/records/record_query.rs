@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::records::cursor::Cursor;
-use crate::records::record::{ShownField, ShownFields, StoredRecord};
+use crate::records::record::{Formats, ShownField, ShownFields, StoredRecord};
 use crate::render::formats::one_line;
 use dohle_client::json_text::laid_out;
 use dohle_client::log_position::Moment;
@@ -26,7 +26,7 @@ pub(crate) struct RecordQuery {
     pub(crate) reads_forward: bool,
     pub(crate) count: usize,
     /// The key format and the value format.
-    pub(crate) formats: (Format, Format),
+    pub(crate) formats: Formats,
     pub(crate) is_read_committed: bool,
     pub(crate) key_text: String,
     pub(crate) value_text: String,
@@ -65,11 +65,11 @@ pub(crate) fn number<T: FromStr>(
     }
 }
 
-/// The key format and the value format. Without `key_as`, `as` applies to both. An unknown name means `Auto`.
-pub(crate) fn formats(params: &BTreeMap<String, String>) -> (Format, Format) {
+/// Without `key_as`, `as` applies to both. An unknown name means `Auto`.
+pub(crate) fn formats(params: &BTreeMap<String, String>) -> Formats {
     let value = param(params, "as").parse::<Format>().unwrap_or_default();
     let key = param(params, "key_as").parse::<Format>().unwrap_or(value);
-    (key, value)
+    Formats { key, value }
 }
 
 /// Parses the `PARTITION-OFFSET` of a permanent link.
@@ -104,7 +104,7 @@ impl RecordQuery {
     }
 
     /// Selects the record at one position.
-    pub(crate) fn single(partition: i32, offset: i64, formats: (Format, Format)) -> Self {
+    pub(crate) fn single(partition: i32, offset: i64, formats: Formats) -> Self {
         let at = |offset: i64| Some(Cursor(BTreeMap::from([(partition, offset)])));
         Self {
             partition: Some(partition),

@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::admission::viewer::Viewer;
 use crate::records::pager::Direction;
-use crate::records::record::ListedRecord;
+use crate::records::record::{Formats, ListedRecord};
 use crate::records::record_query::{self, RecordQuery, param};
 use crate::records::record_source::{Budget, Page, PageRequest, RecordSource, require_read};
 use crate::records::{record_detail, record_list, search, spreadsheet};
@@ -24,7 +24,6 @@ use crate::render::layout::Section;
 use crate::render::response::{PageError, Params, html_response, json_response};
 use crate::state::{ConsoleState, MAX_TAILS};
 use crate::topics::topic_routes::require_topic;
-use dohle_client::record_format::Format;
 
 const PAGE_TIME: Duration = Duration::from_secs(3);
 /// The time limit for an export. It is long, because an export may have to repeat a search that took several requests.
@@ -83,7 +82,7 @@ pub(crate) async fn read_one(
     viewer: &Viewer,
     topic: &str,
     position: &str,
-    formats: (Format, Format),
+    formats: Formats,
 ) -> Result<ListedRecord, PageError> {
     require_read(state, viewer, topic)?;
     let Some((partition, offset)) = record_query::position(position) else {

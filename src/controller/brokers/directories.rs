@@ -50,8 +50,8 @@ fn change(
     };
     // A fenced broker may report its replicas' directories, but does not become their leader.
     let counts = image.is_active(broker) || !matches!(event, Event::Returned(_));
-    let partition = (topic.as_ref(), assignment.partition, &moved);
-    let changed = counts.then(|| on_partition(image, partition, event, settings));
+    let index = assignment.partition;
+    let changed = counts.then(|| on_partition(image, topic, index, &moved, event, settings));
     if let Some(changed) = changed.flatten() {
         let directories = record.directories;
         record = changed;

@@ -102,7 +102,7 @@ impl Elections<'_> {
             return Err(not_needed());
         }
         let rules = Rules::of(self.image, self.settings, topic);
-        let mut record = decide(self.image, (topic, partition, state), rules, election);
+        let mut record = decide(self.image, topic, partition, state, rules, election);
         if record.is_none() && self.are_named && self.kind == ElectionType::Unclean {
             record = restart_empty(self.image, topic, partition, state, rules);
         }
@@ -119,7 +119,9 @@ fn not_needed() -> ApiError {
 
 fn decide(
     image: &MetadataImage,
-    (topic, partition, state): (&TopicImage, PartitionId, &PartitionState),
+    topic: &TopicImage,
+    partition: PartitionId,
+    state: &PartitionState,
     rules: Rules,
     election: Election,
 ) -> Option<PartitionChangeRecord> {
@@ -213,7 +215,7 @@ fn elections<'a>(
         let due = topic.partitions().filter(|(_, state)| is_due(state));
         due.filter_map(move |(partition, state)| {
             let rules = *rules.get_or_insert_with(|| Rules::of(image, settings, topic));
-            let elected = decide(image, (topic, partition, state), rules, kind(rules));
+            let elected = decide(image, topic, partition, state, rules, kind(rules));
             elected.map(Record::PartitionChange)
         })
     })

@@ -45,7 +45,7 @@ pub(crate) fn on_event(
             }
             let of_topic =
                 *of_topic.get_or_insert_with(|| TopicContext::new(image, event, settings, topic));
-            let change = decide(image, (topic, index, state), event, of_topic);
+            let change = decide(image, topic, index, state, event, of_topic);
             records.extend(change.map(Record::PartitionChange));
         }
     }
@@ -98,13 +98,14 @@ fn concerns(event: Event<'_>, state: &PartitionState) -> bool {
 /// Like `on_event`, for one partition.
 pub(crate) fn on_partition(
     image: &MetadataImage,
-    partition: (&TopicImage, PartitionId, &PartitionState),
+    topic: &TopicImage,
+    index: PartitionId,
+    state: &PartitionState,
     event: Event<'_>,
     settings: &Settings,
 ) -> Option<PartitionChangeRecord> {
-    let (topic, _, state) = partition;
     let of_topic = concerns(event, state).then(|| TopicContext::new(image, event, settings, topic));
-    decide(image, partition, event, of_topic?)
+    decide(image, topic, index, state, event, of_topic?)
 }
 
 /// Returns the partition changes that follow from these config changes.
@@ -183,7 +184,9 @@ fn is_lost(
 
 fn decide(
     image: &MetadataImage,
-    (topic, partition, state): (&TopicImage, PartitionId, &PartitionState),
+    topic: &TopicImage,
+    partition: PartitionId,
+    state: &PartitionState,
     event: Event<'_>,
     of_topic: TopicContext,
 ) -> Option<PartitionChangeRecord> {

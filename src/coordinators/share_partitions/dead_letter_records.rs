@@ -44,7 +44,8 @@ impl Copy {
 /// Reads an inclusive range of offsets. Errors may be temporary. Deleted and damaged records are not errors; they have no copy.
 pub(super) async fn read(
     partition: &Arc<Partition>,
-    (first, last): (i64, i64),
+    first: i64,
+    last: i64,
     max_bytes: usize,
 ) -> Result<Copies, ErrorCode> {
     let request = ReadRequest {
@@ -77,11 +78,11 @@ pub(super) async fn read(
     };
     let (records, topic) = (bytes_of(&slice).await?, Arc::clone(&partition.topic));
     let unpacked =
-        tokio::task::spawn_blocking(move || unpack(records, (first, last), topic, max_bytes));
+        tokio::task::spawn_blocking(move || unpack(records, first, last, topic, max_bytes));
     Ok(unpacked.await.unwrap_or_default())
 }
 
-fn unpack(records: Bytes, (first, last): (i64, i64), topic: Arc<str>, max_bytes: usize) -> Copies {
+fn unpack(records: Bytes, first: i64, last: i64, topic: Arc<str>, max_bytes: usize) -> Copies {
     let fetched = Fetched {
         partition: TopicPartition::new(topic, 0),
         from: first,
@@ -131,7 +132,7 @@ mod tests {
         for megabytes in [3, 5, 3, 3, 3] {
             batch.append(TimestampMs(1), None, Some(&vec![0; megabytes << 20]), &[]);
         }
-        let found = unpack(batch.build().into(), (0, 4), "t".into(), 4 << 20);
+        let found = unpack(batch.build().into(), 0, 4, "t".into(), 4 << 20);
         let kept: Vec<i64> = found.copies.into_keys().collect();
         assert_eq!((kept, found.until), (vec![0, 2, 3], Some(4)));
     }

@@ -196,7 +196,7 @@ impl LedShare {
                 dohle_base::warn!(group, partition = %self.partition, %error, "archiving undeliverable records without writing them to the \
                  share group's dead letter queue");
                 for (first, last, _) in dead {
-                    self.buried(context, (first, last), DeadLetterOutcome::Lost);
+                    self.buried(context, first, last, DeadLetterOutcome::Lost);
                 }
             }
         }
@@ -215,7 +215,7 @@ impl LedShare {
         count.ok().flatten().unwrap_or(0)
     }
 
-    fn buried(&self, context: &ShareContext, (first, last): (i64, i64), how: DeadLetterOutcome) {
+    fn buried(&self, context: &ShareContext, first: i64, last: i64, how: DeadLetterOutcome) {
         let count = self.archive(first, last);
         *context.shares.letters.lock().entry(how).or_default() += count;
     }
@@ -251,11 +251,8 @@ impl LedShare {
                 let last = last.min(next + BATCH_LETTERS - 1);
                 let mut records = match wants_copies {
                     true => {
-                        let read = dead_letter_records::read(
-                            &self.partition,
-                            (next, last),
-                            queue.max_bytes,
-                        );
+                        let read =
+                            dead_letter_records::read(&self.partition, next, last, queue.max_bytes);
                         read.await.map_err(DeadLetterError::Unread)?
                     }
                     false => Copies::default(),
@@ -304,7 +301,7 @@ impl LedShare {
                         }
                         how => how,
                     };
-                    self.buried(context, (first.offset, last.offset), how);
+                    self.buried(context, first.offset, last.offset, how);
                 }
             }
         }

@@ -237,7 +237,7 @@ impl LedShare {
                         self.end_if_stale(&context).await;
                     }
                     if self.serves(self.reign) {
-                        self.store((&shares, &context), write, said).await;
+                        self.store(&shares, &context, write, said).await;
                     }
                 }
                 Step::WriteDeadLetters(dead) => {
@@ -308,7 +308,8 @@ impl LedShare {
 
     async fn store(
         &self,
-        (shares, context): (&SharePartitions, &ShareContext),
+        shares: &SharePartitions,
+        context: &ShareContext,
         write: Write,
         waiters: Vec<oneshot::Sender<Stored>>,
     ) {

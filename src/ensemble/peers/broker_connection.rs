@@ -167,7 +167,7 @@ impl Enter for Server {
                 )
             })?;
             let mut entry = Entry(connection);
-            let entered = entry.enter((self.me, &self.keys), found, &self.image);
+            let entered = entry.enter(self.me, &self.keys, found, &self.image);
             Ok(entered.await?)
         })
     }
@@ -213,7 +213,7 @@ impl BrokerConnection {
         image: &MetadataImage,
     ) -> Result<Self, ConnectionError> {
         let mut entry = Entry(&mut self.0);
-        let logged_in = entry.enter((caller.me, caller.keys), broker, image);
+        let logged_in = entry.enter(caller.me, caller.keys, broker, image);
         let logged_in = tokio::time::timeout(LOG_IN_WITHIN, logged_in).await;
         logged_in.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
         Ok(self)

@@ -44,7 +44,8 @@ impl<K: Clone + Eq + Hash, Q: Clone, A: Clone> RequestBatcher<K, Q, A> {
     /// `send` returns no result for this item.
     pub async fn ask<F: Future<Output = Vec<A>>>(
         &self,
-        (to, kind): (NodeId, K),
+        to: NodeId,
+        kind: K,
         question: Q,
         send: impl FnOnce(Vec<Q>) -> F,
     ) -> Option<A> {
@@ -126,7 +127,7 @@ mod tests {
                 sleep(TAKES).await;
                 numbers.iter().map(|number| 2 * number).collect()
             };
-            self.gathered.ask((NodeId(to), kind), number, send).await
+            self.gathered.ask(NodeId(to), kind, number, send).await
         }
     }
 

@@ -125,7 +125,8 @@ struct Evidence {
 impl Evidence {
     fn into_topic(
         self,
-        (name, id): (&str, TopicId),
+        name: &str,
+        id: TopicId,
         draft: &Draft,
         config: &BrokerConfig,
     ) -> TopicOnDisk {
@@ -241,10 +242,12 @@ impl RecoveredNode {
             else {
                 continue;
             };
-            let identity = (&*first.name.topic, first.topic_id);
-            let topic = self
-                .evidence(&folders, draft)
-                .into_topic(identity, draft, &self.config);
+            let topic = self.evidence(&folders, draft).into_topic(
+                &first.name.topic,
+                first.topic_id,
+                draft,
+                &self.config,
+            );
             // The topic was deleted and created again in the lost part of the history.
             if let Some(topic_id) = draft
                 .image
@@ -332,7 +335,7 @@ impl RecoveredNode {
             evidence.was_compacted =
                 evidence.was_compacted || has_gaps().map_err(OpenError::at(&folder.path))?;
         }
-        let topic = evidence.into_topic((name, id), draft, &self.config);
+        let topic = evidence.into_topic(name, id, draft, &self.config);
         let target = |folder: &LogFolder| TopicPartition::new(name, folder.name.partition.0);
         let taken = folders.iter().find(|folder| {
             let target = target(folder);
@@ -400,7 +403,7 @@ mod tests {
 
     /// Returns the report.
     fn adopt_into(draft: &mut Draft, name: &str, evidence: Evidence) -> Option<String> {
-        let topic = evidence.into_topic((name, ID), draft, &BrokerConfig::default());
+        let topic = evidence.into_topic(name, ID, draft, &BrokerConfig::default());
         adopt(draft, NodeId(1), &topic)
     }
 

@@ -106,7 +106,7 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
                             }
                             Ok(None) => {}
                             Err((node, failure)) => {
-                                report(&shared, (node, address), &failure, &logged);
+                                report(&shared, node, address, &failure, &logged);
                             }
                         }
                     });
@@ -128,7 +128,8 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
 
 fn report<E: From<LinkEvent> + Send + 'static>(
     shared: &Shared<E>,
-    (node, address): (Option<NodeId>, SocketAddr),
+    node: Option<NodeId>,
+    address: SocketAddr,
     failure: &Failure,
     logged: &Mutex<LoggedRejections>,
 ) {

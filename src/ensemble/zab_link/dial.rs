@@ -171,7 +171,7 @@ async fn dialer<E: From<LinkEvent> + Send + 'static>(
             }
             Ok(None) => last_reported.clear(),
             Err(Some((address, failure))) => {
-                report(&shared, (node, address), &failure, &mut last_reported);
+                report(&shared, node, address, &failure, &mut last_reported);
             }
             Err(None) => {}
         }
@@ -188,7 +188,8 @@ async fn dialer<E: From<LinkEvent> + Send + 'static>(
 /// Logs a failure only if its reason has changed.
 fn report<E: From<LinkEvent> + Send + 'static>(
     shared: &Shared<E>,
-    (node, address): (NodeId, &Address),
+    node: NodeId,
+    address: &Address,
     failure: &Failure,
     last_reported: &mut String,
 ) {

@@ -76,7 +76,8 @@ impl Gate {
     pub(super) fn check(
         &self,
         shown: &CertificateDer<'_>,
-        (hello, from): (&Hello, IpAddr),
+        hello: &Hello,
+        from: IpAddr,
         known: ClusterView<'_>,
     ) -> Result<(), Rejections> {
         let unreadable = || Rejections {
@@ -269,8 +270,9 @@ mod tests {
             image,
             voters: &voters,
         };
-        let from = (&hello, FROM.parse().unwrap());
-        gate.check(&signed(subject, host), from, known).is_ok()
+        let from = FROM.parse().unwrap();
+        gate.check(&signed(subject, host), &hello, from, known)
+            .is_ok()
     }
 
     #[test]

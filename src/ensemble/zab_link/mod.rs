@@ -246,7 +246,7 @@ impl<E: From<LinkEvent> + Send + 'static> Shared<E> {
             image: &image,
             voters: &identity.voters,
         };
-        let Err(refused) = self.options.gate.check(shown, (hello, from), known) else {
+        let Err(refused) = self.options.gate.check(shown, hello, from, known) else {
             return Ok(());
         };
         if refused.why == NoServer::NotSeenThere {

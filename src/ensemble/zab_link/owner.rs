@@ -27,8 +27,8 @@ pub(super) async fn check(ours: SocketAddr, theirs: SocketAddr) -> Result<Owner,
     let looked = tokio::task::spawn_blocking(move || {
         let own = rustix::process::geteuid().as_raw();
         // Retry once: a line can be missed if the table changes during the read.
-        match judge(&tables(), (ours, theirs), own) {
-            Ok(Owner::Unknown) => judge(&tables(), (ours, theirs), own),
+        match judge(&tables(), ours, theirs, own) {
+            Ok(Owner::Unknown) => judge(&tables(), ours, theirs, own),
             judged => judged,
         }
     });
@@ -40,15 +40,11 @@ fn tables() -> String {
     tables.flatten().collect()
 }
 
-fn judge(
-    tables: &str,
-    (ours, theirs): (SocketAddr, SocketAddr),
-    own: u32,
-) -> Result<Owner, Refusal> {
-    let ends = (canonical(theirs), canonical(ours));
+fn judge(tables: &str, ours: SocketAddr, theirs: SocketAddr, own: u32) -> Result<Owner, Refusal> {
+    let (ours, theirs) = (canonical(ours), canonical(theirs));
     // The tables are useless if they do not even show the listening socket.
-    let listens = |line: &str| line.split_whitespace().nth(1).and_then(address) == Some(ends.1);
-    match tables.lines().find_map(|line| owner_of(line, ends)) {
+    let listens = |line: &str| line.split_whitespace().nth(1).and_then(address) == Some(ours);
+    match tables.lines().find_map(|line| owner_of(line, theirs, ours)) {
         Some(other) if other != ROOT && other != own => Err(Refusal::OtherAccount(other)),
         None if tables.lines().any(listens) => Ok(Owner::Unknown),
         _ => Ok(Owner::Trusted),
@@ -60,7 +56,7 @@ fn canonical(address: SocketAddr) -> SocketAddr {
 }
 
 /// Returns the owner's uid if the line describes a connection from `from` to `to`.
-fn owner_of(line: &str, (from, to): (SocketAddr, SocketAddr)) -> Option<u32> {
+fn owner_of(line: &str, from: SocketAddr, to: SocketAddr) -> Option<u32> {
     let mut fields = line.split_whitespace().skip(1);
     let ends = (address(fields.next()?)?, address(fields.next()?)?);
     fields.next().filter(|state| *state == ESTABLISHED)?;
@@ -101,15 +97,15 @@ mod tests {
             "127.0.0.1:9104".parse().unwrap(),
             "127.0.0.1:48879".parse().unwrap(),
         );
-        assert_eq!(owner_of(V4, (one, other)), Some(1000));
-        assert_eq!(owner_of(V6, (one, other)), Some(65534));
-        assert_eq!(owner_of(V4, (other, one)), None, "the other end");
+        assert_eq!(owner_of(V4, one, other), Some(1000));
+        assert_eq!(owner_of(V6, one, other), Some(65534));
+        assert_eq!(owner_of(V4, other, one), None, "the other end");
         for bad in [
             "",
             "  sl  local_address rem_address   st",
             "1: x:1 y:2 01 0 0 0 1000",
         ] {
-            assert_eq!(owner_of(bad, (one, other)), None, "{bad}");
+            assert_eq!(owner_of(bad, one, other), None, "{bad}");
         }
     }
 
@@ -129,7 +125,7 @@ mod tests {
             (of("05", ROOT), Ok(Owner::Unknown)),
             (LISTENS.to_owned(), Ok(Owner::Unknown)),
         ] {
-            assert_eq!(judge(&tables, ends.into(), 1000), expected, "{tables}");
+            assert_eq!(judge(&tables, ends[0], ends[1], 1000), expected, "{tables}");
         }
     }
 

@@ -617,7 +617,7 @@ impl Driver {
     fn show_waiting(&mut self) {
         let waiting = Waiting::of(&self.peer, &self.refusals);
         let (now, patience_ms) = (self.now(), self.session_timeout_ms());
-        let waiting = self.outage.see(waiting, (now, patience_ms), self.leader);
+        let waiting = self.outage.see(waiting, now, patience_ms, self.leader);
         self.waiting.store(waiting.map(Arc::new));
     }
 }

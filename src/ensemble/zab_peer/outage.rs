@@ -42,7 +42,8 @@ impl Outage {
     pub(super) fn see(
         &mut self,
         mut waiting: Option<Waiting>,
-        (now, patience_ms): (Tick, i64),
+        now: Tick,
+        patience_ms: i64,
         leader: Option<NodeId>,
     ) -> Option<Waiting> {
         let change = self.look(waiting.is_none(), now, patience_ms);

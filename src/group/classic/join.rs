@@ -72,7 +72,7 @@ fn join_new_member(
     if let Some(instance_id) = &request.group_instance_id {
         match group.static_member_id(instance_id).cloned() {
             Some(old_member_id) => {
-                static_member_rejoins(group, turn, token, request, (old_member_id, member_id));
+                static_member_rejoins(group, turn, token, request, old_member_id, member_id);
             }
             None => add_member(group, turn, token, request, member_id),
         }

@@ -40,9 +40,9 @@ pub(super) fn static_member_rejoins(
     turn: &mut Turn<'_>,
     token: ReplyToken,
     request: JoinGroup,
-    ids: (Arc<str>, Arc<str>),
+    old_member_id: Arc<str>,
+    new_member_id: Arc<str>,
 ) {
-    let (old_member_id, new_member_id) = ids;
     let instance_id = request.group_instance_id.clone();
     let (Some(instance_id), Some(old)) = (instance_id, group.member(&old_member_id)) else {
         let unknown = JoinGroupReply::failed("", ErrorCode::UnknownMemberId);
@@ -61,7 +61,7 @@ pub(super) fn static_member_rejoins(
         old_member_id: old_member_id.clone(),
         new_member_id: new_member_id.clone(),
     };
-    replace(group, turn, &instance_id, (&old_member_id, &new_member_id));
+    replace(group, turn, &instance_id, &old_member_id, &new_member_id);
     schedule_session(group, turn, &new_member_id);
     group.update_member(
         &new_member_id,
@@ -89,9 +89,9 @@ fn replace(
     group: &mut ClassicGroup,
     turn: &mut Turn<'_>,
     instance_id: &Arc<str>,
-    ids: (&Arc<str>, &Arc<str>),
+    from: &Arc<str>,
+    to: &Arc<str>,
 ) {
-    let (from, to) = ids;
     turn.timers.cancel(&TimerKey::session(group, from));
     let (joining, syncing) = group.replace_static_member(instance_id, from, to.clone());
     let fenced = JoinGroupReply::failed(from.clone(), ErrorCode::FencedInstanceId);
@@ -146,7 +146,7 @@ fn revert(group: &mut ClassicGroup, turn: &mut Turn<'_>, rejoin: StaticRejoin) {
         rejoin.old_rebalance_timeout_ms,
         rejoin.old_session_timeout_ms,
     );
-    let ids = (&rejoin.new_member_id, &rejoin.old_member_id);
-    replace(group, turn, &rejoin.instance_id, ids);
+    let (from, to) = (&rejoin.new_member_id, &rejoin.old_member_id);
+    replace(group, turn, &rejoin.instance_id, from, to);
     schedule_session(group, turn, &rejoin.old_member_id);
 }

@@ -11,7 +11,7 @@ use crate::command::{
 use crate::consumer::records::{ConsumerRecord, MemberState};
 use crate::coordinator::{Release, ReplyToken};
 use crate::records::Record;
-use crate::server_assigned::log_records;
+use crate::server_assigned::{ExpiredTimer, log_records};
 use crate::shard::GroupCoordinatorShard;
 use crate::{GroupCoordinatorState, GroupDecision, TimerKey};
 use dohle_base::error::ErrorCode;
@@ -140,11 +140,15 @@ impl GroupCoordinatorShard {
     pub(crate) fn consumer_timer(
         &mut self,
         hard: &GroupCoordinatorState,
-        key: (MemberTimer, Arc<str>, Arc<str>),
+        expired: ExpiredTimer<MemberTimer>,
         out: &mut GroupDecision,
         now: Now,
     ) {
-        let (timer, group_id, member_id) = key;
+        let ExpiredTimer {
+            timer,
+            group_id,
+            member_id,
+        } = expired;
         let draft = self.draft(hard, &group_id, now);
         let Some(member) = draft.group.member(&member_id).cloned() else {
             return;

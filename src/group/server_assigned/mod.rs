@@ -154,6 +154,13 @@ pub fn log_records<G: Group>(
     records.into_iter().map(log_record).collect()
 }
 
+/// A member's timer that has expired.
+pub(crate) struct ExpiredTimer<T> {
+    pub timer: T,
+    pub group_id: Arc<str>,
+    pub member_id: Arc<str>,
+}
+
 pub fn listed<G: Group>((group_id, group): (&Arc<str>, &G)) -> ListedGroup {
     ListedGroup {
         group_id: group_id.clone(),

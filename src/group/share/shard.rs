@@ -24,6 +24,13 @@ use dohle_base::state_machine::Now;
 use dohle_base::types::TopicId;
 use dohle_controller::records::ConfigResourceType;
 
+/// The group that an administrative request changes.
+#[derive(Clone, Copy)]
+enum Target<'a> {
+    Existing(&'a Arc<str>),
+    CreatedIfMissing(&'a Arc<str>),
+}
+
 impl GroupCoordinatorShard {
     /// A draft of the existing group, or of a new one.
     fn share_draft(&self, hard: &GroupCoordinatorState, group_id: &Arc<str>, now: Now) -> Draft {
@@ -78,15 +85,20 @@ impl GroupCoordinatorShard {
             }
             ShareRequest::AlterOffsets(request) => {
                 let id = request.group_id.clone();
-                let changed = self.change_share(hard, &id, true, (&mut out, now), |draft| {
-                    draft.alter_offsets(&request)
-                });
+                let changed = self.change_share(
+                    hard,
+                    Target::CreatedIfMissing(&id),
+                    &mut out,
+                    now,
+                    |draft| draft.alter_offsets(&request),
+                );
                 ShareReply::AlterOffsets(changed)
             }
             ShareRequest::DeleteOffsets { group_id, topics } => {
-                let changed = self.change_share(hard, &group_id, false, (&mut out, now), |draft| {
-                    draft.delete_offsets(topics.as_deref())
-                });
+                let changed =
+                    self.change_share(hard, Target::Existing(&group_id), &mut out, now, |draft| {
+                        draft.delete_offsets(topics.as_deref())
+                    });
                 ShareReply::DeleteOffsets(changed)
             }
             ShareRequest::Initialized {
@@ -95,16 +107,16 @@ impl GroupCoordinatorShard {
                 is_done,
             } => ShareReply::Done(self.change_share(
                 hard,
-                &group_id,
-                false,
-                (&mut out, now),
+                Target::Existing(&group_id),
+                &mut out,
+                now,
                 |draft| {
                     draft.initialized(&partitions, is_done);
                     Ok(())
                 },
             )),
             ShareRequest::OffsetsDeleted { group_id, topics } => ShareReply::Done(
-                self.change_share(hard, &group_id, false, (&mut out, now), |draft| {
+                self.change_share(hard, Target::Existing(&group_id), &mut out, now, |draft| {
                     draft.offsets_deleted(&topics);
                     Ok(())
                 }),
@@ -117,11 +129,15 @@ impl GroupCoordinatorShard {
     fn change_share<T>(
         &mut self,
         hard: &GroupCoordinatorState,
-        group_id: &Arc<str>,
-        may_create: bool,
-        (out, now): (&mut GroupDecision, Now),
+        target: Target<'_>,
+        out: &mut GroupDecision,
+        now: Now,
         change: impl FnOnce(&mut Draft) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
+        let (group_id, may_create) = match target {
+            Target::Existing(id) => (id, false),
+            Target::CreatedIfMissing(id) => (id, true),
+        };
         if !self.is_share_group(hard, group_id, may_create) {
             return Err(self.group_not_found::<ShareGroup>(hard, group_id, false));
         }

@@ -36,14 +36,20 @@ impl StreamsSettings {
     }
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Bounds<T> {
+    min: T,
+    max: T,
+}
+
 /// `group.streams.*`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamsGroupConfig {
     defaults: StreamsSettings,
     /// The bounds for a group's own settings.
-    session_timeout_ms: (i32, i32),
-    heartbeat_interval_ms: (i32, i32),
-    assignment_interval_ms: (i32, i32),
+    session_timeout_ms: Bounds<i32>,
+    heartbeat_interval_ms: Bounds<i32>,
+    assignment_interval_ms: Bounds<i32>,
     min_task_offset_interval_ms: i32,
     max_standby_replicas: i32,
     max_warmup_replicas: i32,
@@ -68,18 +74,18 @@ impl StreamsGroupConfig {
                     .group_streams_topology_description_plugin_class
                     .is_some(),
             },
-            session_timeout_ms: (
-                config.group_streams_min_session_timeout_ms,
-                config.group_streams_max_session_timeout_ms,
-            ),
-            heartbeat_interval_ms: (
-                config.group_streams_min_heartbeat_interval_ms,
-                config.group_streams_max_heartbeat_interval_ms,
-            ),
-            assignment_interval_ms: (
-                config.group_streams_min_assignment_interval_ms,
-                config.group_streams_max_assignment_interval_ms,
-            ),
+            session_timeout_ms: Bounds {
+                min: config.group_streams_min_session_timeout_ms,
+                max: config.group_streams_max_session_timeout_ms,
+            },
+            heartbeat_interval_ms: Bounds {
+                min: config.group_streams_min_heartbeat_interval_ms,
+                max: config.group_streams_max_heartbeat_interval_ms,
+            },
+            assignment_interval_ms: Bounds {
+                min: config.group_streams_min_assignment_interval_ms,
+                max: config.group_streams_max_assignment_interval_ms,
+            },
             min_task_offset_interval_ms: config.group_streams_min_task_offset_interval_ms,
             max_standby_replicas: config.group_streams_max_standby_replicas,
             max_warmup_replicas: config.group_streams_max_warmup_replicas,
@@ -114,24 +120,43 @@ impl StreamsGroupConfig {
             ),
             initial_rebalance_delay_ms: own(
                 "streams.initial.rebalance.delay.ms",
-                (0, i32::MAX),
+                Bounds {
+                    min: 0,
+                    max: i32::MAX,
+                },
                 all.initial_rebalance_delay_ms,
             ),
             task_offset_interval_ms: own(
                 "streams.task.offset.interval.ms",
-                (self.min_task_offset_interval_ms, i32::MAX),
+                Bounds {
+                    min: self.min_task_offset_interval_ms,
+                    max: i32::MAX,
+                },
                 all.task_offset_interval_ms,
             ),
-            acceptable_recovery_lag: set(group, "streams.acceptable.recovery.lag", (0, i64::MAX))
-                .unwrap_or(all.acceptable_recovery_lag),
+            acceptable_recovery_lag: set(
+                group,
+                "streams.acceptable.recovery.lag",
+                Bounds {
+                    min: 0,
+                    max: i64::MAX,
+                },
+            )
+            .unwrap_or(all.acceptable_recovery_lag),
             standby_replicas: own(
                 "streams.num.standby.replicas",
-                (0, self.max_standby_replicas),
+                Bounds {
+                    min: 0,
+                    max: self.max_standby_replicas,
+                },
                 all.standby_replicas,
             ),
             warmup_replicas: own(
                 "streams.num.warmup.replicas",
-                (0, self.max_warmup_replicas),
+                Bounds {
+                    min: 0,
+                    max: self.max_warmup_replicas,
+                },
                 all.warmup_replicas,
             ),
             spread_over: tags.unwrap_or_else(|| all.spread_over.clone()),
@@ -141,7 +166,7 @@ impl StreamsGroupConfig {
     }
 }
 
-fn set<T: FromStr + Ord>(among: &ConfigOverrides, name: &str, (min, max): (T, T)) -> Option<T> {
+fn set<T: FromStr + Ord>(among: &ConfigOverrides, name: &str, bounds: Bounds<T>) -> Option<T> {
     let value: T = among.get(name)?.trim().parse().ok()?;
-    Some(value.min(max).max(min))
+    Some(value.min(bounds.max).max(bounds.min))
 }

@@ -17,7 +17,7 @@ use crate::command::{ConsumerGroupHeartbeatReply, JoinGroupReply, Reply, Request
 use crate::consumer::Refusal;
 use crate::coordinator::{Release, ReplyToken};
 use crate::records::Record;
-use crate::server_assigned::log_records;
+use crate::server_assigned::{ExpiredTimer, log_records};
 use crate::shard::GroupCoordinatorShard;
 use crate::{GroupCoordinatorState, GroupDecision};
 use dohle_base::error::ErrorCode;
@@ -149,10 +149,15 @@ impl GroupCoordinatorShard {
     pub(crate) fn streams_timer(
         &mut self,
         hard: &GroupCoordinatorState,
-        (timer, group_id, member_id): (MemberTimer, Arc<str>, Arc<str>),
+        expired: ExpiredTimer<MemberTimer>,
         out: &mut GroupDecision,
         now: Now,
     ) {
+        let ExpiredTimer {
+            timer,
+            group_id,
+            member_id,
+        } = expired;
         let mut draft = self.streams_draft(hard, &group_id, now);
         let Some(member) = draft.group.member(&member_id).cloned() else {
             return;

@@ -92,7 +92,7 @@ impl Cleaner {
     /// `dedupe_bytes` is `log.cleaner.dedupe.buffer.size`. The read buffer and the write buffer each have `io_buffer_bytes`.
     pub fn new(dedupe_bytes: u64, load_factor: f64, io_buffer_bytes: usize) -> Self {
         Self {
-            map: OffsetMap::new(dedupe_bytes, load_factor, (rand::random(), rand::random())),
+            map: OffsetMap::new(dedupe_bytes, load_factor, rand::random()),
             // Large enough for one small batch.
             io_buffer_bytes: io_buffer_bytes.max(512),
             filter: BatchFilter::default(),
@@ -452,7 +452,7 @@ impl Copying<'_> {
         let mut files = target.segment.retire_as(storage, CLEANED)?;
         files.push(Arc::clone(&target.file));
         if members.len() > 1 {
-            files.push(swap::write_replaces(storage, dir, (base, last.end_offset))?);
+            files.push(swap::write_replaces(storage, dir, base, last.end_offset)?);
         }
         for file in files {
             file.sync_data()?;
@@ -510,7 +510,7 @@ impl Copying<'_> {
         source.batches(0, read, *io_buffer_bytes, host, |header, batch| {
             let discard = transactions.may_discard(header, batch, rules.max_decompressed_bytes)?;
             let before = write.len();
-            let found = filter.filter(&rules, (header, batch), discard, write)?;
+            let found = filter.filter(&rules, header, batch, discard, write)?;
             stats.bytes_read += batch.len() as u64;
             stats.bytes_written += (write.len() - before) as u64;
             stats.records_read += found.records_read;

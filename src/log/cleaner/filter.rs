@@ -75,7 +75,8 @@ impl BatchFilter {
     pub(super) fn filter(
         &mut self,
         rules: &FilterRules<'_>,
-        (header, batch): (&BatchHeader, &[u8]),
+        header: &BatchHeader,
+        batch: &[u8],
         may_discard: bool,
         out: &mut Vec<u8>,
     ) -> Result<Filtered, BatchError> {

@@ -36,7 +36,7 @@ pub(super) struct OffsetMap {
 
 impl OffsetMap {
     /// Allocates nothing yet. `load_factor` is the maximum fraction of slots in use.
-    pub(super) fn new(memory_bytes: u64, load_factor: f64, secret: (u64, u64)) -> Self {
+    pub(super) fn new(memory_bytes: u64, load_factor: f64, secret: [u64; 2]) -> Self {
         let max = usize::try_from(memory_bytes / SLOT_BYTES).unwrap_or(usize::MAX);
         Self {
             slots: Vec::new(),
@@ -46,7 +46,7 @@ impl OffsetMap {
             most_slots: max.max(2),
             load_factor,
             latest: Offset(-1),
-            hasher: SipHasher13::new_with_keys(secret.0, secret.1),
+            hasher: SipHasher13::new_with_keys(secret[0], secret[1]),
         }
     }
 
@@ -89,7 +89,7 @@ impl OffsetMap {
     }
 
     /// The slot that contains a hash, or at which to insert it.
-    fn place(&self, (high, low): (u64, u64)) -> usize {
+    fn place(&self, high: u64, low: u64) -> usize {
         let mut at = self.home(high);
         while let Some(slot) = self.slots.get(at) {
             let [slot_high, slot_low, offset] = *slot;
@@ -104,7 +104,7 @@ impl OffsetMap {
     /// Returns false if there is no room for another key.
     pub(super) fn put(&mut self, key: &[u8], offset: Offset) -> bool {
         let (high, low) = self.hash(key);
-        let at = self.place((high, low));
+        let at = self.place(high, low);
         let new = [high, low, (offset.0 as u64).wrapping_add(1)];
         match self.slots.get_mut(at) {
             None => return false,
@@ -135,7 +135,7 @@ impl OffsetMap {
 
     pub(super) fn get(&self, key: &[u8]) -> Option<Offset> {
         let (high, low) = self.hash(key);
-        let [slot_high, slot_low, offset] = *self.slots.get(self.place((high, low)))?;
+        let [slot_high, slot_low, offset] = *self.slots.get(self.place(high, low))?;
         (offset != 0 && (slot_high, slot_low) == (high, low)).then(|| Offset(offset as i64 - 1))
     }
 
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     fn map(slots: u64, load: f64, expected: u64) -> OffsetMap {
-        let mut map = OffsetMap::new(slots * SLOT_BYTES, load, (1, 2));
+        let mut map = OffsetMap::new(slots * SLOT_BYTES, load, [1, 2]);
         map.reset(expected);
         map
     }

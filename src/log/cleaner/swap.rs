@@ -62,7 +62,8 @@ pub(crate) fn remove_cleaned(
 pub(super) fn write_replaces(
     storage: &dyn Storage,
     dir: &Path,
-    (base_offset, end): (Offset, Offset),
+    base_offset: Offset,
+    end: Offset,
 ) -> io::Result<Arc<dyn File>> {
     let file = storage.open(
         &place(dir, base_offset, REPLACES, CLEANED),

@@ -375,7 +375,7 @@ impl<'a> Folder<'a> {
         for block in blocks.list() {
             loop {
                 let (_, scanned) =
-                    files.check(file.as_deref(), (start, *block), start.offset, Depth::Full)?;
+                    files.check(file.as_deref(), start, *block, start.offset, Depth::Full)?;
                 for batch in scanned.batches.iter().filter(|_| !scanned.has_damage()) {
                     let follows = expected.replace((batch.end(), batch.header.next_offset()));
                     self.is_compacted |= follows.is_some_and(|(position, offset)| {

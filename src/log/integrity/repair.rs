@@ -382,21 +382,22 @@ impl<'a> Refill<'a> {
     /// Whether a rewrite would improve anything. Without this check, every retry would copy the whole segment.
     fn is_worthwhile(&mut self) -> io::Result<bool> {
         let (plan, segment) = (self.plan, &self.plan.segment);
-        for damaged in segment
+        for (start, block) in segment
             .blocks
             .iter_from(0)
             .filter(|(_, block)| block.is_damaged())
         {
             let (_, scanned) = segment.verifier.files().check(
                 Some(&*plan.file),
-                damaged,
-                damaged.0.offset,
+                start,
+                block,
+                start.offset,
                 Depth::Full,
             )?;
-            let mut improves = !scanned.batches.is_empty()
-                || damaged.1.end.offset <= plan.log_start.max(damaged.0.offset);
+            let mut improves =
+                !scanned.batches.is_empty() || block.end.offset <= plan.log_start.max(start.offset);
             if !improves {
-                self.refill(damaged, &mut |piece| {
+                self.refill(start, block, &mut |piece| {
                     improves = !matches!(piece, Piece::StillDamaged(..));
                     Ok(!improves)
                 })?;
@@ -424,7 +425,7 @@ impl<'a> Refill<'a> {
             plan.segment
                 .walk(file, BEGINNING, Depth::Full, &mut |part| {
                     if let Part::Damage(start, block) = part {
-                        self.refill((start, block), &mut |_| Ok(true))?;
+                        self.refill(start, block, &mut |_| Ok(true))?;
                     }
                     Ok(true)
                 })?;
@@ -449,7 +450,7 @@ impl<'a> Refill<'a> {
                 }
                 match part {
                     Part::Batch(_, bytes) => append_pruned(&mut target, pruner, bytes)?,
-                    Part::Damage(start, block) => self.refill((start, block), &mut |piece| {
+                    Part::Damage(start, block) => self.refill(start, block, &mut |piece| {
                         let added = plan.add(piece, &mut target, pruner, repaired);
                         added.map(|()| true)
                     })?,
@@ -462,7 +463,7 @@ impl<'a> Refill<'a> {
     }
 
     /// Like `Replicas::ask`, with batches that fit this log's compaction.
-    fn ask(&mut self, from: Offset, (start, block): (Point, Block)) -> io::Result<Offer> {
+    fn ask(&mut self, from: Offset, start: Point, block: Block) -> io::Result<Offer> {
         let (wanted, end) = (from.max(self.plan.log_start), block.end.offset);
         loop {
             let is_suspected = block.is_suspected_gap(start);
@@ -494,7 +495,7 @@ impl<'a> Refill<'a> {
             return Ok(BackupOffer::Nothing);
         }
         let segment = plan.segment.verifier.base_offset;
-        for local in salvage(&*plan.file, segment, (start, block), &plan.epochs)? {
+        for local in salvage(&*plan.file, segment, start, block, &plan.epochs)? {
             if local.position >= start.position + size {
                 batches.push((local.header, plan.read(&local)?));
             }
@@ -509,9 +510,9 @@ impl<'a> Refill<'a> {
     }
 
     /// Finds batches for one damaged block.
-    fn refill(&mut self, (start, block): (Point, Block), sink: Sink<'_>) -> io::Result<()> {
+    fn refill(&mut self, start: Point, block: Block, sink: Sink<'_>) -> io::Result<()> {
         let (plan, end) = (self.plan, block.end.offset);
-        let relabelled = || relabel(&*plan.file, (start, block), &plan.epochs);
+        let relabelled = || relabel(&*plan.file, start, block, &plan.epochs);
         if block.checksum().is_some()
             && let Some(batches) = relabelled()?.or_else(|| self.replicas.exact_copy(start, block))
         {
@@ -520,7 +521,7 @@ impl<'a> Refill<'a> {
         let (mut next, mut salvaged) = (start.offset, None);
         while next.max(plan.log_start) < end {
             let wanted = next.max(plan.log_start);
-            let mut offer = self.ask(next, (start, block))?;
+            let mut offer = self.ask(next, start, block)?;
             if let Offer::Nothing { is_final, .. } = &mut offer
                 && next == start.offset
             {
@@ -559,11 +560,12 @@ impl<'a> Refill<'a> {
                         none => none.insert(salvage(
                             &*plan.file,
                             plan.segment.verifier.base_offset,
-                            (start, block),
+                            start,
+                            block,
                             &plan.epochs,
                         )?),
                     };
-                    self.without_replicas(local, (start, block), wanted..until, is_gap)?
+                    self.without_replicas(local, start, block, wanted..until, is_gap)?
                 }
             };
             if !sink(piece)? {
@@ -578,7 +580,8 @@ impl<'a> Refill<'a> {
     fn without_replicas(
         &self,
         salvaged: &[FoundBatch],
-        (start, block): (Point, Block),
+        start: Point,
+        block: Block,
         missing: Range<Offset>,
         is_gap: bool,
     ) -> io::Result<(Piece, Offset)> {

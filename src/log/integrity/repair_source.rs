@@ -111,7 +111,7 @@ impl Replicas<'_> {
             is_damaged |= matches!(answer, ReplicaAnswer::Damaged { .. });
             match answer {
                 ReplicaAnswer::Records { records, aborted } => {
-                    match self.accept(&records, aborted, (from, wanted, end)) {
+                    match self.accept(&records, aborted, from, wanted, end) {
                         Some((batches, next)) if !batches.is_empty() || self.is_compacted => {
                             return Offer::Batches(replica, batches, next);
                         }
@@ -217,7 +217,9 @@ impl Replicas<'_> {
         &self,
         records: &Bytes,
         mut aborted: Vec<(ProducerId, Offset)>,
-        (from, wanted, end): (Offset, Offset, Offset),
+        from: Offset,
+        wanted: Offset,
+        end: Offset,
     ) -> Option<(Vec<Bytes>, Offset)> {
         let (mut batches, mut next) = (Vec::new(), wanted);
         for (header, bytes) in Batches::new(records).map_while(Result::ok) {
@@ -277,7 +279,8 @@ impl Replicas<'_> {
 pub(super) fn salvage(
     file: &dyn File,
     segment: Offset,
-    (start, block): (Point, Block),
+    start: Point,
+    block: Block,
     epochs: &LeaderEpochCache,
 ) -> io::Result<Vec<FoundBatch>> {
     let (mut blocks, mut batches) = (Blocks::new(start), Vec::new());
@@ -307,7 +310,8 @@ pub(super) fn salvage(
 /// checksum, where that is known.
 pub(super) fn relabel(
     file: &dyn File,
-    (start, block): (Point, Block),
+    start: Point,
+    block: Block,
     epochs: &LeaderEpochCache,
 ) -> io::Result<Option<Vec<Bytes>>> {
     let len = block.end.position - start.position;

@@ -62,7 +62,7 @@ impl StoredSegment {
             self.blocks.iter_from(self.blocks.index_of(from)).collect();
         while let Some(old) = queue.pop_front() {
             let files = self.verifier.files();
-            let (_, scanned) = files.check(file, old, old.0.offset, depth)?;
+            let (_, scanned) = files.check(file, old.0, old.1, old.0.offset, depth)?;
             let wanted = |batch: &&FoundBatch| batch.header.next_offset() > from;
             let (mut start, mut batches) =
                 (old.0, scanned.batches.iter().filter(wanted).peekable());

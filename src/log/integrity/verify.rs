@@ -290,14 +290,15 @@ impl SegmentFiles<'_> {
     pub fn check(
         &self,
         file: Option<&dyn File>,
-        (start, block): (Point, Block),
+        start: Point,
+        block: Block,
         wanted: Offset,
         depth: Depth,
     ) -> io::Result<(Verdict, Scanned)> {
         let (mut parts, mut has_unindexed_abort) = (Blocks::new(start), false);
         let scanned = match block.state {
             BlockState::Unchecked => {
-                parts.extend_unchecked(self.indexed_start(file, (start, block), wanted)?);
+                parts.extend_unchecked(self.indexed_start(file, start, block, wanted)?);
                 let stretch = Unchecked {
                     segment: self.base_offset,
                     start: parts.end(),
@@ -344,7 +345,8 @@ impl SegmentFiles<'_> {
     fn indexed_start(
         &self,
         file: Option<&dyn File>,
-        (start, block): (Point, Block),
+        start: Point,
+        block: Block,
         wanted: Offset,
     ) -> io::Result<Point> {
         let relative = u32::try_from(wanted.0 - self.base_offset.0).ok();
@@ -394,7 +396,8 @@ pub struct SegmentVerifier {
 
 impl SegmentVerifier {
     pub fn new(
-        (storage, dir): (Arc<dyn Storage>, Arc<Path>),
+        storage: Arc<dyn Storage>,
+        dir: Arc<Path>,
         state: &Arc<Mutex<SegmentState>>,
         epochs: LeaderEpochCache,
         aborted: Option<FileChecksum>,
@@ -442,13 +445,18 @@ impl SegmentVerifier {
     }
 
     /// Verifies one block. Returns the end of the verified bytes, and whether all of them are sound.
-    fn verify_block(&self, block: (Point, Block), wanted: Offset) -> io::Result<(Point, bool)> {
+    fn verify_block(
+        &self,
+        start: Point,
+        block: Block,
+        wanted: Offset,
+    ) -> io::Result<(Point, bool)> {
         let file = self.files().open(".log")?;
         let modified = file.as_ref().map_or(Ok(None), |file| file.modified())?;
-        let (verdict, scanned) = self
-            .files()
-            .check(file.as_deref(), block, wanted, Depth::Full)?;
-        let end = scanned.blocks.last().map_or(block.1.end, |last| last.end);
+        let (verdict, scanned) =
+            self.files()
+                .check(file.as_deref(), start, block, wanted, Depth::Full)?;
+        let end = scanned.blocks.last().map_or(block.end, |last| last.end);
         let is_sound = !scanned.has_damage();
         self.update(|state| {
             modified.into_iter().for_each(|at| state.on_modified(at));
@@ -482,7 +490,8 @@ impl SegmentVerifier {
                     Readable::Until(_) | Readable::Nothing => Ok(None),
                 })?;
             match next {
-                Ok(Some((block, wanted))) if self.verify_block(block, wanted)?.1 => {}
+                Ok(Some(((start, block), wanted)))
+                    if self.verify_block(start, block, wanted)?.1 => {}
                 Ok(None) => return Ok(true),
                 _ => return Ok(false),
             }
@@ -503,8 +512,8 @@ impl SegmentVerifier {
             None => Ok(None),
             Some(((_, block), _)) if block.is_damaged() => Ok(Some((block.end.position, false))),
             Some(((_, block), true)) => Ok(Some((block.end.position, true))),
-            Some((block, false)) => {
-                let (end, is_sound) = self.verify_block(block, block.0.offset)?;
+            Some(((start, block), false)) => {
+                let (end, is_sound) = self.verify_block(start, block, start.offset)?;
                 Ok(Some((end.position, is_sound)))
             }
         }

@@ -33,8 +33,7 @@ pub struct RecoveryState {
 }
 
 impl RecoveryState {
-    fn new(logs: (usize, usize), bytes: (u64, u64), elapsed: Duration) -> Self {
-        let ((logs, logs_done), (bytes, bytes_done)) = (logs, bytes);
+    fn new(logs: usize, logs_done: usize, bytes: u64, bytes_done: u64, elapsed: Duration) -> Self {
         // Estimate by bytes if there are any to read. Otherwise estimate by logs, which also take time to open.
         let part_left = if bytes > 0 && bytes_done > 0 {
             Some(bytes.saturating_sub(bytes_done) as f64 / bytes_done as f64)
@@ -92,8 +91,10 @@ impl RecoveryProgress {
         let count = |count: &AtomicUsize| count.load(Ordering::Relaxed);
         let bytes = |bytes: &AtomicU64| bytes.load(Ordering::Relaxed);
         RecoveryState::new(
-            (count(&self.logs), count(&self.logs_done)),
-            (bytes(&self.bytes), bytes(&self.bytes_done)),
+            count(&self.logs),
+            count(&self.logs_done),
+            bytes(&self.bytes),
+            bytes(&self.bytes_done),
             elapsed,
         )
     }
@@ -138,10 +139,16 @@ mod tests {
 
     #[test]
     fn what_is_left_goes_by_the_bytes_or_by_the_logs() {
-        let left = |logs, bytes, seconds| {
-            RecoveryState::new(logs, bytes, Duration::from_secs(seconds))
-                .left
-                .map(|left| left.as_secs())
+        let left = |(logs, logs_done), (bytes, bytes_done), seconds| {
+            RecoveryState::new(
+                logs,
+                logs_done,
+                bytes,
+                bytes_done,
+                Duration::from_secs(seconds),
+            )
+            .left
+            .map(|left| left.as_secs())
         };
         assert_eq!(left((10, 0), (0, 0), 3), None, "no pace yet");
         assert_eq!(left((10, 0), (500, 0), 3), None);
@@ -157,8 +164,8 @@ mod tests {
 
     #[test]
     fn it_says_what_a_person_wants_to_know() {
-        let text = |bytes, seconds| {
-            RecoveryState::new((300, 12), bytes, Duration::from_secs(seconds)).to_string()
+        let text = |(bytes, bytes_done), seconds| {
+            RecoveryState::new(300, 12, bytes, bytes_done, Duration::from_secs(seconds)).to_string()
         };
         assert_eq!(
             text((0, 0), 0),

@@ -65,7 +65,10 @@ fn asked(correlation_id: u8) -> [u8; 14] {
 async fn once_the_kernels_key_has_sent_its_share_the_connection_ends_behind_an_answer() {
     let config = BrokerConfig::default();
     let security = Arc::new(ListenerSecurity::new(&config, "PLAINTEXT").unwrap());
-    let entry = (Principal::anonymous(), Login::new(security, Vec::new()));
+    let entry = Authentication {
+        principal: Principal::anonymous(),
+        login: Login::new(security, Vec::new()),
+    };
     let (mut client, server) = tls().await;
     let peer = server.get_ref().0.peer_addr().unwrap();
     // The kernel does not really encrypt this connection, so its output can be read as plaintext.
@@ -76,8 +79,8 @@ async fn once_the_kernels_key_has_sent_its_share_the_connection_ends_behind_an_a
         idle: Duration::from_secs(60),
     };
     let node = node(config).await;
-    let reached = ("PLAINTEXT".into(), BrokerHosts::default());
-    let connection = Connection::new(node, transport, reached, limits, entry);
+    let (listener, hosts) = ("PLAINTEXT".into(), BrokerHosts::default());
+    let connection = Connection::new(node, transport, listener, hosts, limits, entry);
     let (_stop, stopping) = watch::channel(false);
     let served = tokio::spawn(connection.serve(stopping));
     let mut sent = 0;
@@ -102,7 +105,10 @@ async fn once_the_kernels_key_has_sent_its_share_the_connection_ends_behind_an_a
 async fn a_stopping_broker_keeps_the_socket_open_until_the_producer_closes_it() {
     let config = BrokerConfig::default();
     let security = Arc::new(ListenerSecurity::new(&config, "PLAINTEXT").unwrap());
-    let entry = (Principal::anonymous(), Login::new(security, Vec::new()));
+    let entry = Authentication {
+        principal: Principal::anonymous(),
+        login: Login::new(security, Vec::new()),
+    };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let mut client = TcpStream::connect(address).await.unwrap();
@@ -113,8 +119,8 @@ async fn a_stopping_broker_keeps_the_socket_open_until_the_producer_closes_it() 
         idle: Duration::from_secs(60),
     };
     let (node, transport) = (node(config).await, Transport::new(server, peer));
-    let reached = ("PLAINTEXT".into(), BrokerHosts::default());
-    let connection = Connection::new(node, transport, reached, limits, entry);
+    let (listener, hosts) = ("PLAINTEXT".into(), BrokerHosts::default());
+    let connection = Connection::new(node, transport, listener, hosts, limits, entry);
     let (stop, stopping) = watch::channel(false);
     let served = tokio::spawn(connection.serve(stopping));
 

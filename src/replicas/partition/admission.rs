@@ -131,7 +131,7 @@ impl Partition {
         let min_insync = state.config.min_insync_replicas;
         state.place.dir.space().refused() == Refused::CoordinatorsToo
             && state.changes.as_ref().is_some_and(|changes| {
-                changes.is_sidelined((self.topic_id, self.index), state.me, min_insync)
+                changes.is_sidelined(self.topic_id, self.index, state.me, min_insync)
             })
     }
 }

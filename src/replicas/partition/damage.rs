@@ -309,7 +309,7 @@ impl Partition {
         let mut attempt = Attempt::default();
         let damaged = self.with_log(|log| log.damage());
         let result = damaged.iter().try_for_each(|segment| {
-            self.repair_segment(logs, source, (segment.base_offset, skip), &mut attempt)
+            self.repair_segment(logs, source, segment.base_offset, skip, &mut attempt)
         });
         let result = result.and_then(|()| self.end_attempt(&attempt));
         self.update_manifest();
@@ -337,7 +337,8 @@ impl Partition {
         self: &Arc<Self>,
         logs: &LogManager,
         source: &dyn ReplicaSource,
-        (base_offset, skip): (Offset, Option<&Skip>),
+        base_offset: Offset,
+        skip: Option<&Skip>,
         attempt: &mut Attempt,
     ) -> io::Result<()> {
         let is_usable = |state: &State| state.usable().is_ok() && state.check_settled().is_ok();

@@ -86,8 +86,7 @@ impl Partition {
         let min_insync = state.config.min_insync_replicas;
         let reached = match &state.replicated {
             Some(leading) => {
-                let id = (self.topic_id, self.index);
-                leading.high_watermark(id, state.high_watermark, mine, durable, min_insync)
+                leading.high_watermark(self, state.high_watermark, mine, durable, min_insync)
             }
             None => high_watermark::advance(state.high_watermark, [mine], durable),
         };

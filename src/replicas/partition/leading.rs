@@ -14,7 +14,7 @@ use crate::fetch_waiter::FetchWaiter;
 use crate::isr_changes::IsrChanges;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
-use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
+use dohle_base::types::{LeaderEpoch, NodeId, Offset};
 use dohle_controller::PartitionState;
 use dohle_controller::command::Lack;
 use dohle_host::monotonic_clock;
@@ -81,7 +81,7 @@ impl Leading {
 
     pub(super) fn high_watermark(
         &self,
-        partition: (TopicId, PartitionId),
+        partition: &Partition,
         current: Offset,
         mine: ReplicaProgress,
         durable: bool,
@@ -92,7 +92,9 @@ impl Leading {
         }
         let is_away = |node| {
             self.changes.is_unavailable(node)
-                || self.changes.is_sidelined(partition, node, min_insync)
+                || self
+                    .changes
+                    .is_sidelined(partition.topic_id, partition.index, node, min_insync)
         };
         let others = self.replicas.in_sync(monotonic_clock(), is_away);
         high_watermark::advance(current, others.chain([mine]), durable)
@@ -331,14 +333,13 @@ impl Partition {
         }
         let leader_epoch = state.leading_epoch().ok()?;
         let log = state.leader_log();
-        let (id, min_insync) = (
-            (self.topic_id, self.index),
-            state.config.min_insync_replicas,
-        );
+        let min_insync = state.config.min_insync_replicas;
         let Leading {
             replicas, changes, ..
         } = &mut **state.replicated.as_mut()?;
-        let may_join = |node| may_join(node) && !changes.is_sidelined(id, node, min_insync);
+        let may_join = |node| {
+            may_join(node) && !changes.is_sidelined(self.topic_id, self.index, node, min_insync)
+        };
         let isr = replicas.wanted_isr(log, monotonic_clock(), may_join)?;
         replicas.asked(&isr);
         let nodes: Vec<NodeId> = isr.iter().map(|(node, _)| *node).collect();

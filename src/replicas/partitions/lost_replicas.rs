@@ -111,11 +111,7 @@ impl Partitions {
     }
 
     /// Called when an empty log was created for a partition that may have had records here.
-    pub(super) fn note_created(
-        &self,
-        (topic, index): (TopicId, PartitionId),
-        state: &PartitionState,
-    ) {
+    pub(super) fn note_created(&self, topic: TopicId, index: PartitionId, state: &PartitionState) {
         let before = state.directory(self.me);
         let is_gone = match before.is_reserved() {
             // Logs created after startup belong to new replicas.

@@ -172,7 +172,7 @@ impl ReplicaFetchers {
             let each = usize::try_from(self.parts.config.load().num_replica_fetchers).unwrap_or(1);
             let task = (
                 state.leader,
-                self.first_task(&partition, state, each) + spread(key, each.max(1)),
+                self.first_task(&partition, state, each) + spread(topic.id, index, each.max(1)),
             );
             let assigned = AssignedState {
                 task,
@@ -296,7 +296,7 @@ impl Table {
 }
 
 /// Spreads the partitions of a topic across tasks.
-fn spread((topic, index): (TopicId, PartitionId), tasks: usize) -> usize {
+fn spread(topic: TopicId, index: PartitionId, tasks: usize) -> usize {
     let at = topic.0.as_u128() as usize;
     at.wrapping_add(usize::try_from(index.0).unwrap_or(0)) % tasks
 }

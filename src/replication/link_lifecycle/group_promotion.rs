@@ -39,6 +39,13 @@ fn is_pending(context: &Context<'_>, group: &str) -> bool {
     known.is_some_and(|known| known.state == MirrorState::Promoting)
 }
 
+/// A partition for which a group has committed an offset on the source cluster.
+struct GroupPartition<'a> {
+    name: &'a str,
+    group: &'a GroupOffsets,
+    partition: &'a TopicPartition,
+}
+
 impl Step for GroupPromotion {
     fn start(&mut self, context: &mut Context<'_>) -> Action {
         let groups = context.image.links().groups_of(&context.link.name);
@@ -81,8 +88,13 @@ impl GroupPromotion {
                 .has_members
                 .then(|| Blocker::GroupHasMembers(name.clone()));
             for partition in group.source.keys() {
+                let commit = GroupPartition {
+                    name: &name,
+                    group: &group,
+                    partition,
+                };
                 let ends = ends.get(&*partition.topic);
-                let checked = self.check((&name, &group), (partition, ends), &earlier, context);
+                let checked = self.check(commit, ends, &earlier, context);
                 blocker = blocker.or(checked.err());
             }
             match blocker {
@@ -98,8 +110,12 @@ impl GroupPromotion {
 
     fn check(
         &mut self,
-        (name, group): (&str, &GroupOffsets),
-        (partition, ends): (&TopicPartition, Option<&TopicEnds>),
+        GroupPartition {
+            name,
+            group,
+            partition,
+        }: GroupPartition<'_>,
+        ends: Option<&TopicEnds>,
         earlier: &Targets,
         context: &Context<'_>,
     ) -> Result<(), Blocker> {

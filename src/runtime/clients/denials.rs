@@ -15,9 +15,9 @@ impl Denials {
         principal: &Principal,
         client: SocketAddr,
         operation: Operation,
-        resource: (ResourceType, &str),
+        kind: ResourceType,
+        name: &str,
     ) {
-        let (kind, name) = resource;
         let denied = format!("{principal} {} {} {name}", operation.name(), kind.name());
         let Some(unlogged) = self.0.admit(&denied, Instant::now()) else {
             return;

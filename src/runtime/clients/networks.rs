@@ -57,11 +57,11 @@ enum Route {
 
 impl Route {
     /// A default route without a gateway does not identify a local network.
-    fn new(to: (IpAddr, u32), gateway: IpAddr, flags: u32) -> Option<Self> {
+    fn new(network: IpAddr, prefix_bits: u32, gateway: IpAddr, flags: u32) -> Option<Self> {
         match flags {
             _ if flags & UP == 0 => None,
             _ if flags & GATEWAY != 0 => Some(Route::By(gateway)),
-            _ => (to.1 > 0).then_some(Route::Direct(to.0, to.1)),
+            _ => (prefix_bits > 0).then_some(Route::Direct(network, prefix_bits)),
         }
     }
 }
@@ -72,7 +72,7 @@ fn ipv4_route(line: &str) -> Option<Route> {
     let number = |at: usize| u32::from_str_radix(fields.get(at)?, 16).ok();
     let address = |at: usize| Some(IpAddr::from(Ipv4Addr::from(number(at)?.to_ne_bytes())));
     let bits = number(7)?.count_ones();
-    Route::new((address(1)?, bits), address(2)?, number(3)?)
+    Route::new(address(1)?, bits, address(2)?, number(3)?)
 }
 
 /// Parses `destination bits source bits gateway metric references use flags interface`. The loopback interface has routes for the machine's own
@@ -85,7 +85,7 @@ fn ipv6_route(line: &str) -> Option<Route> {
     if fields.last() == Some(&"lo") {
         return None;
     }
-    Route::new((address(0)?, small(1)?), address(4)?, small(8)?)
+    Route::new(address(0)?, small(1)?, address(4)?, small(8)?)
 }
 
 /// The length of the common prefix; 0 if the address families differ.

@@ -75,7 +75,7 @@ impl World {
                 (SOURCE_PRODUCER, next_sequence(sequences, &partition))
             });
             let body = self.new_record(transaction);
-            self.source.append(&partition, body, (self.now, false));
+            self.source.append(&partition, body, self.now, false);
         }
         if ends_transactions && self.chance.permille(80) {
             let commits = self.chance.permille(700);
@@ -115,7 +115,7 @@ impl World {
             let log = &self.source.logs[&partition];
             for producer in log.open_transactions(log.end()).into_keys() {
                 let marker = Body::Marker { producer, commits };
-                self.source.append(&partition, marker, (self.now, false));
+                self.source.append(&partition, marker, self.now, false);
             }
         }
     }

@@ -190,7 +190,8 @@ impl Source {
         &mut self,
         partition: &TopicPartition,
         body: Body,
-        (time, is_local): (u64, bool),
+        time: u64,
+        is_local: bool,
     ) {
         let log = self.logs.get_mut(partition).unwrap();
         log.records.push(Record {

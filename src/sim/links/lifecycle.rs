@@ -300,7 +300,7 @@ impl World {
             MirrorState::Own => {
                 let own_from = linked.own_from(partition.partition)?;
                 let written = self.written(partition)?;
-                translation(commit.offset, (own_from, written), None, false)
+                translation(commit.offset, own_from, written, None, false)
             }
             _ => Translation::Known(commit.offset),
         };

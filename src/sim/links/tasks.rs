@@ -460,7 +460,7 @@ impl World {
                 bytes,
                 transaction: None,
             };
-            self.source.append(partition, body, (self.now, true));
+            self.source.append(partition, body, self.now, true);
         }
         written.there += count as i64;
         written.here = records

@@ -24,6 +24,11 @@ use dohle_runtime::storage::replica_mover::MoveContext;
 /// The size of each of the two journal files, enough for a few dozen flushes.
 const JOURNAL_BYTES: u64 = 8 << 10;
 
+pub(super) struct LogDirs<'a> {
+    pub disk: &'a SimDisk,
+    pub dirs: &'a [PathBuf],
+}
+
 pub(super) struct SimBroker {
     partitions: Partitions,
     flushers: Vec<FlusherByHand>,
@@ -33,10 +38,11 @@ pub(super) struct SimBroker {
 impl SimBroker {
     /// Recovers the logs and applies the committed metadata. `look` is called with each log as it was recovered.
     pub(super) fn start(
-        (disk, dirs): (&SimDisk, &[PathBuf]),
+        LogDirs { disk, dirs }: LogDirs<'_>,
         me: NodeId,
         version: &Version,
-        (lag_ms, lease): (i64, &Arc<HeldLease>),
+        lag_ms: i64,
+        lease: &Arc<HeldLease>,
         mut look: impl FnMut(&PartitionLog),
     ) -> Self {
         let config = BrokerConfig::default();

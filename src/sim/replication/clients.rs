@@ -150,7 +150,7 @@ impl Client {
             Ok((reign, offset)) => {
                 let values = self.producer.acknowledged().values;
                 (offset..).zip(values).try_for_each(|(offset, value)| {
-                    history.acknowledge((self.topic, reign), offset, value)
+                    history.acknowledge(self.topic, reign, offset, value)
                 })
             }
             Err(

@@ -321,7 +321,7 @@ impl Cluster {
                 self.nodes[away].away_until = self.now + self.chance.latency(SESSION_MS * 5);
                 if self.mixes_up_disks && at != away && self.mixed_up.is_none() {
                     self.note(at, &format!("and {} get each other's disks", away + 1));
-                    self.exchange_disks((at, away));
+                    self.exchange_disks(at, away);
                     self.mixed_up = Some((at, away));
                 }
             }
@@ -437,7 +437,7 @@ impl Cluster {
         }
     }
 
-    fn exchange_disks(&mut self, (one, other): (usize, usize)) {
+    fn exchange_disks(&mut self, one: usize, other: usize) {
         if let Ok([one, other]) = self.nodes.get_disjoint_mut([one, other]) {
             one.exchange_disks(other);
         }

@@ -383,7 +383,8 @@ impl DamageWorld {
             &cluster.nodes[at].disk,
             &folder,
             &self.earlier[at],
-            (self.mistake, occasion),
+            self.mistake,
+            occasion,
             &mut self.chance,
         );
         cluster.note(at, &format!("{occasion:?}: {harm:?}"));

@@ -40,7 +40,7 @@ impl History {
     }
 
     /// Records a deletion by the leader whose term began in the epoch `reign`.
-    pub(super) fn delete(&mut self, (topic, reign): (TopicId, LeaderEpoch), before: i64) {
+    pub(super) fn delete(&mut self, topic: TopicId, reign: LeaderEpoch, before: i64) {
         let loss = self.lossy.get_mut(&topic);
         let deleted = match loss.filter(|loss| reign < loss.since) {
             // This leader does not know yet that it was replaced.
@@ -84,7 +84,8 @@ impl History {
     /// Records an acknowledgement by the leader whose term began in the epoch `reign`.
     pub(super) fn acknowledge(
         &mut self,
-        (topic, reign): (TopicId, LeaderEpoch),
+        topic: TopicId,
+        reign: LeaderEpoch,
         offset: i64,
         value: Value,
     ) -> Result<(), String> {
@@ -218,10 +219,10 @@ mod tests {
     #[test]
     fn what_comes_after_an_unclean_election_is_owed_wherever_records_were_deleted_before() {
         let mut history = History::default();
-        history.delete((TOPIC, LeaderEpoch(1)), 100);
+        history.delete(TOPIC, LeaderEpoch(1), 100);
         history.lose(TOPIC, LeaderEpoch(2));
         // A deletion by the old leader, which has not learned of the election.
-        history.delete((TOPIC, LeaderEpoch(1)), 200);
+        history.delete(TOPIC, LeaderEpoch(1), 200);
         let record = SimRecord {
             offset: 5,
             value: 7,
@@ -238,7 +239,7 @@ mod tests {
         };
         assert_eq!(judge(&history, vec![record]), Ok(()));
         assert!(judge(&history, Vec::new()).is_err());
-        history.delete((TOPIC, LeaderEpoch(2)), 6);
+        history.delete(TOPIC, LeaderEpoch(2), 6);
         assert_eq!(judge(&history, Vec::new()), Ok(()));
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::broker::{SimBroker, delete_strangers, forget_numbers, format, has_album};
+use super::broker::{LogDirs, SimBroker, delete_strangers, forget_numbers, format, has_album};
 use super::fetches::Fetch;
 use super::mutation::Mutation;
 use super::versions::{TOPIC, Version};
@@ -196,12 +196,16 @@ impl SimNode {
                 records = records_of(log, 0, owed);
             }
         };
-        let (disk, me) = ((&self.disk, &*paths), NodeId(self.id));
+        let dirs = LogDirs {
+            disk: &self.disk,
+            dirs: &paths,
+        };
         self.broker = Some(SimBroker::start(
-            disk,
-            me,
+            dirs,
+            NodeId(self.id),
             version,
-            (self.lag_ms, &self.lease),
+            self.lag_ms,
+            &self.lease,
             look,
         ));
         self.found = Some(CrashRemains {

@@ -142,7 +142,7 @@ impl World {
         let Cluster { nodes, chance, .. } = &mut self.cluster;
         if let Some((topic, before)) = nodes[at].delete_records(chance) {
             let (_, reign) = self.cluster.reign_known_to(at);
-            self.history.delete((topic, reign), before);
+            self.history.delete(topic, reign, before);
             let what = format!("deletes records before {before}");
             self.cluster.note(at, &what);
         }
@@ -200,8 +200,8 @@ impl World {
                 "who wrote {value} is sent away by node {node}, which goes on leading"
             ));
         }
-        for (by, offset, value) in acknowledged {
-            self.history.acknowledge(by, offset, value)?;
+        for ((topic, reign), offset, value) in acknowledged {
+            self.history.acknowledge(topic, reign, offset, value)?;
         }
         Ok(())
     }

@@ -83,7 +83,8 @@ impl History {
     pub(super) fn give(
         &mut self,
         visit: Visit<'_>,
-        (offset, count): (i64, i16),
+        offset: i64,
+        count: i16,
         is_moved_away: bool,
     ) -> Result<(), String> {
         let Visit { worker, now, .. } = visit;

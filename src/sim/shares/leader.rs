@@ -80,7 +80,8 @@ pub(super) struct Leader {
 impl Leader {
     pub(super) fn load(
         number: LeaderNumber,
-        (partition, reign): (Arc<Partition>, LeaderEpoch),
+        partition: Arc<Partition>,
+        reign: LeaderEpoch,
         around: &LeaderContext,
     ) -> Self {
         let leader_epoch = match around.mutation {
@@ -212,8 +213,9 @@ impl Leader {
         let visit = self.visit(&request.member, now);
         for part in &given {
             for offset in part.first..=part.last {
-                let record = (offset, part.deliveries);
-                around.history.give(visit, record, is_moved_away)?;
+                around
+                    .history
+                    .give(visit, offset, part.deliveries, is_moved_away)?;
             }
         }
         Ok(Ok(given))
@@ -221,7 +223,8 @@ impl Leader {
 
     pub(super) fn acknowledge(
         &mut self,
-        (worker, back): (&Arc<str>, Sender<WorkerResponse>),
+        worker: &Arc<str>,
+        back: Sender<WorkerResponse>,
         acks: &[Acknowledgement],
         around: &mut LeaderContext,
     ) -> Result<(), String> {

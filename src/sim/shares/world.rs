@@ -305,12 +305,14 @@ impl World {
         let (back, response) = oneshot::channel();
         let node = &self.cluster.nodes[at];
         let partition = node.partition.clone();
-        let Some(led) = partition.and_then(|one| one.reign().ok().map(|reign| (one, reign))) else {
+        let Some((partition, reign)) =
+            partition.and_then(|one| one.reign().ok().map(|reign| (one, reign)))
+        else {
             return Ok(response);
         };
         let leader = self.leaders[at].get_or_insert_with(|| {
             self.loads += 1;
-            Leader::load(self.loads, led, &self.around)
+            Leader::load(self.loads, partition, reign, &self.around)
         });
         match request {
             WorkerRequest::Fetch(wanted) => {
@@ -320,7 +322,7 @@ impl World {
                 let _ = back.send(leader.fetch(&wanted, is_moved_away, &mut self.around)?);
             }
             WorkerRequest::Acknowledge(acks) => {
-                leader.acknowledge((&worker.id, back), &acks, &mut self.around)?;
+                leader.acknowledge(&worker.id, back, &acks, &mut self.around)?;
             }
         }
         Ok(response)

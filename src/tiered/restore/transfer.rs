@@ -40,6 +40,13 @@ pub struct Original<'a> {
     pub index: PartitionId,
 }
 
+/// The source and the target of a copy in the bucket.
+#[derive(Clone, Copy)]
+struct Directories<'a> {
+    from: &'a str,
+    to: &'a str,
+}
+
 impl Original<'_> {
     pub fn key(&self) -> TierKey {
         (self.topic.id, self.index)
@@ -176,8 +183,11 @@ impl Archive {
     ) -> Result<TierHead, TierError> {
         let segments = match plan.tier.as_deref().filter(|from| *from != directory) {
             Some(from) => {
-                self.copy_tier(original, plan, (from, &directory), copies)
-                    .await?
+                let directories = Directories {
+                    from,
+                    to: &directory,
+                };
+                self.copy_tier(original, plan, directories, copies).await?
             }
             None => plan.remote.clone(),
         };
@@ -191,7 +201,7 @@ impl Archive {
         &self,
         original: Original<'_>,
         plan: &PartitionPlan,
-        directories: (&str, &str),
+        directories: Directories<'_>,
         copies: &impl Copies,
     ) -> Result<Vec<Segment>, TierError> {
         let (mut remaining, mut copied) = (plan.remote.clone(), Vec::new());
@@ -233,7 +243,7 @@ impl Archive {
     async fn copy_once(
         &self,
         original: Original<'_>,
-        directories: (&str, &str),
+        directories: Directories<'_>,
         segment: &Segment,
         copies: &impl Copies,
     ) -> Result<Segment, TierError> {
@@ -246,7 +256,7 @@ impl Archive {
             .acquire(segment.bytes.min(BUFFER_BYTES), COPY_BYTES)
             .await;
         let copy = self
-            .copy_segment((original.topic, original.index), directories, segment)
+            .copy_segment(original.topic, original.index, directories, segment)
             .await?;
         copies.add(copy).map(|()| copy)
     }
@@ -254,15 +264,16 @@ impl Archive {
     /// Builds the table anew, so that the copy of an adopted segment does not depend on Kafka's objects.
     async fn copy_segment(
         &self,
-        (topic, index): (&SavedTopic, PartitionId),
-        (from, to): (&str, &str),
+        topic: &SavedTopic,
+        index: PartitionId,
+        Directories { from, to }: Directories<'_>,
         segment: &Segment,
     ) -> Result<Segment, TierError> {
         let table = self.store.get_table(from, segment).await?;
         let [log, indexes, manifest] = layout::segment_keys(to, segment.start, segment.id);
         let mut unfinished = None;
         let copied = self
-            .copy_log((from, log.as_str()), segment, &table, &mut unfinished)
+            .copy_log(from, log.as_str(), segment, &table, &mut unfinished)
             .await;
         if let Some(upload) = unfinished {
             upload.abort().await;
@@ -289,7 +300,8 @@ impl Archive {
     /// Copies the batches from the directory `from` to the object `key`. `upload` is set while an upload in parts is unfinished.
     async fn copy_log(
         &self,
-        (from, key): (&str, &str),
+        from: &str,
+        key: &str,
         segment: &Segment,
         table: &SegmentTable,
         upload: &mut Option<Upload>,

@@ -26,7 +26,14 @@ pub const EARLIEST_PENDING: i64 = -6;
 
 /// Resources of IncrementalAlterConfigs.
 const TOPIC: i8 = 2;
-pub const ALL_BROKERS: (i8, &str) = (4, "");
+/// A resource that has configs.
+#[derive(Clone, Copy)]
+pub struct Resource<'a> {
+    pub kind: i8,
+    pub name: &'a str,
+}
+
+pub const ALL_BROKERS: Resource<'_> = Resource { kind: 4, name: "" };
 pub const GROUP: i8 = 32;
 
 pub const COPY_QUOTA: &str = "remote.log.manager.copy.max.bytes.per.second";
@@ -78,7 +85,11 @@ pub fn wait_for<T: PartialEq + Debug>(
 }
 
 /// Sets options in one request, and returns the result for the resource.
-pub fn try_alter(at: &str, (kind, name): (i8, &str), options: &[(&str, &str)]) -> Result<Value> {
+pub fn try_alter(
+    at: &str,
+    Resource { kind, name }: Resource<'_>,
+    options: &[(&str, &str)],
+) -> Result<Value> {
     let configs: Vec<Value> = options
         .iter()
         .map(|(name, value)| json!({"name": name, "value": value}))
@@ -88,7 +99,7 @@ pub fn try_alter(at: &str, (kind, name): (i8, &str), options: &[(&str, &str)]) -
     Ok(ask(at, "IncrementalAlterConfigs", 1, &request)?["responses"][0].take())
 }
 
-pub fn alter(at: &str, resource: (i8, &str), options: &[(&str, &str)]) -> Result<()> {
+pub fn alter(at: &str, resource: Resource<'_>, options: &[(&str, &str)]) -> Result<()> {
     let result = try_alter(at, resource, options)?;
     ensure!(is_fine(&result), "{options:?}: {result}");
     Ok(())
@@ -154,11 +165,25 @@ impl Topic {
     }
 
     pub fn try_set(&self, options: &[(&str, &str)]) -> Result<Value> {
-        try_alter(&self.at, (TOPIC, &self.name), options)
+        try_alter(
+            &self.at,
+            Resource {
+                kind: TOPIC,
+                name: &self.name,
+            },
+            options,
+        )
     }
 
     pub fn set(&self, options: &[(&str, &str)]) -> Result<()> {
-        alter(&self.at, (TOPIC, &self.name), options)
+        alter(
+            &self.at,
+            Resource {
+                kind: TOPIC,
+                name: &self.name,
+            },
+            options,
+        )
     }
 
     fn produce(&self, batch: &Value) -> Result<Value> {

@@ -7,7 +7,8 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::fixture::{
-    EARLIEST_LOCAL, GROUP, KEEP_LOCAL, LARGE_SEGMENT_RECORDS, Single, Topic, alter, wait_for,
+    EARLIEST_LOCAL, GROUP, KEEP_LOCAL, LARGE_SEGMENT_RECORDS, Resource, Single, Topic, alter,
+    wait_for,
 };
 use crate::object_stores::Store;
 use crate::wire::{Blob, Incoming};
@@ -37,7 +38,14 @@ pub fn java_consumers() -> Result<()> {
     }
 
     let reset = [("share.auto.offset.reset", "earliest")];
-    alter(&topic.at, (GROUP, "g"), &reset)?;
+    alter(
+        &topic.at,
+        Resource {
+            kind: GROUP,
+            name: "g",
+        },
+        &reset,
+    )?;
     let request = json!({"member": "m", "group": "g", "topics": ["t"]});
     driver.call("share_open", request)?;
     let mut delivered = BTreeSet::new();

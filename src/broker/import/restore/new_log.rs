@@ -39,7 +39,8 @@ impl NewLog {
     /// Replaces the contents of `dir`.
     pub(super) fn new(
         dir: PathBuf,
-        (name, topic_id): (TopicPartition, TopicId),
+        name: TopicPartition,
+        topic_id: TopicId,
         config: LogConfig,
         start: Offset,
     ) -> Self {

@@ -179,7 +179,8 @@ impl Workers<'_> {
             .join(partition.folder());
         let mut log = NewLog::new(
             path,
-            (partition.name(), original.topic.id),
+            partition.name(),
+            original.topic.id,
             LogConfig::from(config),
             plan.local_start(),
         );

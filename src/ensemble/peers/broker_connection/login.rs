@@ -198,7 +198,8 @@ impl Entry<'_> {
     /// Authenticates to `other` as a node of the cluster in `image`.
     pub(super) async fn enter(
         &mut self,
-        (me, keys): (NodeId, &OwnKeys),
+        me: NodeId,
+        keys: &OwnKeys,
         other: &BrokerRegistration,
         image: &MetadataImage,
     ) -> Result<(), ConnectionError> {

@@ -103,9 +103,7 @@ fn names(storage: &Arc<dyn Storage>) -> Vec<String> {
 fn the_last_of_each_key_below_the_active_segment_stays() {
     let storage = storage();
     let mut log = log_of(&storage, compacted(), 3);
-    let stats = clean(&mut log, &mut cleaner(), (13, 1000))
-        .unwrap()
-        .unwrap();
+    let stats = clean(&mut log, &mut cleaner(), 13, 1000).unwrap().unwrap();
     assert_eq!(offsets(&log), [8, 9, 10, 11, 12]);
     assert_eq!(stats.cleaned_to, Offset(12));
     assert_eq!((stats.records_read, stats.records_written), (12, 4));
@@ -118,7 +116,7 @@ fn the_last_of_each_key_below_the_active_segment_stays() {
         && !name.ends_with(".swap")
         && !name.ends_with(".deleted")));
     // Nothing remains to be cleaned.
-    assert!(clean(&mut log, &mut cleaner(), (13, 1000)).is_none());
+    assert!(clean(&mut log, &mut cleaner(), 13, 1000).is_none());
     // A read at a removed offset continues with the next remaining record.
     let bytes = test_log::read_bytes(&log, 0, 1 << 20, 13, true);
     assert_eq!(BatchHeader::parse(&bytes).unwrap().base_offset, Offset(8));
@@ -144,7 +142,7 @@ fn a_copy_is_as_old_as_what_was_copied() {
         let written = TimestampMs(written);
         file(&log, at).set_modified(written).unwrap();
     }
-    clean(&mut log, &mut cleaner(), (9, 1000)).unwrap().unwrap();
+    clean(&mut log, &mut cleaner(), 9, 1000).unwrap().unwrap();
     assert_eq!(log.segment_count(), 2, "two are one now");
     let written = file(&log, 0).modified().unwrap();
     assert_eq!(written, Some(TimestampMs(2_000_000)));
@@ -169,7 +167,7 @@ fn nothing_beyond_the_bounds_is_touched() {
         if !flushed {
             log.flushed = Offset(2);
         }
-        let cleaned = clean(&mut log, &mut cleaner(), (bound, 1000));
+        let cleaned = clean(&mut log, &mut cleaner(), bound, 1000);
         assert_eq!(offsets(&log), left, "{bound} {flushed} {min_lag}");
         assert_eq!(cleaned.is_some(), left.len() < 13);
     }
@@ -181,7 +179,7 @@ fn a_log_is_cleaned_when_it_is_dirty_enough_or_has_waited_too_long() {
     config.compaction.min_dirty_ratio = 0.5;
     let storage = storage();
     let mut log = log_of(&storage, config.clone(), 3);
-    assert!(clean(&mut log, &mut cleaner(), (13, 1000)).is_some());
+    assert!(clean(&mut log, &mut cleaner(), 13, 1000).is_some());
     // Three dirty records against four clean ones are less than half.
     for key in ["a", "b"] {
         append(&mut log, &keyed(&[(key, Some("n"))]));
@@ -189,16 +187,16 @@ fn a_log_is_cleaned_when_it_is_dirty_enough_or_has_waited_too_long() {
     log.roll().unwrap();
     append(&mut log, &keyed(&[("x", Some("y"))]));
     flush(&mut log);
-    assert!(clean(&mut log, &mut cleaner(), (16, 1000)).is_none());
+    assert!(clean(&mut log, &mut cleaner(), 16, 1000).is_none());
     config.compaction.max_lag_ms = 900;
     log.set_config(config.clone());
-    assert!(clean(&mut log, &mut cleaner(), (16, 1000)).is_none());
-    assert!(clean(&mut log, &mut cleaner(), (16, 1001)).is_some());
+    assert!(clean(&mut log, &mut cleaner(), 16, 1000).is_none());
+    assert!(clean(&mut log, &mut cleaner(), 16, 1001).is_some());
     assert_eq!(offsets(&log), [10, 11, 13, 14, 15]);
     // A log with another cleanup policy is not compacted.
     let mut log = log_of(&storage_of(), compacted(), 3);
     log.set_config(test_log::config());
-    assert!(clean(&mut log, &mut cleaner(), (13, 1000)).is_none());
+    assert!(clean(&mut log, &mut cleaner(), 13, 1000).is_none());
 }
 
 fn storage_of() -> Arc<dyn Storage> {
@@ -218,7 +216,7 @@ fn a_full_map_cleans_as_far_as_it_goes_and_the_next_goes_on() {
     // Room for ten keys.
     let mut small = Cleaner::new(24 * 12, 0.9, 600);
     let mut ends = Vec::new();
-    while let Some(cleaned) = clean(&mut log, &mut small, (61, 1000)) {
+    while let Some(cleaned) = clean(&mut log, &mut small, 61, 1000) {
         let stats = cleaned.unwrap();
         assert!(stats.buffer_utilization <= 1.0);
         ends.push(stats.cleaned_to.0);
@@ -246,13 +244,13 @@ fn tombstones_go_a_delete_retention_later() {
         info.last_offset.0 + 1
     };
     let bound = end(&mut log);
-    clean(&mut log, &mut cleaner(), (bound, 1000))
+    clean(&mut log, &mut cleaner(), bound, 1000)
         .unwrap()
         .unwrap();
     assert_eq!(offsets(&log), [1, 2, 3, 4]);
     for (now, left) in [(1049, vec![1, 2, 3, 4, 5]), (1050, vec![1, 3, 5, 6])] {
         let bound = end(&mut log);
-        clean(&mut log, &mut cleaner(), (bound, now))
+        clean(&mut log, &mut cleaner(), bound, now)
             .unwrap()
             .unwrap();
         assert_eq!(offsets(&log), left);
@@ -279,7 +277,7 @@ fn a_batch_larger_than_the_buffer_is_read_whole() {
     log.roll().unwrap();
     append(&mut log, &keyed(&[("x", None)]));
     flush(&mut log);
-    clean(&mut log, &mut cleaner(), (5, 1000)).unwrap().unwrap();
+    clean(&mut log, &mut cleaner(), 5, 1000).unwrap().unwrap();
     assert_eq!(offsets(&log), [2, 3, 4]);
 }
 
@@ -298,7 +296,7 @@ fn damage_ends_a_cleaning_and_leaves_the_log() {
         read_exact_at(&*file, &mut byte, place).unwrap();
         file.write_at(&mut [IoSlice::new(&[byte[0] ^ 1])], place)
             .unwrap();
-        let cleaned = clean(&mut log, &mut cleaner(), (13, 1000)).unwrap();
+        let cleaned = clean(&mut log, &mut cleaner(), 13, 1000).unwrap();
         let error = cleaned.unwrap_err();
         assert!(
             matches!(&error, CleanError::Damaged { file, .. } if *file == path),
@@ -366,7 +364,8 @@ fn a_log_that_changes_meanwhile_ends_its_cleaning() {
             let result = clean_while(
                 &mut log,
                 &mut cleaner(),
-                (13, 1000),
+                13,
+                1000,
                 Box::new(|log| {
                     if count.get() == at {
                         change(log);
@@ -425,9 +424,7 @@ fn one_cleaning_at_a_time_and_no_retention_meanwhile() {
 fn a_checkpoint_follows_the_log() {
     let storage = storage();
     let mut log = log_of(&storage, compacted(), 3);
-    clean(&mut log, &mut cleaner(), (13, 1000))
-        .unwrap()
-        .unwrap();
+    clean(&mut log, &mut cleaner(), 13, 1000).unwrap().unwrap();
     log.truncate_to(Offset(9)).unwrap();
     assert_eq!(log.cleaner_checkpoint(), Some(Offset(9)));
     // Records appended at those offsets are dirty.
@@ -437,9 +434,7 @@ fn a_checkpoint_follows_the_log() {
     log.roll().unwrap();
     append(&mut log, &keyed(&[("x", None)]));
     flush(&mut log);
-    clean(&mut log, &mut cleaner(), (13, 1000))
-        .unwrap()
-        .unwrap();
+    clean(&mut log, &mut cleaner(), 13, 1000).unwrap().unwrap();
     assert_eq!(offsets(&log), [10, 11, 12]);
 }
 
@@ -466,9 +461,7 @@ fn a_reader_in_a_hole_comes_to_the_next_batch() {
         ..compacted()
     };
     log.set_config(config);
-    clean(&mut log, &mut cleaner(), (25, 1000))
-        .unwrap()
-        .unwrap();
+    clean(&mut log, &mut cleaner(), 25, 1000).unwrap().unwrap();
     assert_eq!(log.segment_count(), 3);
     for offset in 0..4 {
         let bytes = test_log::read_bytes(&log, offset, 1 << 20, 25, true);
@@ -485,9 +478,7 @@ fn a_reader_in_a_hole_comes_to_the_next_batch() {
 fn a_cut_in_a_hole_ends_the_log_there() {
     let storage = storage();
     let mut log = log_of(&storage, compacted(), 3);
-    clean(&mut log, &mut cleaner(), (13, 1000))
-        .unwrap()
-        .unwrap();
+    clean(&mut log, &mut cleaner(), 13, 1000).unwrap().unwrap();
     assert_eq!(offsets(&log), [8, 9, 10, 11, 12]);
     log.truncate_to(Offset(5)).unwrap();
     assert_eq!(log.log_end_offset(), Offset(5));
@@ -546,7 +537,7 @@ fn a_batch_that_becomes_too_much_stays_and_the_log_is_cleaned_around_it() {
             info.last_offset.0 + 1
         };
         let bound = end(&mut log);
-        let stats = clean(&mut log, &mut cleaner(), (bound, 1000))
+        let stats = clean(&mut log, &mut cleaner(), bound, 1000)
             .unwrap()
             .unwrap();
         assert_eq!((stats.oversized_batches, stats.cleaned_to), (1, Offset(8)));
@@ -554,7 +545,7 @@ fn a_batch_that_becomes_too_much_stays_and_the_log_is_cleaned_around_it() {
         // The records that the batch may supersede, and the tombstone for one of its keys, are kept.
         assert_eq!(headers(&log), [(0, 1), (3, 2), (5, 3), (8, 1)], "{codec:?}");
         let bound = end(&mut log);
-        let stats = clean(&mut log, &mut cleaner(), (bound, 2000))
+        let stats = clean(&mut log, &mut cleaner(), bound, 2000)
             .unwrap()
             .unwrap();
         assert_eq!(stats.oversized_batches, 1);
@@ -576,9 +567,7 @@ fn a_checkpoint_beyond_the_end_of_a_shorter_log_does_not_count() {
     log.roll().unwrap();
     append(&mut log, &keyed(&[("x", None)]));
     flush(&mut log);
-    clean(&mut log, &mut cleaner(), (10, 1000))
-        .unwrap()
-        .unwrap();
+    clean(&mut log, &mut cleaner(), 10, 1000).unwrap().unwrap();
     assert_eq!(offsets(&log), [5, 6, 7, 8, 9]);
     log.set_cleaner_checkpoint(Some(Offset(10)));
     assert_eq!(log.cleaner_checkpoint(), Some(Offset(10)));

@@ -16,7 +16,7 @@ struct Setting {
 
 /// An offset map that covers the offsets up to `latest`, and has the last offsets of `keys`.
 fn setting(latest: i64, keys: &[(&str, i64)]) -> Setting {
-    let mut map = OffsetMap::new(1 << 16, 0.9, (3, 4));
+    let mut map = OffsetMap::new(1 << 16, 0.9, [3, 4]);
     map.reset(1000);
     for (key, offset) in keys {
         assert!(map.put(key.as_bytes(), Offset(*offset)));
@@ -44,7 +44,7 @@ impl Setting {
         let header = BatchHeader::parse(batch).unwrap();
         let mut out = b"before".to_vec();
         let found = BatchFilter::default()
-            .filter(&rules, (&header, batch), may_discard, &mut out)
+            .filter(&rules, &header, batch, may_discard, &mut out)
             .unwrap();
         assert!(out.starts_with(b"before"));
         let out = out.split_off(6);
@@ -392,7 +392,7 @@ fn a_damaged_batch_is_an_error_and_gets_no_new_crc() {
         damaged[at] ^= 0x20;
         let header = BatchHeader::parse(&damaged).unwrap();
         let mut out = Vec::new();
-        let filtered = BatchFilter::default().filter(&rules, (&header, &damaged), false, &mut out);
+        let filtered = BatchFilter::default().filter(&rules, &header, &damaged, false, &mut out);
         assert!(filtered.is_err() && out.is_empty(), "byte {at}");
     }
 }

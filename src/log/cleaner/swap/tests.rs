@@ -243,7 +243,7 @@ fn a_copy_is_complete_before_an_old_file_goes_and_the_log_gets_its_name_first() 
     test_log::append(&mut log, &keyed("c"));
     test_log::flush(&mut log);
     disk.take_calls();
-    test_log::clean(&mut log, &mut cleaner(), (5, 1000))
+    test_log::clean(&mut log, &mut cleaner(), 5, 1000)
         .unwrap()
         .unwrap();
     let calls = disk.take_calls().into_iter();

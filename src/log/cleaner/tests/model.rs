@@ -390,7 +390,7 @@ impl Life {
         self.log.on_high_watermark_updated(Offset(bound));
         let stable = self.model.open.values().min().copied().unwrap_or(bound);
         let bases: Vec<Offset> = self.log.segments.iter().map(|s| s.base_offset()).collect();
-        let Some(cleaned) = clean(&mut self.log, &mut cleaner, (bound, now)) else {
+        let Some(cleaned) = clean(&mut self.log, &mut cleaner, bound, now) else {
             return;
         };
         let stats = cleaned.unwrap();

@@ -81,7 +81,7 @@ fn apply(table: &mut Table, key: &[u8], value: Option<&[u8]>) {
 fn compact(log: &mut PartitionLog, day: i64) {
     let end = log.log_end_offset().0;
     let mut cleaner = Cleaner::new(1 << 16, 0.9, 4096);
-    if let Some(result) = clean(log, &mut cleaner, (end, day * 2 * DAY_MS)) {
+    if let Some(result) = clean(log, &mut cleaner, end, day * 2 * DAY_MS) {
         result.unwrap();
     }
 }

@@ -41,9 +41,9 @@ impl LogSegment {
         storage: &Arc<dyn Storage>,
         epochs: &LeaderEpochCache,
     ) -> SegmentVerifier {
-        let place = (Arc::clone(storage), Arc::clone(&self.dir));
         SegmentVerifier::new(
-            place,
+            Arc::clone(storage),
+            Arc::clone(&self.dir),
             &self.state,
             epochs.clone(),
             self.aborted.checksum(),
@@ -185,7 +185,7 @@ impl LogSegment {
                 is_dense: self.state().is_dense,
             };
             let (verdict, scanned) =
-                files.check(Some(&*file), (start, block), offsets.start, Depth::HEADERS)?;
+                files.check(Some(&*file), start, block, offsets.start, Depth::HEADERS)?;
             self.state().apply(verdict);
             // If the check found damage, the block has now been split, and the loop visits its parts one by one.
             if !scanned.has_damage()

@@ -131,9 +131,9 @@ fn run(replicas: &Replicas, runtime: &Handle) {
             let own = Arc::clone(&job);
             let spawned = named("log-job").spawn_scoped(scope, move || {
                 own.finish(match task {
-                    Task::Verify(partitions) => verify((replicas, runtime), &own, &partitions),
+                    Task::Verify(partitions) => verify(replicas, runtime, &own, &partitions),
                     Task::Skip(partition, offsets, undecided) => {
-                        skip((replicas, runtime), &own, &partition, offsets, undecided)
+                        skip(replicas, runtime, &own, &partition, offsets, undecided)
                     }
                 });
             });
@@ -145,7 +145,8 @@ fn run(replicas: &Replicas, runtime: &Handle) {
 }
 
 fn verify(
-    (replicas, runtime): (&Replicas, &Handle),
+    replicas: &Replicas,
+    runtime: &Handle,
     job: &Job,
     partitions: &[Arc<Partition>],
 ) -> Result<(), String> {
@@ -224,7 +225,8 @@ fn list_transactions(transactions: &[(Offset, ProducerId)]) -> String {
 }
 
 fn skip(
-    (replicas, runtime): (&Replicas, &Handle),
+    replicas: &Replicas,
+    runtime: &Handle,
     job: &Job,
     partition: &Arc<Partition>,
     offsets: OffsetRange,

@@ -62,8 +62,12 @@ impl Repairs {
     }
 }
 
-/// A damaged replica, and the log start that its fetcher last reported to the leader.
-type Watched = (Arc<Partition>, Option<Offset>);
+/// A damaged replica.
+struct Watched {
+    partition: Arc<Partition>,
+    /// The log start that its fetcher last reported to the leader.
+    reported: Option<Offset>,
+}
 
 /// Repairs a replica now, and abandons the offsets in `skip` that no reachable replica has. Blocks, so it must not run on a worker thread of
 /// `runtime`.
@@ -99,16 +103,22 @@ pub fn run(replicas: &Replicas, fetchers: &ReplicaFetchers, runtime: &Handle) {
                     } else {
                         FULL_CHECK_INTERVAL
                     };
-                let known: HashSet<_> = damaged.iter().map(|(one, _)| Arc::as_ptr(one)).collect();
+                let known: HashSet<_> = damaged
+                    .iter()
+                    .map(|one| Arc::as_ptr(&one.partition))
+                    .collect();
                 let all = replicas.partitions.all().into_iter();
                 damaged.extend(
                     all.filter(|one| !known.contains(&Arc::as_ptr(one)) && one.collect_damage())
-                        .map(|one| (one, None)),
+                        .map(|partition| Watched {
+                            partition,
+                            reported: None,
+                        }),
                 );
             }
             running.retain(|repair| !repair.is_finished());
             damaged.retain_mut(|watched| {
-                review((replicas, fetchers, runtime), scope, watched, &mut running)
+                review(replicas, fetchers, runtime, scope, watched, &mut running)
             });
             wake_at = match damaged.is_empty() {
                 true => next_look,
@@ -120,9 +130,14 @@ pub fn run(replicas: &Replicas, fetchers: &ReplicaFetchers, runtime: &Handle) {
 
 /// Returns whether the replica is still damaged.
 fn review<'scope>(
-    (replicas, fetchers, runtime): (&'scope Replicas, &ReplicaFetchers, &'scope Handle),
+    replicas: &'scope Replicas,
+    fetchers: &ReplicaFetchers,
+    runtime: &'scope Handle,
     scope: &'scope Scope<'scope, '_>,
-    (partition, reported): &mut Watched,
+    Watched {
+        partition,
+        reported,
+    }: &mut Watched,
     running: &mut Vec<ScopedJoinHandle<'scope, ()>>,
 ) -> bool {
     let image = replicas.cluster.metadata();

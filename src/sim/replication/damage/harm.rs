@@ -68,7 +68,8 @@ impl Harm {
         disk: &SimDisk,
         folder: &Path,
         earlier: &Snapshot,
-        (bug, occasion): (InjectedBug, NodeCondition),
+        bug: InjectedBug,
+        occasion: NodeCondition,
         chance: &mut Chance,
     ) -> Self {
         put_back(disk, folder, bug);

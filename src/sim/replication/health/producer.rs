@@ -36,7 +36,8 @@ impl PlainProducer {
             match sent.commit.as_mut().map(Receiver::try_recv) {
                 Some(Err(TryRecvError::Empty)) => break,
                 None | Some(Ok(Ok(()))) => {
-                    history.acknowledge(sent.by, sent.offset, sent.value)?;
+                    let (topic, reign) = sent.by;
+                    history.acknowledge(topic, reign, sent.offset, sent.value)?;
                     self.last_ack = cluster.now;
                 }
                 Some(_) => {
