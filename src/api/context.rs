@@ -56,7 +56,7 @@ pub struct RequestContext {
     pub client_id: Option<Arc<str>>,
     pub client: SocketAddr,
     pub principal: Principal,
-    /// The client authenticated, and not with a delegation token.
+    /// Whether the client may use the delegation token APIs: it has authenticated, and did not use a delegation token to do so.
     pub may_have_tokens: bool,
     /// The listener on which the request arrived. Responses contain the endpoints of that listener.
     pub listener: Arc<str>,
@@ -95,7 +95,7 @@ impl RequestContext {
         Err(ApiError::new(code, "Cluster authorization failed."))
     }
 
-    /// Like `authorize`, for checks whose failure is not a denial, because it only filters a response or is followed by another check.
+    /// Like `authorize`, but does not report a denial. Use it to filter a response, or if another check follows.
     pub fn may(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         if self.is_forbidden(operation, resource, name) {
             return false;
@@ -125,7 +125,8 @@ impl RequestContext {
         self.node.hooks.forbids(operation, (resource, name)) && !self.principal.is_server()
     }
 
-    /// Checks a write to `topic` that a permission on the cluster authorizes. Only a service that protects the topic can deny it.
+    /// Authorizes a transaction marker for `topic`. The caller has checked the permission on the cluster, so only a service that protects the topic can deny
+    /// the write.
     pub(crate) fn authorize_marker(&self, topic: &str) -> bool {
         let is_forbidden = self.is_forbidden(Operation::Write, ResourceType::Topic, topic);
         if is_forbidden {

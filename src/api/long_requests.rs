@@ -53,7 +53,7 @@ pub(crate) fn serve(api: &Api, ctx: RequestContext, body: Bytes) -> ServedReques
     let paid_for = poll_fn(move |cx| {
         let started = Instant::now();
         let polled = served.as_mut().poll(cx);
-        // A percentage of one thread-second. The connection derives the throttle time from it.
+        // The quota is measured in percent of one second of thread time. The connection calculates the throttle time.
         let percent = started.elapsed().as_secs_f64() * 100.0;
         payer.used(QuotaKey::RequestPercentage, percent);
         polled

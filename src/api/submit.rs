@@ -10,7 +10,7 @@ use dohle_controller::command::{ApiError, Command, Paid, Reply};
 use dohle_security::quota::QuotaKey;
 use dohle_security::token_bucket::Payer;
 
-/// Waits for the controller's reply until the client's timeout or, without one, as long as there is a leader.
+/// Submits a command and waits for the controller's reply. Without a timeout, it waits for as long as the ensemble has a leader.
 pub(crate) async fn submit(
     ctx: &RequestContext,
     command: Command,

@@ -121,7 +121,7 @@ impl Actor {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Summary {
-    /// Whether the events differed, and were merged because a table was full.
+    /// Whether this summary merges different events, because the table of keys was full.
     pub is_overflow: bool,
     pub count: u64,
     pub since: TimestampMs,
@@ -183,7 +183,7 @@ impl Event {
         event.with_resource("TOPIC", Some(topic))
     }
 
-    /// An event of the kind `Audit`.
+    /// Creates an event about the audit log itself.
     pub fn lifecycle(action: &str) -> Self {
         Self::new(Kind::Audit, Outcome::Success, Actor::default(), action)
     }

@@ -302,7 +302,8 @@ fn outcome_of(response: &Value) -> Option<(Outcome, Option<&str>)> {
     Some((outcome, error))
 }
 
-/// An outer error code of `NONE` says nothing about nested results, so it counts only if there are no nested error codes.
+/// Collects the error codes of a response. An outer `NONE` is included only if there are no nested error codes, because it does not imply that they are `NONE`
+/// too.
 fn collect_error_codes<'a>(value: &'a Value, codes: &mut Vec<&'a str>) {
     if let Value::List(elements) = value {
         for element in elements {

@@ -66,7 +66,7 @@ impl Class {
     }
 }
 
-/// An event without the fields that vary between repetitions, and a hash of its details if they matter.
+/// Identifies the repetitions of an event: the event without its variable fields, and a hash of its details if those must match too.
 type Key = (Event, u64);
 
 fn key_of(event: &Event, class: Class) -> Key {
@@ -86,7 +86,7 @@ fn key_of(event: &Event, class: Class) -> Key {
     (key, hasher.finish())
 }
 
-/// Leaves out the port and client id, which a client can vary at no cost.
+/// Identifies a client for the per-client limits. The port and the client id are omitted, because a client can change them freely.
 fn client_of(actor: &Actor) -> Actor {
     Actor {
         principal: actor.principal.clone(),

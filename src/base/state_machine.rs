@@ -96,7 +96,7 @@ impl<K: Ord + Clone> Timers<K> {
         self.pop_due_heard(now, Tick(0))
     }
 
-    /// Like `pop_due`, for a node that was unreachable before `heard_since`. Timeouts from `schedule_to_hear` restart in full at that tick.
+    /// Like `pop_due`, for a node that became reachable at `heard_since`. A timeout from `schedule_to_hear` starts again at that tick.
     pub fn pop_due_heard(&mut self, now: Tick, heard_since: Tick) -> Option<K> {
         while self.by_deadline.first()?.0 <= now {
             let (_, name) = self.by_deadline.pop_first()?;

@@ -37,7 +37,7 @@ pub(crate) async fn wait(metadata: &MetadataHandle, session_timeout: Duration) {
     }
 }
 
-/// The brokers that clients would be sent to, although they have not connected to the only voter.
+/// The unfenced brokers that have not connected to this node. Empty unless this node is the leader and the only voter.
 fn absent(image: &MetadataImage, status: &Status) -> Vec<NodeId> {
     if status.role != Role::Leader || status.voters.len() > 1 {
         return Vec::new();

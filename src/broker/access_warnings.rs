@@ -101,7 +101,7 @@ fn for_this_machine_alone(config: &BrokerConfig) -> Option<String> {
     ))
 }
 
-/// Warns if clients are sent to a host at which the default listener is unreachable.
+/// Warns if `advertised.listeners` names another host while `listeners` has its default value, at which clients on other machines cannot connect.
 fn advertised_in_vain(config: &BrokerConfig) -> Option<String> {
     let mut advertised = config.advertised_listeners.iter();
     let endpoint =
@@ -260,7 +260,7 @@ fn first_users_warning(config: &BrokerConfig) -> Option<String> {
         .collect();
     let users = config.scram_first_users.as_ref();
     let users = users.map_or("", config::Password::text);
-    // A parse error is reported as a fault instead.
+    // Ignore a parse error here, because it is reported separately as a fault.
     let users = first_users::parse(users, Vec::new).ok()?;
     let mut kept_out = users
         .iter()
@@ -312,7 +312,7 @@ fn without_certificates(config: &BrokerConfig) -> Option<String> {
     ))
 }
 
-/// Warns if peers would reject this node's certificate, regardless of their metadata.
+/// Warns if the other nodes would reject this node's ensemble certificate.
 fn refused_by_servers(config: &BrokerConfig) -> Option<String> {
     let reason = LinkOptions::doubt(config)?;
     Some(format!(

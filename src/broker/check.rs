@@ -31,7 +31,7 @@ const STORE: &str = "ssl.keystore.location";
 pub struct Findings {
     /// Problems that prevent the node from starting.
     pub faults: Vec<String>,
-    /// Problems with which the node starts, but fails to serve some clients.
+    /// Problems that do not prevent the node from starting, but keep it from serving some clients.
     pub warnings: Vec<String>,
 }
 
@@ -242,7 +242,7 @@ fn voters(config: &BrokerConfig, found: &mut Findings) {
         return;
     };
     if config.ensemble_voters.is_empty() {
-        // With its own listener, the node can reach the voters recorded on disk.
+        // There is no conflict if the node has an ensemble listener, because it can then reach the voters recorded on disk.
         let has_links = LinkOptions::of(config).is_ok_and(|options| options.listener.is_some());
         let conflict = can_be_alone(NodeId(config.node_id), &on_disk).err();
         let conflict = conflict.filter(|_| !has_links);

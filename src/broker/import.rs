@@ -171,7 +171,7 @@ pub fn check_target(config: &BrokerConfig) -> Result<()> {
     }
 }
 
-/// Ignores the entries that a file system keeps at the root of a volume.
+/// The directory's entries, except `lost+found` and hidden files, which a file system may keep at the root of a volume.
 fn held(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut held = entries(dir)?;
     held.retain(|path| name_of(path) != "lost+found" && !name_of(path).starts_with('.'));
@@ -234,8 +234,8 @@ pub async fn import(
     Ok(taken)
 }
 
-/// Whether the temporary node needs this option of the real node. The group options are the bounds for the options of individual groups,
-/// and `min.insync.replicas` is stored in the metadata of a new cluster.
+/// Whether this option must be copied from the real node to the temporary node. The `group.*` options set the bounds for each group's own options, and
+/// `min.insync.replicas` is stored in the metadata of a new cluster.
 fn affects_metadata(option: &str) -> bool {
     let groups = ["group.consumer.", "group.share.", "group.streams."];
     option == "min.insync.replicas" || groups.iter().any(|prefix| option.starts_with(prefix))
@@ -302,7 +302,7 @@ fn allow_tiered_topics(
 /// Creates an empty staging directory in a log directory that is empty, or has only the remains of an interrupted import.
 fn begin(dir: &Path, closed: u32) -> Result<PathBuf> {
     fs::create_dir_all(dir).map_err(at(dir))?;
-    // Data that other local users could not access stays inaccessible to them.
+    // Deny the permissions that Kafka's directories deny, so that other local users do not gain access to the data.
     let mode = fs::metadata(dir).map_err(at(dir))?.permissions().mode();
     if mode & closed != 0 {
         let closed = fs::Permissions::from_mode(mode & !closed);

@@ -218,7 +218,7 @@ async fn open_and_start(
         startup::start_node(&config, &listeners, &services, &shown, shutdown.subscribe()).await?;
     declared_topics::start(&context.node, &shown.readiness, shutdown.subscribe()).await;
     let stop_services = services.start(&context).map_err(BrokerError::Thread)?;
-    // A process runs one node, so the cell is still empty.
+    // This cannot fail, because the cell is set only once per node.
     let _ = shown.node.set(Arc::clone(&context.node));
     shown.readiness.enter(Phase::Ready);
     Ok(Broker {

@@ -441,7 +441,7 @@ impl Listeners {
         });
     }
 
-    /// Serves the tools that connect to the ensemble's port. That port forwards no connections to this listener if it uses a secret or TLS.
+    /// Serves the tools that connect to the ensemble's port. If that port uses a secret or TLS, it forwards no connections here.
     fn serve_tools(&mut self, stopping: watch::Receiver<bool>) {
         let (name, config) = (controller_port::NAME, self.node.config());
         match ListenerSecurity::speaking(&config, name, SecurityProtocol::Plaintext) {

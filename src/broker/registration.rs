@@ -90,9 +90,10 @@ pub(crate) async fn keep(node: Arc<Node>, shutdown: watch::Receiver<bool>) {
     tokio::join!(told, reregister(metadata, node, shutdown));
 }
 
-/// Registers again if another process has registered with this node id. The other process must have exited, because while it runs, this process is
-/// not admitted to the ensemble and cannot see the registration. The controller treats the new registration as a restart, which is what the local
-/// replicas need.
+/// Registers again if another process has registered with this node id.
+///
+/// The other process must have exited: while it runs, this process is kept out of the ensemble and cannot see the registration. The controller treats the new
+/// registration as a restart, which the local replicas require.
 async fn reregister(
     metadata: MetadataHandle,
     node: Arc<Node>,
@@ -140,9 +141,10 @@ fn replaced(
     own.clone()
 }
 
-/// Reports the metadata format that this release can read, the broker's `log.durable.acks` setting, and its key and certificate. A controller of an
-/// older release drops these fields, so the report is repeated to each new controller until the metadata has them. It is also repeated if another
-/// node does not know the key, because that node got its metadata from such a controller.
+/// Reports the metadata format that this release can read, the broker's `log.durable.acks` setting, and its key and certificate.
+///
+/// A controller of an older release drops these fields. The report is therefore repeated to each new controller until the metadata has them, and whenever
+/// another node turns out not to know the key.
 async fn report_release(
     metadata: MetadataHandle,
     node: Arc<Node>,

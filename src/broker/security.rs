@@ -35,7 +35,7 @@ const SOON: Duration = Duration::from_millis(10);
 /// A certificate that expires within this time causes a daily warning.
 const EXPIRES_SOON: Duration = Duration::from_secs(14 * 24 * 3600);
 const WARN_EVERY: Duration = Duration::from_secs(24 * 3600);
-/// The key of keytab errors in `WarningTimes`. No certificate expires at this time.
+/// A dummy expiry time under which `WarningTimes` stores keytab warnings. No certificate expires at this time.
 const KEYTAB_WARNING: i64 = i64::MIN;
 
 #[derive(Debug, thiserror::Error)]
@@ -178,7 +178,7 @@ pub(crate) async fn begin(
     }
 }
 
-/// Every node of an upgraded cluster tries this, and the first one succeeds.
+/// Creates the key of an upgraded cluster once all nodes support it. Every node tries, and the first one succeeds.
 async fn begin_later(metadata: MetadataHandle, command: Command) {
     while metadata.image().security().server_key().is_none() {
         tokio::time::sleep(RELEASE_CHECK_INTERVAL).await;
@@ -247,7 +247,7 @@ impl WarningTimes {
     }
 }
 
-/// The issuers of OAUTHBEARER tokens, for as long as a listener uses them. Each has its own task, so an unresponsive one blocks nothing else.
+/// Weak references to the OAUTHBEARER token issuers that the listeners use. Each issuer has its own task, so an unresponsive one blocks nothing else.
 #[derive(Default)]
 struct Authorities(Vec<Weak<Authority>>);
 

@@ -140,7 +140,7 @@ async fn start_peer(
     let mut options = peer_options(config, me, logs, &directories, &http.metrics)?;
     options.schema = Arc::new(zab_settings::LiveOptions(Arc::clone(live)));
     let metadata = zab_peer::start(options).await?;
-    // A node joins one ensemble, so the cell is still empty.
+    // This cannot fail, because a node joins the ensemble only once.
     let _ = http.ensemble.set(metadata.clone());
     http.readiness.show_contact(&metadata);
     Ok(metadata)

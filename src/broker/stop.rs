@@ -16,7 +16,7 @@ use dohle_runtime::replicas::partitions::Partitions;
 impl Broker {
     /// Shuts down cleanly. Blocks on the disk.
     pub async fn stop(self) {
-        // Checkpoints must not be written into a directory that has replaced one of this node's.
+        // Take a log directory offline if it was replaced while the node ran, so that no checkpoint is written into the replacement.
         self.node.partitions.log_dirs().fail_displaced();
         self.hand_over().await;
         self.node.transactions.retire();

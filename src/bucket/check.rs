@@ -32,7 +32,7 @@ impl Bucket {
                 .await;
         }
         let mut keys = vec![key.clone(), large.clone()];
-        // A failed upload aborts itself, but one that timed out cannot.
+        // Abort the upload explicitly if it may have timed out. After other failures, it has aborted itself.
         if used
             .as_ref()
             .is_err_and(|error| error.kind() == ErrorKind::Unavailable)

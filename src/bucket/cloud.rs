@@ -129,7 +129,8 @@ impl Cloud {
         }
     }
 
-    /// Switches to the client that adds checksums. Returns whether a request that the client `rejected` sent is worth repeating.
+    /// Switches to the client that adds checksums. `rejected` is the client whose request failed. Returns whether the current client is a different one, so
+    /// that a retry may succeed.
     fn add_checksums(&self, rejected: &Arc<dyn Store>) -> bool {
         let clients = &self.clients;
         if clients.with_checksums.is_some()
@@ -352,7 +353,7 @@ impl Cloud {
         let id = self.create_upload(key).await?;
         match Arc::ptr_eq(&client, &self.clients.current()) {
             true => Ok(id),
-            // Create the upload again. Writing the marker has shown that parts need checksums, which an upload must announce when it is created.
+            // Writing the marker revealed that the bucket requires checksums. Create the upload again, because it must declare them when it is created.
             false => self.create_upload(key).await,
         }
     }
@@ -360,7 +361,7 @@ impl Cloud {
     async fn create_upload(&self, key: &str) -> Result<String, BucketError> {
         let path = self.path(key)?;
         let marker = format!("{key}{UPLOAD_SUFFIX}");
-        // Overwriting the marker of an earlier attempt would lose that upload's id.
+        // Abort an earlier attempt first. Its upload id would be lost when the marker is overwritten.
         match self.get(&marker, None).await {
             Ok(id) => self.abort(key, &String::from_utf8_lossy(&id)).await?,
             Err(error) if error.kind() == ErrorKind::NotFound => {}

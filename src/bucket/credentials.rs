@@ -95,7 +95,7 @@ fn secret(option: Option<&Password>) -> Option<String> {
     option.map(|password| password.text().to_owned())
 }
 
-/// The secret keys that no request carries, but that a store knows and might quote in an error message.
+/// The configured secret keys. No request contains them, but the store knows them and might quote one in an error message.
 fn secrets(options: &BrokerOptions, environment: Environment<'_>) -> Arc<[String]> {
     let configured = [
         &options.remote_log_storage_secret_access_key,
@@ -126,7 +126,7 @@ fn invalid(error: impl std::fmt::Display) -> BucketError {
     ))
 }
 
-/// `object_store` panics on a header value or a URL with other characters.
+/// Fails unless `value` is printable ASCII without spaces. `object_store` panics on other characters in a header value or a URL.
 fn check_printable(name: &str, value: &str) -> Result<(), BucketError> {
     match value.chars().all(|c| c.is_ascii_graphic()) {
         true => Ok(()),

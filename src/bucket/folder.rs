@@ -332,7 +332,7 @@ impl PartialFile {
             Ok(()) => self
                 .folder
                 .delete(std::slice::from_ref(&self.temporary_key)),
-            // The name is gone, or belongs to a later upload.
+            // The temporary file was deleted or replaced by a later upload, so there is nothing to remove.
             Err(_) => Ok(()),
         }
     }

@@ -327,7 +327,7 @@ fn check_bucket(config: &BrokerConfig) -> Result<(), String> {
             .block_on(bucket.check())
             .map_err(|error| error.to_string())
     });
-    // A request to a store that hangs may still occupy a thread.
+    // Do not wait for the runtime's threads, because one may still be blocked on an unresponsive store.
     runtime.shutdown_background();
     outcome.map_err(|error| format!("remote.log.storage.url: {error}"))
 }

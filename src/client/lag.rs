@@ -225,7 +225,7 @@ pub(crate) async fn leaders(
     Ok(leaders)
 }
 
-/// Maps each leader to its partitions, each of which is again paired with the leader's id.
+/// Each leader's partitions, keyed by broker id. The inner values repeat that id.
 type ByLeader = BTreeMap<i32, BTreeMap<TopicPartition, i32>>;
 
 /// Adds the remaining partitions of each group's topics, the end offsets and the lag.

@@ -313,7 +313,7 @@ impl Client {
     }
 
     async fn any_link(&self) -> Result<Link, ClientError> {
-        // A client that runs inside a broker uses that broker. Any other idle connection might lead to a broker that hangs.
+        // A client that runs inside a broker prefers that broker, because another idle connection might lead to a broker that hangs.
         let local = self.local.as_ref().map(|local| &local.address);
         if let Some(link) = self.take_idle(local) {
             return Ok(link);
@@ -498,8 +498,8 @@ impl Client {
                 named.join(",")
             )));
         }
-        // Fail only if all addresses of a broker conflict. An additional listener may be configured in advance, for the time when this cluster takes
-        // over the host name.
+        // Fail only if all addresses of a broker conflict. One conflicting listener is allowed, because it may be configured in advance for when this cluster
+        // takes over the host name.
         let mut hidden = brokers.iter().filter(|own| own.iter().all(is_told));
         match hidden.find_map(|own| own.first()) {
             Some(address) => Err(ClientError::Other(format!(

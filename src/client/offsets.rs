@@ -43,7 +43,7 @@ pub struct FoundOffset {
 /// Each partition's offset or error.
 pub type FoundOffsets = BTreeMap<TopicPartition, Result<FoundOffset, Refusal>>;
 
-/// The replica id in the request. A tool, unlike a consumer, also sees records above the high watermark.
+/// The replica id in the request. With a tool's replica id instead of a consumer's, the offsets would include records above the high watermark.
 const CONSUMER: BrokerId = BrokerId(-1);
 const TOOL: BrokerId = BrokerId(-2);
 

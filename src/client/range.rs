@@ -105,7 +105,7 @@ impl Client {
     }
 }
 
-/// The result is clamped to the log. `by_time` is -1 if every record is older than the requested time.
+/// Resolves `moment` to an offset within the log. `by_time` is the ListOffsets result for a time, which is -1 if every record is older.
 fn offset(moment: Moment, (start, end): (i64, i64), by_time: i64) -> i64 {
     let offset = match moment {
         Moment::Start => start,

@@ -1,7 +1,7 @@
 //! Share groups: their members, lag and start offsets.
 //!
-//! A share group commits no offsets and completes records in any order. For display, it is given the committed offset at which a consumer group would
-//! have the same lag.
+//! A share group commits no offsets and completes records in any order. For display, each partition gets an equivalent committed offset: its end offset minus
+//! its lag.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

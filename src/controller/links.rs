@@ -223,7 +223,7 @@ fn delete(image: &MetadataImage, name: &str) -> Result<Vec<Record>, ApiError> {
             "Cluster link {name} still has an active reverse link: run dohle link reverse with --finish or --stop first"
         ));
     }
-    // Every future leader of these topics must still abort the transactions that the source left open.
+    // Keep the link state of the topics, because their future leaders must still abort the transactions that the source left open.
     let kept = image.links().topics_of(name).map(|topic| {
         LinkRecord::Topic(LinkedTopic {
             link: image::DELETED_LINK.to_owned(),

@@ -72,8 +72,8 @@ struct TokenRequest {
     max_lifetime_ms: i64,
 }
 
-/// Whether the requester may create a token for `owner` despite belonging to user groups. A login with a delegation token has no groups, so it
-/// bypasses their deny ACLs. A user with groups therefore needs an explicit grant.
+/// Whether the requester may create a token for `owner`. A login with a delegation token has no user groups, so it bypasses the deny ACLs on the requester's
+/// groups. A requester who belongs to a group therefore needs an explicit grant.
 fn may_shed_groups(ctx: &RequestContext, owner: &str) -> bool {
     let user = Requester {
         principal: &ctx.principal,

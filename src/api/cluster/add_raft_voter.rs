@@ -74,7 +74,7 @@ pub(crate) fn check_voter(what: &str, id: i32, directory: Uuid) -> Result<(), Ap
     Ok(())
 }
 
-/// Applies the client's timeout.
+/// Waits for a change of the voters, and fails with REQUEST_TIMED_OUT after the client's timeout.
 pub(crate) async fn within(
     timeout_ms: i32,
     changed: impl Future<Output = Result<(), ApiError>>,

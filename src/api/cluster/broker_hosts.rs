@@ -34,7 +34,7 @@ pub enum BrokerHosts {
 }
 
 impl BrokerHosts {
-    /// `networks` is called only if needed.
+    /// Chooses the hosts to advertise on a connection. `networks` is called only if `advertised.published.host` is set.
     pub fn told(
         config: &BrokerConfig,
         meeting: ConnectionEndpoint<'_>,

@@ -50,7 +50,7 @@ fn refuse(version: i16, error: ApiError) -> DescribeQuorumResponse {
     }
 }
 
-/// Clears the fields that this version lacks and that the codec does not drop by itself.
+/// Clears the fields that `version` lacks. The codec does not drop these fields by itself.
 fn in_version(version: i16, mut response: DescribeQuorumResponse) -> DescribeQuorumResponse {
     if version >= 2 {
         return response;

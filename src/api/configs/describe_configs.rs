@@ -198,7 +198,7 @@ fn subscription(overrides: &ConfigOverrides) -> Vec<ConfigEntry> {
     entries.collect()
 }
 
-/// The requested entries, as far as the version can express them. Sensitive values are never returned.
+/// Converts the requested entries for the response. Sensitive values are never returned.
 fn shown(
     entries: Vec<ConfigEntry>,
     resource: &DescribeConfigsResource,

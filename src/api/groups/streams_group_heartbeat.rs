@@ -81,7 +81,7 @@ fn check_topics(ctx: &RequestContext, topology: &Topology) -> Result<(), Refusal
     let those = |is_wrong: fn(&str) -> bool| {
         let names = topics.iter().map(|name| &**name);
         let names: Vec<&str> = names.filter(|name| is_wrong(name)).take(NAMED).collect();
-        // An invalid name can have any length, but a message cannot.
+        // Truncate the list, because an invalid name can be longer than the protocol allows for an error message.
         let shown = names.join(",").chars().take(1_000).collect::<String>();
         (!names.is_empty()).then_some(shown)
     };

@@ -79,7 +79,7 @@ pub(crate) async fn handle(
         keep_pace(&ctx, &mut params).await;
     }
     let session_fetch = session_request(&ctx, &request);
-    // A follower's watch on its partitions does not count bytes, so it is used only if `min_bytes` is 1.
+    // A follower's fetch waits on a watch of its session's partitions. The watch does not count bytes, so it requires `min_bytes` to be 1.
     let is_watched = from_follower && session_fetch.epoch > 0 && params.min_bytes == 1;
     let mut watch = is_watched.then(|| ctx.activity.take_follower_watch());
     let begun = match &mut watch {

@@ -114,7 +114,7 @@ fn answer_all(
     }
 }
 
-/// Determines the offset up to which the client may see.
+/// The properties of a client that determine how much of the log it may see.
 #[derive(Debug, Clone, Copy)]
 struct Bound {
     for_consumer: bool,
@@ -224,7 +224,7 @@ fn is_searched_for(timestamp: i64) -> bool {
 #[derive(Debug, Clone, Copy)]
 struct Readable {
     end: Offset,
-    /// KIP-207: the new leader does not know yet which high watermark the previous leader exposed to consumers.
+    /// Whether `end` may be below a high watermark that the previous leader has shown to consumers (KIP-207).
     may_go_back: bool,
 }
 

@@ -63,7 +63,7 @@ struct RejectedBatch {
 pub struct RefusedBatches(Arc<Mutex<HashMap<Target, RejectedBatch>>>);
 
 impl RefusedBatches {
-    /// The error of the batch immediately before this one, if that was the partition's most recent result.
+    /// If `batch` directly follows the partition's last rejected batch, returns the error of that batch.
     pub(crate) fn error_before(
         &self,
         target: impl FnOnce() -> Target,

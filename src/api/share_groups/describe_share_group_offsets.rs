@@ -89,7 +89,7 @@ async fn describe(
     Ok(found)
 }
 
-/// Returns the topics that exist and are authorized. The others get their result immediately.
+/// Returns the topics that exist and are authorized. Adds an error to `answered` for each other topic.
 fn named(
     ctx: &RequestContext,
     topics: &[DescribeShareGroupOffsetsRequestTopic],

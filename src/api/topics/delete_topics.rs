@@ -29,7 +29,7 @@ enum Named {
     Neither,
 }
 
-/// The result for one topic, with its name and id as far as the client may see them. A topic that is still to be deleted has no error yet.
+/// The result for one topic. The name or the id is omitted if the client may not see it. `outcome` is `Ok` while the deletion is pending.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Verdict {
     name: Option<String>,

@@ -363,7 +363,7 @@ fn by_id(ctx: &RequestContext, image: &MetadataImage, id: TopicId) -> MetadataRe
         Some(topic) if ctx.authorize(Operation::Describe, ResourceType::Topic, &topic.name) => {
             describe(ctx, image, topic)
         }
-        // Returning the id reveals nothing.
+        // The client sent this id itself, so returning it reveals nothing.
         Some(_) => empty_topic(ErrorCode::TopicAuthorizationFailed, None, id),
     }
 }

@@ -55,8 +55,8 @@ pub(crate) fn leader(
     }
 }
 
-/// Like `leader`, for producers and consumers: an isolated leader does not report itself as the leader. The exception is when its peers are down. It
-/// then still reports itself so that consumers can read, unless `is_producer` is set.
+/// Like `leader`, for producers and consumers. An isolated leader does not report itself as the leader, except to consumers while its peers are down, so that
+/// they can still read.
 pub(crate) fn serving_leader(
     ctx: &RequestContext,
     image: &MetadataImage,

@@ -125,7 +125,7 @@ fn check(
         } else {
             match image.partition(topic, partition.partition) {
                 None => ErrorCode::UnknownTopicOrPartition,
-                // The transaction could not be ended until the topic is promoted. Clients retry on this error.
+                // A mirror topic accepts no transaction marker until it is promoted, so the transaction could not end. Clients retry on this error.
                 Some(state) if state.is_mirrored() => ErrorCode::ConcurrentTransactions,
                 // On this error, the client aborts the transaction and requests a new epoch, which comes with a new producer id.
                 Some(_) if is_client && must_abort(&image, topic, producer) => {

@@ -75,7 +75,7 @@ fn end_of(marker: &WritableTxnMarker) -> TransactionEnd {
     }
 }
 
-/// A partition that is missing from `written` was not authorized.
+/// Builds the result for one marker. A partition that is missing from `written` was not authorized.
 fn result_of(
     marker: &WritableTxnMarker,
     written: &[(TopicPartition, ErrorCode)],

@@ -166,8 +166,8 @@ fn alternatives<'a>(name: &'a &'static str) -> &'a [&'static str] {
         .map_or(std::slice::from_ref(name), |(_, from_here)| from_here)
 }
 
-/// The sources that set these broker options, in order of precedence. As in Kafka, the list is empty if the first option has no value, even if
-/// another one determines the result.
+/// The sources that set these broker options, in order of precedence. As in Kafka, the list is empty if `names[0]` has no value, even if a later option has
+/// one.
 pub(super) fn places(config: &BrokerConfig, names: &[&str]) -> Vec<ConfigSynonym> {
     let at = |name: &str, value: &str, source| ConfigSynonym {
         name: name.to_owned(),

@@ -122,7 +122,7 @@ pub(super) struct FromEnvironment {
     pub controller_password: Option<String>,
 }
 
-/// A variable whose file cannot be read, and why.
+/// The name of a variable whose file cannot be read, and the error message.
 pub(super) type Unreadable = (String, String);
 
 /// `read` returns the contents of a file, or an error message.
@@ -176,7 +176,7 @@ pub(super) fn options(
     Ok(found)
 }
 
-/// The images' scripts treat these as unset when they are empty. Compose expands every undefined `${NAME}` to an empty value.
+/// Whether an empty value of this variable means unset, as it does in the images' scripts. Compose expands every undefined `${NAME}` to an empty value.
 fn empty_is_unset(name: &str) -> bool {
     let is_in_a_file = name.ends_with(IN_FILE) && !is_known(&spelt_out(name));
     is_in_a_file
@@ -185,7 +185,8 @@ fn empty_is_unset(name: &str) -> bool {
         || ALIASES.iter().any(|(known, _)| *known == name)
 }
 
-/// Bitnami's image needs no double underscore in the listener names `SASL_SSL` and `SASL_PLAINTEXT`. Returns the name with the double underscore.
+/// Adds the double underscore to the listener names `SASL_SSL` and `SASL_PLAINTEXT` in a variable's name. Bitnami's image accepts them with a single
+/// underscore.
 fn with_bitnamis_listener(name: &str) -> Option<String> {
     const LISTENER: &str = "LISTENER_NAME_SASL_";
     let rest = name.strip_prefix(LISTENER)?;
@@ -339,7 +340,7 @@ impl FromEnvironment {
         }
         let mechanisms = self.get(MECHANISMS).unwrap_or(image_users::MECHANISMS);
         let file = script.get(JAVA_OPTIONS).and_then(jaas_file::named_by);
-        // Bitnami's image takes the PLAIN users from this file instead of its variables.
+        // If the JAAS file is Bitnami's own, its image takes the PLAIN users from that file and not from the user variables.
         let is_bitnamis = file
             .and_then(|file| file.strip_suffix("/kafka_jaas.conf"))
             .is_some_and(|dir| {

@@ -79,7 +79,7 @@ pub(super) fn of_topics(name: &str) -> Option<WithoutEffect> {
     })
 }
 
-/// A per-listener option that applies to no listener. `topic` is `capitals` or `absent`.
+/// Describes a per-listener option that applies to no listener. `topic` selects the reason: `capitals` or `absent`.
 pub(super) fn ignored_option(name: &str, topic: &'static str) -> WithoutEffect {
     WithoutEffect {
         name: name.to_owned(),

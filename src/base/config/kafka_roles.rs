@@ -66,7 +66,7 @@ pub(super) fn translate(settings: &mut Settings) -> Result<(), OptionError> {
 #[derive(Debug, Clone, Copy)]
 struct Roles {
     broker: bool,
-    /// `None` if no role is configured, in which case `ensemble.voters` decides.
+    /// Whether the node has the controller role. `None` if no role is configured, in which case `ensemble.voters` decides.
     controller: Option<bool>,
 }
 
@@ -208,7 +208,7 @@ fn node_id(settings: &Settings) -> i32 {
     set.unwrap_or_else(|| super::BrokerConfig::default().node_id)
 }
 
-/// Whether a bootstrap server is this node, as far as the host names show.
+/// Whether a bootstrap server is this node, judging by its host name and port.
 fn is_own(server: &str, own: &[Listener]) -> bool {
     let Ok(server) = HostPort::parse(server) else {
         return false;
@@ -242,13 +242,13 @@ fn is_secured(settings: &Settings) -> bool {
     secured.iter().any(|name| settings.text(name).is_some())
 }
 
-/// A broker without a controller listener of its own still secures its connections to the controllers, using its options for that listener name.
+/// Secures the connections to the controllers on a broker that has no controller listener. It uses the broker's options for the first controller listener name.
 fn reach_controllers(settings: &mut Settings, names: &Setting) {
     let controllers = names.value.to_ascii_uppercase();
     let Some(name) = items(&controllers).first().copied() else {
         return;
     };
-    // If a setting is missing, the controllers reject the connection and report why.
+    // A missing security setting is not an error here. The controllers will reject the connection and report the cause.
     if let Ok(security_protocol) = protocol(settings, name)
         && security_protocol != SecurityProtocol::Plaintext
         && !is_secured(settings)

@@ -117,14 +117,14 @@ pub(super) fn ignored_options(config: &BrokerConfig, controllers: &[&str]) -> Ve
 }
 
 impl BrokerConfig {
-    /// Dynamic per-listener options whose spelling matches no listener. As in Kafka, they are kept.
+    /// The dynamic per-listener options that match no listener because their names contain uppercase letters. As in Kafka, they are stored but have no effect.
     pub fn unheard_changes(&self) -> impl Iterator<Item = &str> {
         let names = self.node.keys().map(|name| name.as_str());
         names.filter(|name| has_capitals(name))
     }
 
-    /// Whether this is the inter-broker listener and clients have another one. The listener is then exempt from the broker-wide connection limits, so
-    /// that clients cannot block connections between brokers.
+    /// Whether this listener is exempt from the broker-wide connection limits. The inter-broker listener is exempt if there is another listener, so that
+    /// clients cannot block connections between brokers.
     pub fn is_kept_free(&self, listener: &str) -> bool {
         self.listeners.len() > 1 && self.is_for_brokers(listener)
     }

@@ -152,7 +152,7 @@ impl Plugin<'_> {
             .take("key.prefix")
             .map(|(prefix, _)| prefix)
             .unwrap_or_default();
-        // The plugin adds no slash after its prefix, so the part after the last slash is the start of the object names.
+        // The plugin adds no slash after its prefix. The part of the prefix after its last slash is therefore a prefix of the object names, not a directory.
         let prefix = prefix.trim_start_matches('/');
         let (directory, name) = prefix.split_at(prefix.rfind('/').map_or(0, |at| at + 1));
         if !name.is_empty() {

@@ -26,7 +26,7 @@ pub fn decode(bytes: &[u8], unmarked: Unmarked) -> Result<String, NotText> {
         [0xEF, 0xBB, 0xBF, text @ ..] => return utf8(text, Unmarked::Utf8),
         [0xFF, 0xFE, text @ ..] => Some((text, u16::from_le_bytes as fn([u8; 2]) -> u16)),
         [0xFE, 0xFF, text @ ..] => Some((text, u16::from_be_bytes as _)),
-        // No config file starts with a NUL byte, so this pair is an ASCII character in UTF-16.
+        // Detect UTF-16 without a byte order mark: an ASCII character and a NUL byte, in either order. No other config file starts like this.
         [1..=255, 0, ..] => Some((bytes, u16::from_le_bytes as _)),
         [0, 1..=255, ..] => Some((bytes, u16::from_be_bytes as _)),
         _ => None,

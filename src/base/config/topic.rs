@@ -60,7 +60,7 @@ pub fn resolve(broker: &BrokerConfig, overrides: &ConfigOverrides) -> TopicConfi
     let mut config = TopicConfig::default();
     for spec in TOPIC_OPTIONS {
         if let Some((_, value)) = broker_default(broker, spec) {
-            // A valid broker value may be outside the topic option's range. The default then applies.
+            // Ignore an error. The broker's value may be outside the topic option's range, and the default then applies.
             let _ = config.set(spec.name, &value);
         }
     }
@@ -99,7 +99,7 @@ fn in_unit(value: &str, from: Unit, to: Unit) -> String {
 }
 
 impl TopicConfig {
-    /// Whether this config adds a requirement that replicas must meet before a record is acknowledged.
+    /// Whether this config requires more than `before` to acknowledge a record: a higher `min.insync.replicas`, or `durable.acks`.
     pub fn is_stricter_than(&self, before: &Self) -> bool {
         self.min_insync_replicas > before.min_insync_replicas
             || self.durable_acks && !before.durable_acks

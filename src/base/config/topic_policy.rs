@@ -53,7 +53,7 @@ impl Ranges {
     }
 }
 
-/// When used as an option, the ranges limit a count.
+/// As an option value, `Ranges` accepts only positive integers.
 impl OptionValue for Ranges {
     const TYPE: ConfigType = ConfigType::String;
 

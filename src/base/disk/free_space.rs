@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::storage::Space;
 use crate::types::AppendOrigin;
 
-/// The default threshold is the smaller of this constant and the next.
+/// The default floor is the smaller of this size and the percentage below.
 const DEFAULT_BYTES: u64 = 1 << 30;
 const DEFAULT_PERCENT: f64 = 1.0;
 
@@ -138,7 +138,7 @@ impl FreeSpace {
     }
 }
 
-/// A quarter of the time in which the free space could fall to the threshold.
+/// The delay until the next check: a quarter of the time in which the disk could fill up to the threshold.
 fn next_check(distance: u64, used: u64, since: Duration) -> Duration {
     let rate = used as f64 / since.as_secs_f64().max(0.001);
     let rate = rate.max(ASSUMED_RATE as f64);

@@ -72,7 +72,7 @@ impl LogDir {
     }
 
     pub fn identify(&self, id: TopicId) {
-        // The id never changes while the process runs.
+        // Ignore a repeated call, because the id never changes while the process runs.
         let _ = self.id.set(id);
     }
 
@@ -134,7 +134,7 @@ impl LogDir {
     }
 
     pub fn log_removed(&self) {
-        // A wrong count only makes log placement less even.
+        // Do not go below zero. A wrong count is harmless, because it only makes log placement less even.
         let _ = self
             .logs
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |logs| {

@@ -246,7 +246,7 @@ impl Storage for LogDirStorage {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        // A missing directory was deleted, so there is nothing to sync.
+        // `NotFound` is not a disk failure. The directory was deleted, so there is nothing to sync.
         let failed = |error: &io::Error| error.kind() != ErrorKind::NotFound;
         self.watch(dir, "directory fsync failed", failed, |s| {
             let whole = self.file_system_of(dir).and_then(OnceLock::get);

@@ -290,7 +290,7 @@ impl Metrics {
         self.fetches.of_followers.collect(FETCH_FOLLOWER, samples);
         let mut by_listener: BTreeMap<String, usize> = BTreeMap::new();
         for (name, open) in &*self.listeners.lock() {
-            // A replaced listener still serves its existing connections.
+            // Add up listeners with the same name, because a replaced listener still serves its existing connections.
             if let Some(open) = open.upgrade() {
                 *by_listener.entry(name.clone()).or_default() += open.load(Ordering::Relaxed);
             }

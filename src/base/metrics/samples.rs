@@ -11,7 +11,7 @@ pub trait Collect: Send + Sync {
     fn collect(&self, samples: &mut Samples);
 }
 
-/// For a collector that holds the `Metrics` it is registered with, where a strong reference would leak both.
+/// Lets a collector that holds the `Metrics` register a weak reference to itself. A strong reference would form a cycle.
 impl<T: Collect> Collect for std::sync::Weak<T> {
     fn collect(&self, samples: &mut Samples) {
         if let Some(collector) = self.upgrade() {

@@ -83,8 +83,10 @@ pub(super) fn is_compacted(image: &KraftImage, topic: &str) -> bool {
     }
 }
 
-/// The cluster-wide broker options. Kafka's brokers cannot be mapped to dohle's, so an option of individual brokers is imported only if
-/// every broker has the same value. It then replaces the cluster-wide value, over which it took precedence in Kafka.
+/// The cluster-wide broker options to import.
+///
+/// Kafka's brokers cannot be mapped to dohle's, so a per-broker option is imported only if every broker has the same value. That value then replaces the
+/// cluster-wide one, as it did in Kafka.
 pub(super) fn of_cluster(image: &KraftImage) -> ConfigOverrides {
     let brokers: Vec<String> = image.brokers.keys().map(i32::to_string).collect();
     let has = |broker: &String, option: (&str, &str)| {
@@ -93,7 +95,7 @@ pub(super) fn of_cluster(image: &KraftImage) -> ConfigOverrides {
     let shared = brokers.iter().take(1);
     let shared = shared.flat_map(|first| stored(image, Broker, first));
     let shared = shared.filter(|option| brokers.iter().all(|broker| has(broker, *option)));
-    // Partition reassignments leave these behind on every broker.
+    // Skip the throttle rates, which partition reassignments leave behind on every broker.
     let shared = shared.filter(|(key, _)| !key.ends_with(".replication.throttled.rate"));
     let mut kept = ConfigOverrides::new();
     for (key, value) in stored(image, Broker, "").chain(shared) {

@@ -172,7 +172,7 @@ impl KafkaDirs {
     }
 }
 
-/// A log that is missing from the metadata indicates a truncated metadata log.
+/// Fails if a log's topic or partition is missing from the metadata, which indicates a truncated metadata log.
 fn check_known(image: &KraftImage, replicas: &Replicas) -> Result<()> {
     for log in replicas.values().flat_map(BTreeMap::values) {
         let is_known = |TopicId(id)| {

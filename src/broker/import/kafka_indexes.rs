@@ -30,7 +30,7 @@ pub(super) struct Indexes {
     times: VecDeque<(i64, i64)>,
     /// The producer id, first offset, marker offset, and last stable offset at the time of the abort.
     aborted: VecDeque<[i64; 4]>,
-    /// The segment's greatest timestamp, if it has a time index that must contain it.
+    /// The last timestamp in the time index, if any. It must equal the segment's greatest timestamp.
     last_time: Option<i64>,
     newest: i64,
     fits: bool,

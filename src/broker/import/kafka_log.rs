@@ -192,7 +192,7 @@ fn check_segment(path: &Path, transactions: &mut Transactions) -> Result<Segment
         position += batch.len() as u64;
         Ok(())
     })?;
-    // In a compacted log, this is the only sign that a segment has lost its end.
+    // An index entry past the end of the file is the only way to detect a truncated segment in a compacted log.
     if last_indexed.is_some_and(|position| position >= bytes.max(1)) {
         return Err(format!(
             "{}: the segment is truncated: its index points past the end of the file",

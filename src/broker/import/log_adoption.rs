@@ -62,7 +62,7 @@ pub(super) fn take(dirs: &[PathBuf], logs: &[KafkaLog], links: bool) -> Result<T
 
 fn take_log(log: &KafkaLog, place: &Path, links: bool, taken: &Taken) -> Result<()> {
     if place.exists() {
-        // The log has no topic id and no records, so keep the node's own directory.
+        // A log without a topic id has no records, so keep the directory that the node created.
         if log.id.is_none() {
             return Ok(());
         }

@@ -18,7 +18,7 @@ use dohle_runtime::Node;
 /// The number of commands in flight, which share a flush.
 pub(super) const MAX_IN_FLIGHT: usize = 200;
 
-/// The topics without a dynamic retention time whose first segment has already expired under this configuration.
+/// The topics whose first segment would expire at once under this configuration. Topics with a dynamic retention time are omitted.
 pub(super) fn too_old(found: &KafkaDirs, config: &BrokerConfig, now: TimestampMs) -> Vec<String> {
     let cluster = configs::of_cluster(&found.image);
     if cluster.contains_key("log.retention.ms") {

@@ -74,7 +74,7 @@ pub struct Request<'a> {
     pub take_over: bool,
     /// Omit the records of missing objects instead of failing.
     pub skips_missing: bool,
-    /// The log directories are not touched, so the restore cannot be run.
+    /// Only plan the restore, without touching the log directories. The resulting plan cannot be run.
     pub is_dry_run: bool,
 }
 
@@ -468,7 +468,7 @@ fn remaining_records(
     for TopicPlan { topic, .. } in &plan.topics {
         let keys = (topic.id, PartitionId(0))..=(topic.id, PartitionId(i32::MAX));
         let mut heads = progress.tiers.range(keys).peekable();
-        // The backup of the metadata can be older than the tier. Without this option, the leader would delete the tier.
+        // Enable tiered storage, or the leader would delete the tier. The backup of the metadata may predate the tier, and lack this option.
         if heads.peek().is_some() {
             records.push(Record::Config(ConfigRecord {
                 resource_type: ConfigResourceType::Topic,

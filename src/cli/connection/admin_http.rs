@@ -55,7 +55,7 @@ pub(crate) fn page_with_names(config: &BrokerConfig, path: &str) -> Result<HttpR
     let asks_for = config.for_listener(PAGES, None).ssl_client_auth;
     let request = format!("GET {path}");
     let mut response = match !has_secret && config.http_tls && asks_for != ClientAuth::None {
-        // `page` sends the owner's token, and works even if the node rejects the certificate in the key store.
+        // Use `page` if the node asks for a client certificate, because `page` still works if the node rejects the one in the key store.
         true => page(config, path)?,
         false => Session::open(config, None)?.send(&request)?,
     };

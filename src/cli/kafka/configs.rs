@@ -81,7 +81,7 @@ pub struct Entities {
 impl Entities {
     fn of(args: &ToolArgs) -> Self {
         let mut kinds = args.all("entity-type").to_vec();
-        // Names and defaults are paired with the entity types in order.
+        // Pair each `--entity-name` or `--entity-default` with the `--entity-type` at the same position.
         let mut named = args.all("entity-name").iter().cloned();
         let names = args
             .order

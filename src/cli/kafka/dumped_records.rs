@@ -345,7 +345,7 @@ fn consumer(record: &Record<'_>, group: &str, stored: ConsumerRecord) -> KeyAndV
             });
             (key(8, &of_member(&member)), value(record, data))
         }
-        // Only obsolete releases write partition metadata. Regex records come from subscriptions by regular expression.
+        // Do not decode partition metadata, which only obsolete releases write.
         ConsumerRecord::PartitionMetadata(_) => unknown(4, record),
         ConsumerRecord::Regex(regex, stored) => {
             let data = stored.map(|resolved| {

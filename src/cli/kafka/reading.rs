@@ -111,7 +111,7 @@ impl<'a> ReadSession<'a> {
             let coordinator = self.client.coordinator(group).await?;
             let ends = self.positions(Moment::End).await?;
             for (partition, at) in self.client.committed(group, coordinator).await? {
-                // A committed offset beyond the log end offset refers to a log that no longer exists.
+                // Ignore a committed offset beyond the log end offset, because it refers to a log that no longer exists.
                 if ends
                     .get(&partition)
                     .is_some_and(|end| self.options.committed || at.offset <= end.next)

@@ -28,7 +28,7 @@ pub fn action(args: &ToolArgs, topic_options: &[&str]) -> Result<&'static str, T
     for without_topics in ["list", "describe", "delete"] {
         args.apart(without_topics, topic_options)?;
     }
-    // These actions have no preview.
+    // Reject `--dry-run` for deletions, which have no preview.
     args.apart("dry-run", &["delete", "delete-offsets"])?;
     let views = ["members", "offsets", "state"].into_iter();
     let views = views.filter(|view| args.has(view)).count();

@@ -121,7 +121,7 @@ impl ClusterArgs {
         self.action.is_none()
     }
 
-    /// Returns the name of a flag on the command line that applies only when starting the cluster, if there is such a flag.
+    /// The first of `--nodes`, `--controllers` and `--port` that was given. These flags apply only when starting the cluster.
     pub(crate) fn layout_flag(&self) -> Option<&'static str> {
         let flags = [
             ("--nodes", self.nodes),

@@ -27,7 +27,7 @@ pub struct Decoded {
 
 /// Never fails: a record that cannot be decoded is printed as bytes.
 pub struct Decoding<'a> {
-    /// `None` after the registry has been searched for, or if decoding is off.
+    /// Finds the schema registry. `None` once it has been used, or if decoding is off.
     locator: Option<Locator<'a>>,
     registry: Option<RegistryClient>,
     decoder: Decoder,

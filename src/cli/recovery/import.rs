@@ -26,7 +26,7 @@ pub struct ImportArgs {
     pub options: NodeArgs,
 }
 
-/// Each import creates a new cluster. So if all nodes run the same command, only the voter with the lowest id may import.
+/// Fails unless this node is the voter with the lowest id. Each import creates a new cluster, so only one node may import, even if all run the same command.
 fn check_first(node: i32, voters: impl Iterator<Item = i32>) -> Result<(), String> {
     match voters.min().filter(|first| *first != node) {
         None => Ok(()),

@@ -27,7 +27,7 @@ pub(super) fn remote_host<'a>(config: &'a BrokerConfig, inputs: &dyn Inputs) -> 
     let has_data = has_data_here(config, inputs);
     let mut listeners = config.listeners.iter();
     if let Some(listener) = listeners.find(|listener| !is_local(listener, inputs)) {
-        // A node cannot bind another machine's address, so the node is remote unless the address is a loopback alias. Local data alone proves
+        // A node cannot bind another machine's address, so it is remote unless the address is a loopback alias and its data is here. The data alone proves
         // nothing, because machines often use the same path for their log directories.
         let is_here =
             is_loopback_alias(&listener.host) && config.origin("log.dirs").is_some() && has_data;

@@ -57,7 +57,8 @@ fn restore(when: OptionalActions) {
     }
 }
 
-/// Tokio cannot remove a signal handler, so this thread also ends the process for a signal that arrives after the prompt.
+/// Starts the thread that handles signals during a prompt. Tokio cannot remove a signal handler, so the thread also ends the process on a signal that arrives
+/// later.
 fn handle_signals() -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -88,7 +88,7 @@ fn look<'a>(
         let stable = offsets(client, &leaders, When::End, true).await?;
         let recent = offsets(client, &leaders, When::Time(before_now(RECENT_MS)), false).await?;
         let committed = with_empty_partitions(client, &now, &leaders, &ends_now).await?;
-        // Without one broker's report, a member that fetches from it would appear idle.
+        // Use the client reports only if every broker responded. Otherwise a member that fetches from a silent broker would appear idle.
         let reports = client_reports(client).await?;
         let is_complete = reports.silent_brokers.is_empty();
         let known = reports.clients.filter(|_| is_complete);

@@ -16,7 +16,7 @@ use dohle_protocol::messages::DescribeClusterRequest;
 /// Adds findings for log directories that are low on space. They come before the other findings, which low space often causes. Queries `brokers` and
 /// the brokers that appear in `dirs`.
 ///
-/// If a disk in `dirs` is nearly full, it already has a more detailed finding, so the new finding for its directory comes last.
+/// The finding for a nearly full disk in `dirs` comes last instead, because that disk already has a more detailed one.
 pub async fn with_low_space(
     client: &Client,
     brokers: &[BrokerFacts],

@@ -35,8 +35,7 @@ struct GroupState {
     members: usize,
     /// The committed offsets, or a share group's start offsets, in the topics that the viewer may describe.
     offsets: Offsets,
-    /// The end offsets minus the lag. For a share group, these can differ from `offsets`, because it can have completed any number of records after
-    /// its start offset.
+    /// The end offsets minus the lag. For a share group these can be above `offsets`, because it may have completed records after its start offset.
     positions: Offsets,
 }
 
@@ -188,7 +187,8 @@ fn selected_partitions(
     Ok(if selected.is_empty() { all } else { selected })
 }
 
-/// A group has completed all records before `offset`, and `position - offset` later ones.
+/// A group's progress in a partition. It has completed all records before `offset`. A share group may have completed later ones too, and their number is
+/// `position - offset`.
 #[derive(Clone, Copy)]
 struct Progress {
     offset: i64,

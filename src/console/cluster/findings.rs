@@ -97,7 +97,7 @@ fn without_leader(
         eligible: ids(state.elr()),
         offline: offline.map(|id| id.0).collect(),
         alive: alive.map(|broker| broker.id.0).collect(),
-        // The value is irrelevant, because a partition without a leader accepts no writes.
+        // Any value will do, because a partition without a leader accepts no writes.
         min_in_sync: 1,
         refusal: None,
     }
@@ -163,7 +163,7 @@ pub(crate) fn shown(findings: &[Finding]) -> Markup {
 async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answer, PageError> {
     let client = state.client()?;
     let (brokers, mut partitions) = of_metadata(state, viewer).await?;
-    // Whether an under-replicated partition rejects writes depends on its topic's configs.
+    // Query the cluster, because the topic's configs determine whether an under-replicated partition rejects writes.
     if brokers.iter().any(|facts| facts.lacking > 0)
         && let Ok(troubled) = facts::troubled(&client, TOPICS).await
     {
@@ -250,7 +250,8 @@ async fn explain(
 
 type Disks = (Vec<disk::DirFacts>, BTreeMap<String, disk::TopicFacts>);
 
-/// A hidden topic still takes up space, so it gets a placeholder that is the same in every directory.
+/// Replaces the names of topics that the viewer may not describe with placeholders. They stay in the list because they take up space. A topic has the same
+/// placeholder in every directory.
 fn hide_topics((mut dirs, mut topics): Disks, viewer: &Viewer) -> Disks {
     let mut placeholders = BTreeMap::new();
     let mut shown_name = |topic: String| {

@@ -48,7 +48,7 @@ pub(crate) struct Window {
     max_bytes: usize,
     matches: VecDeque<StoredRecord>,
     bytes: usize,
-    /// The timestamp of the record that is farthest into the range, in the direction of paging.
+    /// The timestamp of the window's last record in the direction of paging.
     edge: Option<i64>,
 }
 
@@ -192,7 +192,8 @@ impl Pager {
                 continue;
             };
             match self.direction {
-                // Discard an unfinished window. It was read from its start, so the part that was read is not adjacent to the covered range.
+                // Discard an unfinished window when paging backward. It was read from its oldest offset, so a gap would remain between its records and the
+                // covered range.
                 Direction::Older if !window.is_finished() => continue,
                 Direction::Older => {
                     lane.covered.start = window.range.start;

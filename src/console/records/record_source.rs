@@ -40,7 +40,7 @@ const SEARCH_FETCH_BYTES: i32 = 1 << 20;
 pub(crate) struct Budget {
     pub(crate) time: Duration,
     pub(crate) fetched_bytes: usize,
-    /// The offsets to read in the first round, in all partitions together.
+    /// The number of offsets to read in the first round, summed over all partitions.
     pub(crate) first_offsets: usize,
 }
 

@@ -42,7 +42,7 @@ impl Snapshot {
         missing_brokers: Vec<MissingBroker>,
         at_ms: i64,
     ) -> Self {
-        // A fenced broker has no traffic, so only brokers that are missing for another reason make a rate unknown.
+        // A fenced broker has no traffic, so its missing report does not make a rate unknown.
         let silent = missing_brokers
             .iter()
             .filter(|one| one.reason != Reason::Down);

@@ -26,7 +26,7 @@ const FAR_SLOWER_LEVELS: u8 = 3;
 pub enum Speed {
     #[default]
     Normal = 0,
-    /// Flushes are slow, but the disk is not stalled yet. Reporting this early keeps an equally slow disk that stalls first from looking worse.
+    /// Flushes are slow, but the disk is not stalled yet. Without this state, a disk that stalls first would look much worse than another that is equally slow.
     Slow = 1,
     /// Fast again, but not yet for long enough to rejoin the ISR or to lead.
     Recovering = 2,
@@ -95,7 +95,7 @@ impl DiskHealth {
         }
     }
 
-    /// Returns this health with the speed of `other`, if `other` is slower.
+    /// Returns a copy with the slower of the two speeds.
     pub fn no_faster_than(self, other: Self) -> Self {
         let (speed, level) = (self.speed, self.level).max((other.speed, other.level));
         Self {
@@ -186,8 +186,9 @@ pub fn any_impaired(image: &MetadataImage) -> bool {
     reported.any(|broker| directories(broker).any(DiskHealth::is_impaired))
 }
 
-/// Whether in-sync replicas on far faster disks can serve this broker's slow partitions, so that clients would be served better without it. False if
-/// a slow partition's other in-sync replicas are all slow too, because each of those brokers would otherwise reach the same conclusion.
+/// Whether clients would be served better without this broker, because its slow partitions have in-sync replicas on far faster disks.
+///
+/// False if all in-sync replicas of some partition are slow. Otherwise each of their brokers would conclude that it can be replaced.
 pub fn has_faster_peer(image: &MetadataImage, node: NodeId) -> bool {
     let states = image.topics().flat_map(|topic| topic.partitions());
     let held = states.filter(|(_, state)| state.replicas.contains(&node));

@@ -169,7 +169,8 @@ pub fn change(
         .filter(|dir| !failed.contains(dir))
         .copied()
         .collect();
-    // The process exits when its last directory fails. Keep the last known directories, which show whether the next process has the same disk.
+    // If the last directory has failed, the process exits. Keep the list of directories in that case, because it shows whether the next process has the same
+    // disk.
     let remains = !failed.is_empty() && !online.is_empty();
     let record = BrokerChangeRecord {
         id: command.id,

@@ -40,7 +40,7 @@ pub struct Sessions {
     liveness: BTreeMap<NodeId, Liveness>,
     /// Set while this node is the active controller: the deadline for brokers that it has not heard from.
     grace_until: Option<Tick>,
-    /// The previous controller and, once this node is the active controller, the deadline for hearing from it.
+    /// The previous controller, and the deadline for hearing from it. The deadline is set when this node becomes the active controller.
     before: Option<(NodeId, Option<Tick>)>,
     /// The nodes that have sent a message since this node became the active controller.
     spoke: BTreeSet<NodeId>,
@@ -86,7 +86,7 @@ impl Sessions {
 
     pub fn on_led_by_another(&mut self) {
         self.grace_until = None;
-        // Once this node has been the controller, the earlier controller no longer gets a shorter deadline.
+        // Forget the previous controller if this node has been the controller since then, so that it does not get the shorter deadline again.
         self.before = self.before.filter(|(_, until)| until.is_none());
         self.spoke.clear();
     }
@@ -130,14 +130,14 @@ impl Sessions {
             Some(Liveness::Alive(incarnation)) if *incarnation == broker.incarnation => {
                 Some(now < patience || self.spoke.contains(&broker.id))
             }
-            // A new process ends the previous session itself when it registers.
+            // Another process of this broker is connected. Its registration will end the previous session, so there is nothing to decide here.
             Some(Liveness::Alive(_)) => None,
             Some(Liveness::Gone(since)) => (now >= *since).then_some(false),
             None => (now >= patience).then_some(false),
         }
     }
 
-    /// Whether the broker failed so recently that others may still fail with it.
+    /// Whether the broker failed less than `GATHER_MS` ago, so that fencing should wait for further failures.
     fn may_have_company(&self, broker: NodeId, now: Tick) -> bool {
         let liveness = self.liveness.get(&broker);
         matches!(liveness, Some(Liveness::Gone(since)) if now < since.plus_ms(GATHER_MS))

@@ -44,7 +44,7 @@ const UPGRADE: i8 = 1;
 const SAFE_DOWNGRADE: i8 = 2;
 const UNSAFE_DOWNGRADE: i8 = 3;
 
-/// The topics whose state is being deleted, with their names.
+/// The features that this release supports, with their ranges of levels.
 pub fn supported() -> Vec<SupportedFeature> {
     let supported = SUPPORTED.iter().map(|(name, min, max)| SupportedFeature {
         name: (*name).to_owned(),

@@ -81,8 +81,9 @@ pub fn retire_issued(image: &MetadataImage) -> Vec<Record> {
     skip.map_or_else(Vec::new, |skip| vec![floor_record(floor), skip])
 }
 
-/// Whether `id` must no longer be used, because it is retired or lies in the range that other clusters use. If any id is obsolete, then id 0 is
-/// obsolete too.
+/// Whether `id` must no longer be used, because it is retired or lies in the range that other clusters use.
+///
+/// The obsolete ids always include 0, so testing id 0 shows whether there are any.
 pub fn is_obsolete(image: &MetadataImage, id: i64) -> bool {
     id < image.producer_id_floor || is_left_to_others(image, id)
 }
@@ -96,7 +97,8 @@ fn has_left_common_range(fresh: ProducerId, old: ProducerId) -> bool {
     old.0 >> BITS_OF_RANGE == 0 && fresh.0 >> BITS_OF_RANGE > 0
 }
 
-/// Whether `fresh` could be the replacement of the obsolete id `old`: a skip, or the move to the cluster's own range, lies between them.
+/// Whether `fresh` could be the replacement of the obsolete id `old`. That is the case if the cluster skipped ahead or moved to its own range between issuing
+/// the two.
 pub fn supersedes(fresh: ProducerId, old: ProducerId) -> bool {
     has_left_common_range(fresh, old) || fresh.0.saturating_sub(old.0) >= MIN_SKIPPED / 2
 }

@@ -72,7 +72,8 @@ impl Command {
 }
 
 impl Command {
-    /// An older node would ignore these topic options: it would accept records without a schema, or let a topic enable tiered storage too early.
+    /// The format that a node must support for the topic options in this command. An older node would ignore them: it would accept records without a schema, or
+    /// let a topic enable tiered storage too early.
     fn kind_of_options(&self) -> u32 {
         let kind_of = |name: &str, value: Option<&str>| {
             let is_true = value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));

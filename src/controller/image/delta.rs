@@ -124,7 +124,7 @@ impl MetadataDelta {
             configs,
             brokers,
             features,
-            // These partitions are also in `topics`.
+            // Ignore `unclean`, because its partitions are also in `topics`.
             unclean: _,
         } = self;
         topics.is_empty() && configs.is_empty() && brokers.is_empty() && !features

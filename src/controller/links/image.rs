@@ -36,7 +36,7 @@ pub enum LinkRecord {
     /// A promoted topic was deleted. The link does not mirror it again.
     #[n(7)]
     Deleted(#[n(0)] Deleted),
-    /// A topic took this id from another cluster. The id is never reused, because logs, offsets and clients rely on ids to distinguish topics
+    /// A mirror or imported topic got this id from another cluster. The id is never reused, because logs, offsets and clients rely on ids to distinguish topics
     /// with the same name.
     #[n(20)]
     IdTaken(#[n(0)] TopicId),
@@ -212,8 +212,8 @@ pub enum Trouble {
     /// The source has batches that cannot be stored unchanged.
     #[n(3)]
     Unreadable,
-    /// The reverse link appended after records on the source that it did not write. The offsets of those records are known only if the trouble's
-    /// range is not empty.
+    /// The source topic has records that the reverse link did not write, and the link has appended after them. Their offsets are unknown if the trouble's range
+    /// is empty.
     #[n(4)]
     Passed,
 }

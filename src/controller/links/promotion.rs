@@ -110,7 +110,7 @@ pub(super) fn begin(image: &MetadataImage, promote: &Promote) -> Result<Vec<Reco
     Ok(records)
 }
 
-/// A group without link state belongs to the source.
+/// The group's link state. A group without one still consumes from the source cluster.
 fn group(image: &MetadataImage, link: &str, name: &str) -> LinkedGroup {
     match image.links().group(link, name) {
         Some(group) => (**group).clone(),

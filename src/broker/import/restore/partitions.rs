@@ -183,7 +183,7 @@ impl Workers<'_> {
             LogConfig::from(config),
             plan.local_start(),
         );
-        // If only selected topics are restored, only the groups' offsets in those topics are restored.
+        // In a partial restore, drop the original records of `__consumer_offsets`. Only the offsets for the selected topics are written back.
         let keeps_records = !partition.has_commits() || original.backup.is_whole;
         let (mut tail, mut commits) = (LogTail::new(plan.local_start()), Commits::default());
         let mut append = |data: &[u8]| -> Result<()> {

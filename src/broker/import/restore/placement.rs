@@ -36,7 +36,7 @@ fn size_on_disk(records: u64) -> u64 {
 }
 
 impl Disks {
-    /// `is_created` means that the log directories already have their journals and metadata.
+    /// Measures the free space of the log directories. With `is_created`, their journals and metadata already exist and need no reserve.
     pub(super) fn of(config: &BrokerConfig, is_created: bool) -> Result<Self> {
         let journals = config
             .log_durable_journal_bytes

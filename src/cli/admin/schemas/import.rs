@@ -46,7 +46,7 @@ struct Settings {
     /// The source's configuration, if the target's differs.
     config: Option<Map<String, Value>>,
     source_mode: Option<String>,
-    /// The target's mode before the import. If a subject is in `IMPORT` mode, an interrupted run set that mode, so it is ignored.
+    /// The target's mode before the import. A subject's `IMPORT` mode is ignored, because an interrupted run has set it.
     previous_mode: Option<String>,
     current_mode: Option<String>,
 }
@@ -175,9 +175,10 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Preserves the explicit settings of the source's default context. That context may override the global scope with a value that is also the
-    /// default, such as `BACKWARD`. The target reports the same value, so the two look equal, but after the import the target would inherit the
-    /// global value.
+    /// Makes the import copy the explicit settings of the source's default context.
+    ///
+    /// That context may override the global scope with a default value, such as `BACKWARD`. The target already reports that value, so no change seems
+    /// necessary. But once the global scope is imported, the target would inherit the global value instead.
     fn pin_default_context(&mut self, source: &RegistryClient) -> Result<(), String> {
         let global = self.settings.get(GLOBAL_SCOPE);
         let changes_config = global.is_some_and(|one| one.config.is_some());

@@ -125,7 +125,7 @@ impl History {
                 continue;
             }
             let (mut written, read) = byte_rates(latest, &activities);
-            // If records were written but no client reports any bytes, they came from a coordinator or from a client that has disconnected.
+            // Mark the byte rate as incomplete if records were written but no client reports any bytes. The writer was a coordinator, or has disconnected.
             written.is_partial |= records.at_least > 0.0 && written.at_least <= 0.0;
             rows.push(vec![
                 Cell::Text(name.to_owned()),

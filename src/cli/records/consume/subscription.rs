@@ -130,7 +130,7 @@ impl<'a> Subscription<'a> {
     /// Advances the partition's position to `next`. All records before `next` must have been printed or filtered out.
     pub fn advance(&mut self, partition: &TopicPartition, next: i64) {
         if let Some(position) = self.assigned.get_mut(partition) {
-            // Skipped batches can extend beyond the range.
+            // Cap the position, because skipped batches can extend beyond the range.
             position.next = position.next.max(next.min(position.until));
         }
         if let Some(reader) = &mut self.reader {
