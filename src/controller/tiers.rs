@@ -127,8 +127,10 @@ impl TierHead {
             .map_or(self.start, |list| list.end.max(self.start))
     }
 
-    /// The log start offset after adopting a former owner's segment list that starts at `start`. If the head has never had a list, its own start is
-    /// ignored: that offset was the *local* log start, which does not prove that the earlier records were deleted.
+    /// The log start offset after adopting a former owner's segment list that starts at `start`.
+    ///
+    /// A head that has never had a list holds only the *local* log start offset. That offset is ignored, because the earlier records may still be in the former
+    /// owner's tier.
     pub fn start_with(&self, start: Offset) -> Offset {
         match self.revision {
             0 => start,

@@ -189,7 +189,7 @@ async fn sample_repeatedly(lag: &GroupLag, context: &ShareContext) {
         let starts = fetch_offsets(context, &mut client, &for_starts, When::Start).await;
         let ends = fetch_offsets(context, &mut client, &for_ends, When::End).await;
         *lag.ends.write() = ends;
-        // The wait for the leaders does not count as cost.
+        // Start timing here, so that the wait for the leaders does not lengthen the sampling interval.
         let started = Instant::now();
         let seconds = started.duration_since(last_sample).as_secs_f64();
         long_work::at_once(|| {

@@ -42,7 +42,7 @@ impl ShareContext {
     }
 }
 
-/// An owner of a [`ShareContext`]. It lets the public API pass a node to methods of this crate, which cannot name that type.
+/// Provides a [`ShareContext`]. The public API uses it to pass a `Node` to this crate, which cannot depend on that type.
 pub trait HasShareContext {
     fn share_context(&self) -> &Arc<ShareContext>;
 }

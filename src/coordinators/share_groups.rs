@@ -94,7 +94,7 @@ impl ShareContext {
                     partitions,
                     is_done,
                 };
-                // If the group coordinator misses this notification, it initializes the partitions again, without these offsets.
+                // Fail if the group coordinator misses this notification, because it would initialize the partitions again without these offsets.
                 if let ShareReply::Done(Err(refusal)) = self.share_group(group, request).await
                     && is_done
                 {

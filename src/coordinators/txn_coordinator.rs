@@ -70,7 +70,7 @@ impl ShardMachine for TxnCoordinator {
         failed(error)
     }
 
-    /// Markers stay valid: they result from committed decisions, and brokers that know a newer coordinator reject them.
+    /// A reply with markers is never turned into an error. Markers result from committed decisions, and brokers that know a newer coordinator reject them.
     fn failed(reply: Reply, error: ErrorCode) -> Reply {
         match reply {
             Ok(Answer::Markers(_)) => reply,

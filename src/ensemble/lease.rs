@@ -25,7 +25,7 @@ pub struct HeldLease {
     until: AtomicU64,
     /// Since when the lease has been held without interruption.
     since: AtomicU64,
-    /// The lease's expiry time when a wait for its renewal last timed out.
+    /// The expiry time that the lease had when a wait for its renewal last timed out.
     given_up: AtomicU64,
     /// Until when the ensemble is known to be in contact with this node. This is later than `until` while this node's disk lags behind the ensemble.
     heard_until: AtomicU64,

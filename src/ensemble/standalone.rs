@@ -143,7 +143,7 @@ impl RecoveredNode {
         &self.folders
     }
 
-    /// The metadata history, with the topics that only the partition directories reveal added to it.
+    /// The metadata history, plus the topics that are known only from their partition directories.
     fn recovered(&self) -> Draft {
         let mut draft = self.history.draft.clone();
         if self.has_cluster() {

@@ -41,7 +41,7 @@ impl<T: Send + 'static> WakeupRelay<T> {
         }
     }
 
-    /// Wakes the task. At most one byte is written to the pipe after each time that the task empties the queue, so the pipe never fills up.
+    /// Wakes the task. The pipe never fills up, because at most one byte is written until the task has emptied the queue.
     fn ring(&self) {
         // The reader is gone only if the runtime has shut down, along with all listeners.
         let _ = (&self.pipe).write(&[1]);

@@ -25,7 +25,7 @@ pub fn incomplete(silent_brokers: &[i32]) -> Option<Finding> {
     })
 }
 
-/// `found` has the connections of one client id.
+/// Diagnoses the client id `client`, whose connections are in `found`.
 pub fn explain(client: &str, found: &[ClientActivity]) -> Vec<Finding> {
     if found.is_empty() {
         return vec![Finding {

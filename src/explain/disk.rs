@@ -93,7 +93,8 @@ pub fn explain(
     lost.chain(full).collect()
 }
 
-/// The full disks, each with the combined topic sizes of its directories, and the names of all but its first directory.
+/// The full disks. Each is described by its first log directory, with the topic sizes of all its directories added up, and comes with the names of the other
+/// directories.
 fn full_disks(dirs: &[DirFacts]) -> Vec<(DirFacts, Vec<String>)> {
     let mut disks: Vec<(DirFacts, Vec<String>)> = Vec::new();
     for dir in dirs.iter().filter(|dir| dir.is_online && dir.is_full()) {

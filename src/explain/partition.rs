@@ -109,7 +109,7 @@ fn without_leader(facts: &PartitionFacts) -> Finding {
     );
     let (causes, remedies) = outages(facts, &whole);
     let reason = causes.join(", while ");
-    // One replica with all records is enough for an election.
+    // Join the remedies with "or", because one replica with all records is enough for an election.
     let mut next = format!("{}; no records will be lost", remedies.join(", or "));
     if !others.is_empty() {
         evidence.push(format!("records are missing on {}", brokers(&others)));

@@ -122,7 +122,7 @@ pub(super) async fn of(
         by_hand: found.by_hand,
     };
     if !found.is_partial {
-        // Also list the grants that exist only on this cluster, because they may have been revoked on the source cluster since the first promotion.
+        // Also list the grants that exist only on this cluster. The source cluster may have revoked them after copying stopped at the first promotion.
         let more = here.difference(&found.grants);
         let more = more
             .map(|grant| format!("exists on this cluster but not on the source cluster: {grant}"));
@@ -200,7 +200,7 @@ async fn acls(client: &Client, found: &mut SourceAccess) -> Result<(), ClientErr
         // The source cluster has no authorizer.
         Some(refusal) if refusal.code == ErrorCode::SecurityDisabled => return Ok(()),
         Some(refusal) => {
-            // Listing all groups needs the same permission.
+            // Listing all groups needs the same permission as listing ACLs, so the link cannot see every group either.
             if refusal.code == ErrorCode::ClusterAuthorizationFailed {
                 let told =
                     "groups: only groups that the link's user is authorized to describe are copied";

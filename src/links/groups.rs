@@ -53,7 +53,7 @@ pub(super) struct Groups {
     /// The source's commits and groups, as of the previous round.
     there: HashMap<(Arc<str>, TopicPartition), Commit>,
     listed: BTreeMap<Arc<str>, ListedGroup>,
-    /// The local offsets that the link last saw or wrote. Those of share groups are separate, because they are read only on demand.
+    /// The local offsets that the link last saw or wrote. Share group offsets are kept separately, because they are read only on demand.
     here: KnownOffsets,
     shared: KnownOffsets,
     /// Local offsets that have disappeared since the previous round.
@@ -285,7 +285,8 @@ impl Groups {
         groups
     }
 
-    /// After a promotion, an offset means the same record on the source only if the reverse link has copied that record.
+    /// For each partition, the offset below which both clusters have the same records. After a promotion, it advances only as the reverse link copies records
+    /// back.
     async fn common(&self, partitions: BTreeSet<TopicPartition>) -> Result<Common, ClientError> {
         let copied = offset_lookup::here(&self.node, partitions.clone()).await?;
         let returned = match current(&self.node, &self.link).and_then(|link| link.returns) {

@@ -62,8 +62,8 @@ pub(super) async fn ends_of(
     client: &Client,
     leaders: &BTreeMap<TopicPartition, i32>,
 ) -> Result<Ends<SourceEnd>, ClientError> {
-    // Query the last stable offset after the log end offset. It may then be ahead of the log end, but an open transaction never appears to be
-    // complete. Also, only a broker that is still the leader returns the last stable offset.
+    // Query the log end offset first and the last stable offset second, so that an open transaction never appears to be complete. The second query also
+    // confirms the leadership, because only the current leader returns a last stable offset.
     let ends = client.log_ends(leaders).await?;
     let stable = client.offsets(leaders, When::End, true).await?;
     let known = |offsets: &FoundOffsets, key: &TopicPartition| {

@@ -183,7 +183,7 @@ struct Writing<'a> {
     history: &'a mut History,
     /// Compacted partitions whose first records were verified on the source.
     compared: BTreeSet<TopicPartition>,
-    /// The source may have records that this node has no acknowledgment for.
+    /// The source may have records for which this node has received no acknowledgment.
     is_overtaken: bool,
 }
 
@@ -531,8 +531,10 @@ impl<'a> Writing<'a> {
         Ok(None)
     }
 
-    /// Verifies the position after a write. The source acknowledges a batch as a duplicate if the previous leader used the same sequence numbers. The
-    /// previous leader's batch can hold different records only if the two replicas were compacted differently.
+    /// Verifies the position after a write to a compacted partition.
+    ///
+    /// The source acknowledges a batch as a duplicate if the previous leader used the same sequence numbers. That leader's batch may hold different records if
+    /// the two replicas were compacted differently.
     async fn arrived(
         &mut self,
         partition: &TopicPartition,

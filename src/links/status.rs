@@ -153,8 +153,7 @@ async fn of_link(service: &ClusterLinks, node: &Node, link: &Link) -> LinkStatus
     }
     for topic in image.links().topics_of(&link.name) {
         let mut status = of_topic(&image, topic, asked.as_ref());
-        // Report a lasting sealing blocker among the topic's troubles. The commands for a forced promotion and for a deletion do not wait for
-        // sealing, but do print the troubles.
+        // Report a lasting sealing blocker as a trouble of the topic. A forced promotion and a deletion print the troubles, but do not wait for sealing.
         match sealing::blocker(&image, topic) {
             Some(blocker @ Blocker::NotSealed(_)) => shown.waiting.push(blocker.to_string()),
             lasting => status.troubles.extend(lasting.map(|it| it.to_string())),
@@ -178,8 +177,8 @@ async fn ask(service: &ClusterLinks, node: &Node, link: &Link) -> Result<TopicEn
     let image = node.metadata();
     let topics = image.links().topics_of(&link.name);
     let names: Vec<&str> = topics.map(|topic| topic.name.as_str()).collect();
-    // Query in this order, so that records that arrive meanwhile do not look missing, and records that are copied back do not look like
-    // another producer's.
+    // The order of the queries matters. Otherwise newly arrived records could look missing, and records that were just copied back could look like another
+    // producer's.
     let there = offset_lookup::at_source(&client, &source, &names).await;
     let noted = match link.returns {
         Some(_) => Some(
@@ -293,7 +292,7 @@ fn of_topic(image: &MetadataImage, topic: &LinkedTopic, asked: Option<&TopicEnds
         .filter(|key| !writes_back || left(key) == Some(0))
     {
         let ends = asked.there.get(key).zip(written(key));
-        // After a race with another producer, some of the records beyond the checkpoint came from this cluster.
+        // Skip a race with another producer that is already reported. Some of the records beyond the checkpoint then came from this cluster.
         let ends = ends.filter(|(_, from)| !has_raced(topic, key, *from));
         if let Some((there, from)) = ends.filter(|(there, from)| there.end > from.there) {
             shown.troubles.push(format!(

@@ -343,7 +343,7 @@ pub fn transaction_index(data: &[u8]) {
         return;
     }
     let found = found.unwrap().aborted;
-    // Every transaction that ends at or after the start and begins before the end is returned, unless a later lookup covers it.
+    // Only transactions that overlap the range are returned.
     assert!(
         found
             .iter()

@@ -176,7 +176,8 @@ pub(crate) struct Connection {
     activity: Arc<Activity>,
     pace: Arc<Mutex<Pace>>,
     login: Login,
-    /// A certificate login is audited only once the client is known not to be a node, because nodes also present a certificate first.
+    /// The client has logged in with a certificate, and that is not audited yet. Nodes also present a certificate first, so the event waits until the client is
+    /// known not to be a node.
     has_unaudited_certificate: bool,
     /// The client exceeded a quota. None of its requests start before this time.
     muted_until: Option<Instant>,
@@ -534,7 +535,7 @@ impl Connection {
             by: &self.principal,
             client_id: self.last_client_id.as_deref().unwrap_or(""),
             key: QuotaKey::RequestPercentage,
-            // A percentage of one thread-second.
+            // The quota is measured in percent of one second of thread time.
             amount: busy.as_secs_f64() * 100.0,
         };
         let image = self.node.metadata();

@@ -183,7 +183,7 @@ impl Access {
             &path_of_owners_token(first_log_dir),
             owners_token.as_bytes(),
         )?;
-        // This is called only once per node.
+        // This cannot fail, because it runs only once per node.
         let _ = self.known.set(KnownCredentials {
             owners_token,
             users,
@@ -462,8 +462,8 @@ impl Users for NodeUsers {
         logins(&self.listeners.load()).next().is_some()
     }
 
-    /// Assumes that the brokers authenticate their clients if any listener is not plaintext, because other nodes cannot tell whether an `SSL`
-    /// listener requires a certificate. ACLs count too, because they imply that the brokers have an authorizer.
+    /// Assumes that the brokers authenticate their clients if there are ACLs, or if any listener is not plaintext. ACLs imply an authorizer, and other nodes
+    /// cannot tell whether an `SSL` listener requires a certificate.
     fn are_asked(&self) -> bool {
         let image = self.metadata.image();
         let mut endpoints = image.brokers().flat_map(|broker| &broker.endpoints);
@@ -522,8 +522,8 @@ impl Users for NodeUsers {
     }
 }
 
-/// A decision depends only on the ACLs that match a name. It is therefore enough to try one name for each ACL, and one that only
-/// wildcards match.
+/// Whether the user may describe every possible topic and group. A decision depends only on the ACLs that match a name, so it is enough to try one name for
+/// each ACL, and one name that only wildcards match.
 fn may_describe_all(authorizer: &Authorizer, acls: &AclSet, user: Requester<'_>) -> bool {
     const KINDS: [ResourceType; 2] = [ResourceType::Topic, ResourceType::Group];
     const UNUSED_NAME: &str = "\0";

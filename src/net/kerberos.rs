@@ -126,7 +126,7 @@ impl Kerberos {
             acceptor.step(token, &inputs)
         };
         match step(acceptor) {
-            // Only the first token fails in this way, so the exchange can start again.
+            // Restart the exchange with the reloaded keytab. That is safe, because only the first token can fail in this way.
             Err(failure) if failure.cause.suggests_stale_keytab() => {
                 self.reload_after_failure();
                 *acceptor = Acceptor::default();

@@ -255,8 +255,8 @@ impl Listener {
         }
     }
 
-    /// Counts new connections, or -1 for a rejected one, against this listener's rate limit and, unless it is exempt, the broker's. Returns the
-    /// delay before the next connection, in milliseconds.
+    /// Counts `connections` against this listener's rate limit and, unless the listener is exempt, the broker's. -1 takes back a rejected connection. Returns
+    /// the delay before the next connection, in milliseconds.
     fn count(&self, connections: f64) -> u64 {
         let config = self.node.config();
         let now = monotonic_clock();

@@ -35,8 +35,8 @@ type Stamp = Option<(SystemTime, u64)>;
 struct TlsInputs {
     options: BrokerOptions,
     stamps: [Stamp; 2],
-    /// When to reload the files even if they are unchanged, in seconds since the Unix epoch. By then, a new certificate has become valid, or
-    /// the one still in use has expired.
+    /// When to reload the files even if they are unchanged, in seconds since the Unix epoch: when the new certificate becomes valid, or the current one
+    /// expires.
     again_at: Option<i64>,
 }
 

@@ -83,7 +83,7 @@ impl BatchError {
             BatchError::Magic(0 | 1) => ErrorCode::InvalidRecord,
             BatchError::Magic(_) => ErrorCode::CorruptMessage,
             BatchError::ZstdTooOld => ErrorCode::UnsupportedCompressionType,
-            // Kafka does not anticipate these errors, and has no specific code for them.
+            // Kafka has no specific code for these errors.
             BatchError::SizeOverflows(_)
             | BatchError::UnknownCompression(_)
             | BatchError::Decompress(DecompressError::Invalid { .. })

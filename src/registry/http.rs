@@ -192,7 +192,7 @@ async fn dispatch(
     execute(registry, node, &rights, request, is_stable).await
 }
 
-/// The permit counts the request toward `MAX_REQUESTS_WITH_BODY`.
+/// Reads the request body. The returned permit counts the request toward `MAX_REQUESTS_WITH_BODY`.
 async fn read_body(
     registry: &Registry,
     body: Body,
@@ -296,7 +296,7 @@ async fn serve_locally(
                 answer(state, cache, &query, &|subject| rights.may_read(subject)).map(Local::Served)
             }
             Request::Write(change) if snapshot.topic_id.is_none() => {
-                // Evaluate the change first. If it fails or writes no record, the topic must not be created.
+                // The topic does not exist yet. Evaluate the change locally first, because a change that fails or writes no record must not create the topic.
                 let decision = decide(
                     state,
                     cache,

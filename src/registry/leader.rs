@@ -207,7 +207,7 @@ fn environment(node: &Node, (topic_id, epoch): (TopicId, LeaderEpoch), end: Offs
     let mut first_partitions = image
         .topics()
         .filter_map(|topic| topic.partition(PARTITION));
-    // Also check the controller epoch, which `dohle standalone` raises too. If the backup had no topics, no leader epoch shows the restore.
+    // Also check the controller epoch, which `dohle standalone` raises too. It is the only sign of a restore if the backup had no topics.
     let is_controller_restored =
         i64::from(image.applied().epoch()) >= i64::from(Origin::RESTORE_EPOCH_JUMP);
     let is_cluster_restored = (end == Offset::ZERO && is_controller_restored)

@@ -56,7 +56,7 @@ impl Replicas {
         paused: &mut TermsByLeader,
     ) -> Result<Reply, SubmitError> {
         let drain_ms = match command {
-            // Half of the time that a stopping broker has for its handover.
+            // Use half of the time that a stopping broker has for its handover.
             Command::ChangeBroker(_) => {
                 u32::try_from(self.cluster.config().shutdown_timeout_ms / 8)
                     .map_or(DRAIN_MS, |ms| ms.min(DRAIN_MS))
@@ -73,7 +73,7 @@ impl Replicas {
             let undrained = match submitted.await {
                 Ok(Ok(reply)) => return Ok(reply),
                 Ok(Err(undrained)) => undrained,
-                // The command may be within the size limit without the list of leadership terms.
+                // Retry without the list of leadership terms, which may have made the command too large.
                 Err(SubmitError::TooLarge) => return self.cluster.metadata.submit(command).await,
                 Err(error) => return Err(error),
             };

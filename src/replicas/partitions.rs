@@ -271,9 +271,9 @@ impl Partitions {
         now: TimestampMs,
     ) {
         let configs = TopicConfigs::new(image, config);
-        // Apply stricter configs before the leader and ISR changes, and laxer configs after them. If the ISR shrinks in the same commit that raises
-        // `min.insync.replicas`, nothing is then committed under the old minimum. Likewise, a follower in an epoch that enables `durable.acks`
-        // acknowledges only after flushing.
+        // Apply stricter configs before the leader and ISR changes, and laxer configs after them. Then a commit that both shrinks the ISR and raises
+        // `min.insync.replicas` commits no records under the old minimum. Likewise, followers flush before they acknowledge in the epoch that enables
+        // `durable.acks`.
         self.apply_configs(image, delta, &configs, |before, after| {
             after.is_stricter_than(before)
         });
@@ -392,8 +392,8 @@ impl Partitions {
                 Slot::Held(partition) => {
                     partition.on_metadata(state, self.me, &self.isr_changes);
                     if state.leader == self.me && !partition.is_online() {
-                        // An unclean election chose this replica, either without knowing that its log is offline or expecting the log to be
-                        // recreated. Report its directory again.
+                        // An unclean election chose this replica, although its log is offline. The controller either does not know that or expects a new log,
+                        // so report the directory again.
                         self.note_where_it_is(&partition);
                     }
                     continue;
@@ -423,7 +423,7 @@ impl Partitions {
                         };
                         dohle_base::error!(%partition, %error, "partition is offline");
                     }
-                    // This also covers an elected leader that was expected to recreate its log, but cannot.
+                    // Report the replica as lost if it is new, or if it was elected leader and cannot recreate its log.
                     if is_replica && (is_new || state.leader == self.me) {
                         self.note_lost(topic.id, index, state);
                     }

@@ -42,8 +42,8 @@ pub fn conflicts_with_transaction(
     let Some(own_from) = linked.own_from(partition.partition) else {
         return true;
     };
-    // The offset of a marker is not stored, so a copied marker cannot be recognized. It matters only if its coordinator epoch would fence the local
-    // coordinator.
+    // A copied marker cannot be recognized, because marker offsets are not stored. So treat any marker as a conflict if its coordinator epoch would fence the
+    // local coordinator.
     stored.is_some_and(|stored| {
         stored.last_offset.is_some_and(|last| last.0 < own_from)
             || stored.coordinator_epoch > coordinator_epoch
@@ -88,8 +88,8 @@ pub fn is_mistaken(
     let is_copied = |offset: Offset| own_from.is_some_and(|own_from| offset.0 < own_from);
     match check {
         LogCheck::Accepted => false,
-        // A batch with the same timestamp as a copied batch is a true retry, by a producer that has moved here from the source. The timestamp test
-        // applies only to copied batches, because some clients, such as KafkaJS, retry with a new timestamp.
+        // A duplicate of a copied batch is a true retry only if the timestamps match too: its producer has moved here from the source. Local batches are not
+        // compared this way, because some clients, such as KafkaJS, retry with a new timestamp.
         LogCheck::Duplicate {
             last_offset,
             timestamp,

@@ -54,7 +54,7 @@ pub fn to_copy(seen: &Forward<'_>) -> Option<Commit> {
     };
     let is_copied = match seen.here.filter(|here| here.offset == offset) {
         Some(here) if seen.owner == Owner::Source && !seen.is_promoted => *here != wanted,
-        // A local client may have written this metadata, so only a change on the source replaces it.
+        // Replace the metadata only if it has changed on the source, because a local client may have written the current value.
         Some(here) => {
             !here.matches(&wanted) && seen.before.is_some_and(|before| !before.matches(source))
         }
@@ -134,7 +134,7 @@ pub fn to_return(seen: &Reverse<'_>) -> Return {
         }
         Some(_) if !has_changed => false,
         Some(there) if there.offset < here.offset => is_ours || is_last,
-        // The local offset is lower, so the group was reset here, unless it has already resumed on the source.
+        // The local offset is lower. Either the group was reset here, which is copied, or it has already resumed on the source.
         Some(there) => {
             is_ours && (is_last || seen.sent.is_some_and(|sent| sent.offset == there.offset))
         }

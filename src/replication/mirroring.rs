@@ -59,7 +59,7 @@ pub enum Outside {
     /// Restart this log at the source's log start. Includes the range that was never copied, if any.
     BeginAt(Offset, Option<Offsets>),
     Stop(Trouble, Offsets),
-    /// The offset is in range by now, or the source does not know its own log's epochs. Fetch without an epoch.
+    /// Fetch without a leader epoch. Either the offset is in range by now, or the source does not know the epochs of its own log.
     AskWithoutEpoch,
 }
 

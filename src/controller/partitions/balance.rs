@@ -99,7 +99,7 @@ struct PlacedPartition {
 }
 
 impl PlacedPartition {
-    /// Whether the partition stays in place unless its broker is drained.
+    /// Whether the plan must leave the partition in place, except to drain one of its brokers.
     fn rests(&self) -> bool {
         self.moving || self.leaderless
     }
@@ -194,8 +194,8 @@ impl<'a> Spread<'a> {
         racks.filter(|member| member.rack == rack).count()
     }
 
-    /// Picks the best destination for a replica among the brokers that `allowed` accepts. Returns the number of the partition's other replicas
-    /// in that broker's rack, and the broker.
+    /// Picks the best destination for a replica among the brokers that `allowed` accepts. Returns `(neighbors, broker)`, where `neighbors` counts the
+    /// partition's other replicas in that broker's rack.
     fn best(
         &self,
         placed: &PlacedPartition,

@@ -128,8 +128,9 @@ fn decide(
     change.decide(topic.id, partition, &|node| image.may_lead(state, node))
 }
 
-/// Handles the case where all brokers are active but none still has the log's directory. The first ISR or ELR member is elected and starts an empty
-/// log. That broker starts one only if none of its directories is offline. Otherwise it reports the log as lost.
+/// Elects the first ISR or ELR member if all brokers are active but none still has the log's directory.
+///
+/// The elected broker starts an empty log. If one of its directories is offline, it reports the log as lost instead.
 fn restart_empty(
     image: &MetadataImage,
     topic: &TopicImage,
@@ -156,8 +157,9 @@ fn restart_empty(
     Some(record)
 }
 
-/// Partitions that need an unclean election because every replica with all records has lost its disk. A replica with records is a better leader
-/// than an empty one, so a partition is omitted while its replicas with records are all unavailable.
+/// The partitions that need an unclean election because every replica with all records has lost its disk.
+///
+/// A partition is omitted while its only replicas with any records are unavailable, because one of them would be a better leader than an empty replica.
 pub fn without_candidates(image: &MetadataImage) -> BTreeMap<TopicId, Vec<PartitionId>> {
     let is_stuck = |state: &PartitionState| {
         let is_known = !state.isr.is_empty() || !state.elr().is_empty();

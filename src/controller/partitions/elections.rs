@@ -166,9 +166,10 @@ fn without_eligible(after: &MetadataImage, settings: &Settings) -> Vec<Record> {
     records
 }
 
-/// Whether the replica counts as lost after its broker has restarted. Two conditions must hold: the broker lacks a directory that held or may have
-/// held the replica, and another replica has all records. ELR members count as having all records, and lead only when the ISR is empty. If only this
-/// replica has all records, the partition waits for it.
+/// Whether the replica counts as lost after its broker has restarted.
+///
+/// It is lost if the broker lacks a directory that may have held it, and another ISR or ELR member has all records. If only this replica has all records, the
+/// partition waits for it.
 fn is_lost(
     image: &MetadataImage,
     state: &PartitionState,
@@ -194,7 +195,7 @@ fn decide(
         _ => false,
     };
     let leaves = match event {
-        // The whole ISR fails at once. No leader has committed records without any of these members, so each of them has all records.
+        // The whole ISR fails at once, so remove all members together. Each has all committed records, because no leader has committed without it.
         Event::Left(..) if state.isr.iter().all(|node| is_gone(*node)) => {
             change.isr.clear();
             None
@@ -213,7 +214,7 @@ fn decide(
             change.restarted = Some(broker);
             let directory = state.directory(broker);
             let is_there = !directory.is_reserved() && image.is_in_online_dir(state, broker);
-            // If there is no other replica, starting with an empty log loses nothing more.
+            // Do not mark a partition's only replica as emptied. Its records are gone either way, so it may lead with an empty log.
             change.emptied = (state.replicas.len() > 1 && !is_there).then_some(broker);
             Some(broker)
         }

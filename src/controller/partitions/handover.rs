@@ -40,7 +40,7 @@ pub fn is_planned(command: &Command) -> bool {
         Command::ElectLeaders(_)
         | Command::AlterReassignments(_)
         | Command::UnregisterBroker(_)
-        // The last replica that joins the ISR completes a reassignment.
+        // AlterPartition can replace the leader, because the last replica to join the ISR completes a reassignment.
         | Command::AlterPartition(_) => true,
         Command::RebalanceLeaders(most) => *most > 0,
         Command::ChangeBroker(change) => change.in_controlled_shutdown == Some(true),

@@ -160,7 +160,7 @@ impl<'a> PartitionChange<'a> {
         record.emptied = changed(&self.without_records(), state.emptied());
         record.throttled = (self.throttled != state.is_throttled()).then_some(self.throttled);
         record.directories = self.directories();
-        // It is not known what an absent ELR member has on disk.
+        // Stay volatile while there is an ELR, because its members may not have flushed their records.
         let volatile = self.volatile || state.volatile && !self.elr.is_empty();
         record.volatile = (volatile != state.volatile).then_some(volatile);
         let recovering = unclean || self.recovering;
@@ -205,7 +205,7 @@ impl<'a> PartitionChange<'a> {
             self.isr = vec![leader];
             self.elr.retain(|node| *node != leader);
             if self.isr.len() >= self.rules.min_isr {
-                // The new leader commits without the ELR members from now on.
+                // The ISR is large enough to commit new records, so the ELR members will no longer have all of them.
                 self.elr.clear();
             }
         }

@@ -336,8 +336,8 @@ pub enum ConfigResourceType {
     Topic,
     #[n(4)]
     Broker,
-    /// Log levels are never stored. In commands and records, this type carries the records of `services`. Its CBOR number is unknown to earlier
-    /// releases, so they report that a newer version wrote the record.
+    /// The controller never stores log levels, so commands and records reuse this type for the records of `services`. Earlier releases do not know its CBOR
+    /// number, and report that a newer version wrote the record.
     #[n(64)]
     BrokerLogger,
     #[n(16)]

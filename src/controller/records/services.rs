@@ -280,7 +280,7 @@ impl MetadataImage {
             CARRIER => self
                 .replay_tier(record, delta)
                 .ok_or(ReplayError::NotAResource)?,
-            // The delta stays empty, so that a heartbeat wakes no task.
+            // Do not add the change to the delta, so that an ownership heartbeat wakes no task.
             ConfigResourceType::Broker if name == Ownership::NAME => {
                 match value.and_then(|text| decode(text)) {
                     Some(ownership) => self.ownership = Arc::new(ownership),

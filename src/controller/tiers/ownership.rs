@@ -17,7 +17,7 @@ pub struct Claim {
     /// Counts the takeovers.
     #[n(0)]
     pub era: u32,
-    /// Counts the cluster starts at which the cluster had to assume that its previous run had ended.
+    /// Increases at each cluster start that had to assume that the cluster's previous run had ended.
     #[n(1)]
     pub term: u32,
     /// Random for each term.
@@ -58,8 +58,7 @@ pub struct Ownership {
     /// The time between two heartbeats.
     #[n(2)]
     pub interval_ms: i64,
-    /// The highest broker epoch when the claim was announced. Brokers up to this epoch belong to the same run of the cluster as the broker that
-    /// announced it.
+    /// The highest broker epoch when the claim was announced. A broker whose epoch is not above it belongs to the cluster run that announced the claim.
     #[n(3)]
     pub broker_epoch: u64,
     /// The disk with which each broker last announced a claim.
@@ -85,7 +84,7 @@ impl ServiceRecord for Ownership {
 }
 
 impl Ownership {
-    /// Whether this metadata accounts for a claim in the bucket.
+    /// Whether `found`, a claim in the bucket, is one that this cluster has announced or is replacing.
     pub fn has_announced(&self, found: Claim) -> bool {
         let mut own = self.claim.into_iter().chain(self.parent);
         own.any(|claim| claim.continues(found))

@@ -68,8 +68,10 @@ impl Policy {
         }
     }
 
-    /// Checks a reassignment. A partition may always keep its current replication factor, which during a reassignment is the target factor. The
-    /// original factor is unknown, because the replicas of a superseded reassignment count as original ones.
+    /// Checks the replication factor of a reassignment. The partition's current factor is always allowed.
+    ///
+    /// During a reassignment, the current factor is that of the target replicas. The original factor is unknown, because the replicas of a superseded
+    /// reassignment count as original ones.
     pub(crate) fn check_reassignment(
         &self,
         topic: &str,

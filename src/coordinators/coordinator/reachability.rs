@@ -55,9 +55,10 @@ impl Reachability {
         self.since = now;
     }
 
-    /// Handles a due deadline. Returns the time since which clients have been able to reach this coordinator, or `None` if the replicas must first
-    /// confirm its leadership. `sole_since` is the time since which no other node can have been the coordinator, or `None` if another node may be the
-    /// coordinator now.
+    /// Handles a due deadline. Returns the time since which clients have been able to reach this coordinator, or `None` if the replicas must first confirm its
+    /// leadership.
+    ///
+    /// `sole_since` is when this node became certain that it is the only coordinator. It is `None` if another node may have taken over.
     pub(super) fn on_due(
         &mut self,
         due: Tick,

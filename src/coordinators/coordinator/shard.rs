@@ -242,7 +242,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         let mut work = VecDeque::from([decision]);
         while let Some(decision) = work.pop_front() {
             let mut appended = self.append(state, &decision, now);
-            // If a decision has records, their commit confirms the leadership.
+            // Check the leadership only for replies that do not wait for this decision's records. A commit of those records confirms the leadership by itself.
             let mut replies = decision.replies.iter();
             let has_none = matches!(appended, Ok(None));
             let is_sole =

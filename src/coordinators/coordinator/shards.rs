@@ -237,7 +237,7 @@ impl<M: ShardMachine> LedShards<M> {
             }
             Err(error) => return self.fail(index, reign, &error),
         };
-        // The time for this work grows with the size of the state, so do not hold the `slots` lock, which every request needs.
+        // Start the shard without the `slots` lock. Every request needs that lock, and the work grows with the size of the state.
         let Some(mut queued) = self.take_queued(index, reign, None) else {
             return;
         };

@@ -149,7 +149,7 @@ impl SharePartitions {
     /// Removes an idle share partition if no member of its group is connected. Returns whether it did.
     fn retire(&self, share: &Arc<LedShare>) -> bool {
         let mut led = self.led.lock();
-        // This check is sufficient, because a member that arrives later has to open a session first.
+        // Checking for sessions is enough: a member that arrives later must open a session before it uses the share partition.
         let is_read = self.sessions.lock().has_group(&share.key.group);
         if is_read || !share.end_if_idle() {
             return false;

@@ -231,8 +231,8 @@ impl LedShare {
         while let Some(step) = self.next_step(&shares, &context) {
             match step {
                 Step::Store(write, said) => {
-                    // Check for stale state before the write. The group may have no members left on this broker, and a new group with the same id may
-                    // have the same state epoch.
+                    // Check for stale state before a write that no local member requested. The group may have been deleted, and a new group with the same id
+                    // may have the same state epoch.
                     if said.is_empty() && !shares.sessions.lock().has_group(&self.key.group) {
                         self.end_if_stale(&context).await;
                     }
@@ -285,7 +285,7 @@ impl LedShare {
                 Step::WriteDeadLetters(machine.to_bury().collect())
             }
             None => {
-                // A lock that is acquired while the task sleeps cannot expire before this time.
+                // Sleep for at most the lock duration. A lock that is acquired meanwhile cannot expire sooner.
                 let latest = shares.now().plus_ms(limits.lock_ms);
                 Step::Wait(machine.next_deadline().map_or(latest, |at| at.min(latest)))
             }

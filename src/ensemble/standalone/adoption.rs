@@ -285,7 +285,7 @@ impl RecoveredNode {
             renames: Vec::new(),
         };
         let image = &self.history.draft.image;
-        // A directory that fails this test is a stray already, or would be renamed to one at the next start.
+        // A directory that is not in use is either a stray already, or would become one at the next start.
         let is_in_use = |one: &LogFolder| {
             let TopicPartition { topic, partition } = &one.name;
             !one.is_stray

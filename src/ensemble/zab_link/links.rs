@@ -26,7 +26,7 @@ pub(super) struct Links {
 struct Slot {
     up: Option<ActiveConnection>,
     ended: LinkId,
-    /// The incarnation id of the process whose connection the current one replaced. That process has exited, unless two processes use the same node
+    /// The incarnation id of the peer process whose connection was replaced by the current one. That process has exited, unless two processes use the same node
     /// id.
     replaced: Option<Uuid>,
     /// Held by the connection whose events are being delivered, so that the next connection's events are delivered only afterward.

@@ -135,8 +135,8 @@ fn listener(config: &BrokerConfig) -> Option<Address> {
     })
 }
 
-/// Whether voters on other machines could not reach a node that listens on `host`, in which case the node listens on all addresses instead. This
-/// happens on Debian and Ubuntu, which resolve a machine's own name to 127.0.1.1.
+/// Whether `host` is this machine's name but resolves to a loopback address, which voters on other machines cannot reach. The node then listens on all
+/// addresses. Debian and Ubuntu resolve a machine's own name to 127.0.1.1.
 fn is_hidden(
     host: &str,
     machine: &str,

@@ -17,8 +17,8 @@ const ESTABLISHED: &str = "01";
 pub(super) enum Owner {
     /// The owner is this node's user or root, or the system does not report owners.
     Trusted,
-    /// The kernel's tables do not show the peer's socket. A command-line tool is then rejected, because its request would take effect even if it
-    /// never read the response. A node's handshake cannot complete that way.
+    /// The kernel's tables do not show the peer's socket, so it may be closed already. A command-line tool is rejected, because its request would still take
+    /// effect. A node need not be rejected, because its handshake cannot complete on a closed socket.
     Unknown,
 }
 

@@ -399,7 +399,7 @@ impl Driver {
                 dohle_base::info!(epoch, "this node is now the ensemble leader");
                 self.leader = Some(self.options.node);
                 self.on_elected();
-                // The epoch's initial history has already been applied in full.
+                // Start from the committed image, which already includes the epoch's whole initial history.
                 self.speculative = self.committed.clone();
                 self.must_skip_producer_ids = !self.committed.cluster_id().is_empty();
                 let missed = i64::try_from(self.options.zab.timeout_ms).unwrap_or(i64::MAX);
@@ -461,7 +461,7 @@ impl Driver {
         self.forget_leader();
     }
 
-    /// Discards the decisions of a former leader, so that they are made again.
+    /// Discards the uncommitted decisions of a former leader. The pending requests are sent to the next leader.
     fn forget_leader(&mut self) {
         self.requests.on_leader_gone();
         self.proposed.clear();

@@ -485,7 +485,8 @@ fn compare_voters(peer: &Peer, options: &ZabPeerOptions) -> Result<(), Conflict>
     Ok(())
 }
 
-/// The cluster mark, if the log has it. It is among the first records or, in an upgraded cluster, in a short proposal of its own.
+/// The cluster mark, if the log has it. Only the first proposals and short ones are searched: a new cluster writes the mark at the start, and an upgraded
+/// cluster writes it in a proposal of its own.
 fn founding_in(proposals: &[zab::Proposal]) -> Option<u64> {
     const FIRST: usize = 8;
     const SHORT_BYTES: usize = 128;

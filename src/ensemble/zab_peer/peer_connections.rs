@@ -125,8 +125,8 @@ impl Driver {
 
     /// Dials every voter, at its address in `ensemble.voters` or else at its address in the log. An observer finds the leader among the voters.
     ///
-    /// Also dials all nodes in `ensemble.voters` if there is only one voter, or if a voter has no address because it started alone. While this node
-    /// is waiting for bootstrap responses, it dials only the nodes in `ensemble.voters`.
+    /// If there is only one voter, or a voter has no address because it started alone, all other nodes in `ensemble.voters` are dialed too. While this node
+    /// waits for bootstrap responses, it dials only the nodes in `ensemble.voters`.
     pub(super) fn dial(&self) {
         let Some(links) = &self.links else { return };
         let status = self.peer.status();
@@ -160,8 +160,8 @@ impl Driver {
         disconnect_reason(theirs, own)
     }
 
-    /// Rechecks the peer connections before anything is sent. The check runs on every call while this node does not know its cluster id, and one last
-    /// time after it learns the id.
+    /// Closes the peer connections that are no longer acceptable. Call it before sending anything. It checks on every call until this node has learned its
+    /// cluster id, and once more after that.
     pub(super) fn recheck_connections(&mut self) {
         if std::mem::replace(&mut self.are_links_judged, self.cluster_known) {
             return;

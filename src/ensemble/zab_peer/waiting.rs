@@ -27,7 +27,7 @@ pub struct Waiting {
 pub enum Contact {
     #[default]
     Kept,
-    /// No contact with the ensemble's leader. This node's partitions may have new leaders, or else their ISRs cannot shrink.
+    /// No contact with the ensemble's leader. Either this node's partitions have new leaders, or there is no quorum and their ISRs cannot shrink.
     Lost,
     /// The ensemble's leader is reachable, but considers this node gone.
     Fenced,

@@ -39,7 +39,8 @@ impl ClassicGroupState {
     }
 }
 
-/// The initial rebalance delay: the remainder of the maximum wait, and the extra time already spent waiting for pending members.
+/// The state of the initial rebalance delay. `remaining_ms` is the rest of the maximum wait, and `waited_on_ms` is the extra time already spent waiting for
+/// pending members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct InitialRebalance {
     pub delay_ms: i32,
@@ -69,7 +70,7 @@ pub struct ClassicGroup {
     supported_protocols: BTreeMap<Arc<str>, usize>,
     pub(super) new_member_added: bool,
     pub(super) initial_rebalance: Option<InitialRebalance>,
-    /// The time and description of the last membership change before a rebalance.
+    /// The membership change that caused the latest rebalance: its time and a description.
     change: Option<(TimestampMs, Arc<str>)>,
 }
 
@@ -399,8 +400,10 @@ impl ClassicGroup {
         }
     }
 
-    /// Whether the member may use this generation in a request. The group's generation is always valid. Until the first rebalance after a downgrade,
-    /// the member's epoch in the consumer group is also valid, because its partitions cannot have another owner yet.
+    /// Whether the member may use this generation in a request.
+    ///
+    /// The group's own generation is always valid. After a downgrade, the member's former consumer group epoch is also valid until the first rebalance
+    /// completes, because its partitions cannot have another owner before then.
     pub fn is_generation_of(&self, member_id: &str, generation: i32) -> bool {
         let before = self.member(member_id).and_then(|one| one.epoch_before);
         generation == self.generation

@@ -16,7 +16,7 @@ pub(crate) struct Cause {
 }
 
 impl Cause {
-    /// `by_member` is the last result of `of_record`. If it is `None`, the cause is a change in the group's subscribed topics.
+    /// `by_member` describes the member's change, as returned by `of_record`. `None` means that the group's subscribed topics changed.
     pub(super) fn new(at: TimestampMs, by_member: Option<String>) -> Self {
         let what = by_member.unwrap_or_else(|| "its subscribed topics changed".to_owned());
         Self { at, what }

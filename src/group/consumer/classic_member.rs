@@ -133,7 +133,7 @@ fn subscribe(
         client_id: request.client_id.clone(),
         client_host: request.client_host.clone(),
         subscribed_topic_names: subscription.topics.iter().cloned().collect(),
-        // Classic members resolve patterns on the client.
+        // Clear the pattern, because classic members resolve patterns on the client.
         subscribed_topic_regex: Some("".into()),
         rebalance_timeout_ms: request.rebalance_timeout_ms,
         server_assignor: before.server_assignor.clone(),

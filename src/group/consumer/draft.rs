@@ -72,8 +72,8 @@ impl Draft {
 
     /// The delay until the member's next heartbeat.
     ///
-    /// A large group has a minimum heartbeat interval that grows with its size. That minimum would delay each step of moving a partition between
-    /// members, so it does not apply to a member that is waiting for a particular event.
+    /// The minimum heartbeat interval grows with the size of the group. It does not apply to a member that is waiting for a particular event, because it would
+    /// delay each step of moving a partition.
     pub fn next_heartbeat_ms(&mut self, member: &Member) -> i32 {
         let configured_ms = self.settings.heartbeat_interval_ms;
         let spacing_ms = heartbeats::spacing_ms(self.group.size());

@@ -74,7 +74,7 @@ impl MemberTimer {
 /// A group's soft state: which cluster metadata it has processed, and when.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Seen {
-    /// The metadata version in which the group's topics were last looked up, and the resulting group epoch.
+    /// The metadata version in which the group's topics were last looked up.
     pub version: u64,
     pub epoch: i32,
     /// The metadata version in which the group's regular expressions were last resolved.

@@ -76,8 +76,7 @@ struct Matches {
 #[derive(Debug)]
 struct Entry {
     outcome: Result<Matches, Refusal>,
-    /// Whether a group has resolved the pattern. If false, the pattern is invalid, or was only cached in advance for a heartbeat that has not been
-    /// processed.
+    /// Whether a group has resolved the pattern. False for an invalid pattern, and for one that `prepare` has cached for a heartbeat that is still pending.
     is_accepted: bool,
     /// A value of [`State::clock`].
     used_at: u64,

@@ -15,7 +15,8 @@ use super::reconcile::subscribed_topic_ids;
 use crate::assignor::{Assignor, GroupSpec, MemberSpec};
 use dohle_base::types::TopicId;
 
-/// Keeps the target assignment in line with the current topics. `must` means that the requesting member has changed the group's subscription.
+/// Starts a new epoch if the topics have changed, and updates the target assignment. `must` forces a new epoch, because the member has changed the group's
+/// subscription.
 pub(super) fn keep_assigned(draft: &mut Draft, must: bool) {
     if must || draft.has_new_metadata() {
         draft.update_epoch(must);

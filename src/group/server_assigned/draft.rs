@@ -62,7 +62,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Takes over the draft's records and timers. The caller stores the returned soft state.
+    /// Moves the draft's records into `out`, and applies its timer changes. Returns the group id and the soft state, which the caller stores.
     pub(crate) fn adopt_draft<G: Group>(
         &mut self,
         draft: Draft<G>,

@@ -45,7 +45,7 @@ impl<G: Group> Membership<G> {
         };
     }
 
-    /// `None` is the tombstone of the current assignment. The member then remains, without an assignment, until the tombstone of its metadata.
+    /// Sets a member's current assignment. With `None`, a tombstone, the member stays in the group without an assignment until its metadata is deleted too.
     pub fn set_current(&mut self, member_id: &Arc<str>, current: Option<Arc<G::Current>>) {
         if current.is_some() || self.members.contains_key(member_id) {
             let left = || Arc::new(G::with_epochs(G::Current::default(), LEAVE_EPOCH));

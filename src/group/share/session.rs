@@ -78,8 +78,8 @@ impl ShareSessions {
         Ok(())
     }
 
-    /// Applies the next request of a session. A new partition that is listed with acknowledgements may not be meant for fetching, so it is
-    /// returned instead of added.
+    /// Applies the next request of a session. Returns the new partitions that are listed with acknowledgements. They are not added to the session, because the
+    /// member may not want to fetch them.
     pub fn go_on(
         &mut self,
         key: &SessionKey,
@@ -110,9 +110,10 @@ impl ShareSessions {
         Ok(in_doubt)
     }
 
-    /// Schedules a recheck of a partition that the group coordinator does not assign to the member. The partition may be assigned to the member again
-    /// before the member notices that it was revoked. The member would then not list the partition a second time, so the broker asks the coordinator
-    /// a few more times.
+    /// Schedules a recheck of a partition that the group coordinator does not assign to the member.
+    ///
+    /// The partition may be revoked and assigned again before the member notices. The member would not list it a second time, so the broker must ask the
+    /// coordinator a few more times.
     pub fn doubt(&mut self, key: &SessionKey, place: Place, now: Tick) {
         let Some(session) = self.0.get_mut(key) else {
             return;

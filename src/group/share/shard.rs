@@ -175,7 +175,7 @@ impl GroupCoordinatorShard {
         let mut draft = self.share_draft(hard, group_id, now);
         if draft.group.member(member_id).is_some() {
             draft.remove(member_id);
-            // If the tombstones are not stored, the timer removes the member again.
+            // Restart the session timer, so that the removal is retried if the tombstones are not stored.
             draft.renew_session(member_id);
             self.adopt_share(draft, out);
         }

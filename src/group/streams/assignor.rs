@@ -186,7 +186,7 @@ fn assign_active<'a>(slots: &mut [Slot<'a>], loads: &mut Loads<'a>) {
     let members = loads.by_turn.len();
     // Every member gets an equal share, and some get one extra task.
     let (share, mut spare) = (slots.len() / members, slots.len() % members);
-    // An overloaded member gives up the last partitions of each subtopology, rather than the whole last subtopology.
+    // Sort by partition, so that an overloaded member gives up the last partitions of each subtopology, and not one whole subtopology.
     let mut open: Vec<&mut Slot<'a>> = slots.iter_mut().collect();
     open.sort_by_key(|slot| slot.task.partition);
     let mut offer = |pick: &dyn Fn(&Slot<'a>) -> Vec<RankedMember<'a>>, takes_spare: bool| {

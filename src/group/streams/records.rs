@@ -18,7 +18,7 @@ const TARGET_KEY: i16 = 21;
 const CURRENT_KEY: i16 = 22;
 const TOPOLOGY_KEY: i16 = 23;
 
-/// The validated topology epoch while no topology has yet been found to have all of its required topics.
+/// The value of `validated_topology_epoch` until all required topics of a topology exist.
 pub const NOT_VALIDATED: i32 = -1;
 
 /// A record of one group; a value of `None` is a tombstone.

@@ -70,8 +70,9 @@ fn warmups(duties: &Duties) -> impl Iterator<Item = &Task> {
 /// Subtopology ids by process id.
 type IdleSubtopologies = BTreeMap<Arc<str>, BTreeSet<Arc<str>>>;
 
-/// For each process, the subtopologies in which it has warmed up a task of unknown lag and had nothing to restore. The other tasks of those
-/// subtopologies probably have nothing to restore either, and measuring them a few at a time would take seconds per round.
+/// For each process, the subtopologies in which a warm-up task of unknown lag had nothing to restore.
+///
+/// Their other tasks skip the warm-up. They probably have nothing to restore either, and measuring them a few at a time would take seconds per round.
 fn idle_subtopologies(draft: &Draft) -> IdleSubtopologies {
     let mut idle = IdleSubtopologies::new();
     for member in draft.group.members() {

@@ -37,7 +37,7 @@ pub(super) struct FilterRules<'a> {
     pub(super) now: TimestampMs,
     pub(super) delete_retention_ms: i64,
     pub(super) max_decompressed_bytes: usize,
-    /// Set after an oversized batch, which may contain the keys that later tombstones delete.
+    /// Keep all tombstones. Set after an oversized batch, which is not compacted and may contain the keys that they delete.
     pub(super) tombstones_stay: bool,
 }
 

@@ -223,7 +223,7 @@ pub(crate) fn recover(storage: &dyn Storage, dir: &Path) -> io::Result<Vec<DirEn
     }
     for (base, kinds) in &swaps {
         if cleaned.contains(base) {
-            // Delete these before the last `.cleaned` file. Without a `.cleaned` file, the swap would count as committed.
+            // Roll back: delete the `.swap` files before the last `.cleaned` file. Without a `.cleaned` file, the swap would count as committed.
             let paths: Vec<_> = kinds
                 .iter()
                 .map(|kind| place(dir, *base, kind, SWAP))
@@ -246,7 +246,7 @@ fn complete(
     names: &[&str],
 ) -> io::Result<()> {
     dohle_base::info!(dir = %dir.display(), %base_offset, "completing an interrupted swap of a compacted segment");
-    // If the `.log` file is not among them, the old files have already been removed.
+    // If the `.log` file has already lost its `.swap` suffix, the old files have been removed too.
     if kinds.contains(&".log") {
         let end = replaced_end(storage, dir, base_offset, kinds)?;
         let is_old = |name: &&&str| {

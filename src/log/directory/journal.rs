@@ -85,7 +85,7 @@ pub struct Journal {
     generation: AtomicU64,
     /// Logs that have left the directory and may still have entries, with the generation in which they left. Never locked during disk I/O.
     left: Mutex<HashMap<JournalKey, u64>>,
-    /// Held while the entries of returning logs are invalidated, so that a log that has already returned is not invalidated again.
+    /// Serializes `log_comes`, so that it does not invalidate the entries of a log that has already returned.
     coming: Mutex<()>,
 }
 
@@ -131,8 +131,10 @@ impl Journal {
         group_bytes(parts, bytes) <= self.capacity
     }
 
-    /// Continues at the start of the other file, whose contents are no longer needed. The caller must write a group right afterward. Otherwise a
-    /// later switch would leave this file's old entries in place while overwriting the entries that invalidate them.
+    /// Continues at the start of the other file, whose contents are no longer needed.
+    ///
+    /// The caller must write a group right afterward, which supersedes that file's old entries. Otherwise the next switch could overwrite the entries that
+    /// invalidate them, and they would be replayed.
     pub fn switch(&self) {
         let mut writing = self.writing.lock();
         writing.active = 1 - writing.active;

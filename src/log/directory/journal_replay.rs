@@ -256,7 +256,7 @@ impl JournalContents {
 struct JournalSource<'a>(&'a [Journaled]);
 
 impl ReplicaSource for JournalSource<'_> {
-    /// The second replica is always unreachable, so that the repair abandons no offsets that a real replica may have.
+    /// Adds a second replica that is always unreachable. The repair then abandons no offsets, which a real replica may still have.
     fn replicas(&self) -> Vec<NodeId> {
         vec![NodeId(0), NodeId::NONE]
     }

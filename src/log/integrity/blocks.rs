@@ -35,8 +35,9 @@ pub struct Block {
 }
 
 impl Block {
-    /// A block for the offsets up to `end` that have no batch, when no checksum shows whether they were lost or were removed by compaction or
-    /// retention. The block counts as damaged until the other replicas have responded. It has no bytes, and its checksum is that of an empty block.
+    /// A block for missing offsets up to `end`, when no checksum shows whether they were lost or were removed by compaction or retention.
+    ///
+    /// The block is empty, and counts as damaged until the other replicas have responded.
     pub(crate) fn suspected_gap(end: Point) -> Self {
         let state = BlockState::Damaged(Some(0));
         Self { end, state }

@@ -1,12 +1,12 @@
 //! Fits another replica's batches into a compacted log. Replicas compact independently, so their logs cannot simply be spliced.
 //!
-//! * The source may be *behind*: it has records that this log's cleaner has removed, and will not look for again. Their tombstones may have
-//!   expired here. So the source's log is read as far as this one is compacted, and the records that it supersedes are left out.
+//! * The source may be *behind*: it still has records that the local cleaner has removed. The cleaner would not remove them again, and their tombstones may
+//!   have expired here. So the source's log is read up to the local compaction point, and superseded records are omitted.
 //! * The source may be *ahead*: it has removed tombstones and markers from the damaged range, and this log still has the records that they
 //!   refer to. So the earlier records that the source lacks are removed here too, oldest first, and before the repaired segment is swapped in.
 //!
-//! Both rest on the cleaner's order: it removes a record before it removes that record's tombstone or marker. Neither is needed if a
-//! replica has the very batches that the block's checksum describes.
+//! Both rely on the cleaner's order: it removes a record before it removes that record's tombstone or marker. Neither is needed if a replica has the exact
+//! batches that the block's checksum describes.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
@@ -41,8 +41,8 @@ pub(super) struct CompactedLog {
 /// How far the local log is compacted, from the damaged segment on.
 #[derive(Debug)]
 struct Progress {
-    /// The cleaner checkpoint or, if later, the end of the last evidence of compaction in the log. The checkpoint alone misses an interrupted pass,
-    /// and a log that was copied from a compacted leader.
+    /// The offset up to which the log is compacted: the cleaner checkpoint, or the last evidence of compaction in the log if that is later. The checkpoint
+    /// alone would miss an interrupted cleaning, and a log that was copied from a compacted leader.
     until: Offset,
     markers: HashSet<Offset>,
     damaged: Vec<Range<Offset>>,
@@ -198,8 +198,7 @@ pub(super) struct Splice<'a> {
     span: Range<Offset>,
     progress: Option<Progress>,
     obsolete: Option<Obsolete>,
-    /// The replicas whose compaction is ahead of this log's, as shown by gaps in their batches. Each maps to the end offset of the last batches with
-    /// gaps.
+    /// The replicas that have compacted further than this log, as gaps in their batches show. The value is the end offset of the last such batches.
     ahead: BTreeMap<NodeId, Offset>,
     /// Pruning has started, so `ahead` can no longer grow.
     has_pruned: bool,

@@ -54,7 +54,7 @@ impl LostRange {
             headers.push(header);
         }
         let records = |header: &BatchHeader| i64::from(header.last_offset_delta) + 1;
-        // An offset that no header accounts for may have belonged to a transaction marker.
+        // The headers must account for every offset, because a missing one may have been a transaction marker.
         let is_whole = position == end.position
             && headers.iter().map(records).sum::<i64>() >= end.offset.0 - start.offset.0;
         Ok(Self {

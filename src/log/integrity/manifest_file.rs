@@ -239,8 +239,9 @@ impl PartitionLog {
         })
     }
 
-    /// Call before a roll. Creates an empty manifest file, which tells recovery that no closed segment is durable yet. A log that already has closed
-    /// segments gets no empty file, because recovery would then truncate the log at any damage in those segments.
+    /// Creates an empty manifest file before the first roll. It tells recovery that no closed segment is durable yet.
+    ///
+    /// A log that already has closed segments gets no such file, because recovery would then truncate the log at any damage in those segments.
     pub(crate) fn ensure_manifest_file(&mut self) -> io::Result<()> {
         if self.segments.len() == 1 && !self.storage.exists(&self.dir.join(MANIFEST)) {
             let next = self.dir.join(NEXT_MANIFEST);

@@ -140,8 +140,7 @@ impl Replicas<'_> {
         }
         let have_all_answered = self.shortfall.unreachable.is_empty();
         let is_final = have_all_answered || !no_better.is_empty();
-        // A replica whose log ends before the gap does not confirm the gap, because the batches may not have been replicated yet. The exception is a
-        // gap in committed offsets.
+        // A replica whose log ends before the gap may just be lagging, so it confirms the gap only if the gap is below the high watermark.
         let is_confirmed =
             is_gap || have_all_answered && (!no_better.is_empty() || until <= self.high_watermark);
         // Damaged bytes on another replica prove that the records existed.

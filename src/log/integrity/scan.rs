@@ -184,7 +184,7 @@ pub(crate) struct Unchecked<'a> {
     pub epochs: &'a LeaderEpochCache,
     /// Below this offset `epochs` lists every epoch.
     pub epochs_known_below: Offset,
-    /// No upper bound is known, but the log has had no gap between offsets so far.
+    /// The end offset of the range is unknown, and the log has had no offset gaps so far.
     pub is_dense_tail: bool,
 }
 
@@ -329,8 +329,9 @@ fn divide(
     }
 }
 
-/// Whether the damaged sector before `batch` may have zeroed part of its base offset. That is possible if the sector ends inside the base offset or
-/// the leading zeroes of the length, and the following offset does not confirm the base offset.
+/// Whether the damaged sector before `batch` may have zeroed part of its base offset.
+///
+/// That requires two things: the sector ends within the batch's offset and length fields, and the batch does not end at the next batch's offset.
 fn may_be_zeroed(stretch: &Unchecked<'_>, batch: &FoundBatch, next: Option<&FoundBatch>) -> bool {
     let following = next.map_or(stretch.end.offset, |next| next.header.base_offset);
     SECTOR_BYTES - batch.position % SECTOR_BYTES < LOG_OVERHEAD as u32

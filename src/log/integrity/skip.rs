@@ -154,7 +154,8 @@ impl SkipPlan {
         Ok(replacement)
     }
 
-    /// The transactions that are open where the range starts, except those that were aborted or are still open.
+    /// The markers that the damaged range may have held: one for each transaction that is open at its start, unless that transaction was aborted or is still
+    /// open.
     fn endings(
         &self,
         offsets: &Range<Offset>,

@@ -79,7 +79,7 @@ pub struct SegmentState {
     /// Start positions of recently verified blocks.
     verified: Vec<(u32, TimestampMs)>,
     indexes_verified: Option<TimestampMs>,
-    /// All data after each point was appended after that point's time. The older point comes first.
+    /// Two points in the segment, the older first. Each has a time, and all data after the point was appended after that time.
     written: [Option<(Point, TimestampMs)>; 2],
     /// The newest file modification time that is accounted for. A later one means that another program has modified a file.
     modified: TimestampMs,
@@ -191,7 +191,7 @@ impl SegmentState {
         written.unwrap_or(block)
     }
 
-    /// How far a read may proceed if it starts at `offset` and wants the bytes up to position `limit`.
+    /// How much of a read can be served without verification. The read starts at `offset` and extends to position `limit`.
     pub fn readable(&self, offset: Offset, limit: u32) -> Readable {
         let now = now();
         let written = self.written_from(now);

@@ -52,7 +52,7 @@ impl PartitionLog {
             bytes: headers().map(BatchHeader::size_in_bytes).sum(),
             duplicate: false,
         };
-        // An epoch that starts at the log end has no records here. The batches carry their own epochs.
+        // Drop an epoch that starts at the log end, because it has no records here. The appended batches carry their own epochs.
         self.epochs_dirty |= self.epochs.truncate_from_end(self.log_end);
         let mut pending = Pending::default();
         for batch in batches {

@@ -139,8 +139,7 @@ pub struct FlushesInFlight {
     cut_to: Option<Offset>,
     /// Shared by the journal parts created since the last truncation. `None` if there are none.
     stale: Option<Arc<AtomicBool>>,
-    /// The small files that these flushes sync, and whether they sync directories. A later flush may finish first, so it must sync the same files and
-    /// directories.
+    /// The small files that the flushes in progress sync. A later flush may finish first, so it must sync the same files and directories.
     small_files: Vec<Arc<dyn File>>,
     syncs_names: bool,
     /// Bytes given to the journal since the last flush of the files began.

@@ -63,7 +63,8 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Gives a complete future replica the state that its batches do not contain: epochs without records, and producers whose batches were deleted.
+    /// Copies the state that batches do not contain from `log` to this complete future replica: epochs without records, and producers whose batches were
+    /// deleted.
     pub fn take_state_of(&mut self, log: &PartitionLog) -> io::Result<()> {
         self.epochs = log.epochs.clone();
         self.epochs.truncate_from_start(self.log_start);

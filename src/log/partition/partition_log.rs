@@ -256,8 +256,8 @@ impl PartitionLog {
         &self.producers
     }
 
-    /// Removes idle producers. Timestamps come from clients and may be old, so a producer that has written since the previous call is kept.
-    /// Otherwise, its retry would be stored twice.
+    /// Removes idle producers. A producer that has written since the previous call is kept, however old its client's timestamps are. Otherwise its retry would
+    /// be stored twice.
     pub fn expire_producers(&mut self, silent_since: TimestampMs) {
         let checked_to = std::mem::replace(&mut self.expiry_checked_to, self.log_end);
         self.producers.expire_below(checked_to, silent_since);

@@ -222,7 +222,7 @@ impl PartitionLog {
         let last = self.segments.len().saturating_sub(1);
         for (at, segment) in self.segments.iter().enumerate() {
             let size = u64::from(segment.size());
-            // A segment that compaction has emptied is deleted with its neighbors.
+            // An empty segment is deleted only together with its neighbors, unless it is the active one.
             let is_fresh = size == 0 && at == last;
             if is_fresh || size > excess || self.end_of(at) > bound {
                 break;

@@ -129,7 +129,8 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Restarts an empty log at a batch that straddles its log end. The log start stays below the old end until it is set again.
+    /// Restarts an empty log at `batch`, the base offset of a batch that straddles the log end. The log start offset moves back too, so the caller must set it
+    /// again.
     pub(crate) fn begin_with(&mut self, batch: Offset) -> io::Result<()> {
         self.remove_manifest()?;
         let removed = std::mem::take(&mut self.segments);
@@ -139,7 +140,7 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Call this before another log takes this log's name.
+    /// Cancels all background work on this log. Call it before another log takes this log's name.
     pub(crate) fn is_out_of_use(&mut self) {
         self.cancel_epochs_in_flight();
         self.manifest.cancel_updates();

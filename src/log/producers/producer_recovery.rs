@@ -272,7 +272,7 @@ impl PartitionLog {
             epochs: &self.epochs,
             log_start: self.log_start,
         };
-        // A transaction may have begun long before the damage. The segments up to the newest snapshot were indexed correctly.
+        // Replay from the newest snapshot, because a transaction may have begun long before the damage. The earlier segments were indexed correctly.
         let newest = snapshots
             .load(self.log_end)?
             .map_or(self.log_start, |(_, offset)| offset);

@@ -411,8 +411,8 @@ impl ProducerEntry {
     ) -> Result<Checked, ProducerStateError> {
         self.check_epoch(batch)?;
         let bumped = matches!(origin, AppendOrigin::Marker { transaction_version } if transaction_version >= EPOCH_BUMPED_SINCE);
-        // A marker's epoch is one higher than that of its batches. An equal epoch means that the coordinator is retrying the marker, or that
-        // the producer's epochs are exhausted.
+        // With transaction version 2, a marker's epoch is one higher than that of its batches. An equal epoch is valid only if the coordinator is retrying the
+        // marker, or the producer's epochs are exhausted.
         let repeated = self.current_txn_first_offset.is_none()
             || batch.producer_epoch == ProducerEpoch(i16::MAX);
         if bumped && batch.producer_epoch == self.epoch && !repeated {

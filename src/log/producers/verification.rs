@@ -21,7 +21,7 @@ pub struct NewTransaction {
     pub producer_id: ProducerId,
     pub epoch: ProducerEpoch,
     pub base_sequence: i32,
-    /// Writing to a partition adds it to the transaction, and every transaction has its own epoch.
+    /// Whether the producer uses KIP-890: a write adds its partition to the transaction implicitly, and every transaction has its own epoch.
     pub joins: bool,
 }
 
@@ -29,7 +29,8 @@ pub struct NewTransaction {
 struct Verification {
     guard: VerificationGuard,
     epoch: ProducerEpoch,
-    /// The lowest sequence number that the producer has tried to write. If a later batch were appended first, this one could never be appended.
+    /// The lowest sequence number that the producer has tried to write. No later batch may be appended first, because the batch with this number would then be
+    /// rejected.
     lowest_sequence: i32,
     joins: bool,
     is_verified: bool,
@@ -115,7 +116,8 @@ impl Verifications {
 
     /// Ends the producer's verification once a transactional batch or a marker is appended.
     pub(crate) fn on_appended(&mut self, batch: &BatchHeader) {
-        // The previous transaction's marker has the epoch of the next transaction, whose verification may have started already.
+        // Keep the verification if this marker ends the previous transaction. That marker has the next transaction's epoch, and the verification is for the
+        // next transaction.
         let is_next = |known: &Verification| {
             known.joins && batch.is_control() && known.epoch == batch.producer_epoch
         };

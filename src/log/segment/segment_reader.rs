@@ -47,7 +47,7 @@ enum Missing {
         position: u64,
         len: u64,
     },
-    /// File names are not cached. Only the log knows the storage, and sets that field by calling `below`.
+    /// The directory entries of a segment's files are not cached. `storage` is `None` until the log sets it with `below`.
     Names {
         storage: Option<Arc<dyn Storage>>,
         segment: Offset,

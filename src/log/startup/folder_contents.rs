@@ -122,8 +122,8 @@ impl<'a> FolderContents<'a> {
         Ok(contents)
     }
 
-    /// The recovery point can be a minute old, so only the manifest shows which closed segments were flushed. If the manifest is lost, any of them
-    /// may hold acknowledged records.
+    /// Sets `durable_end`. The recovery point can be a minute old, so only the manifest shows which closed segments were flushed. If the manifest is lost, any
+    /// of them may hold acknowledged records.
     fn find_durable_end(&mut self, storage: &dyn Storage, open: &OpenLog) {
         let is_lost = !self.has_manifest_file && open.has_journal && self.is_dense;
         let end = match &self.manifest {

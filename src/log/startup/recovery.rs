@@ -264,7 +264,7 @@ impl<'a> OpeningLog<'a> {
     fn check_segments(&mut self, count: usize, end: Offset) -> io::Result<()> {
         self.restore_epochs(count)?;
         let (storage, contents) = (self.storage, &mut self.contents);
-        // A damaged manifest suggests more damage, and nothing else would reveal a missing transaction index.
+        // Check every segment if the manifest is damaged. More damage is likely, and nothing else would reveal a missing transaction index.
         let is_suspect =
             self.open.clean && contents.has_manifest_file && contents.manifest.is_none();
         for at in 0..count {

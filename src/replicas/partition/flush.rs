@@ -29,9 +29,10 @@ pub(crate) enum FlushStep {
 }
 
 impl Partition {
-    /// Collects the unflushed data for the flusher, or returns `None` if there is nothing to do. Uses the journal if the data is at most
-    /// `journal_bytes` and `by` is the flusher of the log's directory. `by` can be another flusher, because the log may have moved while it was
-    /// queued.
+    /// Collects the unflushed data for the flusher `by`, or returns `None` if there is nothing to do.
+    ///
+    /// The journal is used if the data is at most `journal_bytes` and `by` serves the log's directory. It may serve another directory if the log has moved
+    /// while it was queued.
     pub(crate) fn begin_flush(
         self: &Arc<Self>,
         by: Option<&Flusher>,

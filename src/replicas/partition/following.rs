@@ -291,9 +291,10 @@ impl Partition {
         })
     }
 
-    /// Called before a truncation that would remove committed records. That is legitimate only after an unclean election, which leaves no other
-    /// replica in the ISR or ELR. If this replica is in either, the leader's log must be wrong, and the truncation is refused. Any other replica
-    /// cannot tell, so it saves a copy of the records first.
+    /// Called before a truncation that would remove committed records.
+    ///
+    /// Only an unclean election justifies that, and it leaves no other replica in the ISR or ELR. A replica in either set therefore refuses the truncation. Any
+    /// other replica cannot tell whether it is justified, and saves a copy of the records first.
     fn before_losing_committed(&self, state: &mut State, end: Offset) -> Result<(), FollowError> {
         let (leader, high_watermark) = (state.leader.0, state.high_watermark);
         if state.health.may_lead() && !state.mirrors {

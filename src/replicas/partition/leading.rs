@@ -39,7 +39,7 @@ pub(super) struct Leading {
     changes: Arc<IsrChanges>,
     /// Follower fetches that are waiting for records.
     waiting: Vec<Arc<FetchWaiter>>,
-    /// The end offset of each append, and the total bytes up to it, which become readable when the high watermark reaches that offset.
+    /// The end offset of each append, with the total bytes appended up to it. Those bytes become readable when the high watermark reaches the offset.
     marks: VecDeque<(Offset, u64)>,
     /// Signaled when a follower's log start offset advances.
     low_watermark: watch::Sender<()>,

@@ -71,8 +71,8 @@ impl Partition {
             ReadError::NotCached(missing) => NotRead::NotCached(missing),
             ReadError::Io(error) => self.read_failed(&mut state, &error).into(),
         })?;
-        // Committed records stay valid under any leader. Only a leader's empty response to a consumer needs certain leadership, because it implies
-        // that there are no more records.
+        // Only an empty response to a consumer needs certain leadership, because it implies that there are no more records. Committed records stay valid under
+        // any leader.
         outcome.is_unsure = outcome.slice.is_none()
             && request.isolation != Isolation::LogEnd
             && state.leading.is_some()

@@ -82,7 +82,7 @@ impl State {
         };
         self.is_behind_tier = policy::is_behind_tier(&head, log.log_end_offset(), epoch_before);
         if !self.is_behind_tier {
-            // A former leader's high watermark had reached the head's log start offset, so this high watermark can be raised to it.
+            // Raise the high watermark to the head's log start offset. That is safe, because a former leader's high watermark had reached it.
             self.high_watermark = self.high_watermark.max(head.start);
             // This changes only memory, and cannot fail.
             let _ = self.log.delete_records_before(head.start);

@@ -25,8 +25,8 @@ impl State {
         (committed.leader == self.me).then_some(elected)
     }
 
-    /// Whether the followers have yet to confirm the log end. A restarted leader may have lost the end of its log, so until its followers have
-    /// fetched, it must not tell a client that the client's offset or sequence number is too high.
+    /// Whether the followers have yet to confirm the log end. A restarted leader may have lost the end of its log. Until they have fetched, it must not reject
+    /// a client's offset or sequence number as too high.
     pub(super) fn is_log_end_unconfirmed(&self) -> bool {
         let leading = self.replicated.as_ref();
         self.trust.is_in_doubt() && leading.is_some_and(|leading| !leading.replicas.is_confirmed())

@@ -269,9 +269,10 @@ impl Partitions {
         Err(last)
     }
 
-    /// Whether an empty log may be created and filled by replication. This requires that other replicas had every record that this replica may have
-    /// had, and that no offline directory can still hold its log. If none of the other replicas can lead any more, an unclean election may choose
-    /// this replica as a last resort.
+    /// Whether an empty log may be created and filled by replication.
+    ///
+    /// Other replicas must have had all of this replica's records, and no offline directory may still hold its log. If the other replicas later become unable
+    /// to lead, an unclean election may choose this one as a last resort.
     fn is_to_be_copied_again(&self, name: &TopicPartition, state: &PartitionState) -> bool {
         (state.leader != NodeId::NONE || state.emptied().contains(&self.me))
             && !state.isr.contains(&self.me)

@@ -313,7 +313,7 @@ impl Task {
         let tags = &mut request.unknown_tagged_fields;
         tags.insert(PIPELINE_TAG, DurableOffsets { fetch, offsets }.encode());
         let mut connection = self.connect().await?;
-        // The channel is unbounded, but the number of reports is not: each one needs a flush of records that were fetched before this request.
+        // The unbounded channel cannot grow without limit, because each report needs a flush of records that were fetched before this request.
         let (reports, queued) = mpsc::unbounded_channel();
         let answered = {
             let answer = connection.ask_with_notices(&request, queued);

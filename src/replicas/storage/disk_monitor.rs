@@ -220,8 +220,10 @@ impl Watchdog<'_> {
         }
     }
 
-    /// Closes client connections, so that clients move to the new leaders. A stuck write blocks its connection, and also blocks the metadata thread
-    /// once that thread needs the same partition. The node then loses its lease and is fenced, but cannot respond to its clients.
+    /// Closes client connections while a write is stuck, so that clients move to the new leaders.
+    ///
+    /// The write blocks its connection, and the metadata thread too once that thread needs the same partition. The node then loses its lease and is fenced, but
+    /// cannot tell its clients.
     fn release_clients(&mut self, now: Tick) {
         let replicas = self.replicas;
         let is_hanging = self.detectors.iter().any(StallDetector::is_hanging);

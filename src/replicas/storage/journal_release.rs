@@ -20,7 +20,7 @@ use dohle_log::FlushWork;
 
 /// The pause after each log, when there is time.
 const PAUSE: Duration = Duration::from_millis(2);
-/// Fill levels of the other journal file: all logs should be flushed by the first, and at the second the remaining logs are flushed at once.
+/// All logs should be flushed by the time that the other journal file is this full. At the next constant's level, the remaining logs are flushed at once.
 const DONE_AT_PERCENT: u64 = 50;
 const HURRY_AT_PERCENT: u64 = 75;
 /// If flushing falls behind by 1/BEHIND_SHARE of all logs, it cannot catch up one log at a time, so the rest are synced together.

@@ -341,8 +341,8 @@ impl Run<'_> {
     fn clean(&self) -> Result<CleanerStats, CleanError> {
         let _unfinished = Unfinished(self.partition);
         let dir = self.partition.dir();
-        // Checkpoint the recovery point first. Above the recovery point, crash recovery interprets an offset gap between two segments as data lost
-        // from the end of the first. That must not happen to the gaps that cleaning leaves.
+        // Checkpoint the recovery point first. Cleaning leaves offset gaps between segments, and crash recovery would mistake such a gap above the recovery
+        // point for lost data.
         let partitions = &self.cleaner.partitions;
         if !partitions.checkpoint_dir(CheckpointKind::RecoveryPoint, dir.path()) {
             return Err(CleanError::Aborted);

@@ -20,7 +20,7 @@ type Targets = BTreeMap<(String, TopicPartition, i64), i64>;
 pub(super) struct GroupPromotion {
     /// The groups of the current round.
     groups: BTreeMap<String, GroupOffsets>,
-    /// The offset to wait for. It is fixed when first seen, because the end of a log that is being written keeps moving.
+    /// The offsets to wait for. Each is fixed when first seen, because the end of a log that is being written keeps moving.
     targets: Targets,
 }
 
@@ -60,7 +60,7 @@ impl Step for GroupPromotion {
                 }
                 let partitions = self.groups.values().flat_map(|group| group.source.keys());
                 let topics: BTreeSet<&str> = partitions.map(|it| &*it.topic).collect();
-                // The ends are read after the offsets, so a valid offset is never beyond them.
+                // Read the log ends after the group offsets, so that a valid offset is never beyond them.
                 Action::Query(Query::Ends(topics.into_iter().map(str::to_owned).collect()))
             }
             Response::Ends(ends) => self.on_ends(&ends, context),

@@ -32,7 +32,7 @@ pub struct Elections {
     unclean: Repeated,
     /// The maximum number of preferred elections per command. Other commands can run between two such commands.
     at_once: u32,
-    /// During a round of preferred elections: how many partitions were not led by their preferred replica before the last command.
+    /// The number of partitions that their preferred replica did not lead before the last command. `None` between rounds of preferred elections.
     away: Option<usize>,
 }
 

@@ -202,7 +202,7 @@ impl Entry<'_> {
         other: &BrokerRegistration,
         image: &MetadataImage,
     ) -> Result<(), ConnectionError> {
-        // A registration that is missing or belongs to the previous process is about to be replaced by one with this process's key.
+        // Treat a missing registration as having a key. This process is about to register its key, which also replaces that of a previous process.
         let is_registered = image.broker(me).is_none_or(|own| own.process_key.is_some());
         let known = KnownKeys {
             own: is_registered,

@@ -161,8 +161,9 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Whether this is the state that a leader has been writing, rather than one that was reset or reinitialized. `stored` is the number of
-    /// offsets that the leader has stored as complete, including those below its start offset. `start` is the leader's start offset.
+    /// Whether this stored state is still the one that a leader has been writing, and has not been reset or reinitialized.
+    ///
+    /// `start` is the leader's start offset. `stored` is the number of offsets that the leader has stored as complete, including those below `start`.
     pub fn is_of(&self, state_epoch: i32, stored: i64, start: i64) -> bool {
         let has_all = match (self.start_offset, self.complete) {
             (-1, _) => stored == -1,
@@ -298,8 +299,8 @@ impl ShareCoordinatorShard {
         let interval_ms = self.config.cold_snapshot_interval_ms;
         let is_cold =
             |state: &ShareState| now.wall.0.saturating_sub(state.written.0) >= interval_ms;
-        // If all share partitions are idle, new snapshots gain nothing. A count of zero updates does not prove idleness, because an active share
-        // partition may have written only snapshots, so check the last write time too.
+        // Write no snapshots if all share partitions are idle, because nothing would be gained. Check the last write time as well as the update count: an
+        // active share partition that writes only snapshots also has zero updates.
         let mut states = hard.iter();
         if states.all(|(_, state)| state.updates == 0 && is_cold(state)) {
             return ShareDecision::default();
@@ -389,8 +390,8 @@ impl ShareCoordinatorShard {
                         "The last offset of a state batch is less than its first offset.",
                     ));
                 }
-                // A lower start offset means that the leader abandoned this write and later writes overtook it. Keep the stored start offset, because
-                // the state of the records between the two offsets is gone.
+                // Never lower the start offset, because the state of the earlier records is gone. Such a write was abandoned by the leader, and later writes
+                // have overtaken it.
                 let (start_offset, complete) =
                     match (0..state.start_offset).contains(&write.start_offset) {
                         true => (state.start_offset, state.complete),
@@ -464,8 +465,8 @@ fn initial_state(
     }
 }
 
-/// The count of completed records to store. A leader stores its initial start offset without a count and without batches, and may retry that write.
-/// Such a write marks the share partition as unused.
+/// The count of completed records to store. A leader's initial write, which it may retry, has a start offset but no count and no batches. It marks the share
+/// partition as unused.
 fn count_to_store(state: &ShareState, write: &Write) -> i32 {
     let is_unused = state.start_offset == -1 || state.complete == COMPLETE_UNUSED;
     let is_initial = write.complete == COMPLETE_UNKNOWN && write.batches.is_empty();
@@ -475,8 +476,8 @@ fn count_to_store(state: &ShareState, write: &Write) -> i32 {
     }
 }
 
-/// The count of completed records to report. Kafka 4.1 stored no count. If such a state has no batches, its count is reported as 0, so that only an
-/// unused share partition has neither a count nor batches.
+/// The count of completed records to report. Only an unused share partition may be reported with neither a count nor batches. Kafka 4.1 stored no count, so its
+/// states without batches get the count 0.
 fn count_to_report(state: &ShareState) -> i32 {
     match state.complete {
         COMPLETE_UNUSED => COMPLETE_UNKNOWN,

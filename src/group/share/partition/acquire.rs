@@ -95,7 +95,7 @@ impl SharePartition {
             return;
         }
         self.admit(last);
-        // An acquired record is left to its member.
+        // Do not archive a record that a member has acquired.
         self.runs.change(first, last, |_, _, record| {
             if record.is_available() {
                 record.state = RecordState::Is(DeliveryState::Archived);

@@ -129,8 +129,8 @@ pub struct SharePartition {
     in_flight_batches: Runs<i64>,
     /// The changes since the last call of `take_write`.
     unsent: Vec<StateBatch>,
-    /// `stored` is the number of offsets stored as complete, and `sent` is that number in the last write. `stored` is `None` if nothing is stored, in
-    /// which case another leader would start at a different offset.
+    /// The number of offsets that are stored as complete. `sent` is the same number as of the last write. `None` if nothing is stored yet, in which case
+    /// another leader would start at a different offset.
     stored: Option<i64>,
     sent: i64,
     next_write: u64,

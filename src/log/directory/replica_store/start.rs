@@ -106,13 +106,12 @@ impl ReplicaStore {
         }
         let there: HashSet<_> = logs.iter().map(|one| one.log.topic_partition()).collect();
         let gone = found.committed().filter(|(name, _)| !there.contains(name));
-        // After a crash, the name may belong to another topic by now, so keep the entry only if it has a topic fingerprint.
+        // Remember the missing logs. After a crash, keep only those with a topic fingerprint, because the name may belong to another topic by now.
         let gone = gone.map(|(name, at)| (name.clone(), (*at, found.fingerprint(&name.topic))));
         *self.vanished.lock() = gone
             .filter(|(_, (_, topic))| clean || topic.is_some())
             .collect();
-        // If a log ends below its checkpointed high watermark, rewrite that checkpoint. This startup handles the short log, and the next startup must
-        // not handle it again, whatever is decided in between.
+        // Rewrite the high watermark checkpoint if a log ends below it. This startup handles the short log, and the next one must not handle it again.
         let is_any_short = logs.iter().any(FoundLog::is_short);
         for kind in CheckpointKind::ALL {
             let is_due = kind == CheckpointKind::RecoveryPoint && !clean

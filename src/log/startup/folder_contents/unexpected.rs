@@ -100,8 +100,10 @@ impl FolderContents<'_> {
         }
     }
 
-    /// The first leader epoch begins at the log start. If the first segment begins later, the earlier segments are lost, or retention deleted them
-    /// just before a crash. The log start offset stays unchanged until the other replicas have responded.
+    /// Adds a suspected gap if the first segment begins after the first leader epoch, which begins at the log start.
+    ///
+    /// The earlier segments are lost, or retention deleted them just before a crash. The log start offset stays unchanged until the other replicas have
+    /// responded.
     fn add_lost_beginning(&mut self, dir: &Arc<Path>, entries: &[DirEntry], open: &OpenLog) {
         let Some(mut end) = self.segments.first().map(LogSegment::base_offset) else {
             return;
@@ -126,7 +128,7 @@ impl FolderContents<'_> {
         if was_deleted || self.segments.iter().all(|segment| segment.size() == 0) {
             return;
         }
-        // The remaining files show where the lost segments began. A single segment might not be able to cover all of their offsets.
+        // Add one segment for each index or snapshot file that remains, because the relative offsets of a single segment might not span the whole gap.
         let mut bases = offsets_in_names(entries, ".index");
         bases.extend(offsets_in_names(entries, ".snapshot"));
         while start < end {

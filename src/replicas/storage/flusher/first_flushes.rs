@@ -19,7 +19,7 @@ pub(super) struct FirstFlushes(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The addresses of the partitions that are waiting or being flushed. A thread is in `flush` while this is not empty.
+    /// The partitions that are waiting or being flushed, identified by memory address. A thread is in `flush` while this set is not empty.
     here: HashSet<usize>,
     waiting: Vec<Arc<Partition>>,
     /// Partitions that were appended to meanwhile.

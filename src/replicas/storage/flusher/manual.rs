@@ -26,7 +26,7 @@ pub struct FlusherByHand {
 impl FlusherByHand {
     /// The journal files are created immediately.
     pub fn new(flusher: Arc<Flusher>) -> io::Result<Self> {
-        // Otherwise the recorded samples would accumulate forever.
+        // Process the recorded metric samples, which would otherwise accumulate forever.
         METRICS.run_upkeep();
         let journal = flusher.journal.clone();
         let mut journaling = journal.map(|journal| Journaling::new(journal, &METRICS));
