@@ -27,7 +27,7 @@ const LEAST_OF_QUEUE: f64 = 0.2;
 const REPLY_OF_QUEUE: f64 = 0.1;
 /// The initial pace, as a fraction of the application's rate.
 const MARGIN: f64 = 0.9;
-/// The time in which the pace doubles. It grows with the cube of the time: by 4% in ten seconds, and ninefold in a minute.
+/// The time in which the pace doubles. The pace grows with the cube of the elapsed time: by 4% in ten seconds, and ninefold in a minute.
 const DOUBLES_AFTER_MS: f64 = 30_000.0;
 /// The doubling time of a client's first pace, which is usually too low, because the application competed with the decoding of the burst.
 const FIRST_DOUBLES_AFTER_MS: f64 = 8_000.0;
@@ -85,7 +85,7 @@ impl Burst {
             consumed / end.0.saturating_sub(at.0).max(1) as f64
         };
         let [marked, _] = self.marks;
-        // Assume that at least a quarter of the burst was consumed. A burst that barely fills the queue has shared it with bursts from other brokers.
+        // Assume that at least a quarter of the burst was consumed. A burst may seem too small for that if other brokers have filled part of the queue.
         since((self.began, 0.0), self.bytes / 4.0).max(since(marked, 0.0))
     }
 
@@ -186,7 +186,7 @@ impl Pace {
         let cycle_ms = now.0.saturating_sub(burst.began.0);
         let reached = burst.bytes / cycle_ms as f64;
         if burst.bytes <= queue_bytes * LEAST_OF_QUEUE {
-            // The client pauses after a paced response just as after a full one.
+            // The client pauses even after a small burst, so pacing does not prevent its pauses. Stop pacing if it has lowered the throughput.
             if self.limit.is_some_and(|limit| reached < limit.unpaced_rate) {
                 self.leave_alone(now);
             }

@@ -59,7 +59,7 @@ pub struct Replicas {
     partition_epoch: i32,
     /// The controller must be notified once all in-sync replicas acknowledge only flushed records.
     is_proof_due: bool,
-    /// The ISR that was requested from the controller and, as far as this broker knows, may have been granted.
+    /// The ISR that was requested from the controller, and may have been committed already.
     pending_isr: Option<NodeList>,
     /// The controller's response is pending.
     is_awaited: bool,
@@ -315,9 +315,10 @@ impl Replicas {
             .map_or(leader_start, |low| low.min(leader_start))
     }
 
-    /// The ISR to request, with each follower's broker epoch, or `None` if no change is needed or a response is pending. `may_join` returns whether
-    /// the controller would accept a follower. A request with an unknown outcome is always followed by another, whose response determines the outcome
-    /// of both.
+    /// The ISR to request, with each follower's broker epoch. `None` if no change is needed or a response is pending. `may_join` returns whether the controller
+    /// would accept a follower.
+    ///
+    /// After a request with an unknown outcome, another is always sent. Its response settles both.
     pub fn wanted_isr(
         &self,
         log: LeaderLog,
@@ -396,8 +397,8 @@ impl Replicas {
     }
 }
 
-/// Whether the controller awaits confirmation that the ISR acknowledges only flushed records. The leader cannot give it while there are eligible
-/// leader replicas, because they are down.
+/// Whether the leader should confirm to the controller that the ISR acknowledges only flushed records. It cannot while there are eligible leader replicas,
+/// because they are down and may hold unflushed records.
 fn is_proof_due(state: &PartitionState) -> bool {
     state.volatile && state.elr().is_empty()
 }

@@ -85,8 +85,8 @@ impl Promotion {
             .ok()?;
         let here = checkpoint.offset;
         let is_ours = match checkpoint.leader_epoch {
-            // Release 0.1 wrote this checkpoint, so it has no fingerprint. An earlier promotion at the same offset cannot have added records to the
-            // source.
+            // Release 0.1 wrote this checkpoint, so it has no fingerprint. It is still ours unless an earlier promotion could have written it, and such a
+            // promotion cannot have added records to the source.
             ..0 => self.is_first || there > self.own_from || here == self.own_from,
             found => found == self.fingerprint || found == self.unmarked_fingerprint,
         };
@@ -117,8 +117,8 @@ pub fn sequence(own_from: i64, written: Written) -> i32 {
     i32::try_from(count).unwrap_or(0)
 }
 
-/// Whether the source has records after `written`. They must be compared with the local records before more are sent. The source would not reject a
-/// batch that follows another producer's records, because it counts sequence numbers per producer.
+/// Whether the source has records after `written`. If so, they must be compared with the local records before more are sent. The source counts sequence numbers
+/// per producer, so it would not reject a batch that follows another producer's records.
 pub fn has_unknown_records(written: Written, source_end: i64) -> bool {
     source_end > written.there
 }
@@ -166,8 +166,10 @@ pub enum Translation {
     CountTo(Written),
 }
 
-/// Translates a group's local `offset`. `last` is its previous translation. Compaction removes records from a count, so counting forward
-/// makes the group repeat records, while counting backward would make it skip them.
+/// Chooses how to translate a group's local `offset` to the source. `last` is the group's previous translation.
+///
+/// In a compacted partition, a count of records may be too low. Counting forward then only makes the group repeat records, whereas counting backward would make
+/// it skip some.
 pub fn translation(
     offset: i64,
     (own_from, written): (i64, Written),

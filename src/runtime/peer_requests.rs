@@ -16,9 +16,9 @@ use crate::peers::broker_connection::ConnectionError;
 use dohle_base::types::NodeId;
 use dohle_protocol::messages::DescribeClusterRequest;
 
-/// The tag of all requests that have none of their own. Its value starts with a line that contains `PeerRequest::NAME`.
+/// The tagged field for every request that is not in `OWN_TAGS`. The first line of its value is `PeerRequest::NAME`.
 const SHARED_TAG: i32 = 9446;
-/// The requests that have a tag of their own, in which other releases expect them. A new request needs no entry.
+/// The requests that keep their own tag, because other releases expect them there. A new request needs no entry.
 const OWN_TAGS: [(&str, i32); 1] = [("schema.registry", 9445)];
 
 type TaggedFields = BTreeMap<i32, Bytes>;
@@ -128,7 +128,7 @@ fn encode_request<R: PeerRequest>(request: &R) -> TaggedFields {
         field.extend_from_slice(R::NAME.as_bytes());
         field.push(b'\n');
     }
-    // The receiver treats an empty request as unsupported.
+    // If serialization fails, send an empty request, which the receiver treats as unsupported.
     field.extend(serde_json::to_vec(request).unwrap_or_default());
     [(tag, field.into())].into()
 }

@@ -40,7 +40,7 @@ pub async fn node(config: BrokerConfig) -> Arc<Node> {
     node_with(config, Metrics::new([]).unwrap()).await
 }
 
-/// A registered node 1, whose partitions follow its metadata.
+/// Starts and registers node 1. Its partitions follow its metadata.
 pub async fn node_with(config: BrokerConfig, metrics: Metrics) -> Arc<Node> {
     start(config, metrics, Hooks::default()).await
 }

@@ -246,7 +246,7 @@ impl Authorizer {
         operation: Operation,
         resource: ResourceType,
     ) -> bool {
-        // Like Kafka, first try a name that no resource has.
+        // Like Kafka, first try a name that no resource has. That covers the cases in which every name is allowed.
         self.allows(acls, requester, operation, (resource, "hardcode"))
             || self.judge(requester, operation, |request, _| {
                 acls.allows_any_with_groups(request, requester.principal.groups(), resource)

@@ -105,7 +105,7 @@ fn names(certificate: &X509Certificate<'_>) -> Vec<Name> {
     all
 }
 
-/// `subjectAltName`
+/// The entries of `subjectAltName`.
 fn other_names<'c, 'a>(certificate: &'c X509Certificate<'a>) -> &'c [GeneralName<'a>] {
     let others = certificate.subject_alternative_name().ok().flatten();
     others.map_or(&[], |others| &others.value.general_names)

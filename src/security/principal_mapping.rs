@@ -170,7 +170,8 @@ impl Grammar {
         })
     }
 
-    /// If the pattern has groups, a reference such as `$7` to a missing group is literal text, unless its leading digits name an existing group.
+    /// Escapes references to missing groups, such as `$7`, so that they are literal text. A reference is kept if its leading digits name an existing group, or
+    /// if the pattern has no groups.
     fn with_literal_references(&self, replacement: &str, groups: usize) -> String {
         let mut marked = replacement.to_owned();
         let references = self.reference.find_iter(replacement);

@@ -29,8 +29,7 @@ const MIN_INTERVAL_MS: u64 = 100;
 /// After this fraction of the backup interval, a new leader starts its backup, and a failed backup is retried.
 const TICKS_PER_INTERVAL: u32 = 10;
 const MAX_TICK: Duration = Duration::from_secs(30);
-/// The cleanup of the backups of deleted topics and inactive brokers is repeated for this many rounds, because an upload can complete after the
-/// deletion.
+/// How many rounds repeat the cleanup for a deleted topic or an inactive broker. One is not enough, because an upload can complete after the deletion.
 const PURGE_ROUNDS: u32 = 3;
 
 /// For each part of the backup that this broker writes, the time up to which it is current.
@@ -89,7 +88,7 @@ pub(crate) struct Backup {
     store: Arc<Store>,
     status: Arc<BackupStatus>,
     tick: Duration,
-    /// The time after which a round is due. It is shorter than the interval by one tick, the time that it may take to notice.
+    /// The time between two rounds. It is one tick shorter than the backup interval, because it may take a tick to notice that a round is due.
     period: Duration,
 }
 

@@ -93,7 +93,7 @@ fn problem(node: &Node, topic: &str, key: TierKey, kind: ProblemKind, detail: St
     }
 }
 
-/// Without a status, the problem concerns only the backup.
+/// The problem of a read-only bucket. Without a tier `status`, it concerns only the backup.
 fn read_only_problem(
     node: &Node,
     key: TierKey,

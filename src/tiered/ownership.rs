@@ -273,7 +273,7 @@ impl Environment for Claimant<'_> {
                 ErrorCode::InvalidUpdateVersion => Err(Refusal::Conflict),
                 _ => Err(Refusal::Unavailable),
             },
-            // A controller of the previous release interprets the command as a config change.
+            // A controller of the previous release mistakes the command for a config change, and sends that kind of reply.
             Ok(Ok(_)) => Err(Refusal::Unsupported),
             _ => Err(Refusal::Unavailable),
         }

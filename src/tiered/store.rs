@@ -106,8 +106,8 @@ impl Store {
         }
     }
 
-    /// Call this before a listing, which would create a missing directory. That also covers writes, because a broker lists the claims before it
-    /// writes anything.
+    /// Checks that the directory of a `file://` store exists. Call this before a listing, which would create a missing directory. Writes need no call, because
+    /// a broker lists the claims before it writes anything.
     async fn locate(&self) -> Result<(), TierError> {
         let gate = self
             .gate

@@ -320,7 +320,7 @@ impl<E: Environment> Round<'_, E> {
         self.verify_list(&stored).await?;
         let (revision, list) = (self.head.revision, stored.summary);
         if let Err(error) = self.commit(TierChange::Publish { revision, list }).await {
-            // Delete the objects here. If this broker was paused, the purge of the deleted topic may have finished long ago.
+            // Delete the uploaded objects of a deleted topic here. If this broker was paused, the topic's purge may have finished long ago.
             if error.kind == ErrorKind::TopicDeleted {
                 let keys =
                     |one: &Segment| layout::segment_keys(&self.head.directory, one.start, one.id);
@@ -488,7 +488,7 @@ impl<E: Environment> Round<'_, E> {
         if self.is_list_stale() || !self.sweep_until(None).await? {
             return Ok(());
         }
-        // No upload of this round is in progress. A new revision ensures that no other upload can be published either.
+        // Publish the same list under a new revision. No earlier upload can then be published, so the sweep may delete all unlisted objects.
         let (revision, list) = (self.head.revision, self.head.list);
         self.commit(TierChange::Publish { revision, list }).await?;
         self.sweep_until(None).await.map(drop)

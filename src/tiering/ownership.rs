@@ -127,7 +127,7 @@ impl View<'_> {
             token,
             ..Claim::default()
         };
-        // A cluster that has only moved its files gets no margin, because the previous release ignores the zxid offset.
+        // Add no margin if the last claim is this cluster's own, as after moving its files. The previous release ignores the zxid offset.
         let margin = match owner.claim.is_some_and(|found| own.has_announced(found)) {
             true => 1,
             false => ZXID_MARGIN,

@@ -60,8 +60,8 @@ impl SweepSchedule {
     }
 }
 
-/// Fails if the bucket has a list of a later revision than `head`, although this broker is still the leader. The metadata is then older than the
-/// bucket, and any further revision would turn the newer segments into garbage.
+/// Fails if the bucket has a list of a later revision than `head`, although this broker is still the leader. The metadata is then older than the bucket, and
+/// publishing another revision would make a sweep delete the newer segments.
 pub async fn check_bucket(env: &impl Environment, head: &TierHead) -> Result<(), TierError> {
     let newest = newest_revision(env, &head.directory).await?;
     // Fetch the current head with a command that changes nothing, but fails if there is a new leader.

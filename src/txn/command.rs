@@ -88,8 +88,8 @@ pub struct Marker {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WrittenMarker {
     pub transaction: TransactionKey,
-    /// The marker's coordinator epoch. A result for an earlier coordinator's marker must not be counted for this coordinator's marker, which may
-    /// still be in flight.
+    /// The marker's coordinator epoch. It keeps the result of an earlier coordinator's marker from being counted for the current one, which may still be in
+    /// flight.
     pub coordinator_epoch: i32,
     pub partitions: Vec<(TopicPartition, ErrorCode)>,
 }

@@ -119,8 +119,8 @@ impl TransactionMetadata {
         self.epoch >= LAST_EPOCH
     }
 
-    /// Whether the last transition replaced this producer's id because it predates a cluster link or a restore. `last_epoch` is the epoch that the
-    /// producer had then. An instance with any other epoch is fenced.
+    /// Whether the last transition replaced this producer id because it predates a cluster link or a restore. The epoch must be `last_epoch`, which the
+    /// producer had at that time; other instances are fenced.
     pub(crate) fn has_just_replaced(
         &self,
         (producer_id, epoch): (ProducerId, ProducerEpoch),

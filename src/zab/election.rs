@@ -117,8 +117,8 @@ impl Election {
         Outcome::Nothing
     }
 
-    /// Adopts a later round from any node, even one without a vote. The sender may count this node as a voter although this node does not count the
-    /// sender. The sender then needs this node's vote in the sender's round.
+    /// Adopts a later round from any node, even a non-voter. The sender may have a different configuration in which it needs this node's vote, and that vote
+    /// counts only in the sender's round.
     fn on_looking(&mut self, me: NodeId, from: NodeId, round: u64, vote: Option<Vote>) -> Outcome {
         if round < self.round {
             return Outcome::Reply;

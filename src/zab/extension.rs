@@ -106,8 +106,8 @@ impl Peer {
         if self.digests.is_none() {
             return;
         }
-        // A damaged node cannot be a candidate. It reports an empty position, so that no other node waits for a candidate that has reached its real
-        // one.
+        // A damaged node cannot be a candidate. It reports an empty position, because other nodes would otherwise wait for a candidate that has reached the
+        // real one.
         let position = match self.is_damaged() {
             true => Position::default(),
             false => self.position(),

@@ -239,7 +239,7 @@ impl Peer {
         following.stage = FollowingStage::EpochAccepted;
         let leader = following.leader;
         if self.is_overruled(epoch) && !self.is_new() {
-            // Until this node has that leader's history, it must not vote for any other node.
+            // Remember the standalone leader. Until this node has that leader's history, it must not vote for any other node.
             self.remember_rival(leader);
         }
         let mut promised = epoch > accepted;

@@ -194,9 +194,10 @@ impl Situation<'_> {
         }
     }
 
-    /// Decides for a node that already belongs to a cluster. In two cases, the node first checks whether the configured peers belong to a different
-    /// cluster. A sole voter checks, because it would become the leader immediately. A node whose disk has none of the configured addresses checks,
-    /// because clients would treat it as part of those peers' cluster.
+    /// Decides for a node that already belongs to a cluster.
+    ///
+    /// In two cases, the node first checks whether the configured peers belong to a different cluster: if it is the only voter, because it would lead
+    /// immediately; and if its disk has none of the configured addresses, because clients would take it for a member of the peers' cluster.
     fn decide_member(&self, ours: Option<&str>, voters: &Voters) -> Decision {
         let is_alone = voters.len() == 1 && voters.contains(self.node);
         let asks = is_alone || are_strangers(self.named, voters);

@@ -377,8 +377,10 @@ impl Peer {
         sessions_end.map_or(deadline, |end| end.min(deadline))
     }
 
-    /// When the next sessions expire, unless their nodes are heard from. Nodes that lose power together miss the same pings, so their sessions all
-    /// expire when the last one does. Otherwise each node would take over the partitions of the previous one, although it is down too.
+    /// When the next sessions expire, unless their nodes are heard from.
+    ///
+    /// Nodes that lose power together miss the same pings, so their sessions expire together, with the last one. Otherwise each node would take over the
+    /// partitions of the previous one, although it is down too.
     pub(crate) fn sessions_end(&self, leading: &Leading) -> Option<Tick> {
         let timeout_ms = self.settings.session_timeout_ms as i64;
         let ping_ms = self.settings.ping_interval_ms as i64;

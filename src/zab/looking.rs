@@ -70,8 +70,10 @@ impl Peer {
         self.consider_verdict();
     }
 
-    /// Whether this node may lead. It must be a voter, or a former voter whose removal may not be committed yet. If no other log has the removal,
-    /// only this node can lead and commit it. The previous configuration then applies, because it was committed when the newest was proposed.
+    /// Whether this node may lead. It must be a voter, or a former voter whose removal may not be committed yet.
+    ///
+    /// If no other log has the removal, only this node can lead and commit it. The previous configuration then applies, because it was committed before the
+    /// removal was proposed.
     fn may_lead(&self) -> bool {
         let newest = self.configurations.newest_zxid();
         let before = Zxid(newest.0.saturating_sub(1));
@@ -203,8 +205,8 @@ impl Peer {
         }
         let followers = self.early_infos.keys().copied();
         if self.may_lead() && !self.awaits_voters() && self.is_quorum(followers.chain([self.id])) {
-            // A quorum has already chosen this node under its own configuration, so start leading. Those nodes may never hear of the candidate that
-            // this node prefers and is waiting for.
+            // Lead if a quorum of this node's configuration already follows it. Those nodes may never hear of the better candidate that this node is waiting
+            // for.
             self.lead();
             return;
         }
@@ -252,7 +254,7 @@ impl Peer {
 
     fn decide(&mut self, candidate: NodeId) {
         if !self.may_support(candidate) {
-            // Since the verdict, another node's report has raised the position that a candidate must have reached.
+            // Start over if the candidate no longer qualifies. A report since the verdict may have raised the position that it must have reached.
             self.elect();
         } else if candidate == self.id {
             self.lead();

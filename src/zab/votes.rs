@@ -71,9 +71,10 @@ impl Peer {
         }
     }
 
-    /// Handles an interrupted bootstrap. The peer has the cluster's first proposal, but this node has started a later epoch without it, so the
-    /// proposal was never committed. The peer cannot lead this node, so this node treats it as new instead of waiting for it as a cluster member. The
-    /// same applies to a leader that stepped down before its first proposal.
+    /// Handles an interrupted bootstrap, after which `node` counts as new instead of as a cluster member to wait for.
+    ///
+    /// The peer has the cluster's first proposal, but this node has started a later epoch without it, so the proposal was never committed and the peer cannot
+    /// lead. The same applies to a leader that stepped down before its first proposal.
     pub(crate) fn learn_of_false_start(&mut self, node: NodeId, vote: Vote) {
         let has_no_claim = vote.current_epoch < self.epochs.current || vote.last_zxid == Zxid::ZERO;
         let is_passed_over = vote.candidate == node && has_no_claim;
@@ -181,8 +182,7 @@ impl Peer {
         let cluster = self.cluster_id.as_deref();
         let mut answers = self.answers.clone();
         if self.votes_alone() {
-            // Ignore the peers that have not reported their leader yet. This node would otherwise lead immediately, alongside the leader that those
-            // peers follow.
+            // A sole voter waits until each connected peer has reported its leader. It would otherwise lead immediately, alongside that leader.
             answers.retain(|node, _| !self.unheard.contains(node));
         }
         let own = if self.is_new() {

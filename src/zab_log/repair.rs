@@ -148,8 +148,8 @@ struct Quarantine<'a> {
 }
 
 impl<'a> Quarantine<'a> {
-    /// Creates a quarantine directory, and deletes the oldest ones beyond the limit. While an earlier loss is unresolved, the oldest may hold the
-    /// last copy of some changes, so the newest are deleted instead.
+    /// Creates a quarantine directory, and deletes the oldest ones beyond the limit. If an earlier loss is unresolved, it deletes the newest instead, because
+    /// the oldest may hold the last copy of some changes.
     fn create(
         storage: &'a dyn Storage,
         dir: &'a Path,

@@ -75,8 +75,8 @@ impl Follower {
         std::mem::replace(&mut self.log_start, fetch.log_start) != fetch.log_start
     }
 
-    /// Combines the durable offset in a fetch with the flush reports for that fetch. A waiting fetch is processed again when it wakes up, which must
-    /// not undo those reports.
+    /// The follower's durable offset: the one listed in its fetch, or a later one from a flush report for that fetch. A waiting fetch is processed again when
+    /// it wakes up, and must not undo the reports that arrived meanwhile.
     fn with_reports(&mut self, listed: Durable) -> Offset {
         let early = self.early_report.take();
         let early = early.filter(|report| report.fetch == listed.fetch);

@@ -59,7 +59,7 @@ pub(super) fn parse(
     }
     parser.is_strict = strictness == Strictness::New;
     parser.schema.root = parser.document(text)?;
-    // Printing moves a definition to its first use, and the printed text must parse again.
+    // Check that the canonical text parses again. Printing moves each definition to its first use, which can nest types more deeply.
     if parser.has_forward_reference || !dependencies.is_empty() {
         let canonical = print::print(&parser.schema, print::Form::Canonical);
         if print::depth(&parser.schema) > MAX_DEPTH

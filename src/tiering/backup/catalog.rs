@@ -44,8 +44,8 @@ pub struct PartitionBackup {
 impl Catalog {
     /// `cluster` is the cluster's directory. Sends two requests per broker, and three listings.
     pub async fn load(store: &impl BackupStore, cluster: &str) -> Result<Self, TierError> {
-        // The order of these requests matters: it ensures that objects of format 1 cannot be superseded unnoticed, and that the listing has the packs
-        // of all loaded indexes.
+        // The order of these requests matters. It keeps objects of format 1 from being superseded unnoticed, and ensures that the pack listing includes the
+        // packs of all loaded indexes.
         let directories = store.directories(&super::directory(cluster)).await?;
         let (indexes, packs) = (index_directory(cluster), pack_directory(cluster));
         let keys = list_all(store, &indexes).await?;

@@ -19,8 +19,7 @@ use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestam
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{Batches, stored_prefix};
 
-/// The revision is advanced by this much, so that a former owner of the directory that is still running can never reach the restored revision. That
-/// owner therefore notices the takeover.
+/// A restore advances the revision by this much. A former owner that is still running can then never reach the restored revision, and so notices the takeover.
 const SKIPPED_REVISIONS: u64 = 1 << 32;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]

@@ -93,7 +93,8 @@ impl Listing {
         Ok(self.newest())
     }
 
-    /// Never returns the newest claim, because a concurrent listing can miss both a claim that is being written and one that is being deleted.
+    /// Removes and returns the keys of all claims but the newest. The newest must stay, because a concurrent listing could miss both the claim that is being
+    /// written and the one that is being deleted.
     pub(super) fn take_superseded(&mut self, cluster: &str) -> Vec<String> {
         let superseded = self.claims.drain(..self.claims.len().saturating_sub(1));
         superseded.map(|claim| key(cluster, claim)).collect()
