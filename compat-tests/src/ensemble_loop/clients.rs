@@ -172,7 +172,7 @@ impl Seen {
             Ok(REQUEST_TIMED_OUT | NOT_CONTROLLER | KAFKA_STORAGE_ERROR) | Err(_) => {
                 self.unknown += 1
             }
-            // The request was applied twice, or an acknowledged change was lost.
+            // Any other error means that the request was applied twice, or that an acknowledged change was lost.
             Ok(code) => self
                 .wrong
                 .push(format!("{what} {name} by node {node}: error {code}")),

@@ -32,7 +32,7 @@ fn every_link_leads_somewhere() {
     let mut broken = Vec::new();
     for (name, text) in pages().unwrap() {
         let page = root().join(&name);
-        // Every second part is code, in which brackets do not form a link.
+        // Remove the code spans, in which brackets do not form a link.
         let prose: String = text.split('`').step_by(2).collect();
         for rest in prose.split("](").skip(1) {
             let target = rest.split(')').next().unwrap();

@@ -198,8 +198,8 @@ impl Generator {
         }
     }
 
-    /// Refers to a defined type. Avoids the two kinds of reference to an enclosing record on which Java's parser fails: one with a default, and one
-    /// to a name without a namespace from inside a namespace.
+    /// Refers to a defined type. Java's parser fails on a reference to an enclosing record if it has a default, or if it names a record without a namespace
+    /// from inside a namespace. Both cases are avoided.
     fn reference(&self, place: &str, namespace: &str) -> (String, &'static str) {
         let name = &self.defined[self.choose(place, "target", self.defined.len())];
         let simple = name.rsplit('.').next().unwrap_or_default();

@@ -104,7 +104,7 @@ impl Cell {
                 files(&folder, self.file).into_iter().nth(1)
             }
             ".snapshot" => files(&folder, self.file).pop(),
-            // After a clean stop the newer manifest comes first.
+            // Take the first match. After a clean stop, the newer of the two manifests sorts first.
             name if PARTITION_FILES.contains(&name) => files(&folder, name).into_iter().next(),
             name => match name.split_once('/') {
                 Some((dir, part)) => files(&data.join(dir), part)

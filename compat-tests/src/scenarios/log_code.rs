@@ -117,8 +117,10 @@ fn case(
 const BOTH: &[bool] = &[true, false];
 const CLOSED: &[bool] = &[true];
 const CRASHED: &[From] = &[From::Start, From::Middle, From::End];
-/// Recovery points that lie before the last segment's batches. Data below the recovery point is durable, so dohle does not reread it. Kafka
-/// rereads the whole segment, and truncates acknowledged data if a bit has since flipped.
+/// The recovery points at which dohle and Kafka can differ, because they lie before the last segment's batches.
+///
+/// Data below the recovery point is durable, so dohle does not reread it. Kafka rereads the whole segment, and truncates acknowledged data if a bit has
+/// flipped.
 const UNSURE: &[From] = &[From::Start, From::Middle];
 
 fn cases() -> Vec<Case> {
@@ -242,7 +244,7 @@ fn cases() -> Vec<Case> {
         ),
         case(
             "no epochs",
-            // If an index is also missing, Kafka treats the last epoch as the only one.
+            // Only for cleanly closed logs, because Kafka treats the last epoch as the only one if an index is missing too.
             CLOSED,
             vec![RemoveAll("leader-epoch-checkpoint")],
             &[From::Start],

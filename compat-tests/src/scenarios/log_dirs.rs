@@ -303,7 +303,7 @@ fn failed_follower(_shared: &str) -> Result<()> {
     let affected = if lies_in(&second, "x", 0) { "x" } else { "y" };
     fs::rename(&second, second.with_extension("gone"))?;
     spoken::shown(&at, affected, |partition| partition.in_sync == 1)?;
-    // Time for another fetch, which makes the idle replica look caught up.
+    // Wait for another fetch, after which the idle replica looks caught up.
     std::thread::sleep(Duration::from_secs(1));
     spoken::write(&at, affected, -1, &record)
 }

@@ -154,7 +154,7 @@ fn lost(_shared: &str) -> Result<()> {
     check_records(&broker)
 }
 
-/// Neither the log directories nor the option reveal the original partition count of `__consumer_offsets`.
+/// The partition count of `__consumer_offsets` must be recovered from its keys, because neither the directories nor the option reveal it.
 fn lost_partition_count(_shared: &str) -> Result<()> {
     let mut broker = Broker::unstarted(&["offsets.topic.num.partitions=3"])?;
     broker.launch()?;

@@ -98,7 +98,7 @@ fn clients() -> Result<()> {
         let principal = format!("User:{user}");
         let allow = ["--add", "--allow-principal", &principal];
         let open = ["--topic", "open-", "--resource-pattern-type", "prefixed"];
-        // librdkafka always looks up its group's coordinator, and kafkajs uses a temporary group that is then deleted.
+        // The user needs group permissions too: librdkafka always looks up its group's coordinator, and kafkajs creates and deletes a temporary group.
         for what in [
             [&["--producer"], &open[..]].concat(),
             [&["--operation", "Read"], &open[..]].concat(),
@@ -196,7 +196,7 @@ fn one_client(client: &Client, address: &str, ca: &Path) -> Result<()> {
         // Matches both "authorization" and "not authorized".
         refused(user.call("produce", produce(&closed)), "authoriz")?;
     }
-    // librdkafka reports the error only in its log. So do the other clients listed, whose drivers exit.
+    // These clients report the authentication error only in their logs, or their drivers exit, so any message is accepted.
     let told = match client.name {
         "python-confluent" | "node-kafkajs" | "python-kafka" | "go-sarama" => "",
         _ => "authentication",

@@ -226,7 +226,8 @@ fn how_it_stands(cluster: &Cluster) -> String {
     told.join("\n")
 }
 
-/// Checks the lag rather than the start offset. As in Kafka, a start offset is stored before the accompanying acknowledgements take effect.
+/// Whether the group has completed all records. It checks the lag, not the start offset: as in Kafka, a start offset is stored before the accompanying
+/// acknowledgements take effect.
 fn has_finished(cluster: &Cluster) -> Result<bool> {
     let at = cluster.address(spoken::coordinator(&cluster.address(1), 0, "g")?);
     let request = json!({"groups": [{"group_id": "g", "topics": null}]});

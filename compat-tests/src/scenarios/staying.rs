@@ -165,7 +165,7 @@ fn durable_acks_switched_on(_shared: &str) -> Result<()> {
     Ok(())
 }
 
-/// The crash happens before any checkpoint covers the records.
+/// A log is damaged after a crash that happened before any checkpoint covered its records.
 fn damaged_after_crash(_shared: &str) -> Result<()> {
     let cluster = brokers(3, &["replica.high.watermark.checkpoint.interval.ms=600000"])?;
     let first = cluster.address(1);
@@ -227,7 +227,7 @@ fn last_one_damaged(_shared: &str) -> Result<()> {
     all_have(&cluster, "removed", &written)
 }
 
-/// The controller's volume is not mounted.
+/// The controller restarts without its volume mounted, and so with an empty disk.
 fn founded_again(_shared: &str) -> Result<()> {
     let cluster = brokers(1, &["cluster.id=MkU3OEVBNTcwNTJENDM2Qg"])?;
     let (at, written) = (cluster.address(1), values("v", 5));

@@ -164,7 +164,7 @@ fn hanging_disk() -> Result<()> {
 }
 
 fn pipelined_follower() -> Result<()> {
-    // Broker 1 stays in the ISR, and only a flush report can reach the leader before the fetch times out.
+    // Long timeouts keep broker 1 in the ISR and keep its fetch waiting, so only a flush report can reach the leader in time.
     let options = [
         NO_LAG_LIMIT,
         "log.flush.timeout.ms=600000",

@@ -190,7 +190,7 @@ fn checked_replicas(
         });
         checked.collect::<Result<Vec<_>>>()
     };
-    // A slow reader can see a value, and then miss its tombstone because that has expired in the meantime.
+    // Retry once for the compacted topic. A slow reader can see a value, and then miss its tombstone because that has expired in the meantime.
     read().or_else(|error| {
         if topic.name == COMPACTED {
             read()
@@ -200,8 +200,7 @@ fn checked_replicas(
     })
 }
 
-/// The rows that `dohle explain --json` has printed.
-/// The findings of `dohle explain --json`, except that other programs have filled the machine's disk.
+/// The findings that `dohle explain --json` has printed, except the one that other programs have filled the machine's disk.
 pub fn findings(output: &str) -> Vec<Value> {
     output
         .lines()
@@ -266,7 +265,7 @@ pub fn liveness(shared: &Shared, client: &mut Client) -> Result<()> {
         );
     }
     wait_for_consumers(shared, client)?;
-    // The cloned cluster has kept running until now, so that it had time to cause any damage that it can.
+    // Stop the cloned cluster only now, so that it has had time to cause any damage that it can.
     cluster.remove(CLONE);
     wait_until_in_sync(shared, client)?;
     eventually(shared, "dohle explain reports a problem", || {

@@ -119,7 +119,7 @@ impl Feature {
         match self {
             Self::SingleNode => &[Self::FiveNodes, Self::ObserverBroker],
             Self::FiveNodes => &[Self::ObserverBroker],
-            // In the previous release, a follower without a fetch session falls out of the ISR.
+            // These exclude each other, because in the previous release a follower without a fetch session falls out of the ISR.
             Self::PreviousRelease => &[Self::SmallLimits],
             _ => &[],
         }

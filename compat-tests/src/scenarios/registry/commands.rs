@@ -217,7 +217,7 @@ pub fn console(_: &str) -> Result<()> {
         &broker.http_get("/console/schemas/birds-value")?,
         "<ins>+      &quot;name&quot;: &quot;ring",
     )?;
-    // The class `finder` would stretch these stacked inputs vertically.
+    // The form must not have the class `finder`, which would stretch its stacked inputs vertically.
     contains(
         &broker.http_get("/console/schemas/birds-value")?,
         "<form><label>From version",

@@ -81,7 +81,7 @@ impl Workload for Watcher {
         if !shared.has(Feature::Racks) || shared.has_previous_release.load(Ordering::Relaxed) {
             return Ok(());
         }
-        // A replica can join the ISR and leave it between two requests, but not three times in a row.
+        // Require three wrong redirects in a row. A single one may be a replica that joined and left the ISR between two requests.
         let place = (PLAIN, random.random_range(0..2));
         let mut wrong = None;
         for _ in 0..3 {
