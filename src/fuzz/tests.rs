@@ -2,7 +2,7 @@ use super::*;
 use std::fs;
 use std::path::Path;
 
-/// What keeps a corpus small enough for every checkout.
+/// Keeps a corpus small enough to be checked in.
 const MAX_FILES: usize = 200;
 const MAX_BYTES: u64 = 200 << 10;
 

@@ -103,9 +103,10 @@ impl World {
         Ok(())
     }
 
-    /// Replaces a node's disk with an empty one, or with one that it had before. This requires another voter whose history records every voter's
-    /// disk, because until then no vote is bound to a disk. A node that is configured as the only voter keeps its disk, because it would immediately
-    /// bootstrap a new cluster.
+    /// Replaces a node's disk with an empty one, or with one that it had before.
+    ///
+    /// No vote is bound to a disk until another voter's history records every voter's disk, so nothing is replaced before then. A node that is configured as
+    /// the only voter keeps its disk, because it would immediately bootstrap a new cluster.
     pub(crate) fn exchange_disk(&mut self, node: NodeId) {
         let others = self.servers.iter().filter(|(other, _)| **other != node);
         let mut peers = others.filter_map(|(_, server)| server.running.as_ref());

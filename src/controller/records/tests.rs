@@ -213,7 +213,7 @@ fn the_bytes_of_every_kind_are_pinned() {
 
 #[test]
 fn a_field_of_a_newer_version_is_skipped_and_one_of_an_older_version_is_none() {
-    // [8, [[topic id, "new"]]]
+    // In CBOR: `[8, [[topic id, "new"]]]`.
     let newer = [&[0x82, 0x08, 0x81, 0x82, 0x50][..], &[7; 16], b"\x63new"].concat();
     let expected = Record::RemoveTopic(RemoveTopicRecord {
         topic_id: TopicId(Uuid::from_bytes([7; 16])),

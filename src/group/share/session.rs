@@ -314,7 +314,7 @@ mod tests {
         assert!(sessions.close(&me) && !sessions.close(&me));
     }
 
-    /// Otherwise a member that only acknowledged a partition would receive its records indefinitely.
+    /// A partition that a member lists only to acknowledge records is not fetched. Otherwise the member would receive its records indefinitely.
     #[test]
     fn an_acknowledgement_is_no_wish_to_read() {
         let mut sessions = ShareSessions::default();

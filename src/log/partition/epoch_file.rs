@@ -105,7 +105,7 @@ mod tests {
         epochs.unwrap().iter().map(|(epoch, _)| epoch.0).collect()
     }
 
-    /// Thousands of logs may get their first records at once. If each synced separately, all of them would wait for every sync.
+    /// Preparing a flush must not sync. Thousands of logs may get their first records at once, and all of them would wait for every sync.
     #[test]
     fn a_flush_syncs_nothing_before_it_runs() {
         let disk = FaultStorage::new(Arc::new(MemStorage::default()));

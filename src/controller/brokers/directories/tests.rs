@@ -94,7 +94,7 @@ fn a_replica_that_lies_in_no_directory_that_is_online_does_not_lead() {
     assert_eq!(state(&image), (-1, vec![], 2), "it is not in sync");
     assign_to(&mut image, 2, &[(5, 0, dir(1002))]);
     assert_eq!(state(&image), (2, vec![2], 3));
-    // But not while its broker is fenced.
+    // A fenced broker does not become the leader when its log is found.
     assign_to(&mut image, 2, &[(5, 0, DirectoryId::LOST)]);
     fence(&mut image, 2);
     assign_to(&mut image, 2, &[(5, 0, dir(1002))]);

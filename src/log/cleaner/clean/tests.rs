@@ -497,7 +497,7 @@ fn a_cut_in_a_hole_ends_the_log_there() {
     );
 }
 
-/// Such a batch can come from a zip bomb, or from a producer whose data compresses very well.
+/// A batch above the decompression limit is kept unchanged. It can be a zip bomb, or come from a producer whose data compresses very well.
 #[test]
 fn a_batch_that_becomes_too_much_stays_and_the_log_is_cleaned_around_it() {
     let large = "x".repeat(2 << 20);

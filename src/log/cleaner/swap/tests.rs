@@ -271,7 +271,7 @@ fn a_copy_is_complete_before_an_old_file_goes_and_the_log_gets_its_name_first() 
         (2, "timeindex"),
         (2, "txnindex"),
         (2, "snapshot"),
-        // The `.log` file first: while it is `.swap`, recovery treats any file without a suffix as old.
+        // The `.log` file is renamed first, because recovery treats every file without a suffix as old while `.log.swap` exists.
         (0, "log.swap"),
         (0, "timeindex.swap"),
         (0, "index.swap"),

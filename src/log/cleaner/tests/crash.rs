@@ -257,7 +257,7 @@ fn a_recovery_may_be_cut_off_too() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 5, max_shrink_iters: 50, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Includes logs that have been cleaned before.
+    /// The logs include ones that have been cleaned before.
     #[test]
     fn any_log_survives_any_crash_of_its_cleaning(
         parts in vec((vec(batch(), 1..14), 0i64..400), 1..4),

@@ -322,7 +322,7 @@ fn behind_a_group_whose_sync_failed_nothing_is_written() {
     assert_eq!(disk.steps(), steps);
 }
 
-/// After a switch, the active file keeps its old entries until it is written.
+/// The entries of a returning log must be invalidated even after a switch, because the active file keeps its old entries until it is written.
 #[test]
 fn who_comes_back_is_voided_as_long_as_a_file_has_something_of_it() {
     for switches in 0..3 {
@@ -348,7 +348,7 @@ fn who_comes_back_is_voided_as_long_as_a_file_has_something_of_it() {
     }
 }
 
-/// The caller is the task that applies metadata, which must not block.
+/// `log_left` must not block, because its caller is the task that applies metadata.
 #[test]
 fn who_leaves_does_not_wait_for_the_disk() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());

@@ -116,7 +116,7 @@ fn checkpoints_speak_of_the_log_that_had_the_name_then() {
     }
 }
 
-/// If the recovery point of a previous incarnation were applied, damage below it would go unnoticed.
+/// The recovery point of a previous incarnation must not apply to the new log, or damage below it would go unnoticed.
 #[test]
 fn what_a_torn_write_has_damaged_comes_from_the_journal() {
     type Renewal = fn(&LogManager, PartitionLog) -> PartitionLog;
@@ -180,7 +180,7 @@ fn a_log_that_starts_within_a_batch_of_the_journal_is_whole_after_a_crash() {
     }
 }
 
-/// Without a recovery point, all of the log's gaps are above it.
+/// Without a recovery point, all gaps of a compacted log lie above it. They must not be mistaken for lost data.
 #[test]
 fn a_compacted_log_is_whole_without_a_recovery_point() {
     for (compact, is_there) in [(true, false), (true, true), (false, false), (false, true)] {
@@ -228,7 +228,7 @@ fn an_empty_log_that_was_never_flushed_keeps_no_directory_from_starting() {
     assert!(start(&storage).1.is_empty());
 }
 
-/// Earlier releases and Kafka write such checkpoints.
+/// Earlier releases and Kafka write checkpoints without a number.
 #[test]
 fn checkpoints_without_a_number_are_believed_and_get_one() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());

@@ -708,7 +708,7 @@ fn the_epochs_of_a_log_that_was_cut_are_those_of_its_batches() {
     assert_eq!(log.leader_epochs().entries(), epochs);
 }
 
-/// A log with a gap would lose the records after it.
+/// An interrupted truncation must leave no gap, because the log would lose the records after it.
 #[test]
 fn a_cut_that_does_not_get_to_its_end_leaves_no_hole() {
     let disk = FaultStorage::new(memory());

@@ -79,7 +79,8 @@ fn a_slice_says_where_the_next_one_begins() {
     }
 }
 
-/// The limit applies only to produced batches. It may be lowered later, and the broker may compress batches that arrived uncompressed.
+/// The record size limit applies only to produced batches. Stored records can exceed it, if it was lowered later or the broker compressed a batch that arrived
+/// uncompressed.
 #[test]
 fn records_beyond_the_limit_of_today_are_found_by_their_time() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());

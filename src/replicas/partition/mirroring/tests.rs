@@ -105,7 +105,8 @@ fn a_mirror_begins_where_its_source_does() {
     );
 }
 
-/// If such a follower got an out-of-range error instead, it would discard its whole log while it counts as in sync.
+/// A follower whose epoch is later than its leader's must be told where to truncate. After an out-of-range error, it would discard its whole log while it
+/// counts as in sync.
 #[test]
 fn a_follower_that_has_copied_a_later_epoch_than_its_leader_is_told_where_to_cut() {
     let mirrored = partition(&[("durable.acks", "false")]);

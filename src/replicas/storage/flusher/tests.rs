@@ -240,7 +240,8 @@ fn what_the_journal_cannot_take_goes_to_the_files() {
     }
 }
 
-/// Switching would leave the other file unwritten, and the next group would overwrite the data that invalidates older entries.
+/// The journal must not switch files for such a group. The new file would stay unwritten, and the next group would overwrite the entries that invalidate older
+/// ones.
 #[test]
 fn a_group_that_no_file_can_hold_does_not_turn_to_the_other_one() {
     let world = World::new(3, &[]);
