@@ -38,7 +38,7 @@ pub struct Origin {
     /// Whether the cluster's metadata shows that the cluster was ever restored. The log of `_schemas` cannot show the restore if the backup was taken
     /// before the topic was created or promoted.
     pub is_cluster_restored: bool,
-    /// For a cluster of one node: the topic id, and a value that differs in every copy of the data directory.
+    /// Detects a copied data directory in a cluster of one node. The first value is the topic id. The second differs in every copy of the directory.
     pub data_copy: Option<(String, String)>,
     pub random: u64,
 }

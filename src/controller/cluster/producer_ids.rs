@@ -88,7 +88,7 @@ pub fn is_obsolete(image: &MetadataImage, id: i64) -> bool {
     id < image.producer_id_floor || is_left_to_others(image, id)
 }
 
-/// Whether this cluster has moved to its own range, and `id` is from the range that other clusters use too.
+/// Whether `id` is in the common range of producer ids, which this cluster has left for a range of its own.
 pub fn is_left_to_others(image: &MetadataImage, id: i64) -> bool {
     has_left_common_range(image.next_producer_id(), ProducerId(id))
 }

@@ -139,8 +139,9 @@ pub(super) fn observe_warmups(draft: &mut Draft, member_id: &str) -> bool {
     draft.is_assigned() && warmups(&target).any(|task| is_warmed_up(draft, member_id, task))
 }
 
-/// The upper limit for the member's heartbeat and offset report intervals. It applies only while a warm-up task's lag is unknown, because a client
-/// that knows its lag reports it as soon as it is acceptable.
+/// The upper limit for the member's heartbeat and offset report intervals.
+///
+/// There is a limit only while the lag of a warm-up task is unknown. Once the client knows the lag, it reports by itself when the lag becomes acceptable.
 pub(super) fn max_interval_ms(draft: &Draft, member_id: &str) -> i32 {
     let target = draft.group.target(member_id);
     let has_unknown_lag = warmups(&target).any(|task| lag(draft, member_id, task).is_none());

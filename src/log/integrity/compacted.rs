@@ -189,7 +189,7 @@ impl Obsolete {
     }
 }
 
-/// Adapts the batches that the repair of one segment fetches.
+/// Fits other replicas' batches into one segment of a compacted log during its repair.
 pub(super) struct Splice<'a> {
     log: &'a CompactedLog,
     source: &'a dyn ReplicaSource,

@@ -23,8 +23,8 @@ use dohle_base::disk::log_dir_storage::is_damage;
 use dohle_base::disk::storage::{File, Storage};
 use dohle_base::types::{LeaderEpoch, Offset};
 
-/// The index of the first segment to recover. A segment that ends at the recovery point is included, because it may have rolled since without
-/// its indexes being synced.
+/// The index of the first segment to recover: the last one that starts before the recovery point. It is recovered even if it ends exactly at that point,
+/// because it may have rolled later, and its indexes may not be synced.
 pub(crate) fn first_to_read(bases: impl Iterator<Item = Offset>, recovery_point: Offset) -> usize {
     let before = bases.take_while(|base| *base < recovery_point).count();
     before.saturating_sub(1)

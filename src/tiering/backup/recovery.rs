@@ -208,7 +208,8 @@ impl PartitionPlan {
         self.without_log = self.remote.iter().copied().filter(lacks_log).collect();
     }
 
-    /// `start` is the offset from which the backup has the records.
+    /// Checks for missing offsets before `start`, where the backup's records begin. A gap after tiered segments is an error. Without tiered segments, the log
+    /// starts at `start`, with a warning.
     fn check_gap(&mut self, start: Offset) -> Result<(), TierError> {
         let (end, tier) = (self.local_start(), self.tier.as_deref().unwrap_or_default());
         if end >= start {

@@ -172,8 +172,8 @@ fn an_old_disk_that_is_put_back_has_no_vote_any_more_and_gets_it_again() {
     ensemble.check_nothing_is_lost();
 }
 
-/// Node 3 leads, and has lost contact with node 1 when node 2's new disk gets the vote. Node 1 and node 2's old disk once were a quorum, but know
-/// nothing of what node 3 and the new disk then commit.
+/// Node 2's vote moves to its new disk while the leader, node 3, has no contact with node 1. Node 1 and the old disk used to form a quorum, and they do not
+/// learn what node 3 and the new disk commit.
 #[test]
 pub(super) fn a_vote_is_given_to_nobody_before_it_is_given_to_another_disk() {
     let mut ensemble = three();

@@ -173,7 +173,7 @@ fn a_change_that_was_not_committed_is_undone_with_the_log() {
     assert_eq!(ensemble.image(), "a");
 }
 
-/// Node 2 removed itself while it led, and no other log has that change. Only node 2 can lead.
+/// Node 2 removed itself from the voters while it was the leader. No other log has that change, so only node 2 can be elected.
 #[test]
 fn a_removal_that_only_the_removed_has_can_be_seen_through() {
     let mut ensemble = Ensemble::started(2, 0);

@@ -312,8 +312,8 @@ fn a_crash_between_any_two_writes_of_a_learner_is_survived() {
     }
 }
 
-/// A node has promised an epoch whose leader was never established. That promise counts for choosing the next epoch, but not toward the quorum of
-/// another leader of the same epoch.
+/// A node has promised an epoch to a leader that was never established. The promise counts when the next epoch is chosen. It does not count toward the quorum
+/// of another leader of the same epoch.
 #[test]
 pub(super) fn an_epoch_promised_to_one_leader_does_not_count_for_another() {
     let mut ensemble = Ensemble::new(3);
