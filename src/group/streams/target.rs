@@ -70,8 +70,9 @@ fn warmups(duties: &Duties) -> impl Iterator<Item = &Task> {
 /// Subtopology ids by process id.
 type IdleSubtopologies = BTreeMap<Arc<str>, BTreeSet<Arc<str>>>;
 
-/// For each process, the subtopologies in which it has warmed up a task of unknown lag and had nothing to restore. The other tasks of those
-/// subtopologies probably have nothing to restore either, and measuring them a few at a time would take seconds per round.
+/// For each process, the subtopologies in which a warm-up task of unknown lag had nothing to restore.
+///
+/// Their other tasks skip the warm-up. They probably have nothing to restore either, and measuring them a few at a time would take seconds per round.
 fn idle_subtopologies(draft: &Draft) -> IdleSubtopologies {
     let mut idle = IdleSubtopologies::new();
     for member in draft.group.members() {
@@ -138,8 +139,9 @@ pub(super) fn observe_warmups(draft: &mut Draft, member_id: &str) -> bool {
     draft.is_assigned() && warmups(&target).any(|task| is_warmed_up(draft, member_id, task))
 }
 
-/// The upper limit for the member's heartbeat and offset report intervals. It applies only while a warm-up task's lag is unknown, because a client
-/// that knows its lag reports it as soon as it is acceptable.
+/// The upper limit for the member's heartbeat and offset report intervals.
+///
+/// There is a limit only while the lag of a warm-up task is unknown. Once the client knows the lag, it reports by itself when the lag becomes acceptable.
 pub(super) fn max_interval_ms(draft: &Draft, member_id: &str) -> i32 {
     let target = draft.group.target(member_id);
     let has_unknown_lag = warmups(&target).any(|task| lag(draft, member_id, task).is_none());

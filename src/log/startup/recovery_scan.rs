@@ -23,8 +23,8 @@ use dohle_base::disk::log_dir_storage::is_damage;
 use dohle_base::disk::storage::{File, Storage};
 use dohle_base::types::{LeaderEpoch, Offset};
 
-/// The index of the first segment to recover. A segment that ends at the recovery point is included, because it may have rolled since without
-/// its indexes being synced.
+/// The index of the first segment to recover: the last one that starts before the recovery point. It is recovered even if it ends exactly at that point,
+/// because it may have rolled later, and its indexes may not be synced.
 pub(crate) fn first_to_read(bases: impl Iterator<Item = Offset>, recovery_point: Offset) -> usize {
     let before = bases.take_while(|base| *base < recovery_point).count();
     before.saturating_sub(1)
@@ -82,8 +82,8 @@ impl Recovery<'_> {
                 break;
             };
             let base_offset = segment.base_offset();
-            // Decide whether a gap before this segment means that the end of the previous segment was lost. It does not if compaction may have made
-            // the gap, or if the previous segment's relative offsets could not span it. Unlike dohle, Kafka also compacts above the recovery point.
+            // A gap before this segment normally means that the end of the previous segment was lost. There are two exceptions: compaction may have made the
+            // gap, or the previous segment's relative offsets could not span it. Unlike dohle, Kafka also compacts above the recovery point.
             let by_kafka = self.open.config.cleanup_policy.compact && !self.open.has_journal;
             let could_reach = base_offset.0.saturating_sub(before.0) - 1 <= LARGEST_RELATIVE_OFFSET;
             let durable = match self.is_dense {

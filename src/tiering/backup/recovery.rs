@@ -19,8 +19,7 @@ use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestam
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{Batches, stored_prefix};
 
-/// The revision is advanced by this much, so that a former owner of the directory that is still running can never reach the restored revision. That
-/// owner therefore notices the takeover.
+/// A restore advances the revision by this much. A former owner that is still running can then never reach the restored revision, and so notices the takeover.
 const SKIPPED_REVISIONS: u64 = 1 << 32;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -209,7 +208,8 @@ impl PartitionPlan {
         self.without_log = self.remote.iter().copied().filter(lacks_log).collect();
     }
 
-    /// `start` is the offset from which the backup has the records.
+    /// Checks for missing offsets before `start`, where the backup's records begin. A gap after tiered segments is an error. Without tiered segments, the log
+    /// starts at `start`, with a warning.
     fn check_gap(&mut self, start: Offset) -> Result<(), TierError> {
         let (end, tier) = (self.local_start(), self.tier.as_deref().unwrap_or_default());
         if end >= start {
