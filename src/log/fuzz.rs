@@ -446,6 +446,7 @@ fn open_log(
         log_start,
         clean,
         has_journal: true,
+        was_compacted: false,
     };
     open(Arc::clone(storage), Path::new(DIR), opened, &|_| {})
 }

@@ -927,7 +927,7 @@ fn a_compacted_segment_is_repaired_from_a_replica_that_has_not_compacted_yet() {
         log.on_high_watermark_updated(Offset(180));
     }
     let [mut log, uncompacted] = logs;
-    clean(&mut log, &mut Cleaner::new(1 << 16, 0.9, 4096), (180, 1))
+    clean(&mut log, &mut Cleaner::new(1 << 16, 0.9, 4096), 180, 1)
         .unwrap()
         .unwrap();
     log.close_clean().unwrap();

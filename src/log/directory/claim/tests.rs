@@ -1,5 +1,7 @@
 use std::sync::Arc;
 
+use uuid::Uuid;
+
 use super::*;
 use crate::LogManager;
 use dohle_base::disk::memory::MemStorage;

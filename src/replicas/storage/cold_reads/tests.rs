@@ -43,6 +43,7 @@ fn partition(index: i32) -> (ColdStorage, Arc<Partition>) {
         log_start: Offset::ZERO,
         clean: true,
         has_journal: true,
+        was_compacted: false,
     };
     let log = open(Arc::new(disk.clone()), &dir, found, &|_| {}).unwrap();
     let place = Place {
