@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use dohle_base::config::{BROKER_OPTIONS, TOPIC_OPTIONS};
+use dohle_base::config::{TOPIC_OPTIONS, broker_options};
 
 /// The maximum length of a file, not counting its inline test modules.
 const MAX_FILE_LINES: usize = 700;
@@ -517,7 +517,7 @@ fn an_option_that_nothing_reads_says_so() {
         .map(|spec| (spec, is_read(&sources, &field(spec.name))))
         .collect();
     // Some broker options only supply the default of a topic option.
-    let brokers = BROKER_OPTIONS.iter().map(|spec| {
+    let brokers = broker_options().iter().map(|spec| {
         let gives = topics
             .iter()
             .any(|(topic, is_read)| *is_read && topic.synonyms.contains(&spec.name));

@@ -5,6 +5,8 @@
 
 use std::io::Read as _;
 
+// Links the services, which declare some of the options.
+use dohle as _;
 use dohle_base::config::{self, BrokerConfig, ConfigOverrides, OptionSpec, describe};
 
 /// Sorts the words of a message, because Kafka prints these lists from an unordered set.

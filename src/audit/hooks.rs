@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::options::AuditOptions;
 use dohle_audit_events::{Event, Queue};
 use dohle_base::config::BrokerConfig;
 use dohle_runtime::hooks::{AccessHook, EventHook};
@@ -20,8 +21,8 @@ pub(crate) struct Queues {
 }
 
 impl Queues {
-    pub(crate) fn new(config: &BrokerConfig) -> Self {
-        let window_ms = config.audit_log_summary_interval_ms.unsigned_abs();
+    pub(crate) fn new(config: &BrokerConfig, options: &AuditOptions) -> Self {
+        let window_ms = options.audit_log_summary_interval_ms.unsigned_abs();
         let queue = || {
             let queue = Queue::new(config.node_id, window_ms, wall_clock());
             Arc::new(Mutex::new(queue))
@@ -29,8 +30,8 @@ impl Queues {
         // A controller that is not a broker enforces the protection of the audit topic, but cannot produce to the topic.
         let is_broker = config.process_roles != ["controller"];
         Self {
-            file: config.audit_log_file.is_some().then(queue),
-            topic: (config.audit_log_topic_enable && is_broker).then(queue),
+            file: options.audit_log_file.is_some().then(queue),
+            topic: (options.audit_log_topic_enable && is_broker).then(queue),
         }
     }
 

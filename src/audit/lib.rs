@@ -5,6 +5,7 @@
 mod backlog;
 mod file;
 mod hooks;
+pub mod options;
 mod stream;
 mod topic;
 
@@ -24,6 +25,7 @@ use dohle_runtime::hooks::{EventHook as _, Hooks};
 use dohle_service::{Context, Service, Stop};
 use file::FileWriter;
 use hooks::{Queues, TopicProtection};
+use options::AuditOptions;
 
 /// Whether this value of `audit.log.file` means standard output or standard error.
 pub fn is_standard_stream(path: &Path) -> bool {
@@ -40,13 +42,14 @@ impl AuditLog {
     /// Opens the file and starts writing to it. This is called before `Service::start`, because a node already serves HTTP requests while it waits
     /// for its cluster.
     pub fn open(config: &BrokerConfig) -> io::Result<Self> {
-        let queues = Arc::new(Queues::new(config));
+        let options = AuditOptions::of(config);
+        let queues = Arc::new(Queues::new(config, &options));
         queues.on_event(&Event::lifecycle("started"));
-        let file_writer = match (&config.audit_log_file, &queues.file) {
+        let file_writer = match (&options.audit_log_file, &queues.file) {
             (Some(path), Some(queue)) => {
                 let limits = file::Limits {
-                    max_bytes: u64::try_from(config.audit_log_file_max_bytes).ok(),
-                    max_backups: config.audit_log_file_max_backups.unsigned_abs(),
+                    max_bytes: u64::try_from(options.audit_log_file_max_bytes).ok(),
+                    max_backups: options.audit_log_file_max_backups.unsigned_abs(),
                 };
                 Some(FileWriter::start(
                     path,
@@ -68,7 +71,7 @@ impl Service for AuditLog {
         if self.queues.has_destination() {
             hooks.on_event(Arc::<Queues>::clone(&self.queues));
         }
-        if config.audit_log_topic_enable {
+        if AuditOptions::of(config).audit_log_topic_enable {
             hooks.on_access(Arc::new(TopicProtection));
         }
     }

@@ -2,7 +2,7 @@
 
 use crate::json::Value;
 use dohle_base::config::{
-    BROKER_OPTIONS, ConfigType, GROUP_OPTIONS, TOPIC_OPTIONS, option_of_listener,
+    ConfigType, GROUP_OPTIONS, TOPIC_OPTIONS, broker_options, option_of_listener,
 };
 use dohle_base::url_credentials;
 
@@ -53,7 +53,7 @@ pub fn config_name(name: &str) -> String {
 }
 
 pub fn config_value(name: &str, value: &str) -> String {
-    let mut specs = BROKER_OPTIONS.iter().chain(TOPIC_OPTIONS.iter());
+    let mut specs = broker_options().iter().chain(TOPIC_OPTIONS.iter());
     let spec = specs.find(|spec| spec.name == name);
     let spec = spec.or_else(|| GROUP_OPTIONS.iter().find(|spec| spec.name == name));
     let is_shown = match spec.or_else(|| option_of_listener(name)) {
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn every_password_option_is_hidden() {
-        let specs = BROKER_OPTIONS.iter();
+        let specs = broker_options().iter();
         let passwords = specs.filter(|spec| spec.config_type == ConfigType::Password);
         let values: Vec<_> = passwords.map(|spec| config_value(spec.name, "x")).collect();
         assert!(values.len() > 5 && values.iter().all(|value| value == HIDDEN));

@@ -11,12 +11,14 @@ use super::security;
 use super::{BrokerError, ZabPeerError};
 use crate::access_warnings::doubts;
 use crate::listeners::registered_host;
+use dohle_audit::options::AuditOptions;
 use dohle_base::config::broker::absolute;
 use dohle_base::config::{BrokerConfig, PAGES, SecurityProtocol, declared_topics};
 use dohle_base::disk::log_dir::META_PROPERTIES;
 use dohle_base::types::NodeId;
 use dohle_log::ZAB_DIR;
 use dohle_net::tls;
+use dohle_registry::options::RegistryOptions;
 use dohle_runtime::ensemble::zab_link::{LinkError, LinkOptions};
 use dohle_runtime::ensemble::zab_settings;
 use dohle_runtime::wall_clock;
@@ -95,7 +97,7 @@ pub fn examine(config: &BrokerConfig) -> Findings {
 
 /// Does not create the file, because the check may run as another user than the node.
 fn audit_file_fault(config: &BrokerConfig) -> Option<String> {
-    let path = config.audit_log_file.clone()?;
+    let path = AuditOptions::of(config).audit_log_file?;
     if dohle_audit::is_standard_stream(&path) {
         return None;
     }
@@ -121,7 +123,7 @@ fn audit_file_fault(config: &BrokerConfig) -> Option<String> {
 /// Returns an error if the audit file is in a new log directory. The file is created before the log directories are opened, and a new log directory
 /// must be empty.
 pub(crate) fn audit_file_in_new_log_dir(config: &BrokerConfig) -> Option<BrokerError> {
-    let path = config.audit_log_file.clone()?;
+    let path = AuditOptions::of(config).audit_log_file?;
     if config.log_dirs_allow_other_files || dohle_audit::is_standard_stream(&path) {
         return None;
     }
@@ -169,7 +171,7 @@ fn addresses(config: &BrokerConfig, found: &mut Findings) {
     let mut all: Vec<(&str, String, u16)> = clients
         .map(|one| ("listeners", one.host.clone(), one.port))
         .collect();
-    let registry = &config.schema_registry_listen;
+    let registry = &RegistryOptions::of(config).schema_registry_listen;
     for (option, address) in [
         ("http.listen", &config.http_listen),
         ("schema.registry.listen", registry),

@@ -30,7 +30,7 @@ use kafka_dirs::KafkaDirs;
 pub use log_adoption::Taken;
 use tier_adoption::Adoption;
 
-use dohle_base::config::{BROKER_OPTIONS, BrokerConfig, Origin};
+use dohle_base::config::{BrokerConfig, Origin, broker_options};
 use dohle_base::disk::log_dir::{IMPORTING, META_PROPERTIES};
 use dohle_base::logging::LogLevels;
 
@@ -262,7 +262,7 @@ fn alone(real: &BrokerConfig, dirs: &[PathBuf], cluster_id: &str) -> Result<Brok
         let set = config.set_static(name, value, Origin::CommandLine);
         set.map_err(|error| error.to_string())?;
     }
-    let names = BROKER_OPTIONS.iter().map(|spec| spec.name);
+    let names = broker_options().iter().map(|spec| spec.name);
     for name in names.filter(|name| affects_metadata(name) && real.origin(name).is_some()) {
         let value = real.get(name).unwrap_or_default();
         let set = config.set_static(name, &value, Origin::CommandLine);
@@ -286,7 +286,7 @@ fn allow_tiered_topics(
         ),
     ];
     let prefixes = ["log.retention.", "log.local.retention."];
-    let names = BROKER_OPTIONS.iter().map(|spec| spec.name);
+    let names = broker_options().iter().map(|spec| spec.name);
     for name in names.filter(|name| prefixes.iter().any(|prefix| name.starts_with(prefix))) {
         let dynamic = cluster.get(name).map(|value| value.as_str().to_owned());
         let value = dynamic.or_else(|| real.origin(name).and_then(|_| real.get(name)));

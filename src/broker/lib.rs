@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use dohle_api::APIS;
 use dohle_audit::AuditLog;
+use dohle_audit::options::AuditOptions;
 use dohle_base::config::{BrokerConfig, Listener as ListenerConfig};
 use dohle_base::logging::LogLevels;
 use dohle_base::metrics::Metrics;
@@ -20,6 +21,7 @@ use dohle_log::OpenError;
 use dohle_net::http::HttpState;
 use dohle_net::http_access::Access;
 use dohle_registry::SchemaRegistry;
+use dohle_registry::options::RegistryOptions;
 use dohle_runtime::Node;
 use dohle_runtime::clients::listen::{listen, resolve};
 use dohle_runtime::ensemble::zab_peer::ZabPeerError;
@@ -37,6 +39,7 @@ pub mod import;
 mod kill;
 mod listeners;
 mod registration;
+pub mod released;
 mod security;
 mod services;
 mod startup;
@@ -170,7 +173,7 @@ async fn open_and_start(
     let pages = security::pages(&config)?;
     let open = listeners::open_all(&config).await?;
     let http = bind_http("http.listen", &config.http_listen).await?;
-    let registry = &config.schema_registry_listen;
+    let registry = &RegistryOptions::of(&config).schema_registry_listen;
     let registry = bind_http("schema.registry.listen", registry).await?;
     // Log this only now, so that a port conflict is reported in a single line.
     dohle_base::info!(
@@ -237,7 +240,7 @@ fn open_audit_log(config: &BrokerConfig) -> Result<AuditLog, BrokerError> {
         return Err(error);
     }
     AuditLog::open(config).map_err(|error| {
-        let path = config.audit_log_file.clone().unwrap_or_default();
+        let path = AuditOptions::of(config).audit_log_file.unwrap_or_default();
         BrokerError::Address {
             key: "audit.log.file",
             address: path.display().to_string(),

@@ -21,6 +21,7 @@ use dohle_log::ZAB_DIR;
 use dohle_net::listener_security::{self, ListenerSecurity, ListenerSecurityError, Secured};
 use dohle_net::oauth_keys::Authority;
 use dohle_net::single_sign_on;
+use dohle_registry::options::RegistryOptions;
 use dohle_runtime::Node;
 use dohle_runtime::ensemble::zab_peer::{MetadataHandle, SubmitError};
 use dohle_runtime::peers::broker_connection::OwnKeys;
@@ -69,7 +70,8 @@ pub(crate) fn check_listeners(
 }
 
 fn serves_https(config: &BrokerConfig) -> bool {
-    let addresses = [&config.http_listen, &config.schema_registry_listen];
+    let registry = RegistryOptions::of(config).schema_registry_listen;
+    let addresses = [&config.http_listen, &registry];
     config.http_tls && addresses.iter().any(|address| !address.is_empty())
 }
 

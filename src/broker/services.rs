@@ -74,3 +74,48 @@ impl Service for Fetchers {
         Ok(Stop::new(async move { fetchers.shut_down().await }))
     }
 }
+
+/// This is the first crate that links every service, and therefore has all options.
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use dohle_base::config::reference::reference;
+    use dohle_base::config::{self, BrokerConfig, Origin, broker_options, kafka_only};
+
+    #[test]
+    fn the_reference_file_is_the_table() {
+        let path = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../config/dohle.reference.toml"
+        );
+        if std::env::var_os("DOHLE_BLESS").is_some() {
+            std::fs::write(path, reference()).unwrap();
+        }
+        let stored = std::fs::read_to_string(path).unwrap_or_default();
+        assert!(
+            stored == reference(),
+            "config/dohle.reference.toml is out of date: run DOHLE_BLESS=1 cargo test to regenerate it"
+        );
+    }
+
+    #[test]
+    fn every_option_is_declared_once_with_a_valid_default() {
+        let (defaults, mut names) = (BrokerConfig::default(), BTreeSet::new());
+        let mut config = defaults.clone();
+        for spec in broker_options() {
+            let name = spec.name;
+            assert!(names.insert(name), "{name} is declared twice");
+            assert_eq!(kafka_only::kafka_only(name), None, "{name}");
+            config.set_static(name, spec.default, Origin::File).unwrap();
+            assert_eq!(config.get(name), defaults.get(name), "{name}");
+        }
+    }
+
+    #[test]
+    fn the_requirements_of_a_service_are_checked() {
+        let error = config::load(None, &["audit.log.file.max.bytes=1KiB".to_owned()]).unwrap_err();
+        let expected = "audit.log.file.max.bytes: must be -1 or at least 1048576";
+        assert_eq!(error.to_string(), expected);
+    }
+}

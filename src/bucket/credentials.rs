@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dohle_base::config::{BrokerConfig, BrokerOptions, Password};
+use dohle_base::config::{BrokerConfig, Password};
 use dohle_http_client::{ClientPool, ClientTls};
 use object_store::RetryConfig;
 use object_store::aws::{AmazonS3Builder, Checksum};
@@ -16,6 +16,7 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use crate::BucketError;
 use crate::cloud::{Clients, Store};
 use crate::location::Provider;
+use crate::options::BucketOptions;
 use crate::transport::Transport;
 
 /// Returns a variable that is set and not empty.
@@ -25,7 +26,7 @@ pub(crate) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 type Pairs = Vec<(&'static str, String)>;
 
 struct Inputs<'a> {
-    options: &'a BrokerOptions,
+    options: &'a BucketOptions,
     environment: Environment<'a>,
     transport: Transport,
 }
@@ -36,10 +37,11 @@ pub(crate) fn connect(
     config: &BrokerConfig,
     environment: Environment<'_>,
 ) -> Result<Clients, BucketError> {
-    let tls = match &config.remote_log_storage_truststore_location {
+    let options = BucketOptions::of(config);
+    let tls = match &options.remote_log_storage_truststore_location {
         Some(file) => ClientTls::trusting(
             file,
-            config.remote_log_storage_truststore_password.clone(),
+            options.remote_log_storage_truststore_password.clone(),
             config,
         )
         .map_err(|cause| {
@@ -48,13 +50,13 @@ pub(crate) fn connect(
         None => ClientTls::of_node(config),
     };
     let timeout =
-        Duration::from_millis(config.remote_log_storage_request_timeout_ms.unsigned_abs());
+        Duration::from_millis(options.remote_log_storage_request_timeout_ms.unsigned_abs());
     let transport = Transport {
         client: Arc::new(ClientPool::new(tls, timeout)),
-        secrets: secrets(config, environment),
+        secrets: secrets(&options, environment),
     };
     let inputs = Inputs {
-        options: config,
+        options: &options,
         environment,
         transport,
     };
@@ -96,7 +98,7 @@ fn secret(option: Option<&Password>) -> Option<String> {
 }
 
 /// The secret keys that no request carries, but that a store knows and might quote in an error message.
-fn secrets(options: &BrokerOptions, environment: Environment<'_>) -> Arc<[String]> {
+fn secrets(options: &BucketOptions, environment: Environment<'_>) -> Arc<[String]> {
     let configured = [
         &options.remote_log_storage_secret_access_key,
         &options.remote_log_storage_azure_account_key,

@@ -9,6 +9,7 @@ mod error;
 mod failure;
 mod folder;
 mod location;
+pub mod options;
 mod store_message;
 mod transport;
 mod upload;

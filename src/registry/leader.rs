@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use crate::options::RegistryOptions;
 use crate::peer::{Failure, RETRY_TIMEOUT};
 use crate::{Registry, TOPIC, blocking, owner, unavailable};
 use dohle_base::disk::storage::read_exact_at;
@@ -233,6 +234,7 @@ fn environment(node: &Node, (topic_id, epoch): (TopicId, LeaderEpoch), end: Offs
             data_copy,
             random: rand::random(),
         },
-        max_bytes: usize::try_from(node.config().schema_registry_max_bytes).unwrap_or(usize::MAX),
+        max_bytes: usize::try_from(RegistryOptions::of(&node.config()).schema_registry_max_bytes)
+            .unwrap_or(usize::MAX),
     }
 }

@@ -5,6 +5,7 @@
 mod access;
 mod http;
 mod leader;
+pub mod options;
 mod owner;
 mod peer;
 mod replica;

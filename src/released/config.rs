@@ -2,14 +2,15 @@
 
 pub use dohle_base::config::load::load;
 pub use dohle_base::config::{
-    AuthorizerClass, BROKER_OPTIONS, BrokerConfig, BrokerOptions, CleanupPolicy, ClientAuth,
-    CompressionType, ConfigError, ConfigOverrides, ConfigText, ConfigType, EnsembleVoter,
-    GROUP_OPTIONS, GroupConfig, HostPort, InvalidConfig, LISTENER_PREFIX, Listener, LogFormat,
-    LoginModule, MigrationPolicy, OptionSpec, Origin, PAGES, Password, ProtocolMap,
-    ReplicaSelector, SecurityProtocol, TOPIC_OPTIONS, ThrottledReplicas, TimestampType, TokenJudge,
-    TopicConfig, TopicPattern, Unit, UpdateMode, Valid, client_options, doubts, examine, follows,
+    AuthorizerClass, BrokerConfig, BrokerOptions, CleanupPolicy, ClientAuth, CompressionType,
+    ConfigError, ConfigOverrides, ConfigText, ConfigType, EnsembleVoter, GROUP_OPTIONS,
+    GroupConfig, HostPort, InvalidConfig, LISTENER_PREFIX, Listener, LogFormat, LoginModule,
+    MigrationPolicy, OptionSpec, Origin, PAGES, Password, ProtocolMap, ReplicaSelector,
+    SecurityProtocol, TOPIC_OPTIONS, ThrottledReplicas, TimestampType, TokenJudge, TopicConfig,
+    TopicPattern, Unit, UpdateMode, Valid, client_options, doubts, examine, follows,
     option_of_listener,
 };
+pub use dohle_broker::released::BROKER_OPTIONS;
 
 pub mod broker {
     pub use dohle_base::config::broker::{

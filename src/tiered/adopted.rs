@@ -116,11 +116,9 @@ pub(crate) async fn get_chunk(
 /// Runs until the service stops. It sends no request unless `remote.log.storage.adopted.delete.enable` is true.
 pub(crate) async fn delete_expired(node: Arc<Node>, store: Arc<Store>) {
     loop {
-        let config = store.config.load_full();
-        let interval_ms = config.remote_log_manager_task_interval_ms;
+        let interval_ms = store.options().remote_log_manager_task_interval_ms;
         tokio::time::sleep(Duration::from_millis(interval_ms.unsigned_abs())).await;
-        let config = store.config.load_full();
-        if !config.remote_log_storage_adopted_delete_enable || !store.admits_jobs() {
+        if !store.options().remote_log_storage_adopted_delete_enable || !store.admits_jobs() {
             continue;
         }
         let directory = inventory::directory(&node.metadata());

@@ -124,7 +124,7 @@ pub(crate) fn prepare_directory(directory: &str) -> io::Result<()> {
 
 impl Chunks {
     pub(crate) fn new(store: Arc<Store>, log_dirs: Vec<Arc<LogDir>>) -> Self {
-        let capacity = store.config.load().remote_log_cache_bytes;
+        let capacity = store.options().remote_log_cache_bytes;
         let chunks = Self {
             disks: Disks::new(&store.config.load(), log_dirs),
             store,
@@ -285,7 +285,7 @@ impl Chunks {
         demand: Demand,
     ) -> Result<Arc<CachedChunk>, TierError> {
         self.store.wait_for_fetch_quota(place.chunk.bytes).await;
-        let threads = self.store.config.load().remote_log_reader_threads;
+        let threads = self.store.options().remote_log_reader_threads;
         // Read-ahead leaves room for the downloads that fetches are waiting for.
         let share = if demand == Demand::Fetch { 2 } else { 1 };
         let limit = u64::from(threads.unsigned_abs()) * u64::from(CHUNK_BYTES) * share;

@@ -10,6 +10,7 @@ mod chunks;
 mod limiter;
 mod location;
 mod monitor;
+pub mod options;
 pub mod ownership;
 mod reader;
 pub mod restore;
@@ -26,6 +27,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use self::backup::{Backup, BackupStatus};
 use self::monitor::Monitor;
+use self::options::TieredOptions;
 use self::ownership::Gate;
 use self::reader::Reader;
 use self::status::Statuses;
@@ -120,7 +122,7 @@ impl Service for TieredStorage {
             tokio::spawn(supervisor.run());
             return Ok(Stop::default());
         };
-        let cache_dir = context.node.config().remote_log_cache_dir.clone();
+        let cache_dir = TieredOptions::of(&context.node.config()).remote_log_cache_dir;
         cache_dir
             .iter()
             .try_for_each(|dir| chunks::prepare_directory(dir))?;

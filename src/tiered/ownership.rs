@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 pub use self::http::{BucketState, BucketStatus};
 pub use self::losses::Losses;
 use crate::location;
+use crate::options::TieredOptions;
 use crate::store::Store;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::{Now, Tick};
@@ -257,7 +258,7 @@ impl Environment for Claimant<'_> {
             image: &self.node.metadata(),
             node: self.node.id,
             disk: self.gate.disk,
-            interval_ms: config.remote_log_owner_heartbeat_interval_ms,
+            interval_ms: TieredOptions::of(&config).remote_log_owner_heartbeat_interval_ms,
         })
     }
 

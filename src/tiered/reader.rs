@@ -433,7 +433,7 @@ impl RemoteLog for Reader {
     }
 
     fn max_wait(&self) -> Duration {
-        let wait_ms = self.store.config.load().remote_fetch_max_wait_ms;
+        let wait_ms = self.store.options().remote_fetch_max_wait_ms;
         Duration::from_millis(u64::from(wait_ms.unsigned_abs()))
     }
 

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use crate::adopted::{self, SharedPieces};
 use crate::limiter::{Limiter, Permit};
 use crate::location;
+use crate::options::TieredOptions;
 use crate::ownership::Gate;
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::{Samples, table};
@@ -193,32 +194,26 @@ impl Store {
         result
     }
 
+    /// The current options, including dynamic configs.
+    pub(crate) fn options(&self) -> TieredOptions {
+        TieredOptions::of(&self.config.load())
+    }
+
     /// Waits until another segment may be uploaded or verified.
     pub(crate) async fn copy_permit(&self) -> Permit<'_> {
-        let limit = self
-            .config
-            .load()
-            .remote_log_manager_copier_thread_pool_size;
+        let limit = self.options().remote_log_manager_copier_thread_pool_size;
         self.copies
             .acquire(1, u64::from(limit.unsigned_abs()))
             .await
     }
 
     pub(crate) async fn wait_for_copy_quota(&self, bytes: usize) {
-        let quota = || {
-            self.config
-                .load()
-                .remote_log_manager_copy_max_bytes_per_second
-        };
+        let quota = || self.options().remote_log_manager_copy_max_bytes_per_second;
         wait_for_quota(&self.copy_pace, bytes as u64, quota).await;
     }
 
     pub(crate) async fn wait_for_fetch_quota(&self, bytes: u32) {
-        let quota = || {
-            self.config
-                .load()
-                .remote_log_manager_fetch_max_bytes_per_second
-        };
+        let quota = || self.options().remote_log_manager_fetch_max_bytes_per_second;
         wait_for_quota(&self.fetch_pace, u64::from(bytes), quota).await;
     }
 

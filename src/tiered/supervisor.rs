@@ -13,6 +13,7 @@ use futures_util::future::join_all;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
+use crate::options::TieredOptions;
 use crate::reader::Reader;
 use crate::status::{Statuses, TierStatus};
 use crate::store::Store;
@@ -176,8 +177,7 @@ impl Supervisor {
     }
 
     fn interval_ms(&self) -> i64 {
-        self.node
-            .config()
+        TieredOptions::of(&self.node.config())
             .remote_log_manager_task_interval_ms
             .min(MAX_INTERVAL_MS)
     }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::{Bytes, BytesMut};
 
 use crate::location;
+use crate::options::TieredOptions;
 use crate::store::{Operation, Store, blocking};
 use dohle_base::disk::storage::{OpenMode, read_exact_at};
 use dohle_base::error::ErrorCode;
@@ -275,7 +276,7 @@ impl Environment for Uploader {
 
     fn list_grace_ms(&self) -> i64 {
         let config = self.node.config();
-        let interval_ms = config.remote_log_manager_task_interval_ms;
+        let interval_ms = TieredOptions::of(&config).remote_log_manager_task_interval_ms;
         interval_ms.saturating_mul(LIST_GRACE_INTERVALS)
     }
 

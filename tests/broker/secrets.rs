@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use dohle_base::config::{BROKER_OPTIONS, ConfigType};
+use dohle_base::config::{ConfigType, broker_options};
 
 const SECRET: &str = "xyzzy-plugh";
 
@@ -19,7 +19,7 @@ fn said(args: &[&str]) -> String {
 
 #[test]
 fn no_option_that_is_a_secret_is_shown() {
-    let secrets = BROKER_OPTIONS
+    let secrets = broker_options()
         .iter()
         .filter(|option| option.config_type == ConfigType::Password);
     let mut options = Vec::new();

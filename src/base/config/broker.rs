@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::broker_options::{BROKER_OPTIONS, BrokerOptions};
+use super::core_options::BrokerOptions;
 use super::kafka_only::{KafkaOnly, WithoutEffect, kafka_only};
-use super::options::{InvalidConfig, OptionSpec, UpdateMode};
+use super::options::{self, InvalidConfig, OptionSpec, UpdateMode};
 use super::overrides::{ConfigOverrides, ConfigText};
 use super::retention_hold;
 use super::security;
+use super::service_options::{self, OptionValue, broker_options};
 use super::value::{ConfigType, without_unit};
 
 /// Where a static value comes from.
@@ -30,10 +31,12 @@ impl Origin {
     }
 }
 
-/// This node's effective options. Dereferences to `BrokerOptions`.
+/// This node's effective options. Dereferences to `BrokerOptions`, the options of the core.
 #[derive(Clone, PartialEq, Default)]
 pub struct BrokerConfig {
     options: BrokerOptions,
+    /// The effective values of the services' options that are set, as validated text.
+    of_services: BTreeMap<&'static str, String>,
     /// The static values, as plain text without units.
     statics: BTreeMap<&'static str, (Origin, String)>,
     /// The static per-listener values, by full option name.
@@ -64,13 +67,34 @@ impl std::ops::Deref for BrokerConfig {
 }
 
 pub fn spec(name: &str) -> Option<&'static OptionSpec> {
-    BROKER_OPTIONS.iter().find(|spec| spec.name == name)
+    broker_options().iter().find(|spec| spec.name == name)
 }
 
 impl BrokerConfig {
     /// The value of any broker option as text; `None` if it has no value.
     pub fn get(&self, name: &str) -> Option<String> {
-        self.options.get(name)
+        let Some(row) = service_options::row(name) else {
+            return self.options.get(name);
+        };
+        let text = self.of_services.get(name).map(String::as_str);
+        row.show(text).ok()?
+    }
+
+    /// The value of a service's option. Services call the `of` function that `service_options!` generates.
+    pub fn service_value<T: OptionValue>(&self, name: &str, default: &str) -> T {
+        let text = self.of_services.get(name);
+        let value = text.and_then(|text| T::parse(text).ok());
+        value.unwrap_or_else(|| options::default(name, default))
+    }
+
+    /// Validates and sets the effective value. Returns `None` for an unknown option.
+    fn set(&mut self, name: &str, text: &str) -> Option<Result<(), InvalidConfig>> {
+        let Some(row) = service_options::row(name) else {
+            return self.options.set(name, text);
+        };
+        Some(row.show(Some(text)).map(|_| {
+            self.of_services.insert(row.spec.name, text.to_owned());
+        }))
     }
 
     /// Sets a static value, with or without a unit. A later origin overrides an earlier one. An empty value unsets an option that has no default.
@@ -97,12 +121,13 @@ impl BrokerConfig {
         }
         if value.trim().is_empty() && spec.default.is_empty() {
             self.statics.remove(spec.name);
-            self.options = self.before_changes().options;
+            let unset = self.before_changes();
+            (self.options, self.of_services) = (unset.options, unset.of_services);
             return Ok(());
         }
         let plain = without_unit(value, spec.unit)
             .map_err(|reason| InvalidConfig::value(spec.name, value, reason))?;
-        self.options.set(spec.name, &plain).ok_or_else(unknown)??;
+        self.set(spec.name, &plain).ok_or_else(unknown)??;
         self.statics.insert(spec.name, (origin, plain));
         Ok(())
     }
@@ -207,7 +232,7 @@ impl BrokerConfig {
         };
         for (name, (_, value)) in &self.statics {
             // The value was validated when it was set.
-            let _ = config.options.set(name, value);
+            let _ = config.set(name, value);
         }
         config
     }
@@ -235,7 +260,7 @@ impl BrokerConfig {
     pub fn with_dynamic(&self, cluster: &ConfigOverrides, node: &ConfigOverrides) -> BrokerConfig {
         let mut config = self.before_changes();
         for (name, value) in cluster.iter().chain(node) {
-            if let Some(Err(error)) = config.options.set(name, value) {
+            if let Some(Err(error)) = config.set(name, value) {
                 crate::warn!(%error, "ignoring an invalid dynamic option");
             }
         }
@@ -254,7 +279,7 @@ pub fn validate_dynamic(name: &str, value: &str) -> Result<(), InvalidConfig> {
             "Configuration '{name}' values must not be duplicated."
         )));
     }
-    match BrokerOptions::default().set(name, value) {
+    match BrokerConfig::default().set(name, value) {
         Some(set) => set,
         // Kafka accepts unknown options, because a plugin may use them.
         None => security::check_own(name, value),
@@ -549,7 +574,7 @@ mod tests {
     #[test]
     fn every_default_is_one_its_row_takes() {
         let mut options = BrokerOptions::default();
-        for spec in BROKER_OPTIONS {
+        for spec in broker_options() {
             if !spec.default.is_empty() {
                 options.set(spec.name, spec.default).unwrap().unwrap();
             }

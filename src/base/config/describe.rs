@@ -1,6 +1,6 @@
 //! Options as DescribeConfigs reports them: the value, its source, and the synonyms that could supply a value.
 
-use super::broker_options::BROKER_OPTIONS;
+use super::broker_options;
 use super::options::{OptionSpec, UpdateMode};
 use super::overrides::ConfigOverrides;
 use super::schema_options::{SCHEMA_OPTIONS, SchemaOptions};
@@ -83,7 +83,7 @@ pub fn broker(config: &BrokerConfig) -> Vec<ConfigEntry> {
             || config.cluster.contains_key(name)
             || config.node.contains_key(name)
     };
-    BROKER_OPTIONS
+    broker_options()
         .iter()
         .filter(|spec| !spec.is_internal() || is_set(spec.name))
         .map(|spec| {

@@ -2,7 +2,7 @@
 //!
 //! Each row of `kafka_only_options.txt` has the option's name, its update mode in Kafka, and a keyword for the reason why it has no
 //! effect. The mode `none` means that Kafka 4.4 lacks the option too: it belongs to an older version or to a class that Kafka loads.
-//! To implement an option, move it from that file to `broker_options`; loading needs no other change.
+//! To implement an option, move it from that file to `core_options` or to a service; loading needs no other change.
 
 use super::options::UpdateMode;
 use super::topic_options::TOPIC_OPTIONS;

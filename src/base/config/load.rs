@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use super::broker::spec;
-use super::broker_options::BROKER_OPTIONS;
+use super::broker_options;
 use super::environment::FromEnvironment;
 use super::kafka_only::{self, WithoutEffect};
 use super::options::InvalidConfig;
@@ -299,7 +299,7 @@ fn without_effect(key: &str, is_kafkas: bool) -> Result<WithoutEffect, String> {
 
 /// The most similar option name, and its edit distance.
 pub(super) fn nearest(key: &str) -> Option<(usize, &'static str)> {
-    let ours = BROKER_OPTIONS.iter().map(|spec| spec.name);
+    let ours = broker_options().iter().map(|spec| spec.name);
     let names = ours.chain(kafka_only::names());
     names.map(|name| (distance(name, key), name)).min()
 }
@@ -307,7 +307,7 @@ pub(super) fn nearest(key: &str) -> Option<(usize, &'static str)> {
 /// Whether the key's first component is also that of a known option.
 fn begins_as_an_option(key: &str) -> bool {
     let first = |name: &str| name.split('.').next().map(str::to_owned);
-    let mut ours = BROKER_OPTIONS.iter().map(|spec| spec.name);
+    let mut ours = broker_options().iter().map(|spec| spec.name);
     ours.any(|name| first(name) == first(key))
         || kafka_only::names().any(|name| first(name) == first(key))
 }

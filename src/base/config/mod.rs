@@ -1,10 +1,10 @@
 //! Configuration: the option tables (broker, topic and group), and everything derived from them.
 //!
-//! To add an option, add one row to `broker_options`, `topic_options` or `group_options`. Loading, validation, `dohle config`, the
-//! reference file and DescribeConfigs all use those tables.
+//! To add an option, add one row to `core_options`, `topic_options` or `group_options`, or to a service's own table
+//! (`service_options`). Loading, validation, `dohle config`, the reference file and DescribeConfigs all use those tables.
 
 pub mod broker;
-mod broker_options;
+mod core_options;
 pub mod declared_topics;
 pub mod describe;
 mod ensemble;
@@ -29,6 +29,7 @@ mod requirements;
 pub mod retention_hold;
 pub mod schema_options;
 mod security;
+pub mod service_options;
 mod settings;
 mod stray_secrets;
 mod stream_tokenizer;
@@ -42,7 +43,7 @@ mod value;
 mod value_warnings;
 
 pub use broker::{BrokerConfig, Origin};
-pub use broker_options::{BROKER_OPTIONS, BrokerOptions};
+pub use core_options::BrokerOptions;
 pub use ensemble::{EnsembleVoter, HostPort, Password};
 pub use group_options::{GROUP_OPTIONS, GroupConfig};
 pub use listener::{Listener, ProtocolMap, SecurityProtocol};
@@ -53,6 +54,7 @@ pub use overrides::{ConfigOverrides, ConfigText};
 pub use security::{
     AuthorizerClass, ClientAuth, LISTENER_PREFIX, PAGES, TokenJudge, option_of_listener,
 };
+pub use service_options::broker_options;
 pub use topic_options::{TOPIC_OPTIONS, TopicConfig};
 pub use value::without_unit;
 pub use value::{

@@ -1,4 +1,4 @@
-//! Translates the options of Aiven's tiered storage plugin into dohle's own.
+//! Translates the options of Aiven's tiered storage plugin into dohle's own. The tests are in `tiered/options.rs`, where those options exist.
 
 use super::settings::{Setting, Settings};
 use super::{BrokerConfig, ConfigError, Origin, kafka_only};
@@ -235,77 +235,6 @@ impl Plugin<'_> {
         ConfigError::Option {
             key: format!("{}{name}", self.prefix),
             reason: reason.to_owned(),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn load(more: &[&str]) -> Result<BrokerConfig, ConfigError> {
-        let base = [
-            "remote.log.storage.system.enable=true",
-            "remote.log.storage.manager.class.name=io.aiven.kafka.tieredstorage.RemoteStorageManager",
-            "rlmm.config.remote.log.metadata.topic.replication.factor=1",
-            "rsm.config.chunk.size=4194304",
-            "rsm.config.key.prefix=kafka/",
-            "rsm.config.storage.backend.class=io.aiven.kafka.tieredstorage.storage.s3.S3Storage",
-            "rsm.config.storage.s3.bucket.name=archive",
-            "rsm.config.storage.aws.secret.access.key=hush-hush",
-        ];
-        let set: Vec<String> = base
-            .iter()
-            .chain(more)
-            .map(|pair| (*pair).to_owned())
-            .collect();
-        crate::config::load(None, &set)
-    }
-
-    #[test]
-    fn aivens_options_are_translated() {
-        let config = load(&[]).unwrap();
-        assert_eq!(config.get(URL).unwrap(), "s3://archive/kafka/");
-        let secret = config.remote_log_storage_secret_access_key.clone();
-        assert_eq!(secret.unwrap().text(), "hush-hush");
-        assert!(!format!("{config:?}").contains("hush-hush"));
-    }
-
-    #[test]
-    fn the_plugin_class_has_an_effect_only_if_it_is_translated() {
-        for (enable, is_reported) in [("true", false), ("false", true)] {
-            let option = format!("remote.log.storage.system.enable={enable}");
-            let config = load(&[option.as_str()]).unwrap();
-            let mut reported = config.without_effect().iter();
-            assert_eq!(reported.any(|option| option.name == CLASS), is_reported);
-        }
-    }
-
-    #[test]
-    fn a_key_prefix_is_split_at_its_last_slash() {
-        let config = load(&["rsm.config.key.prefix=tier/kafka-"]).unwrap();
-        assert_eq!(config.get(URL).unwrap(), "s3://archive/tier/");
-        let prefix = config.get("remote.log.storage.adopted.prefix");
-        assert_eq!(prefix.unwrap(), "kafka-");
-    }
-
-    #[test]
-    fn untranslatable_options_are_refused_only_if_the_system_is_enabled() {
-        for (option, expected) in [
-            (
-                "rsm.config.encryption.enabled=true",
-                "client-side encryption",
-            ),
-            ("rsm.config.storage.backend.class=Other", URL),
-            (
-                "remote.log.storage.manager.class.name=LocalTieredStorage",
-                URL,
-            ),
-            ("remote.log.storage.manager.class.name=", URL),
-        ] {
-            let error = load(&[option]).unwrap_err().to_string();
-            assert!(error.contains(expected), "{error}");
-            load(&[option, "remote.log.storage.system.enable=false"]).unwrap();
         }
     }
 }

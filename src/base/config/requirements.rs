@@ -7,7 +7,7 @@ use super::options::InvalidConfig;
 use super::overrides::ConfigOverrides;
 
 /// A requirement that a configuration does not meet.
-pub(super) struct Violation {
+pub struct Violation {
     /// The option to change.
     pub(super) key: String,
     /// The error text that follows the option's name.
@@ -22,7 +22,8 @@ impl From<Violation> for InvalidConfig {
     }
 }
 
-fn require(holds: bool, key: &str, reason: &str) -> Result<(), Violation> {
+/// `reason` follows the name `key` in the error message.
+pub fn require(holds: bool, key: &str, reason: &str) -> Result<(), Violation> {
     if holds {
         return Ok(());
     }
@@ -60,7 +61,7 @@ pub(super) fn check(config: &BrokerConfig) -> Result<(), Violation> {
         "remote.log.storage.url",
         "must be set when remote.log.storage.system.enable is true, for example to s3://bucket/prefix or file:///directory",
     )?;
-    audit_log(config)?;
+    super::service_options::check(config)?;
     cordoned_log_dirs(config)?;
     assignment_intervals(config)?;
     let threads = i64::from(config.log_cleaner_threads);
@@ -82,27 +83,6 @@ pub(super) fn check(config: &BrokerConfig) -> Result<(), Violation> {
         });
     }
     Ok(())
-}
-
-fn audit_log(config: &BrokerConfig) -> Result<(), Violation> {
-    require(
-        !(0..1 << 20).contains(&config.audit_log_file_max_bytes),
-        "audit.log.file.max.bytes",
-        "must be -1 or at least 1048576",
-    )?;
-    if !config.audit_log_topic_enable {
-        return Ok(());
-    }
-    require(
-        config.authorizer_class_name == super::AuthorizerClass::Standard,
-        "authorizer.class.name",
-        "must be set when audit.log.topic.enable is true, because every client could otherwise read the audit log",
-    )?;
-    require(
-        config.process_roles != ["controller"] || config.audit_log_file.is_some(),
-        "audit.log.file",
-        "must be set on a controller that is not a broker, because such a node cannot write to the audit topic",
-    )
 }
 
 fn cordoned_log_dirs(config: &BrokerConfig) -> Result<(), Violation> {

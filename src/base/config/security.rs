@@ -2,7 +2,7 @@
 //! `listener.name.<listener>.<mechanism>.<option>` for one SASL mechanism.
 
 use super::BrokerConfig;
-use super::broker_options::BrokerOptions;
+use super::core_options::BrokerOptions;
 use super::listener::SecurityProtocol;
 use super::options::{InvalidConfig, OptionSpec};
 use super::value::{ConfigType, OptionValue, Refusal, trim};

@@ -4,7 +4,7 @@
 //! missing backslash turns the rest of a secret into keys.
 
 use super::broker::spec;
-use super::broker_options::BROKER_OPTIONS;
+use super::broker_options;
 use super::kafka_only;
 use super::load::{ConfigError, nearest};
 use super::security::own_option;
@@ -42,7 +42,7 @@ const CLIENT_PREFIXES: [&str; 9] = [
 ];
 
 fn secret_names() -> impl Iterator<Item = &'static str> {
-    let options = BROKER_OPTIONS.iter();
+    let options = broker_options().iter();
     let secrets = options.filter(|spec| spec.config_type == ConfigType::Password);
     let names = secrets.map(|spec| spec.name);
     names.chain(CLIENT_SECRETS).chain(SECRET_ENDINGS)

@@ -1,6 +1,6 @@
 //! Reads options from TOML. TOML turns dotted keys into nested tables, so this module flattens them back into option names.
 
-use super::broker_options::BROKER_OPTIONS;
+use super::broker_options;
 use super::load::ConfigError;
 
 /// Returns names and values, sorted by name.
@@ -32,8 +32,8 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> String {
         let rest = other.strip_prefix(name);
         rest.is_some_and(|rest| rest.starts_with('.'))
     };
-    let is_both = |name: &str| BROKER_OPTIONS.iter().any(|spec| begins(name, spec.name));
-    let mut names = BROKER_OPTIONS.iter().map(|spec| spec.name);
+    let is_both = |name: &str| broker_options().iter().any(|spec| begins(name, spec.name));
+    let mut names = broker_options().iter().map(|spec| spec.name);
     let hint = names
         .find(|name| is_both(name) && (*name == key || begins(name, key)))
         .map_or(String::new(), |name| {

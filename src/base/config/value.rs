@@ -148,7 +148,7 @@ fn ms_in(suffix: &str) -> Option<i64> {
 
 /// Why a text is not a valid option value, as the parts of Kafka's message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub enum Refusal {
     /// The reason in the message "Invalid value *original text* for configuration …: *reason*".
     Text(String),
     /// Like `Text`, but the message shows the parsed value.
@@ -166,7 +166,7 @@ impl Refusal {
 }
 
 /// A type that an option's value can have.
-pub(super) trait OptionValue: Sized {
+pub trait OptionValue: Sized {
     const TYPE: ConfigType;
     fn parse(text: &str) -> Result<Self, Refusal>;
     fn show(&self) -> Option<String>;

@@ -1,7 +1,7 @@
 //! Warnings about single values that are probably mistakes. Like Kafka, dohle takes these values literally, so they do not mean what
 //! they appear to. `broker/access_warnings.rs` checks combinations of options.
 
-use super::broker_options::BROKER_OPTIONS;
+use super::broker_options;
 use super::security::own_option;
 use super::value::ConfigType;
 use super::{BrokerConfig, Origin};
@@ -23,7 +23,7 @@ const TEMPLATES: [(&str, &str); 3] = [("${", "}"), ("{{", "}}"), ("<%", "%>")];
 
 /// One warning per suspicious value. Each starts with the option's name, and contains no secret.
 pub fn doubts(config: &BrokerConfig) -> Vec<String> {
-    let set = BROKER_OPTIONS.iter().filter_map(|spec| {
+    let set = broker_options().iter().filter_map(|spec| {
         let (_, value) = config.static_value(spec.name)?;
         Some((spec.name, spec, value))
     });

@@ -13,6 +13,7 @@ use dohle_base::config::BrokerConfig;
 use dohle_bucket::{Bucket, BucketError};
 use dohle_controller::tiers::{cluster_directory, partition_directory};
 use dohle_runtime::Node;
+use dohle_tiered::options::TieredOptions;
 use dohle_tiering::adoption::indexes::{build_table, spread_aborted};
 use dohle_tiering::adoption::inventory;
 use dohle_tiering::adoption::manifest::Manifest;
@@ -73,7 +74,7 @@ impl Adoption {
                 )),
             };
         };
-        let prefix = config.remote_log_storage_adopted_prefix.clone();
+        let prefix = TieredOptions::of(config).remote_log_storage_adopted_prefix;
         let mut adoption = Self {
             bucket,
             prefix: prefix.unwrap_or_default(),

@@ -301,7 +301,7 @@ fn secret_fragments(text: &str) -> Vec<String> {
     let starts_secret =
         |part: &str| secrets::split(part).is_some() || has_credentials && part.contains("://");
     let is_known = |key: &str| {
-        let mut options = config::BROKER_OPTIONS.iter();
+        let mut options = config::broker_options().iter();
         options.any(|spec| spec.name == key)
             || QuotaKey::named(key).is_some()
             || ScramMechanism::named(key).is_some()

@@ -1,6 +1,6 @@
 //! Keeps the secrets on the command line out of errors. Errors quote arguments, and end up in the logs of scripts and in bug reports.
 
-use dohle_base::config::{BROKER_OPTIONS, ConfigType};
+use dohle_base::config::{ConfigType, broker_options};
 use dohle_base::url_credentials;
 
 pub const HIDDEN: &str = "[hidden]";
@@ -24,7 +24,7 @@ fn is_name_char(c: char) -> bool {
 fn is_secret_name(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let last_word = name.rsplit(['.', '_', '-']).next().unwrap_or("");
-    let options = BROKER_OPTIONS.iter();
+    let options = broker_options().iter();
     let secrets = options.filter(|spec| spec.config_type == ConfigType::Password);
     let mut endings = secrets.map(|spec| spec.name).chain(ENDINGS);
     name.starts_with("scram-sha")

@@ -10,7 +10,10 @@ use serde::{Deserialize, Serialize};
 use super::*;
 use crate::records::{self, OpaqueRecord, ServiceRecord};
 use dohle_audit_events::Event;
-use dohle_base::config::ConfigOverrides;
+use dohle_base::config::Valid::AtLeast;
+use dohle_base::config::broker::validate_overrides;
+use dohle_base::config::service_options::{Violation, require};
+use dohle_base::config::{self, ConfigOverrides};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_log::TimestampOffset;
@@ -20,6 +23,23 @@ use dohle_runtime::replicas::fetch_waiter::FetchWaiter;
 use dohle_runtime::replicas::partition::ReadRequest;
 use dohle_runtime::replicas::remote_log::{RemoteRange, RemoteRead};
 use dohle_tiering::TierKey;
+
+dohle_base::service_options! {
+    struct OPTIONS as FreezerOptions {
+        after "node.id" {
+            max_wait_ms: i32 = "freezer.max.wait.ms" "500" AtLeast(1), Ms, ClusterWide, "How long a fetch waits for a frozen topic.";
+        }
+    }
+    requires check_wait;
+}
+
+fn check_wait(config: &BrokerConfig) -> Result<(), Violation> {
+    require(
+        FreezerOptions::of(config).max_wait_ms <= config.request_timeout_ms,
+        "freezer.max.wait.ms",
+        "must not exceed request.timeout.ms",
+    )
+}
 
 #[derive(Debug, PartialEq, minicbor::Encode, minicbor::Decode)]
 struct Frozen {
@@ -126,7 +146,7 @@ impl RemoteLog for EmptyTier {
     fn watch(&self, _: TierKey, _: Offset, _: &Arc<FetchWaiter>) {}
 
     fn max_wait(&self) -> Duration {
-        let wait_ms = self.0.load().remote_fetch_max_wait_ms;
+        let wait_ms = FreezerOptions::of(&self.0.load()).max_wait_ms;
         Duration::from_millis(wait_ms.unsigned_abs().into())
     }
 
@@ -208,11 +228,38 @@ async fn an_event_is_created_only_if_a_service_wants_it() {
 
 #[tokio::test]
 async fn the_partitions_get_a_remote_log_that_follows_the_options() {
-    let option = "remote.fetch.max.wait.ms";
+    let option = "freezer.max.wait.ms";
     let (context, ..) = start(&[format!("{option}=7")]).await;
     let remote = context.node.partitions.remote_log().get().unwrap();
     assert_eq!(remote.max_wait(), Duration::from_millis(7));
     let changed = context.node.config().with_node(&[(option, "9")].into());
     context.config.store(Arc::new(changed));
     assert_eq!(remote.max_wait(), Duration::from_millis(9));
+}
+
+#[test]
+fn the_option_of_a_service_is_loaded_and_described_like_any_other() {
+    let variables = [("KAFKA_FREEZER_MAX_WAIT_MS".to_owned(), "2s".to_owned())];
+    let (loaded, errors) = config::examine(None, &[], &variables);
+    assert!(errors.is_empty(), "{errors:?}");
+    assert_eq!(FreezerOptions::of(&loaded).max_wait_ms, 2000);
+    let described = &config::describe::broker(&loaded)[1];
+    assert_eq!(described.name, "freezer.max.wait.ms");
+    assert_eq!(described.value.as_deref(), Some("2000"));
+    assert!(config::reference::reference().contains("#\"freezer.max.wait.ms\" = \"500\""));
+}
+
+#[test]
+fn the_option_of_a_service_is_validated_like_any_other() {
+    let error = |setting: &str| {
+        let loaded = config::load(None, &[setting.to_owned()]);
+        loaded.unwrap_err().to_string()
+    };
+    assert!(error("freezer.max.wiat.ms=1").contains("did you mean freezer.max.wait.ms?"));
+    for (value, reason) in [("0", "must be at least 1"), ("60000", "must not exceed")] {
+        assert!(error(&format!("freezer.max.wait.ms={value}")).contains(reason));
+        let overrides = [("freezer.max.wait.ms", value)].into();
+        let changed = validate_overrides(&BrokerConfig::default(), &overrides, false);
+        assert!(changed.unwrap_err().to_string().contains(reason));
+    }
 }

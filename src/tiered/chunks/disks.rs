@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::options::TieredOptions;
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{self, File, OpenMode, Storage as _};
@@ -47,7 +48,7 @@ impl Disks {
             log_dir,
             failed_at: Mutex::default(),
         };
-        let disks = match &config.remote_log_cache_dir {
+        let disks = match TieredOptions::of(config).remote_log_cache_dir {
             Some(path) => vec![disk(PathBuf::from(path), None)],
             None => log_dirs
                 .into_iter()

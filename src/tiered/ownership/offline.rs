@@ -10,6 +10,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use super::losses::{self, Losses};
 use super::{disk_identity, lost_directory};
 use crate::location;
+use crate::options::TieredOptions;
 use crate::restore::RestorePlan;
 use crate::store::{Store, blocking};
 use dohle_base::config::BrokerConfig;
@@ -317,7 +318,7 @@ impl Recovery {
                 image,
                 node: NodeId(config.node_id),
                 disk: disk_identity(config.log_dirs.first().map(|dir| dir.as_path())),
-                interval_ms: config.remote_log_owner_heartbeat_interval_ms,
+                interval_ms: TieredOptions::of(config).remote_log_owner_heartbeat_interval_ms,
             };
             let zxid = Zxid(image.applied().0.saturating_add(SKIPPED_ZXIDS));
             self.ownership = view.take_over(&owner, zxid, rand::random());

@@ -9,7 +9,7 @@ use minicbor::{Decode, Encode};
 use super::{Generation, KEPT_GENERATIONS, list_all};
 use crate::objects::Objects;
 use crate::{ErrorKind, TierError, sealed};
-use dohle_base::config::{self, BROKER_OPTIONS, BrokerConfig, ConfigOverrides, ConfigType};
+use dohle_base::config::{self, BrokerConfig, ConfigOverrides, ConfigType, broker_options};
 use dohle_base::types::{LeaderEpoch, ProducerId, TimestampMs, TopicId};
 use dohle_controller::records::{ConfigRecord, ConfigResourceType};
 use dohle_controller::security_image::SecurityRecord;
@@ -80,7 +80,7 @@ pub struct SavedMetadata {
 }
 
 fn is_public_broker_option(key: &str) -> bool {
-    let mut options = BROKER_OPTIONS.iter();
+    let mut options = broker_options().iter();
     options.any(|spec| spec.name == key && spec.config_type != ConfigType::Password)
 }
 
