@@ -140,7 +140,7 @@ impl MetadataImage {
         for (key, head) in self.tiers() {
             write(crate::tiers::record(key, Some(head)));
         }
-        self.opaque_records.records().for_each(&mut write);
+        self.stored_service_records().for_each(&mut write);
         for (node, last) in &self.requests {
             write(Record::Request(RequestRecord {
                 node: *node,

@@ -46,6 +46,8 @@ pub trait ServiceRecord: Encode<()> + for<'a> Decode<'a, ()> {
 }
 
 /// A record that only its service reads. The controller stores it without decoding it, so it needs no code there.
+///
+/// It must contain no secret, because the backup in the bucket copies it.
 pub trait OpaqueRecord: ServiceRecord {}
 
 /// Distinguishes the records of one type.
@@ -227,12 +229,6 @@ fn opaque_record(resource_name: &str, value: Option<ConfigText>) -> Record {
 pub(crate) struct OpaqueRecords(OrdMap<String, ConfigText>);
 
 impl OpaqueRecords {
-    /// For a snapshot.
-    pub(crate) fn records(&self) -> impl Iterator<Item = Record> {
-        let values = self.0.iter();
-        values.map(|(name, value)| opaque_record(name, Some(value.clone())))
-    }
-
     /// The entries of `MetadataDelta::configs` for the records that differ from those in `before`.
     pub(crate) fn changes_since(&self, before: &Self) -> Vec<ConfigResource> {
         let names = before.0.keys().chain(self.0.keys());
@@ -253,6 +249,12 @@ impl MetadataImage {
         value
             .map(|text| decode(text).ok_or(UnreadableRecord(name)))
             .transpose()
+    }
+
+    /// The records that recreate all opaque records, for a snapshot or a backup.
+    pub fn stored_service_records(&self) -> impl Iterator<Item = Record> {
+        let values = self.opaque_records.0.iter();
+        values.map(|(name, value)| opaque_record(name, Some(value.clone())))
     }
 
     /// The command that sets or removes a record. The controller replies with `Reply::Done`, and with INVALID_UPDATE_VERSION if the record is

@@ -66,7 +66,7 @@ pub struct SavedMetadata {
     pub cluster_id: String,
     #[n(1)]
     pub topics: Vec<SavedTopic>,
-    /// Configs, ACLs and quotas.
+    /// Configs, ACLs, quotas and the opaque records of services.
     #[n(2)]
     pub records: Vec<Record>,
     #[n(3)]
@@ -137,6 +137,7 @@ impl SavedMetadata {
             .records()
             .filter(|record| matches!(record, SecurityRecord::Acl(_) | SecurityRecord::Quota(_)));
         saved.records.extend(public.map(Record::Security));
+        saved.records.extend(image.stored_service_records());
         for (user, ..) in security.scram_users() {
             saved.omitted.push(format!("{OMITTED_USER}{user}"));
         }
@@ -328,6 +329,7 @@ mod tests {
     use dohle_base::types::Zxid;
     use dohle_controller::MetadataDelta;
     use dohle_controller::records::TopicRecord;
+    use dohle_controller::records::services::{OpaqueRecord, ServiceRecord};
 
     fn option(topic: &str, key: &str, value: &str) -> Record {
         Record::Config(ConfigRecord {
@@ -368,6 +370,35 @@ mod tests {
             notes[0].contains("offsets.retention.minutes=99"),
             "{notes:?}"
         );
+    }
+
+    #[derive(Debug, PartialEq, Encode, Decode)]
+    struct Counter(#[n(0)] u8);
+
+    impl ServiceRecord for Counter {
+        const NAME: &'static str = "counter";
+        type Key = ();
+    }
+
+    impl OpaqueRecord for Counter {}
+
+    #[test]
+    fn the_records_of_services_are_restored() {
+        let replay = |records: &[Record]| {
+            let (mut image, mut delta) = (MetadataImage::default(), MetadataDelta::default());
+            image.replay_all(Zxid(9), records, &mut delta).unwrap();
+            image
+        };
+        let [set, removed] = [Some(&Counter(7)), None].map(|value| Counter::to_record(&(), value));
+        let saved = SavedMetadata::of(&replay(std::slice::from_ref(&set)));
+        assert!(saved.omitted.is_empty());
+        let stored = minicbor::to_vec(saved).unwrap();
+        let loaded: SavedMetadata = minicbor::decode(&stored).unwrap();
+        assert_eq!(
+            replay(&loaded.records).service_record(&()),
+            Ok(Some(Counter(7)))
+        );
+        assert_eq!(SavedMetadata::of(&replay(&[set, removed])).records, []);
     }
 
     #[test]
