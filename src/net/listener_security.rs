@@ -405,10 +405,9 @@ fn authority(of: ListenerScope<'_>) -> Result<Authority, ListenerSecurityError> 
                 false => of.tls_fault(error),
             })?;
     }
-    // The groups claim is the same for all listeners.
     let group_claim = GroupClaim::new(
-        of.config.sasl_oauthbearer_groups_claim_name.as_deref(),
-        &of.config.sasl_oauthbearer_groups_claim_delimiter,
+        options.sasl_oauthbearer_groups_claim_name.as_deref(),
+        &options.sasl_oauthbearer_groups_claim_delimiter,
     );
     Authority::new(&options, Some(tls))
         .map(|authority| authority.with_group_claim(group_claim))
@@ -625,6 +624,40 @@ mod tests {
         assert!(found.contains(
             &"listener.name.in.plain.sasl.jaas.config: required for the PLAIN mechanism".to_owned()
         ));
+    }
+
+    #[test]
+    fn a_listener_may_have_its_own_groups_claim() {
+        use dohle_security::oauth::Bearers as _;
+        use dohle_security::user_groups::UserGroups;
+
+        // An unsigned token with the claims {"groups":"a,b","roles":"c;d"}.
+        const TOKEN: &str = "eyJhbGciOiJub25lIn0.eyJncm91cHMiOiJhLGIiLCJyb2xlcyI6ImM7ZCJ9.";
+        const UNSECURED: &str = "org.apache.kafka.common.security.oauthbearer.internals.unsecured.OAuthBearerUnsecuredValidatorCallbackHandler";
+        let mut config = BrokerConfig::default();
+        for (option, value) in [
+            ("sasl.server.callback.handler.class", UNSECURED),
+            ("sasl.oauthbearer.groups.claim.name", "groups"),
+            (
+                "listener.name.own.oauthbearer.sasl.oauthbearer.groups.claim.name",
+                "roles",
+            ),
+            (
+                "listener.name.own.sasl.oauthbearer.groups.claim.delimiter",
+                ";",
+            ),
+        ] {
+            config.set_static(option, value, Origin::File).unwrap();
+        }
+        for (listener, expected) in [("OWN", ["c", "d"]), ("OTHER", ["a", "b"])] {
+            let scope = ListenerScope {
+                config: &config,
+                listener,
+                mechanism: None,
+            };
+            let groups = authority(scope).unwrap().groups(TOKEN);
+            assert_eq!(groups, UserGroups::new(expected), "{listener}");
+        }
     }
 
     #[test]

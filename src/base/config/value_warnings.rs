@@ -39,10 +39,7 @@ pub fn doubts(config: &BrokerConfig) -> Vec<String> {
     });
     doubts
         .chain(doubled_backslashes(config))
-        .chain(super_users(
-            &config.super_users,
-            config.sasl_oauthbearer_groups_claim_name.is_some(),
-        ))
+        .chain(super_users(&config.super_users, has_groups_claim(config)))
         .chain(even_voters(config))
         .chain(super::topic_policy::default_violation(config))
         .collect()
@@ -91,6 +88,12 @@ fn doubt(option: &str, value: &str) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+fn has_groups_claim(config: &BrokerConfig) -> bool {
+    let mut own = config.set_of_listeners();
+    config.sasl_oauthbearer_groups_claim_name.is_some()
+        || own.any(|(name, _)| name.ends_with(".sasl.oauthbearer.groups.claim.name"))
 }
 
 /// Warns about entries that can match no principal. Kafka refuses to start with some of them.
