@@ -209,8 +209,8 @@ impl Lookup<'_> {
 
     pub(crate) async fn table(&self, segment: &Segment) -> Result<Arc<SegmentTable>, TierError> {
         let download = self.store.get_table(&self.head.directory, segment);
-        let entry = (segment.id, 2 * segment.table_bytes as usize);
-        match self.get(entry, download, Object::Table).await? {
+        let (id, bytes) = (segment.id, 2 * segment.table_bytes as usize);
+        match self.get(id, bytes, download, Object::Table).await? {
             Object::Table(table) => Ok(table),
             _ => Err(not_cached()),
         }
