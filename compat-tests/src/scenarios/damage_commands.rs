@@ -311,7 +311,7 @@ fn skip() -> Result<()> {
     check_records(&cluster, "t", &values)?;
     wait::until("the other replica copies the skip", wait::SOON, || {
         Ok(log_command(&cluster, 3, "verify --topic t")?
-            .0
+            .is_success
             .then_some(()))
     })?;
     skip_a_commit(&cluster)

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 
-use super::damage::outcome;
+use super::damage::{Outcome, outcome};
 use super::metadata_recovery::{expect, run};
 use super::restore::wait_for_backup;
 use super::{OnBroker, Test};
@@ -153,7 +153,7 @@ fn survivor(_shared: &str) -> Result<()> {
     let cluster = Cluster::start(2, &["broker.session.timeout.ms=4000"])?;
     let dohle = |line: &str| -> Result<String> {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        let (is_success, text) = outcome(&run_dohle(&cluster.node_dir(1), &words)?);
+        let Outcome { is_success, text } = outcome(&run_dohle(&cluster.node_dir(1), &words)?);
         ensure!(is_success, "{line}: {text}");
         Ok(text)
     };

@@ -448,10 +448,10 @@ impl Cluster {
         let mixed_up = self
             .mixed_up
             .take_if(|(one, other)| [*one, *other].contains(&at));
-        if let Some(both) = mixed_up {
+        if let Some((one, other)) = mixed_up {
             let node = &self.nodes[at];
             assert!(!node.owns_disks(), "{} takes another's disks", node.id);
-            self.exchange_disks(both);
+            self.exchange_disks(one, other);
         }
         mixed_up.is_some()
     }
