@@ -294,7 +294,7 @@ fn files_are_short() {
 }
 
 #[test]
-fn every_file_says_what_it_is_for() {
+fn every_file_has_a_head_comment() {
     let silent = sources()
         .iter()
         .filter(|source| !source.is_test() && !source.is_generated())
@@ -417,21 +417,37 @@ fn imports(sources: &[Source], name: &str) -> BTreeMap<String, BTreeSet<String>>
     let own = || {
         sources
             .iter()
-            .filter(|it| it.module() == name && !it.is_test())
+            .filter(|entry| entry.module() == name && !entry.is_test())
     };
-    let root = own().find(|it| it.path.ends_with("lib.rs")).unwrap().code();
+    let root = own()
+        .find(|entry| entry.path.ends_with("lib.rs"))
+        .unwrap()
+        .code();
     let exports = root.split("pub use ").skip(1);
     let exports: Vec<_> = exports.flat_map(|text| leading_paths(text).0).collect();
     let module_of = |path: &[&str]| {
-        let first = *path.iter().find(|it| !GROUPING_FOLDERS.contains(it))?;
-        let export = exports.iter().find(|it| it.last() == Some(&first));
-        Some(export.map_or(first, |it| it[0]).to_owned())
+        let first = *path
+            .iter()
+            .find(|component| !GROUPING_FOLDERS.contains(component))?;
+        let export = exports
+            .iter()
+            .find(|export_path| export_path.last() == Some(&first));
+        Some(
+            export
+                .map_or(first, |export_path| export_path[0])
+                .to_owned(),
+        )
     };
     let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for source in own() {
         let (file, code) = (source.path.with_extension(""), source.code());
-        let here = file.iter().skip(1).map(|it| it.to_str().unwrap());
-        let here: Vec<_> = here.filter(|it| !["lib", "mod"].contains(it)).collect();
+        let here = file
+            .iter()
+            .skip(1)
+            .map(|component| component.to_str().unwrap());
+        let here: Vec<_> = here
+            .filter(|component| !["lib", "mod"].contains(component))
+            .collect();
         let Some(module) = module_of(&here) else {
             continue;
         };
@@ -470,8 +486,11 @@ fn import_cycles_are_small() {
             }
         }
         for (module, set) in &reached {
-            let leads_back =
-                |other: &&String| reached.get(*other).is_some_and(|it| it.contains(module));
+            let leads_back = |other: &&String| {
+                reached
+                    .get(*other)
+                    .is_some_and(|reachable| reachable.contains(module))
+            };
             let cycle: Vec<_> = set.iter().filter(leads_back).cloned().collect();
             cycles.insert((name, cycle));
         }
@@ -509,7 +528,7 @@ fn is_read(sources: &[Source], field: &str) -> bool {
 }
 
 #[test]
-fn an_option_that_nothing_reads_says_so() {
+fn an_unused_option_is_documented_as_unused() {
     let sources = sources();
     let field = |name: &str| name.replace('.', "_");
     let topics: Vec<_> = TOPIC_OPTIONS

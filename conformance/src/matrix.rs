@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_of_a_script_is_told_once() {
+    fn a_script_difference_is_reported_once() {
         let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts");
         let matrix = Evidence::read(&scripts).unwrap().matrix();
         let rows: Vec<&str> = matrix

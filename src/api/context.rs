@@ -26,12 +26,12 @@ pub struct Unsettled(Arc<AtomicUsize>);
 
 /// Marks a request as unsettled until dropped.
 #[derive(Debug)]
-pub struct StaysUnsettled(Unsettled);
+pub struct UnsettledGuard(Unsettled);
 
 impl Unsettled {
-    pub fn hold(&self) -> StaysUnsettled {
+    pub fn hold(&self) -> UnsettledGuard {
         self.0.fetch_add(1, Ordering::Relaxed);
-        StaysUnsettled(self.clone())
+        UnsettledGuard(self.clone())
     }
 
     pub fn is_any(&self) -> bool {
@@ -39,7 +39,7 @@ impl Unsettled {
     }
 }
 
-impl Drop for StaysUnsettled {
+impl Drop for UnsettledGuard {
     fn drop(&mut self) {
         self.0.0.fetch_sub(1, Ordering::Relaxed);
     }

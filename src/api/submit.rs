@@ -28,7 +28,11 @@ pub(crate) async fn submit(
 }
 
 /// Wraps a partition change so that it is charged to the client's quota, if there is one (KIP-599).
-pub(crate) fn paid(ctx: &RequestContext, command: Command, is_refused: bool) -> Command {
+pub(crate) fn with_quota_charge(
+    ctx: &RequestContext,
+    command: Command,
+    is_refused: bool,
+) -> Command {
     let image = ctx.node.metadata();
     let (user, client_id) = (ctx.principal.name(), ctx.client_id());
     let quotas = image.security().quotas();
@@ -49,7 +53,7 @@ pub(crate) fn paid(ctx: &RequestContext, command: Command, is_refused: bool) -> 
 /// Splits a reply into the result of the change and the throttle time in milliseconds.
 pub(crate) fn received(reply: Reply) -> (Reply, i32) {
     match reply {
-        Reply::Paid(paid) => {
+        Reply::Paid(with_quota_charge) => {
             let throttle_ms = i32::try_from(paid.throttle_ms).unwrap_or(i32::MAX);
             (*paid.reply, throttle_ms)
         }
@@ -58,13 +62,13 @@ pub(crate) fn received(reply: Reply) -> (Reply, i32) {
 }
 
 /// Submits a quota-charged change with the client's timeout. From version `refused_since`, the client understands a rejection for exceeding the quota.
-pub(crate) async fn submit_paid(
+pub(crate) async fn submit_with_quota(
     ctx: &RequestContext,
     command: Command,
     timeout_ms: i32,
     refused_since: i16,
 ) -> (Result<Reply, ApiError>, i32) {
-    let command = paid(ctx, command, ctx.version >= refused_since);
+    let command = with_quota_charge(ctx, command, ctx.version >= refused_since);
     match submit(ctx, command, Some(timeout_ms)).await {
         Ok(reply) => {
             let (reply, throttle_ms) = received(reply);

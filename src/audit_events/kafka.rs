@@ -60,7 +60,7 @@ fn by_position(resource_type: &'static str, entries: Lists, results: &'static st
     })
 }
 
-fn whole(resource_type: &'static str) -> Audited {
+fn whole_resource(resource_type: &'static str) -> Audited {
     by_position(resource_type, &[], "")
 }
 
@@ -125,7 +125,7 @@ pub fn declaration(api: &str) -> Option<Audited> {
         "AlterClientQuotas" => by_position("QUOTA", &["entries"], "entries"),
         "AlterUserScramCredentials" => by_name("USER", &["deletions", "upsertions"], "results"),
         "CreateDelegationToken" | "RenewDelegationToken" | "ExpireDelegationToken" => {
-            whole("DELEGATION_TOKEN")
+            whole_resource("DELEGATION_TOKEN")
         }
         "DeleteGroups" => by_name("GROUP", &["groups_names"], "results"),
         "OffsetCommit"
@@ -135,11 +135,11 @@ pub fn declaration(api: &str) -> Option<Audited> {
         | "DeleteShareGroupOffsets"
         | "InitializeShareGroupState"
         | "WriteShareGroupState"
-        | "DeleteShareGroupState" => whole("GROUP"),
+        | "DeleteShareGroupState" => whole_resource("GROUP"),
         "WriteTxnMarkers" => by_name("PRODUCER", &["markers"], "markers"),
-        "UpdateFeatures" | "AlterReplicaLogDirs" => whole("CLUSTER"),
+        "UpdateFeatures" | "AlterReplicaLogDirs" => whole_resource("CLUSTER"),
         "UnregisterBroker" | "UnregisterController" | "AddRaftVoter" | "RemoveRaftVoter" => {
-            whole("NODE")
+            whole_resource("NODE")
         }
         _ if DENIALS_ONLY.contains(&api) => Audited::DenialsOnly,
         _ => return None,

@@ -11,7 +11,7 @@ pub struct Shortfall {
     /// These replicas have batches at the damaged offsets that do not fit into this log.
     pub mismatched: BTreeSet<NodeId>,
     /// These replicas have damage or a gap at the same offsets.
-    pub no_better: BTreeSet<NodeId>,
+    pub equally_damaged: BTreeSet<NodeId>,
 }
 
 impl Shortfall {
@@ -19,6 +19,6 @@ impl Shortfall {
     pub fn add(&mut self, other: Self) {
         self.unreachable.extend(other.unreachable);
         self.mismatched.extend(other.mismatched);
-        self.no_better.extend(other.no_better);
+        self.equally_damaged.extend(other.equally_damaged);
     }
 }

@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn time_in_which_nobody_is_heard_does_not_count() {
+    fn unreachable_time_does_not_count_towards_timeouts() {
         // A 10 ms timeout starts at 100. Each row has `heard_since` and the expected expiry.
         let table = [
             ("all the time", 0, 110),

@@ -23,8 +23,8 @@ use dohle_security::{first_users, principal_mapping, subject};
 /// One line per warning, each starting with the option's name. Warnings about individual options come first.
 pub fn doubts(config: &BrokerConfig) -> Vec<String> {
     let mut doubts = config::doubts(config);
-    doubts.extend(for_this_machine_alone(config));
-    doubts.extend(advertised_in_vain(config));
+    doubts.extend(localhost_warning(config));
+    doubts.extend(unreachable_host_warning(config));
     doubts.extend(without_zookeeper(config));
     doubts.extend(without_authorizer(config));
     doubts.extend(super_users_of_no_certificate(config));
@@ -58,16 +58,17 @@ fn listeners(config: &BrokerConfig) -> impl Iterator<Item = (&str, SecurityProto
 }
 
 /// Whether a host name refers to the local machine.
-fn is_here(host: &str) -> bool {
+fn is_local_machine(host: &str) -> bool {
     let host = host.trim_matches(['[', ']']);
     let address = host.parse::<IpAddr>();
     host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
 }
 
 /// Warns if nodes on other machines would be told to reach this one at localhost.
-fn for_this_machine_alone(config: &BrokerConfig) -> Option<String> {
+fn localhost_warning(config: &BrokerConfig) -> Option<String> {
     let voters = &config.ensemble_voters;
-    let elsewhere = |voter: &&EnsembleVoter| voter.node != config.node_id && !is_here(&voter.host);
+    let elsewhere =
+        |voter: &&EnsembleVoter| voter.node != config.node_id && !is_local_machine(&voter.host);
     let other = voters.iter().find(elsewhere)?;
     let listener = config.listeners.first()?;
     let dialled = |listener: &Listener| registered_host(config, &listener.name);
@@ -75,14 +76,14 @@ fn for_this_machine_alone(config: &BrokerConfig) -> Option<String> {
         .listeners
         .iter()
         .map(dialled)
-        .all(|host| is_here(&host))
+        .all(|host| is_local_machine(&host))
     {
         return None;
     }
     if config
         .advertised_listeners
         .iter()
-        .any(|advertised| is_here(&advertised.host))
+        .any(|advertised| is_local_machine(&advertised.host))
     {
         return Some(format!(
             "advertised.listeners: node {} and remote clients cannot reach this node because it advertises the loopback address {}: \
@@ -102,10 +103,10 @@ fn for_this_machine_alone(config: &BrokerConfig) -> Option<String> {
 }
 
 /// Warns if `advertised.listeners` names another host while `listeners` has its default value, at which clients on other machines cannot connect.
-fn advertised_in_vain(config: &BrokerConfig) -> Option<String> {
+fn unreachable_host_warning(config: &BrokerConfig) -> Option<String> {
     let mut advertised = config.advertised_listeners.iter();
-    let endpoint =
-        advertised.find(|endpoint| !endpoint.host.is_empty() && !is_here(&endpoint.host))?;
+    let endpoint = advertised
+        .find(|endpoint| !endpoint.host.is_empty() && !is_local_machine(&endpoint.host))?;
     config.origin("listeners").is_none().then(|| {
         format!(
             "listeners: clients are told to connect to {}, but this node only listens on localhost: set listeners={}://:{}",
@@ -201,7 +202,7 @@ fn open_pages(config: &BrokerConfig) -> Option<String> {
         protocol.has_sasl() || (protocol.has_tls() && needs_certificate(name))
     };
     let is_closed = (config.http_tls && needs_certificate(PAGES)) || !Access::new(config).is_open();
-    if is_here(host) || is_closed || !listeners(config).any(asks) {
+    if is_local_machine(host) || is_closed || !listeners(config).any(asks) {
         return None;
     }
     Some(format!(
@@ -231,7 +232,7 @@ fn unreadable_metrics(config: &BrokerConfig) -> Option<String> {
 /// Warns if other machines can reach `/metrics`, and either their credentials are not encrypted or the metrics bypass the ACLs.
 fn exposed_metrics(config: &BrokerConfig) -> Option<String> {
     let address = &config.http_listen;
-    if is_here(address.rsplit_once(':')?.0) {
+    if is_local_machine(address.rsplit_once(':')?.0) {
         return None;
     }
     if config.http_metrics_login_required {
@@ -361,9 +362,9 @@ mod tests {
     const BOB: &str = "scram.first.users=SCRAM-SHA-512=[name=bob,password=p]";
 
     #[test]
-    fn a_super_user_whom_no_certificate_makes_is_named() {
+    fn a_super_user_that_matches_no_certificate_is_reported() {
         let cuts = "ssl.principal.mapping.rules=RULE:^CN=([^,]*).*$/$1/";
-        for (user, more, told) in [
+        for (user, more, expected) in [
             ("CN=a,OU=b", &[REQUIRED][..], None),
             ("a", &[REQUIRED, cuts], None),
             ("a=b", &[], None),
@@ -380,10 +381,10 @@ mod tests {
             let found = super_users_of_no_certificate(&config::load(None, &set).unwrap());
             assert_eq!(
                 found.len(),
-                usize::from(told.is_some()),
+                usize::from(expected.is_some()),
                 "{user}: {found:?}"
             );
-            assert!(found.concat().contains(told.unwrap_or("")), "{found:?}");
+            assert!(found.concat().contains(expected.unwrap_or("")), "{found:?}");
         }
     }
 
@@ -399,7 +400,7 @@ mod tests {
             (&[PROTECTED, LOGIN, PLAIN], false),
         ];
         for (options, expected) in table {
-            let set: Vec<String> = options.iter().map(|one| (*one).to_owned()).collect();
+            let set: Vec<String> = options.iter().map(|option| (*option).to_owned()).collect();
             let warning = unreadable_metrics(&config::load(None, &set).unwrap());
             assert_eq!(warning.is_some(), expected, "{options:?}");
         }
@@ -422,7 +423,10 @@ mod tests {
             (&[ANYWHERE, STANDARD, PROTECTED, TLS], None),
         ];
         for (options, expected) in table {
-            let set: Vec<String> = options.iter().map(|one| (*one).to_owned()).collect();
+            let set: Vec<String> = options
+                .iter()
+                .map(|setting| (*setting).to_owned())
+                .collect();
             let warning = exposed_metrics(&config::load(None, &set).unwrap());
             let option = warning.as_deref().and_then(|text| text.split(':').next());
             assert_eq!(option, expected, "{options:?}");
@@ -430,11 +434,11 @@ mod tests {
     }
 
     #[test]
-    fn acls_that_nobody_asks_are_named() {
+    fn acls_without_an_authorizer_are_reported() {
         use dohle_security::acl::{Acl, PatternType, Permission};
         let mut acls = AclSet::default();
         let is_named = |set: &[&str], acls: &AclSet| {
-            let set: Vec<String> = set.iter().map(|one| (*one).to_owned()).collect();
+            let set: Vec<String> = set.iter().map(|option| (*option).to_owned()).collect();
             acls_without_authorizer(&config::load(None, &set).unwrap(), acls).is_some()
         };
         assert!(!is_named(&[], &acls));
@@ -451,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn options_that_let_everybody_in_or_nobody_are_named() {
+    fn options_that_allow_or_deny_all_clients_are_reported() {
         let table: &[(&[&str], &[&str])] = &[
             (&[], &[]),
             (&["super.users=User:a"], &["super.users: has no effect"]),
@@ -554,14 +558,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dirs = format!("log.dirs={}", dir.path().display());
         for (options, expected) in table {
-            let mut set: Vec<String> = options.iter().map(|one| (*one).to_owned()).collect();
+            let mut set: Vec<String> = options.iter().map(|option| (*option).to_owned()).collect();
             set.push(dirs.clone());
-            let told = doubts(&config::load(None, &set).unwrap());
-            assert_eq!(told.len(), expected.len(), "{options:?}: {told:?}");
-            let mut pairs = told.iter().zip(*expected);
+            let messages = doubts(&config::load(None, &set).unwrap());
+            assert_eq!(messages.len(), expected.len(), "{options:?}: {messages:?}");
+            let mut pairs = messages.iter().zip(*expected);
             assert!(
                 pairs.all(|(line, begins)| line.starts_with(begins)),
-                "{told:?}"
+                "{messages:?}"
             );
         }
         // An existing cluster already has its users.
@@ -582,20 +586,20 @@ mod tests {
         };
         let (all, clients) = (file("all"), file("clients"));
         let ensemble = format!("ensemble.tls.ca.file={all}");
-        let told = |store: &str, more: &[&str]| {
+        let rendered = |store: &str, more: &[&str]| {
             let store = format!("ssl.truststore.location={store}");
             let set = [CERTIFICATE, &ensemble, &store].into_iter();
             let set = set.chain(more.iter().copied()).map(str::to_owned);
             let config = config::load(None, &set.collect::<Vec<_>>()).unwrap();
             one_authority_for_all(&config).is_some()
         };
-        assert!(told(&all, &[REQUIRED]));
-        assert!(!told(&all, &[]), "nobody shows a certificate");
-        assert!(!told(&clients, &[REQUIRED]));
+        assert!(rendered(&all, &[REQUIRED]));
+        assert!(!rendered(&all, &[]), "nobody shows a certificate");
+        assert!(!rendered(&clients, &[REQUIRED]));
         let open = "allow.everyone.if.no.acl.found=true";
-        assert!(told(&all, &[REQUIRED, STANDARD, open]));
+        assert!(rendered(&all, &[REQUIRED, STANDARD, open]));
         for closed in ["ensemble.secret=s", "ensemble.tls.hosts=*.kafka", STANDARD] {
-            assert!(!told(&all, &[REQUIRED, closed]), "{closed}");
+            assert!(!rendered(&all, &[REQUIRED, closed]), "{closed}");
         }
     }
 }

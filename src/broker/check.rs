@@ -167,7 +167,7 @@ fn declared_topic_warnings(config: &BrokerConfig) -> Vec<String> {
 fn addresses(config: &BrokerConfig, found: &mut Findings) {
     let clients = config.listeners.iter();
     let mut all: Vec<(&str, String, u16)> = clients
-        .map(|one| ("listeners", one.host.clone(), one.port))
+        .map(|client| ("listeners", client.host.clone(), client.port))
         .collect();
     let registry = &config.schema_registry_listen;
     for (option, address) in [
@@ -466,7 +466,7 @@ mod tests {
         let meta = dir.path().join("meta.properties");
         std::fs::write(&meta, "version=1\nnode.id=7\n").unwrap();
         std::fs::create_dir(dir.path().join(ZAB_DIR)).unwrap();
-        for (option, value, told) in [
+        for (option, value, expected) in [
             (
                 "listeners",
                 "PLAINTEXT://:9404",
@@ -481,7 +481,10 @@ mod tests {
             ("log.dirs", dir.path().to_str().unwrap(), "set node.id=7"),
         ] {
             let faults = found(&[(option, value), ("node.id", "1")]).faults;
-            assert!(faults.len() == 1 && faults[0].contains(told), "{faults:?}");
+            assert!(
+                faults.len() == 1 && faults[0].contains(expected),
+                "{faults:?}"
+            );
         }
         let elsewhere = found(&[("listeners", "PLAINTEXT://203.0.113.9:1")]);
         assert!(elsewhere.faults.is_empty(), "{elsewhere:?}");
@@ -495,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_that_will_stay_away_are_told_of() {
+    fn clients_that_will_fail_to_connect_are_reported() {
         let key = rcgen::KeyPair::generate().unwrap();
         let mut own = rcgen::CertificateParams::new(vec!["other.example".to_owned()]).unwrap();
         own.not_after = rcgen::date_time_ymd(2020, 1, 1);
@@ -509,18 +512,18 @@ mod tests {
             ("ssl.principal.mapping.rules", "RULE:(/x/"),
         ]);
         assert_eq!(found.faults.len(), 1, "{found:?}");
-        for told in [
+        for expected in [
             "the certificate expired on",
             "the certificate is not valid for localhost",
             "the certificate does not allow server authentication",
         ] {
             let mut warnings = found.warnings.iter();
-            assert!(warnings.any(|line| line.contains(told)), "{found:?}");
+            assert!(warnings.any(|line| line.contains(expected)), "{found:?}");
         }
     }
 
     #[test]
-    fn a_host_that_clients_are_told_and_do_not_find_is_named() {
+    fn an_unresolvable_advertised_host_is_reported() {
         // Too long for a DNS label, so that no lookup leaves this machine.
         let long = "x".repeat(64);
         for (host, is_found) in [("localhost", true), (long.as_str(), false)] {
@@ -535,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ensemble_that_anybody_can_join_is_named() {
+    fn an_unauthenticated_ensemble_is_reported() {
         let voters = ("ensemble.voters", "1@localhost:9093");
         let open = ("ensemble.plaintext", "true");
         let secret = ("ensemble.secret", "s");
@@ -564,7 +567,7 @@ mod tests {
             ("ensemble.tls.certificate.file", "no-certificate"),
             ("ensemble.tls.key.file", "no-key"),
         ]);
-        for told in [
+        for expected in [
             "ssl.keystore.location",
             "mapping.rules",
             "scram.first.users",
@@ -574,7 +577,7 @@ mod tests {
             "no-key",
         ] {
             let mut faults = found.faults.iter();
-            assert!(faults.any(|line| line.contains(told)), "{found:?}");
+            assert!(faults.any(|line| line.contains(expected)), "{found:?}");
         }
     }
 }

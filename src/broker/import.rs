@@ -56,7 +56,7 @@ fn name_of(path: &Path) -> &str {
 }
 
 /// Runs `work` on many logs in parallel, and stops at the first error.
-fn side_by_side<T: Send>(items: Vec<T>, work: impl Fn(T) -> Result<()> + Sync) -> Result<()> {
+fn run_in_parallel<T: Send>(items: Vec<T>, work: impl Fn(T) -> Result<()> + Sync) -> Result<()> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from) * 2;
     let failed = std::sync::OnceLock::new();
     dohle_base::parallel::for_each(items, threads, |item| {
@@ -195,9 +195,9 @@ pub async fn import(
         .as_ref()
         .filter(|id| **id != found.cluster_id)
     {
-        let theirs = &found.cluster_id;
+        let source_cluster_id = &found.cluster_id;
         return Err(format!(
-            "cluster.id: {id} does not match the Kafka cluster's id, {theirs}"
+            "cluster.id: {id} does not match the Kafka cluster's id, {source_cluster_id}"
         ));
     }
     let adoption = Adoption::read(&found.tiers, &config).await?;
@@ -205,22 +205,22 @@ pub async fn import(
     for dir in &config.log_dirs {
         dirs.push(begin(dir, found.closed)?);
     }
-    let mut temporary = alone(&config, &dirs, &found.cluster_id)?;
+    let mut temporary = temporary_node_config(&config, &dirs, &found.cluster_id)?;
     if adoption.is_some() {
         allow_tiered_topics(&mut temporary, &config, &found)?;
     }
     let broker = super::start(temporary, log_levels).await;
     let broker = broker.map_err(|error| error.to_string())?;
-    let mut made = metadata::create(&broker.node, &found, &config).await;
+    let mut created = metadata::create(&broker.node, &found, &config).await;
     let mut written = None;
-    if let Some(adoption) = adoption.as_ref().filter(|_| made.is_ok()) {
+    if let Some(adoption) = adoption.as_ref().filter(|_| created.is_ok()) {
         written = Adoption::own_directory(&broker.node).map(|directory| (adoption, directory));
-        made = adoption.write(&broker.node, &found.tiers).await;
+        created = adoption.write(&broker.node, &found.tiers).await;
     }
     broker.stop().await;
     // A replica that diverges from its leader is truncated, which would also truncate Kafka's hard-linked file.
     let links = links && config.ensemble_voters.len() <= 1;
-    let taken = made
+    let taken = created
         .and_then(|()| log_adoption::take(&dirs, &found.logs, links))
         .and_then(|taken| found.check_stopped().map(|()| taken));
     if let Some((adoption, directory)) = written.filter(|_| taken.is_err()) {
@@ -242,7 +242,11 @@ fn affects_metadata(option: &str) -> bool {
 }
 
 /// The configuration of the temporary node that creates the metadata. It has no listeners and no other voters.
-fn alone(real: &BrokerConfig, dirs: &[PathBuf], cluster_id: &str) -> Result<BrokerConfig> {
+fn temporary_node_config(
+    real: &BrokerConfig,
+    dirs: &[PathBuf],
+    cluster_id: &str,
+) -> Result<BrokerConfig> {
     let dirs: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
     let (dirs, node) = (dirs.join(","), real.node_id.to_string());
     let first_users = real.scram_first_users.as_ref();

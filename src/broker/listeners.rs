@@ -444,7 +444,7 @@ impl Listeners {
     /// Serves the tools that connect to the ensemble's port. If that port uses a secret or TLS, it forwards no connections here.
     fn serve_tools(&mut self, stopping: watch::Receiver<bool>) {
         let (name, config) = (controller_port::NAME, self.node.config());
-        match ListenerSecurity::speaking(&config, name, SecurityProtocol::Plaintext) {
+        match ListenerSecurity::with_protocol(&config, name, SecurityProtocol::Plaintext) {
             Ok(security) => {
                 let socket = ConnectionSource::Ensemble(Box::new(self.metadata.clone()));
                 self.accept(name, socket, Arc::new(security), stopping);

@@ -220,7 +220,7 @@ mod tests {
     use dohle_controller::testing::{registration, run};
 
     #[test]
-    fn who_was_replaced_comes_back_as_it_was() {
+    fn a_replaced_broker_registers_again_unchanged() {
         let mut image = MetadataImage::default();
         let first = RegisterBroker {
             cluster_id: String::new(),

@@ -78,7 +78,7 @@ pub(crate) fn pages(config: &BrokerConfig) -> Result<Option<Arc<ListenerSecurity
     if !serves_https(config) {
         return Ok(None);
     }
-    let security = ListenerSecurity::speaking(config, PAGES, config::SecurityProtocol::Ssl)?;
+    let security = ListenerSecurity::with_protocol(config, PAGES, config::SecurityProtocol::Ssl)?;
     Ok(Some(Arc::new(security)))
 }
 

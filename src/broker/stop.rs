@@ -126,7 +126,7 @@ mod tests {
     use dohle_controller::testing::{cluster_of, fence, partition_of};
 
     #[test]
-    fn a_node_takes_its_leave_where_somebody_goes_on_without_it() {
+    fn a_stopping_node_hands_over_if_the_cluster_can_continue_without_it() {
         let table: [(&[i32], &[i32], i32, bool); 6] = [
             (&[1, 2], &[1, 2], 1, true),
             (&[1, 2], &[1, 2], 2, true),

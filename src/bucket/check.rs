@@ -71,7 +71,7 @@ impl Bucket {
         let just_before = key.rsplit_once('-').map_or(DIRECTORY, |(start, _)| start);
         let following = self.list_after(DIRECTORY, just_before, 1000).await?;
         let is_listed = listing.objects.iter().any(|object| object.key == key)
-            && following.iter().any(|one| one == key);
+            && following.iter().any(|listed_key| listed_key == key);
         self.require(is_listed, "does not list an object that was just written")
     }
 

@@ -47,7 +47,7 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    pub(crate) fn only(standard: Arc<dyn Store>) -> Self {
+    pub(crate) fn from_store(standard: Arc<dyn Store>) -> Self {
         Self {
             standard,
             with_checksums: None,
@@ -434,8 +434,8 @@ async fn delete_batch(store: Arc<dyn Store>, paths: Vec<Path>) -> object_store::
         match result {
             Ok(_) => {}
             // Check the response too, because the library also reports a missing bucket as `NotFound`.
-            Err(object_store::Error::NotFound { .. })
-                if crate::transport::is_at_most_missing_object() => {}
+            Err(object_store::Error::NotFound { .. }) if crate::transport::is_ok_or_not_found() => {
+            }
             Err(error) => return Err(error),
         }
     }

@@ -60,8 +60,8 @@ pub(crate) fn connect(
     };
     match provider {
         Provider::S3 => inputs.s3(bucket),
-        Provider::Azure => inputs.azure(bucket).map(Clients::only),
-        Provider::Google => inputs.google(bucket).map(Clients::only),
+        Provider::Azure => inputs.azure(bucket).map(Clients::from_store),
+        Provider::Google => inputs.google(bucket).map(Clients::from_store),
     }
 }
 
@@ -72,7 +72,7 @@ fn s3_clients(builder: AmazonS3Builder, has_checksums: bool) -> Result<Clients, 
     let build = |builder: AmazonS3Builder| -> Result<Arc<dyn Store>, BucketError> {
         Ok(Arc::new(builder.build().map_err(invalid)?))
     };
-    let mut clients = Clients::only(Arc::new(standard));
+    let mut clients = Clients::from_store(Arc::new(standard));
     if !has_checksums {
         // More stores support SHA-256 than CRC64NVME.
         clients.with_checksums = Some(build(

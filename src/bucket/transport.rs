@@ -34,7 +34,7 @@ pub(crate) fn take_failure() -> Option<Failure> {
 }
 
 /// Whether this thread's last request succeeded, or failed only because its object is missing.
-pub(crate) fn is_at_most_missing_object() -> bool {
+pub(crate) fn is_ok_or_not_found() -> bool {
     let failure = LAST_FAILURE.take();
     let kind = failure
         .as_ref()

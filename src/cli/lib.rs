@@ -371,7 +371,7 @@ fn serve(config: BrokerConfig) -> Result<(), String> {
         tracing::info!(target: STARTED, "[BrokerServer id={id}] Transitioning from RECOVERY to RUNNING");
         tracing::info!(target: STARTED, "[KafkaServer id={id}] started: Kafka Server started");
         broker::supervisor::started("serving");
-        let failed = wait_for_the_end(&broker, &mut signals).await;
+        let failed = wait_for_stop(&broker, &mut signals).await;
         broker.readiness.enter(Phase::ShuttingDown);
         broker::supervisor::stopping();
         dohle_base::info!("stopping; press Ctrl-C again to exit immediately");
@@ -495,7 +495,7 @@ fn banner(broker: &Broker) -> String {
 }
 
 /// Waits until the node must stop. Returns `None` after a stop signal, or else the error that stopped the node.
-async fn wait_for_the_end(broker: &Broker, signals: &mut StopSignals) -> Option<String> {
+async fn wait_for_stop(broker: &Broker, signals: &mut StopSignals) -> Option<String> {
     tokio::select! {
         () = signals.next() => None,
         reason = broker.failed() => Some(reason),

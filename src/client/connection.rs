@@ -320,7 +320,7 @@ impl Connection {
                 self.send(notices.unsent).await?;
             }
             let is_to_this = response.starts_with(&self.correlation_id.to_be_bytes());
-            if !is_to_this && is_refusal_of_ensemble(&response) {
+            if !is_to_this && is_ensemble_rejection(&response) {
                 return Err(ConnectionError::Speaks(ENSEMBLE));
             }
             if response.len() < LENGTH_BYTES || response.get_i32() != self.correlation_id {
@@ -403,7 +403,7 @@ pub(crate) fn decode<R: Request>(
 pub(crate) const ENSEMBLE: &str = "the ensemble protocol";
 
 /// Recognizes a rejection in the ensemble protocol: a tag, a code, and a message that starts with the rejecting node.
-pub fn is_refusal_of_ensemble(frame: &[u8]) -> bool {
+pub fn is_ensemble_rejection(frame: &[u8]) -> bool {
     matches!(frame, [5, _, words @ ..] if words.starts_with(b"node "))
 }
 
@@ -447,10 +447,10 @@ mod tests {
     }
 
     #[test]
-    fn who_is_no_broker_is_named() {
+    fn a_peer_that_is_not_a_broker_is_reported() {
         assert_eq!(foreign_protocol([0x15, 0x03, 0x03, 0]), Some("TLS"));
         assert_eq!(foreign_protocol(*b"HTTP"), Some("HTTP"));
         assert_eq!(foreign_protocol([0, 0, 1, 0]), None);
-        assert!(!is_refusal_of_ensemble(&[0, 0, 0, 5, 0, 0, 0, 0]));
+        assert!(!is_ensemble_rejection(&[0, 0, 0, 5, 0, 0, 0, 0]));
     }
 }

@@ -224,7 +224,7 @@ mod tests {
             error,
         };
         let of_io = |kind: ErrorKind| connection(io::Error::from(kind).into());
-        let told = |code, told| Refusal::of(code, told).unwrap().about("orders");
+        let rendered = |code, rendered| Refusal::of(code, rendered).unwrap().about("orders");
         let table = [
             (
                 of_io(ErrorKind::ConnectionRefused),
@@ -247,17 +247,17 @@ mod tests {
                 false,
             ),
             (
-                told(3, None),
+                rendered(3, None),
                 "orders: does not exist, or this user is not authorized to describe it (UNKNOWN_TOPIC_OR_PARTITION)",
                 true,
             ),
             (
-                told(37, Some("Too many.")),
+                rendered(37, Some("Too many.")),
                 "orders: Too many (INVALID_PARTITIONS)",
                 false,
             ),
-            (told(42, None), "orders: INVALID_REQUEST", false),
-            (told(9999, None), "orders: UNKNOWN_SERVER_ERROR", false),
+            (rendered(42, None), "orders: INVALID_REQUEST", false),
+            (rendered(9999, None), "orders: UNKNOWN_SERVER_ERROR", false),
         ];
         for (error, part, is_retriable) in table {
             assert!(error.to_string().contains(part), "{error}");

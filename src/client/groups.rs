@@ -88,13 +88,13 @@ impl Client {
     /// Asks each broker for the groups that it coordinates.
     pub fn groups(&self) -> BoxFuture<'_, Result<Vec<ListedGroup>, ClientError>> {
         Box::pin(async move {
-            let patience = RetryDeadline::default();
+            let deadline = RetryDeadline::default();
             loop {
                 match self.groups_once().await {
-                    Err(error) if patience.outlasts(&error) => {}
+                    Err(error) if deadline.outlasts(&error) => {}
                     response => return response,
                 }
-                patience.wait().await;
+                deadline.wait().await;
             }
         })
     }
@@ -105,13 +105,13 @@ impl Client {
         broker: i32,
     ) -> BoxFuture<'_, Result<Vec<ListedGroup>, ClientError>> {
         Box::pin(async move {
-            let patience = RetryDeadline::default();
+            let deadline = RetryDeadline::default();
             loop {
                 match self.list_groups(broker).await {
-                    Err(error) if patience.outlasts(&error) => {}
+                    Err(error) if deadline.outlasts(&error) => {}
                     result => return result,
                 }
-                patience.wait().await;
+                deadline.wait().await;
             }
         })
     }
@@ -167,13 +167,13 @@ impl Client {
     /// Describes a group. Fails if it does not exist.
     pub fn group<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Group, ClientError>> {
         Box::pin(async move {
-            let patience = RetryDeadline::default();
+            let deadline = RetryDeadline::default();
             loop {
                 match self.group_once(name).await {
-                    Err(error) if patience.outlasts(&error) => {}
+                    Err(error) if deadline.outlasts(&error) => {}
                     response => return response,
                 }
-                patience.wait().await;
+                deadline.wait().await;
             }
         })
     }
@@ -248,7 +248,7 @@ impl Client {
         let group = response
             .groups
             .into_iter()
-            .find(|one| one.error_code == 0)?;
+            .find(|listed_group| listed_group.error_code == 0)?;
         let topology = group.topology?.subtopologies?;
         let members = group.members.into_iter().map(|member| GroupMember {
             id: member.member_id.to_string(),
@@ -284,16 +284,18 @@ impl Client {
             let topologies = response
                 .groups
                 .iter()
-                .filter_map(|one| one.topology.as_ref());
-            let parts = topologies.flat_map(|one| one.subtopologies.iter().flatten());
+                .filter_map(|listed_group| listed_group.topology.as_ref());
+            let parts = topologies.flat_map(|topology| topology.subtopologies.iter().flatten());
             let sources = parts.flat_map(|part| &part.source_topics);
             let sources: BTreeSet<&str> = sources.map(|name| name.as_str()).collect();
             let sources = Vec::from_iter(sources);
             let found = self.metadata(Some(&sources), false).await?.topics;
             let unknown = ErrorCode::UnknownTopicOrPartition.code();
-            let missing = found.into_iter().filter(|one| one.error_code == unknown);
+            let missing = found
+                .into_iter()
+                .filter(|topic| topic.error_code == unknown);
             Ok(missing
-                .filter_map(|one| Some(one.name?.to_string()))
+                .filter_map(|topic| Some(topic.name?.to_string()))
                 .collect())
         })
     }
@@ -404,16 +406,16 @@ impl Client {
         group: &str,
         offsets: &BTreeMap<TopicPartition, Committed>,
     ) -> Result<(), ClientError> {
-        let patience = RetryDeadline::default();
+        let deadline = RetryDeadline::default();
         loop {
             match self
                 .commit_as(group, StrBytes::default(), -1, offsets)
                 .await
             {
-                Err(error) if patience.outlasts(&error) => {}
+                Err(error) if deadline.outlasts(&error) => {}
                 response => return response,
             }
-            patience.wait().await;
+            deadline.wait().await;
         }
     }
 
@@ -468,13 +470,13 @@ impl Client {
     /// Deletes an empty group and its offsets.
     pub fn delete_group<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<(), ClientError>> {
         Box::pin(async move {
-            let patience = RetryDeadline::default();
+            let deadline = RetryDeadline::default();
             loop {
                 match self.delete_group_once(group).await {
-                    Err(error) if patience.outlasts(&error) => {}
+                    Err(error) if deadline.outlasts(&error) => {}
                     response => return response,
                 }
-                patience.wait().await;
+                deadline.wait().await;
             }
         })
     }

@@ -33,7 +33,7 @@ pub type PartitionLags = BTreeMap<TopicPartition, PartitionLag>;
 
 /// The lag of a whole group.
 pub fn total(partitions: &PartitionLags) -> Lag {
-    partitions.values().map(|one| one.lag).collect()
+    partitions.values().map(|partition| partition.lag).collect()
 }
 
 /// The lag of a group that `Client::any_group` has described.
@@ -219,7 +219,8 @@ pub(crate) async fn leaders(
             continue;
         }
         let partitions = topic.partitions.iter();
-        let partitions = partitions.map(|one| (one.partition_index, one.leader_id.0));
+        let partitions =
+            partitions.map(|partition| (partition.partition_index, partition.leader_id.0));
         leaders.by_topic.insert(name, partitions.collect());
     }
     Ok(leaders)
@@ -269,7 +270,9 @@ async fn complete(client: &Client, groups: &mut [(Reads, PartitionLags)]) {
 }
 
 fn topics_of(partitions: &PartitionLags) -> BTreeSet<Arc<str>> {
-    let topics = partitions.keys().map(|one| Arc::clone(&one.topic));
+    let topics = partitions
+        .keys()
+        .map(|partition| Arc::clone(&partition.topic));
     topics.collect()
 }
 

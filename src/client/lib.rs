@@ -54,7 +54,7 @@ use rustls::ClientConfig;
 use tokio::time::Instant;
 
 #[cfg(any(test, feature = "test-hooks"))]
-pub use connection::is_refusal_of_ensemble;
+pub use connection::is_ensemble_rejection;
 pub use coordinator_retry::RetryDeadline;
 pub use error::{ClientError, Refusal};
 pub use groups::{Committed, Group, GroupMember, ListedGroup};
@@ -322,12 +322,12 @@ impl Client {
         let mut last = ClientError::Other("bootstrap.servers is empty".to_owned());
         let all = [self.options.bootstrap.as_slice(), &known].concat();
         for (at, address) in all.iter().enumerate() {
-            let patience = if at + 1 < all.len() {
+            let timeout = if at + 1 < all.len() {
                 NEXT_AFTER
             } else {
                 Duration::MAX
             };
-            match self.connect_within(address, patience).await {
+            match self.connect_within(address, timeout).await {
                 Ok(link) => return Ok(link),
                 // If this broker rejects the login, the others will too.
                 Err(error @ ClientError::Login { .. }) => return Err(error),
@@ -374,9 +374,9 @@ impl Client {
     async fn connect_within(
         &self,
         address: &Address,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Link, ClientError> {
-        let within = self.options.answer_within.min(patience);
+        let within = self.options.answer_within.min(timeout);
         let connected = tokio::time::timeout(within, self.connect_now(address)).await;
         connected.map_err(|_| ClientError::Silent {
             address: shown(address),
@@ -449,7 +449,7 @@ impl Client {
                 Some((broker.node_id.0, (broker.host.to_string(), port)))
             });
             let addresses: BTreeMap<i32, Address> = brokers.collect();
-            self.check_apart(response.cluster_id.as_deref(), &addresses)?;
+            self.check_not_own_cluster(response.cluster_id.as_deref(), &addresses)?;
             let controller = response.controller_id.0;
             *self.brokers.lock() = Brokers {
                 addresses,
@@ -469,11 +469,11 @@ impl Client {
         if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
             return Err(refusal.about("listing the controllers"));
         }
-        let brokers = response.brokers.into_iter().map(|one| {
+        let brokers = response.brokers.into_iter().map(|broker| {
             MetadataResponseBroker::default()
-                .with_node_id(one.broker_id)
-                .with_host(one.host)
-                .with_port(one.port)
+                .with_node_id(broker.broker_id)
+                .with_host(broker.host)
+                .with_port(broker.port)
         });
         Ok(MetadataResponse::default()
             .with_cluster_id(Some(response.cluster_id))
@@ -481,7 +481,7 @@ impl Client {
             .with_brokers(brokers.collect()))
     }
 
-    fn check_apart(
+    fn check_not_own_cluster(
         &self,
         cluster_id: Option<&str>,
         addresses: &BTreeMap<i32, Address>,
@@ -520,7 +520,7 @@ impl Client {
                 brokers.retain(|broker| {
                     live.brokers
                         .iter()
-                        .any(|one| one.broker_id == broker.node_id)
+                        .any(|node| node.broker_id == broker.node_id)
                 });
             }
             Ok(brokers)

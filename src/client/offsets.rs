@@ -56,16 +56,16 @@ fn list_offsets_request(
 ) -> ListOffsetsRequest {
     let mut topics: Vec<ListOffsetsTopic> = Vec::new();
     for TopicPartition { topic, partition } in partitions {
-        let asked = ListOffsetsPartition {
+        let requested = ListOffsetsPartition {
             partition_index: partition.0,
             timestamp: when.timestamp(),
             ..ListOffsetsPartition::default()
         };
         match topics.last_mut() {
-            Some(last) if last.name.as_str() == &**topic => last.partitions.push(asked),
+            Some(last) if last.name.as_str() == &**topic => last.partitions.push(requested),
             _ => topics.push(ListOffsetsTopic {
                 name: TopicName(StrBytes::from_string(topic.to_string())),
-                partitions: vec![asked],
+                partitions: vec![requested],
                 ..ListOffsetsTopic::default()
             }),
         }

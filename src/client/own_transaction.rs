@@ -107,7 +107,7 @@ impl Transactions {
                 let topics = response.results_by_topic_v3_and_below.iter();
                 let mut codes = topics
                     .flat_map(|topic| &topic.results_by_partition)
-                    .map(|one| one.partition_error_code);
+                    .map(|result| result.partition_error_code);
                 codes.find(|code| *code != 0).unwrap_or(0)
             },
         )

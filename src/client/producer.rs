@@ -300,7 +300,7 @@ impl<'a> Producer<'a> {
                 .await?;
         }
         while !self.waiting.is_empty() {
-            let failed = self.send_fronts(placed).await?;
+            let failed = self.send_first_batches(placed).await?;
             self.waiting.retain(|_, batches| !batches.is_empty());
             if let Some(error) = failed {
                 if Instant::now() > deadline {
@@ -321,7 +321,7 @@ impl<'a> Producer<'a> {
     }
 
     /// Sends the first batch of each partition. Batches that can be retried stay queued, and the reason is returned.
-    async fn send_fronts(
+    async fn send_first_batches(
         &mut self,
         placed: &mut Vec<Placed>,
     ) -> Result<Option<ClientError>, ClientError> {
@@ -431,7 +431,9 @@ impl<'a> Producer<'a> {
                         again = Some(error);
                     } else if self.refused.is_none() {
                         let record = partition.record_errors.first();
-                        let record = record.and_then(|one| usize::try_from(one.batch_index).ok());
+                        let record = record.and_then(|record_error| {
+                            usize::try_from(record_error.batch_index).ok()
+                        });
                         self.refused_record = record.unwrap_or(0);
                         self.refused = Some(index);
                         failed = Some(error);

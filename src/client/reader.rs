@@ -75,16 +75,16 @@ fn fetch_request(
 ) -> FetchRequest {
     let mut topics: Vec<FetchTopic> = Vec::new();
     for (TopicPartition { topic, partition }, from) in partitions {
-        let asked = FetchPartition::default()
+        let requested = FetchPartition::default()
             .with_partition(partition.0)
             .with_fetch_offset(*from)
             .with_partition_max_bytes(MAX_PARTITION_BYTES.min(max_bytes));
         match topics.last_mut() {
-            Some(last) if last.topic.as_str() == &**topic => last.partitions.push(asked),
+            Some(last) if last.topic.as_str() == &**topic => last.partitions.push(requested),
             _ => topics.push(
                 FetchTopic::default()
                     .with_topic(TopicName(StrBytes::from_string(topic.to_string())))
-                    .with_partitions(vec![asked]),
+                    .with_partitions(vec![requested]),
             ),
         }
     }
@@ -206,7 +206,7 @@ impl<'a> Reader<'a> {
         match failed {
             Some(error) if came.is_empty() => self.refresh_leaders(error).await,
             Some(error) if !error.is_retriable() => Err(error),
-            _ if came.is_empty() && self.ends() => self.wait_for_the_rest(is_withheld),
+            _ if came.is_empty() && self.ends() => self.wait_for_remaining(is_withheld),
             _ => {
                 self.failing = None;
                 Ok(came)
@@ -222,7 +222,7 @@ impl<'a> Reader<'a> {
 
     /// Handles a fetch that returned no records although some are expected. This happens while the broker downloads them from the object store
     /// (`is_withheld`), or after an unclean election has truncated the log.
-    fn wait_for_the_rest(&mut self, is_withheld: bool) -> Result<Vec<Read>, ClientError> {
+    fn wait_for_remaining(&mut self, is_withheld: bool) -> Result<Vec<Read>, ClientError> {
         let since = *self.failing.get_or_insert_with(Instant::now);
         match since.elapsed() > GIVE_UP_AFTER {
             true if is_withheld => Err(ClientError::Other(

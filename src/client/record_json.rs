@@ -230,10 +230,16 @@ mod tests {
             let line = write("t", 2, &record);
             let place = r#"{"topic":"t","partition":2,"offset":7,"timestamp":1000,"#;
             assert_eq!(line, format!("{place}{expected}"));
-            let again = read(line.as_bytes()).unwrap();
-            assert_eq!((again.key.as_deref(), again.value.as_deref()), (key, value));
-            assert_eq!(again.headers(), headers);
-            assert_eq!((again.timestamp, again.partition), (Some(1000), Some(2)));
+            let decoded = read(line.as_bytes()).unwrap();
+            assert_eq!(
+                (decoded.key.as_deref(), decoded.value.as_deref()),
+                (key, value)
+            );
+            assert_eq!(decoded.headers(), headers);
+            assert_eq!(
+                (decoded.timestamp, decoded.partition),
+                (Some(1000), Some(2))
+            );
         }
     }
 

@@ -47,7 +47,7 @@ fn text(text: &str) -> StrBytes {
 
 fn check(group: &str, code: i16, message: Option<&str>) -> Result<(), ClientError> {
     let refusal = Refusal::of(code, message);
-    refusal.map_or(Ok(()), |one| Err(one.about(format!("group {group}"))))
+    refusal.map_or(Ok(()), |error| Err(error.about(format!("group {group}"))))
 }
 
 impl Client {
@@ -154,7 +154,9 @@ impl Client {
                         left_out = left_out.or(refused.err());
                     }
                     let known = topic.partitions.into_iter();
-                    for one in known.filter(|one| one.error_code == 0 && one.start_offset >= 0) {
+                    for one in
+                        known.filter(|entry| entry.error_code == 0 && entry.start_offset >= 0)
+                    {
                         let partition =
                             TopicPartition::new(topic_name.clone(), one.partition_index);
                         let at = SharePosition {
@@ -178,10 +180,10 @@ impl Client {
         Box::pin(async move {
             let mut topics: BTreeMap<&str, Vec<_>> = BTreeMap::new();
             for (TopicPartition { topic, partition }, offset) in offsets {
-                let one = AlterShareGroupOffsetsRequestPartition::default()
+                let partition_request = AlterShareGroupOffsetsRequestPartition::default()
                     .with_partition_index(partition.0)
                     .with_start_offset(*offset);
-                topics.entry(topic).or_default().push(one);
+                topics.entry(topic).or_default().push(partition_request);
             }
             let topics = topics.into_iter().map(|(topic, partitions)| {
                 AlterShareGroupOffsetsRequestTopic::default()
@@ -195,10 +197,14 @@ impl Client {
             let response = self.ask(To::Broker(coordinator), &request).await?;
             check(name, response.error_code, response.error_message.as_deref())?;
             for topic in &response.responses {
-                for one in &topic.partitions {
+                for partition_result in &topic.partitions {
                     let topic = topic.topic_name.as_str();
-                    let what = format!("{name}, {topic}-{}", one.partition_index);
-                    check(&what, one.error_code, one.error_message.as_deref())?;
+                    let what = format!("{name}, {topic}-{}", partition_result.partition_index);
+                    check(
+                        &what,
+                        partition_result.error_code,
+                        partition_result.error_message.as_deref(),
+                    )?;
                 }
             }
             Ok(())

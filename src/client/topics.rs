@@ -32,12 +32,12 @@ impl Client {
             if names.is_empty() {
                 return Ok(Vec::new());
             }
-            let asked = names.iter().map(|name| {
+            let requested = names.iter().map(|name| {
                 let name = TopicName(StrBytes::from_string((*name).to_owned()));
                 TopicRequest::default().with_name(name)
             });
             let mut request = DescribeTopicPartitionsRequest::default()
-                .with_topics(asked.collect())
+                .with_topics(requested.collect())
                 .with_response_partition_limit(PAGE);
             loop {
                 let response = match self.ask(To::Any, &request).await {

@@ -77,13 +77,13 @@ impl Client {
         id: &'a str,
     ) -> BoxFuture<'a, Result<(i32, DescribedTransaction), ClientError>> {
         Box::pin(async move {
-            let patience = RetryDeadline::default();
+            let deadline = RetryDeadline::default();
             loop {
                 match self.transaction_once(id).await {
-                    Err(error) if patience.outlasts(&error) => {}
+                    Err(error) if deadline.outlasts(&error) => {}
                     response => return response,
                 }
-                patience.wait().await;
+                deadline.wait().await;
             }
         })
     }

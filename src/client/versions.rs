@@ -40,7 +40,7 @@ impl BrokerVersions {
     pub fn newest(&self, key: i16) -> Result<i16, Unsupported> {
         let mut held = AT_MOST.iter();
         let most = held.find(|(held, _)| *held == key);
-        self.newest_up_to(key, most.map_or(i16::MAX, |(_, most)| *most))
+        self.newest_up_to(key, most.map_or(i16::MAX, |(_, max)| *max))
     }
 
     /// The newest common version, for callers that identify topics by both name and id.

@@ -26,7 +26,7 @@ use crate::render::response::{PageError, html_response};
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()
         .route("/console/schemas", get(all))
-        .route("/console/schemas/{subject}", get(one).post(check))
+        .route("/console/schemas/{subject}", get(schema_page).post(check))
 }
 
 const PAGE_SIZE: usize = 200;
@@ -90,7 +90,7 @@ async fn all(
     respond(&state, viewer, render).await
 }
 
-async fn one(
+async fn schema_page(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(subject): Path<String>,
@@ -168,8 +168,9 @@ struct BuiltIn<'a>(&'a View);
 impl Source for BuiltIn<'_> {
     fn version(&self, subject: &str, version: i32) -> Result<StoredSchema, RegistryError> {
         let versions = self.0.versions(subject);
-        let is_wanted =
-            |one: &&VersionSummary| one.version == version || version == -1 && !one.deleted;
+        let is_wanted = |summary: &&VersionSummary| {
+            summary.version == version || version == -1 && !summary.deleted
+        };
         let found = versions.iter().rfind(is_wanted);
         let missing =
             || RegistryError::NotFound(format!("subject {subject} has no version {version}"));
@@ -189,24 +190,28 @@ fn subject_page(
     let versions = view.versions(subject);
     let latest = versions
         .iter()
-        .rfind(|one| !one.deleted)
+        .rfind(|version| !version.deleted)
         .or(versions.last());
     let latest = latest.ok_or_else(|| PageError::NotFound(format!("subject {subject}")))?;
     let select = |name: &str| match parameter(query, name) {
         "" => Ok(None),
         text => {
-            let found = versions.iter().find(|one| text.parse() == Ok(one.version));
+            let found = versions
+                .iter()
+                .find(|version| text.parse() == Ok(version.version));
             let missing = || PageError::NotFound(format!("version {text} of subject {subject}"));
             found.map(Some).ok_or_else(missing)
         }
     };
     let shown = select("version")?.unwrap_or(latest);
-    let previous = versions.iter().rfind(|one| one.version < shown.version);
+    let previous = versions
+        .iter()
+        .rfind(|version| version.version < shown.version);
     let against = select("against")?.or(previous);
     let schema = stored(subject, shown);
     let references = schema.references.iter().flatten();
     let references =
-        references.map(|one| format!("{}={}:{}\n", one.name, one.subject, one.version));
+        references.map(|entry| format!("{}={}:{}\n", entry.name, entry.subject, entry.version));
     let form = Parameters::from([
         ("format".to_owned(), shown.format.name().to_owned()),
         ("references".to_owned(), references.collect::<String>()),
@@ -238,14 +243,14 @@ fn version_table(versions: &[VersionSummary]) -> Markup {
     html! {
         div.wide { table {
             thead { tr { th { "Version" } th.number { "Id" } th { "Format" } th { "GUID" } } }
-            tbody { @for one in versions.iter().rev().take(PAGE_SIZE) { tr {
+            tbody { @for version in versions.iter().rev().take(PAGE_SIZE) { tr {
                 td {
-                    a href={ "?version=" (one.version) } { "Version " (one.version) }
-                    @if one.deleted { " " (badge(Tone::Warn, "soft-deleted")) }
+                    a href={ "?version=" (version.version) } { "Version " (version.version) }
+                    @if version.deleted { " " (badge(Tone::Warn, "soft-deleted")) }
                 }
-                td.number { (one.id) }
-                td { (one.format.name()) }
-                td { code { (one.guid) } }
+                td.number { (version.id) }
+                td { (version.format.name()) }
+                td { code { (version.guid) } }
             } } }
         } }
         @if versions.len() > PAGE_SIZE { p.quiet { "Only the latest " (PAGE_SIZE) " versions are listed." } }
@@ -309,8 +314,8 @@ fn check_page(
     if versions.is_empty() {
         return Err(PageError::NotFound(format!("subject {subject}")));
     }
-    let live = versions.iter().filter(|one| !one.deleted);
-    let live: Vec<i32> = live.map(|one| one.version).collect();
+    let live = versions.iter().filter(|version| !version.deleted);
+    let live: Vec<i32> = live.map(|schema_version| schema_version.version).collect();
     let level = view.compatibility(subject);
     let body = html! {
         @match find_problems(view, subject, &live, form) {

@@ -117,24 +117,24 @@ pub struct Decision {
 
 pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_>) -> Decision {
     if let Some(command) = ServiceCommand::of(command) {
-        return one(command.decide(image), Reply::Done);
+        return decide_single(command.decide(image), Reply::Done);
     }
     match command {
         Command::FormatCluster(command) => {
             let records = features::format(image, command, env.settings);
-            one(records, Reply::FormatCluster)
+            decide_single(records, Reply::FormatCluster)
         }
         Command::RegisterBroker(command) => {
             let records = brokers::register(image, command, env.settings);
-            one(records, Reply::RegisterBroker)
+            decide_single(records, Reply::RegisterBroker)
         }
         Command::ChangeBroker(command) => {
             let records = brokers::change(image, command, env.settings);
-            one(records, Reply::ChangeBroker)
+            decide_single(records, Reply::ChangeBroker)
         }
         Command::UnregisterBroker(id) => {
             let records = brokers::unregister(image, *id, env.settings);
-            one(records, Reply::UnregisterBroker)
+            decide_single(records, Reply::UnregisterBroker)
         }
         Command::CreateTopics(command) => {
             let (records, results) = topics::create(image, command, env);
@@ -173,7 +173,7 @@ pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_
                 reply: Reply::AlterConfigs(results),
             }
         }
-        Command::AssignReplicasToDirs(command) => one(
+        Command::AssignReplicasToDirs(command) => decide_single(
             directories::assign(image, command, env.settings),
             Reply::AssignReplicasToDirs,
         ),
@@ -194,10 +194,10 @@ pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_
                 reply: Reply::ElectLeaders(results),
             }
         }
-        Command::RebalanceLeaders(most) => {
-            let most = usize::try_from(*most).unwrap_or(usize::MAX);
-            let records = elect_leaders::rebalance(image, env.settings, most);
-            one(Ok(records), Reply::Done)
+        Command::RebalanceLeaders(max) => {
+            let max = usize::try_from(*max).unwrap_or(usize::MAX);
+            let records = elect_leaders::rebalance(image, env.settings, max);
+            decide_single(Ok(records), Reply::Done)
         }
         Command::AlterReassignments(command) => {
             let policy = Policy::of(env.schema);
@@ -207,11 +207,11 @@ pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_
                 reply: Reply::AlterReassignments(results),
             }
         }
-        Command::Link(command) => one(links::decide(image, command, env), Reply::Done),
-        Command::MarkBrokers(command) => one(brokers::mark(image, command), Reply::Done),
+        Command::Link(command) => decide_single(links::decide(image, command, env), Reply::Done),
+        Command::MarkBrokers(command) => decide_single(brokers::mark(image, command), Reply::Done),
         Command::UpdateFeatures(command) => {
             let records = features::update(image, command, env.settings);
-            one(records, Reply::UpdateFeatures)
+            decide_single(records, Reply::UpdateFeatures)
         }
         Command::Security(command) => {
             let (records, reply) = security_changes::decide(image.security(), command);
@@ -244,7 +244,7 @@ pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_
     }
 }
 
-fn one(
+fn decide_single(
     decided: Result<Vec<Record>, ApiError>,
     reply: impl Fn(Result<(), ApiError>) -> Reply,
 ) -> Decision {

@@ -204,7 +204,7 @@ fn create(
     }
     let mut records = vec![Record::Link(LinkRecord::Link(link.clone()))];
     // Mirrored batches keep their producer ids, which must not collide with this cluster's.
-    records.extend(producer_ids::leave_to_others(image, (env.new_id)()));
+    records.extend(producer_ids::move_to_own_range(image, (env.new_id)()));
     Ok(records)
 }
 
@@ -266,7 +266,7 @@ fn reverse(image: &MetadataImage, reverse: &Reverse) -> Result<Vec<Record>, ApiE
 }
 
 /// Creates the topic as usual, but with the id and configs that it has in the other cluster.
-fn make(
+fn create_mirror_topic(
     image: &MetadataImage,
     wanted: &MirrorTopic,
     replication_factor: i16,
@@ -316,7 +316,7 @@ fn import(
     wanted: &MirrorTopic,
     env: &mut Environment<'_>,
 ) -> Result<Vec<Record>, ApiError> {
-    let mut records = make(image, wanted, 1, env)?;
+    let mut records = create_mirror_topic(image, wanted, 1, env)?;
     set_epochs(&mut records, &wanted.epochs, |partition| {
         partition.leader_epoch.0 += 1;
     });
@@ -344,7 +344,7 @@ fn mirror(
     let brokers = i16::try_from(brokers.count()).unwrap_or(i16::MAX);
     let factor = wanted.replicas.min(brokers);
     let factor = factor.max(env.settings.default_replication_factor);
-    let mut records = make(image, wanted, factor, env)?;
+    let mut records = create_mirror_topic(image, wanted, factor, env)?;
     mark_mirrored(&mut records, &wanted.epochs);
     records.push(Record::Link(LinkRecord::Topic(LinkedTopic {
         name: wanted.name.clone(),

@@ -184,7 +184,8 @@ async fn sample_repeatedly(lag: &GroupLag, context: &ShareContext) {
         share_groups = list_share_groups(context).await.unwrap_or(share_groups);
         let shared = share_rows(context, &share_groups).await;
         let started = Instant::now();
-        let (for_starts, for_ends) = long_work::at_once(|| remote_partitions(context, &shared));
+        let (for_starts, for_ends) =
+            long_work::run_immediately(|| remote_partitions(context, &shared));
         let cost = started.elapsed();
         let starts = fetch_offsets(context, &mut client, &for_starts, When::Start).await;
         let ends = fetch_offsets(context, &mut client, &for_ends, When::End).await;
@@ -192,7 +193,7 @@ async fn sample_repeatedly(lag: &GroupLag, context: &ShareContext) {
         // Start timing here, so that the wait for the leaders does not lengthen the sampling interval.
         let started = Instant::now();
         let seconds = started.duration_since(last_sample).as_secs_f64();
-        long_work::at_once(|| {
+        long_work::run_immediately(|| {
             let progresses = progresses(lag, context, &shared, &starts);
             lag.record(wall_clock().0, progresses, seconds);
         });

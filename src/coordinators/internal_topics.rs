@@ -148,14 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn who_finds_no_coordinator_is_told_why() {
+    fn a_failed_coordinator_lookup_reports_the_cause() {
         let (full, few) = (
             ErrorCode::KafkaStorageError,
             ErrorCode::InvalidReplicationFactor,
         );
-        for (error, told) in [(full, full), (few, ErrorCode::CoordinatorNotAvailable)] {
+        for (error, message) in [(full, full), (few, ErrorCode::CoordinatorNotAvailable)] {
             let refused = vec![Err(ApiError::new(error, "why"))];
-            let expected = ApiError::new(told, "why");
+            let expected = ApiError::new(message, "why");
             assert_eq!(creation_error(Reply::CreateTopics(refused)), expected);
         }
     }

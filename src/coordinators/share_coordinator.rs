@@ -111,7 +111,7 @@ impl ShareCoordinators {
             shards: LedShards::new(me, Arc::clone(&config), Arc::clone(&partitions)),
             partitions,
         });
-        tokio::spawn(prune_for_ever(Arc::downgrade(&coordinators), config));
+        tokio::spawn(prune_periodically(Arc::downgrade(&coordinators), config));
         coordinators
     }
 
@@ -201,7 +201,10 @@ impl ShareCoordinators {
     }
 }
 
-async fn prune_for_ever(coordinators: Weak<ShareCoordinators>, config: Arc<ArcSwap<BrokerConfig>>) {
+async fn prune_periodically(
+    coordinators: Weak<ShareCoordinators>,
+    config: Arc<ArcSwap<BrokerConfig>>,
+) {
     loop {
         let interval_ms = config
             .load()

@@ -39,7 +39,11 @@ impl ShareContext {
     }
 
     /// Sends one share coordinator request per partition, concurrently.
-    async fn in_places(&self, group: &Arc<str>, operations: Vec<(Place, Asked)>) -> OfPlaces {
+    async fn for_each_partition(
+        &self,
+        group: &Arc<str>,
+        operations: Vec<(Place, Asked)>,
+    ) -> OfPlaces {
         let operations = operations
             .into_iter()
             .map(async |((topic, index), operations)| {
@@ -69,21 +73,21 @@ impl ShareContext {
                 ((*topic, *index), operations)
             })
         });
-        let mut made = self.in_places(group, operations.collect()).await;
+        let mut created = self.for_each_partition(group, operations.collect()).await;
         // If one partition fails, fail its whole topic. Otherwise the missing partitions would later be treated as newly added.
-        let failed = made.iter().filter_map(|((topic, _), result)| {
+        let failed = created.iter().filter_map(|((topic, _), result)| {
             let refused = result.as_ref().err()?;
             Some((*topic, refused.clone()))
         });
         let failed: BTreeMap<TopicId, Refused> = failed.collect();
-        for ((topic, _), result) in &mut made {
+        for ((topic, _), result) in &mut created {
             if let Some(refused) = failed.get(topic) {
                 *result = Err(refused.clone());
             }
         }
         for is_done in [false, true] {
             let mut partitions = TopicPartitions::new();
-            for ((topic, index), result) in &made {
+            for ((topic, index), result) in &created {
                 if result.is_ok() == is_done {
                     partitions.entry(*topic).or_default().insert(*index);
                 }
@@ -98,13 +102,13 @@ impl ShareContext {
                 if let ShareReply::Done(Err(refusal)) = self.share_group(group, request).await
                     && is_done
                 {
-                    for result in made.values_mut().filter(|result| result.is_ok()) {
+                    for result in created.values_mut().filter(|result| result.is_ok()) {
                         *result = Err(refusal.error.into());
                     }
                 }
             }
         }
-        made
+        created
     }
 
     /// Deletes a group's share state, and notifies the group coordinator of the topics that have no remaining state.
@@ -116,7 +120,7 @@ impl ShareContext {
         let places = partitions.iter();
         let places = places.flat_map(|(topic, all)| all.iter().map(|index| (*topic, *index)));
         let operations = places.map(|place| (place, Asked::Delete)).collect();
-        let deleted = self.in_places(group, operations).await;
+        let deleted = self.for_each_partition(group, operations).await;
         let failed: BTreeSet<TopicId> = deleted
             .iter()
             .filter(|(_, result)| result.is_err())
@@ -197,9 +201,9 @@ impl ShareContext {
             let members = group.members.iter();
             let found = members.filter(|known| member.is_none_or(|id| *known.member_id == *id));
             let assigned = found.flat_map(|known| &known.assigned);
-            let places = assigned.flat_map(|one| {
-                let partitions = one.partitions.iter();
-                partitions.map(|index| (one.topic_id, *index))
+            let places = assigned.flat_map(|assignment| {
+                let partitions = assignment.partitions.iter();
+                partitions.map(|index| (assignment.topic_id, *index))
             });
             return Some(places.collect());
         }
@@ -222,9 +226,9 @@ impl ShareContext {
         let members = group.members.iter();
         let found = members.filter(|known| member.is_none_or(|id| *known.member_id == *id));
         let assigned = found.flat_map(|known| &known.assignment.topic_partitions);
-        let places = assigned.flat_map(|one| {
-            let partitions = one.partitions.iter();
-            partitions.map(|index| (TopicId(one.topic_id), *index))
+        let places = assigned.flat_map(|assignment| {
+            let partitions = assignment.partitions.iter();
+            partitions.map(|index| (TopicId(assignment.topic_id), *index))
         });
         Some(places.collect())
     }

@@ -67,7 +67,7 @@ impl ShareContext {
         });
         let summaries = join_all(summaries).await;
         let begun = summaries.iter().filter(|(_, summary)| {
-            summary.is_some_and(|(one, _)| one.start_offset != UNKNOWN && one.complete != -1)
+            summary.is_some_and(|(state, _)| state.start_offset != UNKNOWN && state.complete != -1)
         });
         let ends = self.log_ends(begun.map(|(place, _)| *place)).await;
         let progress = summaries.into_iter().map(|(place, summary)| {
@@ -118,10 +118,12 @@ impl ShareContext {
         let mut elsewhere: BTreeMap<NodeId, Vec<(Place, Arc<str>)>> = BTreeMap::new();
         for (topic, index) in places {
             let known = image.topic_by_id(topic);
-            let leader = known.and_then(|one| image.partition(&one.name, PartitionId(index)));
-            match (known, leader.map(|one| one.leader)) {
+            let leader = known.and_then(|topic_activity| {
+                image.partition(&topic_activity.name, PartitionId(index))
+            });
+            match (known, leader.map(|state| state.leader)) {
                 (Some(known), Some(leader)) if leader == self.cluster.id => {
-                    let end = self.end_here(&known.name, PartitionId(index));
+                    let end = self.local_end(&known.name, PartitionId(index));
                     ends.insert((topic, index), end);
                 }
                 (Some(known), Some(leader)) if leader.0 >= 0 => {
@@ -142,7 +144,7 @@ impl ShareContext {
         ends
     }
 
-    fn end_here(&self, topic: &str, index: PartitionId) -> End {
+    fn local_end(&self, topic: &str, index: PartitionId) -> End {
         let partition = self.replicas.partition_by_name(topic, index)?;
         partition.with_leader_log(LeaderEpoch::UNKNOWN, |view| view.high_watermark.0)
     }
@@ -174,7 +176,8 @@ impl ShareContext {
         let topics = answer.map(|answer| answer.topics).unwrap_or_default();
         let found = topics.iter().flat_map(|topic| {
             let partitions = topic.partitions.iter();
-            partitions.map(|one| ((topic.name.as_str(), one.partition_index), one))
+            partitions
+                .map(|partition| ((topic.name.as_str(), partition.partition_index), partition))
         });
         let found: BTreeMap<_, _> = found.collect();
         let ends = places.iter().map(|(place, name)| {

@@ -34,7 +34,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 pub(crate) type StateRequests = RequestBatcher<(Arc<str>, Discriminant<Asked>), Request, Reply>;
 
 /// Whether a retry may succeed shortly, possibly at another coordinator.
-fn is_passing(error: ErrorCode) -> bool {
+fn is_retriable(error: ErrorCode) -> bool {
     matches!(
         error,
         ErrorCode::NotCoordinator
@@ -52,7 +52,7 @@ impl ShareContext {
         loop {
             let reply = self.ask_share_coordinator(key, operation.clone()).await;
             match &reply {
-                Err(refused) if is_passing(refused.error) && Instant::now() < deadline => {
+                Err(refused) if is_retriable(refused.error) && Instant::now() < deadline => {
                     tokio::time::sleep(RETRY_AFTER).await;
                 }
                 _ => return reply,
@@ -61,8 +61,8 @@ impl ShareContext {
     }
 
     async fn ask_share_coordinator(&self, key: &ShareKey, operation: Asked) -> Reply {
-        let made = make_internal_topic(&self.replicas, SHARE_GROUP_STATE).await;
-        made.map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
+        let created = make_internal_topic(&self.replicas, SHARE_GROUP_STATE).await;
+        created.map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
         let index = self.share_coordinators.partition_of(&key.to_text());
         let image = self.cluster.metadata();
         let partition = image.partition(SHARE_GROUP_STATE, index);
@@ -105,24 +105,26 @@ impl ShareContext {
         }
         let replies = match first.asked {
             Asked::Initialize { .. } => {
-                ask!(InitializeShareGroupStateRequest, to_initialize, |one| {
-                    done(one.error_code)
-                })
+                ask!(
+                    InitializeShareGroupStateRequest,
+                    to_initialize,
+                    |partition| { done(partition.error_code) }
+                )
             }
             Asked::Read { .. } => ask!(ReadShareGroupStateRequest, to_read, state_of),
-            Asked::Write(_) => ask!(WriteShareGroupStateRequest, to_write, |one| {
-                done(one.error_code)
+            Asked::Write(_) => ask!(WriteShareGroupStateRequest, to_write, |partition| {
+                done(partition.error_code)
             }),
-            Asked::Delete => ask!(DeleteShareGroupStateRequest, to_delete, |one| {
-                done(one.error_code)
+            Asked::Delete => ask!(DeleteShareGroupStateRequest, to_delete, |partition| {
+                done(partition.error_code)
             }),
-            Asked::Summary => ask!(ReadShareGroupStateSummaryRequest, to_sum_up, |one| {
-                done(one.error_code)?;
+            Asked::Summary => ask!(ReadShareGroupStateSummaryRequest, to_sum_up, |partition| {
+                done(partition.error_code)?;
                 Ok(Answer::Summary(Summary {
-                    state_epoch: one.state_epoch,
-                    leader_epoch: one.leader_epoch,
-                    start_offset: one.start_offset,
-                    complete: one.delivery_complete_count,
+                    state_epoch: partition.state_epoch,
+                    leader_epoch: partition.leader_epoch,
+                    start_offset: partition.start_offset,
+                    complete: partition.delivery_complete_count,
                 }))
             }),
         };
@@ -216,7 +218,7 @@ fn to_delete(
     matches!(operation, Asked::Delete).then(|| topic.with_partitions(vec![partition]))
 }
 
-fn to_sum_up(
+fn summary_requests(
     Request {
         key,
         asked: operation,

@@ -57,7 +57,7 @@ async fn serve(context: Arc<TxnContext>, shard: Arc<Shard<TxnCoordinator>>) {
                     Some(leader) => send(&context, leader, markers).await,
                     None => markers
                         .iter()
-                        .map(|one| all(one, ErrorCode::None))
+                        .map(|marker| all(marker, ErrorCode::None))
                         .collect(),
                 };
                 // If the shard was unloaded, its successor writes the markers again.
@@ -108,7 +108,7 @@ async fn send(context: &TxnContext, leader: NodeId, markers: Vec<Marker>) -> Vec
     }
     let ends: Vec<_> = markers
         .iter()
-        .map(|one| (end_of(one), &one.partitions))
+        .map(|entry| (end_of(entry), &entry.partitions))
         .collect();
     let results = write(context, &ends).await;
     let written = markers.into_iter().zip(results);
@@ -122,7 +122,7 @@ async fn send(context: &TxnContext, leader: NodeId, markers: Vec<Marker>) -> Vec
 
 async fn send_to(context: &TxnContext, leader: NodeId, markers: &[Marker]) -> Vec<WrittenMarker> {
     let request = WriteTxnMarkersRequest {
-        markers: markers.iter().map(asked).collect(),
+        markers: markers.iter().map(to_request_marker).collect(),
         ..WriteTxnMarkersRequest::default()
     };
     let answer = match context.cluster.ask_broker(leader, &request).await {
@@ -171,7 +171,7 @@ async fn send_to(context: &TxnContext, leader: NodeId, markers: &[Marker]) -> Ve
     written.collect()
 }
 
-fn asked(marker: &Marker) -> WritableTxnMarker {
+fn to_request_marker(marker: &Marker) -> WritableTxnMarker {
     let mut topics: Vec<WritableTxnMarkerTopic> = Vec::new();
     for TopicPartition { topic, partition } in &marker.partitions {
         match topics.last_mut() {
@@ -267,7 +267,10 @@ fn append(context: &TxnContext, end: TransactionEnd, partition: &TopicPartition)
     let origin = AppendOrigin::Marker {
         transaction_version: end.transaction_version,
     };
-    match led.append(&batch, origin, true, now).map(|it| it.commit) {
+    match led
+        .append(&batch, origin, true, now)
+        .map(|appended| appended.commit)
+    {
         Ok(Some(commit)) => PendingMarker::Committing(commit),
         Ok(None) => PendingMarker::Finished(ErrorCode::None),
         Err(error) => PendingMarker::Finished(error.code()),

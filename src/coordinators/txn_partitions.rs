@@ -54,7 +54,7 @@ impl TxnContext {
         writer: &TransactionWriter,
         unverified: &[Unverified],
     ) -> Vec<ErrorCode> {
-        let names = unverified.iter().map(|one| name_of(&one.partition));
+        let names = unverified.iter().map(|pending| name_of(&pending.partition));
         let is_asked = writer.joins
             || self
                 .cluster
@@ -75,16 +75,18 @@ impl TxnContext {
             false => Ok(names.map(|name| (name, ErrorCode::None)).collect()),
         };
         let answers = answers.as_deref().map(by_partition);
-        let answer = |one: &Unverified| {
+        let answer = |pending: &Unverified| {
             let error = match &answers {
                 Ok(answers) => answers
-                    .get(&(&*one.partition.topic, one.partition.index.0))
+                    .get(&(&*pending.partition.topic, pending.partition.index.0))
                     .copied(),
                 Err(error) => return **error,
             };
             let error = error.unwrap_or(ErrorCode::UnknownServerError);
             if error == ErrorCode::None {
-                one.partition.verified(writer.producer_id, one.guard);
+                pending
+                    .partition
+                    .verified(writer.producer_id, pending.guard);
             }
             error
         };

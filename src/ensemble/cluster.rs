@@ -44,8 +44,8 @@ impl Cluster {
             brokers: BrokerPool::default(),
             own_keys,
             config,
-            side_effects: QuorumWait::for_a_side_effect(),
-            changes: QuorumWait::for_a_change(),
+            side_effects: QuorumWait::for_implicit_change(),
+            changes: QuorumWait::for_client_change(),
             stopping: watch::Sender::new(false),
         }
     }

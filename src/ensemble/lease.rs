@@ -26,7 +26,7 @@ pub struct HeldLease {
     /// Since when the lease has been held without interruption.
     since: AtomicU64,
     /// The expiry time that the lease had when a wait for its renewal last timed out.
-    given_up: AtomicU64,
+    timed_out_expiry: AtomicU64,
     /// Until when the ensemble is known to be in contact with this node. This is later than `until` while this node's disk lags behind the ensemble.
     heard_until: AtomicU64,
     /// See `ensemble/zab_peer/preview.rs`.
@@ -50,7 +50,7 @@ impl HeldLease {
         Self {
             until: AtomicU64::new(until),
             since: AtomicU64::new(0),
-            given_up: AtomicU64::new(u64::MAX),
+            timed_out_expiry: AtomicU64::new(u64::MAX),
             heard_until: AtomicU64::new(0),
             preview: ArcSwapOption::empty(),
         }
@@ -62,7 +62,7 @@ impl HeldLease {
 
     /// Whether the ensemble is in contact with this node, even if the node has not applied all committed metadata. This proves nothing about
     /// partition leadership.
-    pub fn is_heard(&self) -> bool {
+    pub fn is_in_contact(&self) -> bool {
         self.holds() || clock_with_sleep().0 < self.heard_until.load(Ordering::Acquire)
     }
 
@@ -90,9 +90,9 @@ impl HeldLease {
     pub async fn wait(&self) {
         let started = Instant::now();
         let over = self.until.load(Ordering::Acquire);
-        while !self.holds() && self.given_up.load(Ordering::Relaxed) != over {
+        while !self.holds() && self.timed_out_expiry.load(Ordering::Relaxed) != over {
             if started.elapsed() >= MAX_WAIT {
-                self.given_up.store(over, Ordering::Relaxed);
+                self.timed_out_expiry.store(over, Ordering::Relaxed);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -104,7 +104,7 @@ impl HeldLease {
         if now.0 >= self.until.load(Ordering::Acquire) {
             self.since.store(now.0, Ordering::Release);
         }
-        self.given_up.store(u64::MAX, Ordering::Relaxed);
+        self.timed_out_expiry.store(u64::MAX, Ordering::Relaxed);
         self.until.store(until.0, Ordering::Release);
     }
 }

@@ -19,17 +19,17 @@ pub struct QuorumWait {
     /// Keep waiting past the timeout as long as there is a leader.
     while_led: bool,
     /// The last wait timed out.
-    in_vain: AtomicBool,
+    has_timed_out: AtomicBool,
 }
 
 impl QuorumWait {
     /// For changes that the client did not request directly, such as automatic topic creation or a new block of producer ids.
-    pub fn for_a_side_effect() -> Self {
+    pub fn for_implicit_change() -> Self {
         Self::new(ELECTION, false)
     }
 
     /// For changes that a client requested without a timeout.
-    pub fn for_a_change() -> Self {
+    pub fn for_client_change() -> Self {
         Self::new(SILENCE, true)
     }
 
@@ -37,7 +37,7 @@ impl QuorumWait {
         Self {
             within,
             while_led,
-            in_vain: AtomicBool::new(false),
+            has_timed_out: AtomicBool::new(false),
         }
     }
 
@@ -48,7 +48,7 @@ impl QuorumWait {
         has_leader: impl Fn() -> bool,
         decided: impl Future<Output = Result<T, SubmitError>>,
     ) -> Result<T, SubmitError> {
-        if !has_leader() && self.in_vain.load(Ordering::Relaxed) {
+        if !has_leader() && self.has_timed_out.load(Ordering::Relaxed) {
             return Err(SubmitError::TimedOut);
         }
         let mut decided = pin!(decided);
@@ -57,7 +57,8 @@ impl QuorumWait {
             if outcome.is_err() && self.while_led && has_leader() {
                 continue;
             }
-            self.in_vain.store(outcome.is_err(), Ordering::Relaxed);
+            self.has_timed_out
+                .store(outcome.is_err(), Ordering::Relaxed);
             return outcome.unwrap_or(Err(SubmitError::TimedOut));
         }
     }
@@ -73,7 +74,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn one_waits_and_those_behind_it_hear_of_it() {
-        let patience = QuorumWait::for_a_side_effect();
+        let wait = QuorumWait::for_implicit_change();
         let table = [
             // Columns: whether there is a leader, whether the command is decided, and the expected wait.
             (true, true, Duration::ZERO),
@@ -87,10 +88,10 @@ mod tests {
         for (row, (has_leader, decides, took)) in table.into_iter().enumerate() {
             let started = Instant::now();
             let outcome = match decides {
-                true => patience.wait(|| has_leader, ready(Ok(()))).await,
+                true => wait.wait(|| has_leader, ready(Ok(()))).await,
                 false => {
                     let never = pending::<Result<(), _>>();
-                    patience.wait(|| has_leader, never).await
+                    wait.wait(|| has_leader, never).await
                 }
             };
             assert_eq!(started.elapsed(), took, "row {row}");
@@ -99,17 +100,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_leader_is_waited_for_by_who_asked_it() {
-        let patience = QuorumWait::for_a_change();
+    async fn a_request_that_reached_a_slow_leader_keeps_waiting() {
+        let wait = QuorumWait::for_client_change();
         let slow = async {
             tokio::time::sleep(SILENCE * 3).await;
             Ok(())
         };
-        assert!(patience.wait(|| true, slow).await.is_ok());
+        assert!(wait.wait(|| true, slow).await.is_ok());
         let started = Instant::now();
         let leads = || started.elapsed() < SILENCE + ELECTION;
         let never = pending::<Result<(), _>>();
-        assert!(patience.wait(leads, never).await.is_err());
+        assert!(wait.wait(leads, never).await.is_err());
         assert_eq!(started.elapsed(), SILENCE * 2, "it has stepped down");
     }
 }

@@ -241,7 +241,7 @@ mod tests {
     use dohle_base::config::load;
 
     #[test]
-    fn a_disk_becomes_the_only_voter_and_says_so() {
+    fn a_disk_becomes_the_only_voter_and_reports_the_change() {
         let dir = tempfile::tempdir().unwrap();
         let set = [
             format!("log.dirs={}", dir.path().display()),
@@ -249,21 +249,24 @@ mod tests {
         ];
         let config = load(None, &set).unwrap();
         let survivor = RecoveredNode::open(&config).unwrap();
-        let told = survivor.describe();
+        let description = survivor.describe();
         assert!(
-            told.contains("without asking the other voters (2)"),
-            "{told}"
+            description.contains("without asking the other voters (2)"),
+            "{description}"
         );
         assert!(
-            told.contains(&format!("without partitions: {}", dir.path().display())),
-            "{told}"
+            description.contains(&format!("without partitions: {}", dir.path().display())),
+            "{description}"
         );
         assert!(RecoveredNode::open(&config).is_err(), "one at a time");
         survivor.stand_alone().unwrap();
         let survivor = RecoveredNode::open(&config).unwrap();
         let voters = survivor.history.voters.clone().unwrap();
         assert_eq!(voters.nodes().collect::<Vec<_>>(), [NodeId(1)]);
-        let told = survivor.describe();
-        assert!(told.contains("The voters are 1; from now on"), "{told}");
+        let description = survivor.describe();
+        assert!(
+            description.contains("The voters are 1; from now on"),
+            "{description}"
+        );
     }
 }

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn every_option_is_the_one_it_says() {
+    fn each_option_maps_to_its_setting() {
         let mut config = BrokerConfig::default();
         let set = [
             "ensemble.election.settle.ms",

@@ -35,13 +35,15 @@ pub fn explain(client: &str, found: &[ClientActivity]) -> Vec<Finding> {
                 .to_owned(),
         }];
     }
-    let throttled = found.iter().filter(|one| one.throttled_percent > 0);
-    let throttled = throttled.map(|one| Finding {
+    let throttled = found
+        .iter()
+        .filter(|activity| activity.throttled_percent > 0);
+    let throttled = throttled.map(|activity| Finding {
         cause: format!(
             "{client} is throttled by a quota {}% of the time",
-            one.throttled_percent
+            activity.throttled_percent
         ),
-        evidence: vec![format!("{} at {}", one.user, one.address)],
+        evidence: vec![format!("{} at {}", activity.user, activity.address)],
         next:
             "run `dohle quotas list` to see user and client quotas, and `dohle quotas set` to raise one"
                 .to_owned(),
@@ -54,15 +56,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_rests_or_is_not_there_is_told() {
-        let one = |throttled_percent| ClientActivity {
+    fn throttled_and_absent_clients_are_reported() {
+        let activity = |throttled_percent| ClientActivity {
             client_id: "c".to_owned(),
             throttled_percent,
             ..ClientActivity::default()
         };
-        assert_eq!(explain("c", &[one(0)]), []);
+        assert_eq!(explain("c", &[activity(0)]), []);
         assert!(
-            explain("c", &[one(40)])[0]
+            explain("c", &[activity(40)])[0]
                 .cause
                 .starts_with("c is throttled by a quota")
         );

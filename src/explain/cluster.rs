@@ -47,7 +47,7 @@ mod tests {
     use dohle_base::types::TopicPartition;
 
     #[test]
-    fn a_broker_that_is_gone_is_told_once() {
+    fn an_offline_broker_is_reported_once() {
         let partition = |index, leader| PartitionFacts {
             partition: TopicPartition::new("t", index),
             leader,

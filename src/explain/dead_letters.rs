@@ -54,7 +54,11 @@ pub fn explain(facts: &DeadLetterFacts) -> Option<Finding> {
     if topic.starts_with("__") {
         return drops("has a name that is reserved for internal topics", rename);
     }
-    if let Some(prefix) = facts.prefix.as_ref().filter(|it| !topic.starts_with(*it)) {
+    if let Some(prefix) = facts
+        .prefix
+        .as_ref()
+        .filter(|required| !topic.starts_with(*required))
+    {
         return drops(
             &format!("does not start with {prefix} ({NAME_PREFIX})"),
             rename,
@@ -94,12 +98,14 @@ pub fn explain(facts: &DeadLetterFacts) -> Option<Finding> {
 }
 
 fn unavailable(facts: &DeadLetterFacts, partitions: &[PartitionFacts]) -> Option<Finding> {
-    let problems = partitions.iter().filter_map(|it| Some((it, problem(it)?)));
+    let problems = partitions
+        .iter()
+        .filter_map(|partition| Some((partition, problem(partition)?)));
     let (names, evidence): (Vec<String>, Vec<String>) = problems
-        .map(|(it, reason)| {
+        .map(|(entry, reason)| {
             (
-                it.partition.to_string(),
-                format!("{}: {reason}", it.partition),
+                entry.partition.to_string(),
+                format!("{}: {reason}", entry.partition),
             )
         })
         .unzip();

@@ -99,7 +99,7 @@ pub fn merged(all: impl IntoIterator<Item = ClientActivity>) -> Vec<ClientActivi
     let mut merged: Vec<ClientActivity> = Vec::new();
     let mut all: Vec<ClientActivity> = all.into_iter().collect();
     all.sort();
-    for one in all {
+    for activity in all {
         let is_same = |last: &&mut ClientActivity| {
             let names = |of: &ClientActivity| {
                 (
@@ -109,14 +109,14 @@ pub fn merged(all: impl IntoIterator<Item = ClientActivity>) -> Vec<ClientActivi
                     of.software.clone(),
                 )
             };
-            names(last) == names(&one)
+            names(last) == names(&activity)
         };
         match merged.last_mut().filter(is_same) {
-            None => merged.push(one),
+            None => merged.push(activity),
             Some(last) => {
-                last.connections += one.connections;
-                last.throttled_percent = last.throttled_percent.max(one.throttled_percent);
-                for topic in one.topics {
+                last.connections += activity.connections;
+                last.throttled_percent = last.throttled_percent.max(activity.throttled_percent);
+                for topic in activity.topics {
                     let known = last
                         .topics
                         .iter_mut()

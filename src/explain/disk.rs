@@ -216,11 +216,11 @@ mod tests {
     }
 
     #[test]
-    fn what_a_disk_holds_is_told_before_it_is_full() {
-        let told = well(&[dir(60, &[("a", 2), ("logs", 30)])]);
+    fn disk_usage_is_reported_before_the_disk_is_full() {
+        let description = well(&[dir(60, &[("a", 2), ("logs", 30)])]);
         assert!(
-            told.ends_with("/d on broker 1: 40% full, logs 30 GiB, a 2.0 GiB"),
-            "{told}"
+            description.ends_with("/d on broker 1: 40% full, logs 30 GiB, a 2.0 GiB"),
+            "{description}"
         );
     }
 
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_brokers_share_is_told_once() {
+    fn a_shared_disk_is_reported_once() {
         let one = dir(5, &[("logs", 30)]);
         let mut other = one.clone();
         other.broker = 2;

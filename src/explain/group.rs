@@ -138,14 +138,17 @@ impl GroupFacts {
         partitions.map(PartitionFacts::known_lag).collect()
     }
 
-    fn rests(&self, at: usize) -> u32 {
+    fn idle_samples(&self, at: usize) -> u32 {
         let member = self.members.get(at);
         member.map_or(0, |member| member.throttled_percent)
     }
 
     /// Whether a member lags for a reason that only a second sample can reveal.
     pub fn needs_second_look(&self) -> bool {
-        let mut assigned = self.partitions.iter().filter(|one| one.member.is_some());
+        let mut assigned = self
+            .partitions
+            .iter()
+            .filter(|partition| partition.member.is_some());
         let awaits_commit = assigned.any(PartitionFacts::lacks_commit);
         self.state == "Stable" && (awaits_commit || self.unexplained().next().is_some())
     }
@@ -164,7 +167,7 @@ impl GroupFacts {
             }
         }
         let all = by_member.into_iter();
-        all.filter(|(member, sum)| sum.is_behind && self.rests(*member) == 0)
+        all.filter(|(member, sum)| sum.is_behind && self.idle_samples(*member) == 0)
     }
 
     /// The members with unexplained lag whose partitions grow at least as fast as they consume, slowest first.
@@ -229,8 +232,8 @@ pub fn explain_shared(facts: &GroupFacts) -> Vec<Finding> {
     if slow.is_empty() {
         return findings;
     }
-    let sum = |of: fn(&Progress) -> i64| slow.iter().map(|(_, sum)| of(sum)).sum::<i64>();
-    let (group, read) = (&facts.group, sum(|one| one.read));
+    let sum = |field: fn(&Progress) -> i64| slow.iter().map(|(_, sum)| field(sum)).sum::<i64>();
+    let (group, read) = (&facts.group, sum(|partition| partition.read));
     let (cause, next) = match read {
         ..=0 => (
             format!(
@@ -249,8 +252,8 @@ pub fn explain_shared(facts: &GroupFacts) -> Vec<Finding> {
         evidence: vec![format!(
             "processed: {} records/s, produced: {} records/s, lag: {}",
             facts.per_second(read.max(0)),
-            facts.per_second(sum(|one| one.written)),
-            sum(|one| one.lag)
+            facts.per_second(sum(|partition| partition.written)),
+            sum(|partition| partition.lag)
         )],
         next: next.to_owned(),
     });
@@ -422,12 +425,12 @@ fn throttled(facts: &GroupFacts) -> Vec<Finding> {
         .iter()
         .filter(|state| state.overdue() > ALWAYS);
     let behind: BTreeSet<usize> = behind.filter_map(|state| state.member).collect();
-    let held = behind.into_iter().filter(|at| facts.rests(*at) > 0);
+    let held = behind.into_iter().filter(|at| facts.idle_samples(*at) > 0);
     let finding = |at| Finding {
         cause: format!(
             "{} is throttled by a quota {}% of the time",
             facts.member(at),
-            facts.rests(at)
+            facts.idle_samples(at)
         ),
         evidence: Vec::new(),
         next: "run `dohle quotas list` to see user and client quotas".to_owned(),

@@ -21,7 +21,7 @@ pub struct PartitionFacts {
 }
 
 impl PartitionFacts {
-    fn is_there(&self, broker: &i32) -> bool {
+    fn is_broker_live(&self, broker: &i32) -> bool {
         self.alive.contains(broker) && !self.offline.contains(broker)
     }
 }
@@ -34,7 +34,7 @@ fn brokers(ids: &[i32]) -> String {
 
 /// Lists the unavailable replicas among `ids`, each with the reason.
 fn missing(facts: &PartitionFacts, ids: &[i32]) -> Vec<String> {
-    let gone = ids.iter().filter(|id| !facts.is_there(id));
+    let gone = ids.iter().filter(|id| !facts.is_broker_live(id));
     gone.map(|id| match facts.alive.contains(id) {
         true => {
             format!("broker {id} is up, but the log directory of its replica is offline or missing")
@@ -46,7 +46,7 @@ fn missing(facts: &PartitionFacts, ids: &[i32]) -> Vec<String> {
 
 /// The cause and the remedy for the unavailable replicas among `ids`: first for brokers that are down, then for offline log directories.
 fn outages(facts: &PartitionFacts, ids: &[i32]) -> (Vec<String>, Vec<String>) {
-    let unavailable = ids.iter().copied().filter(|id| !facts.is_there(id));
+    let unavailable = ids.iter().copied().filter(|id| !facts.is_broker_live(id));
     let (offline, down): (Vec<i32>, Vec<i32>) =
         unavailable.partition(|id| facts.alive.contains(id));
     let (mut causes, mut remedies) = (Vec::new(), Vec::new());
@@ -85,7 +85,10 @@ fn without_leader(facts: &PartitionFacts) -> Finding {
         name.topic, name.partition.0
     );
     let others = facts.replicas.iter().filter(|id| !whole.contains(id));
-    let others: Vec<i32> = others.filter(|id| facts.is_there(id)).copied().collect();
+    let others: Vec<i32> = others
+        .filter(|id| facts.is_broker_live(id))
+        .copied()
+        .collect();
     let mut evidence = missing(facts, &whole);
     if evidence.is_empty() {
         let (_, remedies) = outages(facts, &facts.replicas);
@@ -147,8 +150,10 @@ pub fn explain(facts: &PartitionFacts) -> Vec<Finding> {
     if behind.is_empty() {
         return Vec::new();
     }
-    let (copying, gone): (Vec<i32>, Vec<i32>) =
-        behind.iter().copied().partition(|id| facts.is_there(id));
+    let (copying, gone): (Vec<i32>, Vec<i32>) = behind
+        .iter()
+        .copied()
+        .partition(|id| facts.is_broker_live(id));
     let mut findings = Vec::new();
     let refuses = facts.in_sync.len() < facts.min_in_sync;
     let consequence = match refuses {

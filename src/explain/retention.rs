@@ -65,7 +65,7 @@ pub fn explain(facts: &RetentionFacts) -> Vec<Finding> {
         return Vec::new();
     }
     let mut findings = Vec::new();
-    findings.extend(from_the_future(facts));
+    findings.extend(future_timestamp(facts));
     findings.extend(young_segments(facts));
     findings.extend(due(facts));
     findings
@@ -93,7 +93,7 @@ fn due(facts: &RetentionFacts) -> Option<Finding> {
 }
 
 /// A record with a future timestamp blocks the deletion of all later records until it expires.
-fn from_the_future(facts: &RetentionFacts) -> Option<Finding> {
+fn future_timestamp(facts: &RetentionFacts) -> Option<Finding> {
     let future = facts.partitions.iter().filter_map(|state| {
         let (offset, time) = state.newest.or(state.first_kept)?;
         (time > facts.now_ms + CLOCKS_MS).then_some((state, offset, time))

@@ -55,9 +55,18 @@ impl Usage {
     pub fn total(partitions: &BTreeMap<i32, Self>) -> Self {
         Self {
             local_start: None,
-            local_bytes: partitions.values().map(|one| one.local_bytes).sum(),
-            remote_bytes: partitions.values().map(|one| one.remote_bytes).sum(),
-            upload_lag_bytes: partitions.values().map(|one| one.upload_lag_bytes).sum(),
+            local_bytes: partitions
+                .values()
+                .map(|partition| partition.local_bytes)
+                .sum(),
+            remote_bytes: partitions
+                .values()
+                .map(|partition| partition.remote_bytes)
+                .sum(),
+            upload_lag_bytes: partitions
+                .values()
+                .map(|partition| partition.upload_lag_bytes)
+                .sum(),
         }
     }
 }
@@ -183,15 +192,15 @@ fn finding(group: &[Problem]) -> Option<Finding> {
         names.push(format!("{} more", group.len() - NAMED_PARTITIONS));
     }
     let (cause, next) = group.first()?.advice(&listed(&names));
-    let detailed = named().filter(|one| !one.detail.is_empty());
+    let detailed = named().filter(|problem| !problem.detail.is_empty());
     let mut evidence: Vec<String> = detailed
-        .map(|one| format!("{}: {}", one.name(), one.detail))
+        .map(|problem| format!("{}: {}", problem.name(), problem.detail))
         .collect();
-    let waiting: u64 = group.iter().map(|one| one.waiting_bytes).sum();
+    let waiting: u64 = group.iter().map(|problem| problem.waiting_bytes).sum();
     if waiting > 0 {
         evidence.push(format!("waiting for upload: {}", bytes(waiting)));
     }
-    let disks = group.iter().filter_map(|one| one.disk.as_ref());
+    let disks = group.iter().filter_map(|problem| problem.disk.as_ref());
     let tightest =
         disks.min_by_key(|disk| (disk.remaining_ms().unwrap_or(i64::MAX), disk.spare_bytes));
     evidence.extend(tightest.map(DiskTrend::describe));
@@ -204,7 +213,7 @@ fn finding(group: &[Problem]) -> Option<Finding> {
 
 /// Appends one finding for each broker and kind of problem.
 pub fn explain(mut problems: Vec<Problem>, others: Vec<Finding>) -> Vec<Finding> {
-    problems.sort_by_key(|one| (one.kind, one.broker));
+    problems.sort_by_key(|problem| (problem.kind, problem.broker));
     let groups = problems.chunk_by(|a, b| (a.kind, a.broker) == (b.kind, b.broker));
     others
         .into_iter()

@@ -144,7 +144,7 @@ impl GroupCoordinatorShard {
 
     /// Applies new cluster metadata. The first call also finds the topics that were deleted before the shard loaded. The shard is notified separately
     /// of later deletions.
-    pub fn see(
+    pub fn on_new_metadata(
         &mut self,
         hard: &GroupCoordinatorState,
         image: Arc<MetadataImage>,

@@ -101,14 +101,14 @@ impl TimerKey {
 }
 
 /// The context of a decision in progress, other than its group.
-pub struct Turn<'a> {
+pub struct DecisionContext<'a> {
     now: Now,
     config: &'a GroupConfig,
     timers: &'a mut Timers<TimerKey>,
     out: &'a mut GroupDecision,
 }
 
-impl Turn<'_> {
+impl DecisionContext<'_> {
     fn schedule(&mut self, name: TimerKey, delay_ms: i64) {
         self.timers.schedule_to_hear(name, self.now.tick, delay_ms);
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{GroupConfig, Turn, streams};
+use super::{DecisionContext, GroupConfig, streams};
 use crate::classic::{ClassicGroup, ClassicGroupState as State, schedule_session};
 use crate::command::{
     FetchedOffset, OffsetCommit, OffsetCommitPartition, OffsetCommitTopicReply, OffsetDelete,
@@ -22,7 +22,7 @@ use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
 /// Checks whether the request may commit to the group. A valid commit also counts as the member's heartbeat.
 pub(crate) fn validate_commit(
     group: &ClassicGroup,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     request: &OffsetCommit,
 ) -> Result<(), ErrorCode> {
     // Clients that assign partitions manually or reset offsets commit without being members.
@@ -67,7 +67,10 @@ pub(crate) fn validate_txn_commit(
 }
 
 /// Produces the records and the response of a valid commit. Oversized metadata fails only its own partition.
-pub(crate) fn commit(turn: &mut Turn<'_>, request: &OffsetCommit) -> Vec<OffsetCommitTopicReply> {
+pub(crate) fn commit(
+    turn: &mut DecisionContext<'_>,
+    request: &OffsetCommit,
+) -> Vec<OffsetCommitTopicReply> {
     let expire = expire_timestamp(request.retention_time_ms, turn.now.wall);
     let mut replies = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
@@ -229,7 +232,7 @@ fn may_be_same_topic(stored: TopicId, requested: TopicId) -> bool {
 pub(crate) fn delete(
     hard: &GroupCoordinatorState,
     group: Option<&ClassicGroup>,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     request: &OffsetDelete,
 ) -> OffsetDeleteReply {
     let consumers = hard.consumer_group(&request.group_id);
@@ -282,7 +285,11 @@ fn has_offset(hard: &GroupCoordinatorState, group: &str, topic: &str, partition:
 }
 
 /// Writes tombstones for all of the group's offsets, including those in open transactions.
-pub(crate) fn delete_all(hard: &GroupCoordinatorState, group: &Arc<str>, turn: &mut Turn<'_>) {
+pub(crate) fn delete_all(
+    hard: &GroupCoordinatorState,
+    group: &Arc<str>,
+    turn: &mut DecisionContext<'_>,
+) {
     for offsets in hard.offset_store().of_group(group) {
         for (partition, _) in offsets.partitions() {
             let tombstone = Record::tombstone_of_offset(group, offsets.topic, partition);
@@ -308,7 +315,7 @@ pub(crate) fn delete_all(hard: &GroupCoordinatorState, group: &Arc<str>, turn: &
 pub(crate) fn expire(
     hard: &GroupCoordinatorState,
     group: &ClassicGroup,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
 ) -> bool {
     let is_subscribed = |topic: &str| group.is_subscribed_to_topic(topic);
     expire_offsets(
@@ -325,7 +332,7 @@ pub(crate) fn expire_since_commits(
     hard: &GroupCoordinatorState,
     group_id: &Arc<str>,
     is_subscribed: impl Fn(&str) -> bool,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
 ) -> bool {
     let base = Some(ExpiryBase::Commit);
     expire_offsets(hard, group_id, base, &is_subscribed, turn)
@@ -336,7 +343,7 @@ fn expire_offsets(
     group_id: &Arc<str>,
     base: Option<ExpiryBase>,
     is_subscribed: &dyn Fn(&str) -> bool,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
 ) -> bool {
     let no_transactions = hard.open_transactions().of_group(group_id).is_none();
     if !hard.offset_store().has_group(group_id) {
@@ -409,29 +416,29 @@ fn is_expired(
 pub(crate) fn delete_topics(
     hard: &GroupCoordinatorState,
     topics: &[(Arc<str>, TopicId)],
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
 ) {
     let names: BTreeSet<Arc<str>> = topics.iter().map(|(name, _)| name.clone()).collect();
     let deleted: BTreeSet<(&str, TopicId)> =
         topics.iter().map(|(name, id)| (&**name, *id)).collect();
     let is_gone = |name: &str, id: TopicId| id.is_zero() || deleted.contains(&(name, id));
-    delete_gone(hard, Some(&names), is_gone, turn);
+    delete_for_deleted_topics(hard, Some(&names), is_gone, turn);
 }
 
 /// Like `delete_topics`, for topics that were deleted while these groups had no coordinator.
 pub(crate) fn delete_lost_topics(
     hard: &GroupCoordinatorState,
     cluster: &Cluster,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
 ) {
-    delete_gone(hard, None, |name, id| cluster.has_lost(name, id), turn);
+    delete_for_deleted_topics(hard, None, |name, id| cluster.has_lost(name, id), turn);
 }
 
-fn delete_gone(
+fn delete_for_deleted_topics(
     hard: &GroupCoordinatorState,
     names: Option<&BTreeSet<Arc<str>>>,
     is_gone: impl Fn(&str, TopicId) -> bool,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
 ) {
     let committed = match names {
         Some(names) => hard.offset_store().in_topics(names),

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use super::classic::{self};
 use super::consumer::{self};
-use super::{GroupConfig, GroupCoordinatorState, GroupDecision, Pending, TimerKey, Turn, offsets};
+use super::{
+    DecisionContext, GroupConfig, GroupCoordinatorState, GroupDecision, Pending, TimerKey, offsets,
+};
 use super::{share, streams};
 use crate::classic::{ClassicGroup, ClassicGroupState as State};
 use crate::command::{
@@ -63,7 +65,7 @@ impl Coordinator for GroupCoordinator {
             Command::Load => soft.load(hard, now),
             Command::Unload => soft.unload(now),
             Command::DeleteTopics(topics) => soft.delete_topics(hard, &topics, now),
-            Command::Metadata(image) => soft.see(hard, image, now),
+            Command::Metadata(image) => soft.on_new_metadata(hard, image, now),
         }
     }
 
@@ -158,8 +160,8 @@ impl GroupCoordinatorShard {
         group_id: &str,
         out: &'a mut GroupDecision,
         now: Now,
-    ) -> (Option<&'a mut ClassicGroup>, Turn<'a>) {
-        let turn = Turn {
+    ) -> (Option<&'a mut ClassicGroup>, DecisionContext<'a>) {
+        let turn = DecisionContext {
             now,
             config: &self.config,
             timers: &mut self.timers,
@@ -272,7 +274,9 @@ impl GroupCoordinatorShard {
     ) {
         let group_id = join.group_id.clone();
         let before = hard.consumer_group(&group_id);
-        if before.is_some_and(|group| !group.is_empty()) && !self.make_way(hard, &join, out, now) {
+        if before.is_some_and(|group| !group.is_empty())
+            && !self.downgrade_for_join(hard, &join, out, now)
+        {
             return self.join_consumer_group(hard, token, &join, out, now);
         }
         let is_new_group = !self.groups.contains_key(&group_id);
@@ -423,7 +427,10 @@ impl GroupCoordinatorShard {
 
     fn list(&self, hard: &GroupCoordinatorState, request: &ListGroups) -> Vec<ListedGroup> {
         let asked = |filter: &[Arc<str>], name: &str| {
-            filter.is_empty() || filter.iter().any(|one| one.eq_ignore_ascii_case(name))
+            filter.is_empty()
+                || filter
+                    .iter()
+                    .any(|candidate| candidate.eq_ignore_ascii_case(name))
         };
         self.groups()
             .map(classic::listed)
@@ -439,10 +446,10 @@ impl GroupCoordinatorShard {
     fn for_each(
         &mut self,
         now: Now,
-        mut action: impl FnMut(&mut ClassicGroup, &mut Turn<'_>),
+        mut action: impl FnMut(&mut ClassicGroup, &mut DecisionContext<'_>),
     ) -> GroupDecision {
         let mut out = GroupDecision::default();
-        let mut turn = Turn {
+        let mut turn = DecisionContext {
             now,
             config: &self.config,
             timers: &mut self.timers,
@@ -616,7 +623,7 @@ impl GroupCoordinatorShard {
             return self.schedule_expiration(now);
         }
         out.splittable = true;
-        let mut turn = Turn {
+        let mut turn = DecisionContext {
             now,
             config: &self.config,
             timers: &mut self.timers,

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_finds_its_port_taken_listens_on_no_other_address() {
+    async fn a_port_in_use_prevents_listening_on_other_addresses() {
         let other = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let taken = other.local_addr().unwrap();
         let free = SocketAddr::from(([127, 0, 0, 2], taken.port()));

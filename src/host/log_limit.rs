@@ -92,7 +92,7 @@ impl Repeated {
             return Some(std::mem::take(&mut window.unlogged));
         }
         if known.len() >= KNOWN {
-            known.retain(|_, one| now.saturating_duration_since(one.since) < WINDOW);
+            known.retain(|_, limit| now.saturating_duration_since(limit.since) < WINDOW);
         }
         let unlogged = self.new.admit(now)?;
         if known.len() < KNOWN {
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_tries_all_day_has_a_line_a_minute_and_hides_nobody() {
+    fn a_persistent_client_gets_one_line_a_minute_and_suppresses_no_others() {
         let repeated = Repeated::default();
         let start = Instant::now();
         let at = |tenths: u64| start + Duration::from_millis(100 * tenths);
@@ -134,15 +134,15 @@ mod tests {
     fn what_is_not_written_is_counted_in_the_next_line() {
         let limit = LogLimit::default();
         let start = Instant::now();
-        let told: Vec<Option<u64>> = (0..25).map(|_| limit.admit(start)).collect();
-        assert!(told.iter().take(20).all(|told| *told == Some(0)));
-        assert!(told.iter().skip(20).all(Option::is_none));
+        let result: Vec<Option<u64>> = (0..25).map(|_| limit.admit(start)).collect();
+        assert!(result.iter().take(20).all(|result| *result == Some(0)));
+        assert!(result.iter().skip(20).all(Option::is_none));
         let before = start + WINDOW - Duration::from_millis(1);
         assert_eq!(limit.admit(before), None);
         assert_eq!(limit.admit(start + WINDOW), Some(6));
         assert_eq!(limit.admit(start + WINDOW), Some(0));
         let seldom = LogLimit::seldom();
-        let told = [0, 1, 29, 30].map(|secs| seldom.admit(start + Duration::from_secs(secs)));
-        assert_eq!(told, [Some(0), None, None, Some(2)]);
+        let result = [0, 1, 29, 30].map(|secs| seldom.admit(start + Duration::from_secs(secs)));
+        assert_eq!(result, [Some(0), None, None, Some(2)]);
     }
 }

@@ -22,7 +22,7 @@ const SHORT_WAIT: Duration = Duration::from_millis(2);
 /// Limits the concurrent steps of `run` to the number of processors.
 static TURNS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(processors().max(2)));
 
-/// The most threads that `at_once` may occupy.
+/// The most threads that `run_immediately` may occupy.
 static SPARE_THREADS: Semaphore = Semaphore::const_new(64);
 
 pub fn processors() -> usize {
@@ -41,7 +41,7 @@ pub async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send + 'stat
     }
     let (wanted, _waiting) = oneshot::channel();
     // Use a separate task, because a connection may stop polling a request, which would tie up a permit.
-    match tokio::spawn(take_turns(work, wanted)).await {
+    match tokio::spawn(run_with_permit(work, wanted)).await {
         Ok(Some(outcome)) => outcome,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         // The runtime is shutting down.
@@ -49,7 +49,7 @@ pub async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send + 'stat
     }
 }
 
-async fn take_turns<T>(
+async fn run_with_permit<T>(
     work: impl Future<Output = T>,
     mut wanted: oneshot::Sender<()>,
 ) -> Option<T> {
@@ -59,13 +59,13 @@ async fn take_turns<T>(
             return Some(outcome);
         }
         let mut has_waited = false;
-        let goes_on = poll_fn(|cx| match wanted.poll_closed(cx) {
+        let continues = poll_fn(|cx| match wanted.poll_closed(cx) {
             Poll::Ready(()) => Poll::Ready(false),
             Poll::Pending if std::mem::replace(&mut has_waited, true) => Poll::Ready(true),
             // The work wakes this task when it can continue.
             Poll::Pending => Poll::Pending,
         });
-        if !goes_on.await {
+        if !continues.await {
             return None;
         }
     }
@@ -78,23 +78,27 @@ async fn step<T>(mut work: Pin<&mut impl Future<Output = T>>) -> Poll<T> {
 }
 
 /// Runs long work immediately. Use it for work that cannot wait for a permit because it must stay in order with other work.
-pub fn at_once<T>(work: impl FnOnce() -> T) -> T {
+pub fn run_immediately<T>(work: impl FnOnce() -> T) -> T {
     match has_threads().then(|| SPARE_THREADS.try_acquire()) {
         Some(Ok(_thread)) => block_in_place(work),
         _ => work(),
     }
 }
 
-/// Like `at_once`, for work on `count` partitions. A small count is not worth another thread.
+/// Like `run_immediately`, for work on `count` partitions. A small count is not worth another thread.
 pub fn for_partitions<T>(count: usize, work: impl FnOnce() -> T) -> T {
     const MANY: usize = 256;
-    if count < MANY { work() } else { at_once(work) }
+    if count < MANY {
+        work()
+    } else {
+        run_immediately(work)
+    }
 }
 
 /// Acquires a lock that is usually held briefly, but may be held during an fsync or a long scan.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     let soon = mutex.try_lock_for(SHORT_WAIT);
-    soon.unwrap_or_else(|| at_once(|| mutex.lock()))
+    soon.unwrap_or_else(|| run_immediately(|| mutex.lock()))
 }
 
 #[cfg(test)]
@@ -144,13 +148,13 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn many_take_turns_and_those_who_wait_keep_none() {
-        let most = processors().max(2);
-        let waiting: Vec<_> = (0..most)
+    async fn long_work_is_limited_and_waiting_holds_no_permit() {
+        let max = processors().max(2);
+        let waiting: Vec<_> = (0..max)
             .map(|_| tokio::spawn(run(std::future::pending::<()>())))
             .collect();
         let busy = Arc::new(AtomicUsize::new(0));
-        let works = (0..most * 4).map(|_| {
+        let works = (0..max * 4).map(|_| {
             let busy = Arc::clone(&busy);
             run(async move {
                 let together = busy.fetch_add(1, Ordering::SeqCst) + 1;
@@ -160,7 +164,7 @@ mod tests {
             })
         });
         let together = futures_util::future::join_all(works).await;
-        assert!(together.iter().all(|count| *count <= most), "{together:?}");
+        assert!(together.iter().all(|count| *count <= max), "{together:?}");
         waiting.iter().for_each(|task| task.abort());
     }
 

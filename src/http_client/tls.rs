@@ -157,9 +157,9 @@ impl ResolvesClientCert for ClientKeys {
     fn resolve(&self, issuers: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         let is_accepted = |key: &&Arc<CertifiedKey>| {
             let mut chain = key.cert.iter().filter_map(certificate::parse);
-            let has_issuer = chain.any(|one| {
-                issuers.contains(&one.issuer().as_raw())
-                    || issuers.contains(&one.subject().as_raw())
+            let has_issuer = chain.any(|certificate| {
+                issuers.contains(&certificate.issuer().as_raw())
+                    || issuers.contains(&certificate.subject().as_raw())
             });
             (has_issuer || issuers.is_empty()) && key.key.choose_scheme(schemes).is_some()
         };

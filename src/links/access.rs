@@ -76,16 +76,20 @@ pub(super) async fn follow(
     let found = read_source_access(node, client, link).await?;
     let image = node.metadata();
     let follows = !image.links().has_promoted(&link.name);
-    if follows && let Some(bring) = access::changes(&image, &link.name, &found.grants) {
-        let refused = submit(node, LinkCommand::Bring(bring)).await.err();
+    if follows && let Some(sync) = access::changes(&image, &link.name, &found.grants) {
+        let refused = submit(node, LinkCommand::Bring(sync)).await.err();
         notes.extend(
             refused.map(|reason| Note::Fails(format!("cannot copy ACLs and quotas: {reason}"))),
         );
     }
     let brought = image.links().brought(&link.name);
     let revoked = brought.filter(|grant| !found.grants.contains(grant));
-    let here = access::here(&image);
-    if !follows && revoked.into_iter().any(|grant| here.contains(grant)) {
+    let local_grants = access::here(&image);
+    if !follows
+        && revoked
+            .into_iter()
+            .any(|grant| local_grants.contains(grant))
+    {
         let name = &link.name;
         notes.push(Note::Lacks(format!(
             "ACLs or quotas removed from the source cluster since the promotion still apply on this cluster; run `dohle link access \
@@ -115,15 +119,15 @@ pub(super) async fn of(
     let client = service.source_client(&image, link)?;
     let found = read_source_access(node, &client, link).await;
     let found = found.map_err(|error| error.to_string())?;
-    let here = access::here(&node.metadata());
-    let new: Vec<Grant> = found.grants.difference(&here).cloned().collect();
+    let local_grants = access::here(&node.metadata());
+    let new: Vec<Grant> = found.grants.difference(&local_grants).cloned().collect();
     let mut shown = Access {
         missing: new.iter().map(Grant::to_string).collect(),
         by_hand: found.by_hand,
     };
     if !found.is_partial {
         // Also list the grants that exist only on this cluster. The source cluster may have revoked them after copying stopped at the first promotion.
-        let more = here.difference(&found.grants);
+        let more = local_grants.difference(&found.grants);
         let more = more
             .map(|grant| format!("exists on this cluster but not on the source cluster: {grant}"));
         shown.by_hand.extend(more);
@@ -239,9 +243,9 @@ async fn quotas(client: &Client, found: &mut SourceAccess) -> Result<(), ClientE
         return Err(refusal.about("quotas"));
     }
     for entry in response.entries.unwrap_or_default() {
-        let entity = entry.entity.iter().map(|one| {
-            let name = one.entity_name.as_ref().map(|name| name.to_string());
-            (one.entity_type.to_string(), name)
+        let entity = entry.entity.iter().map(|component| {
+            let name = component.entity_name.as_ref().map(|name| name.to_string());
+            (component.entity_type.to_string(), name)
         });
         let mut entity: Vec<(String, Option<String>)> = entity.collect();
         entity.sort();

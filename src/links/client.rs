@@ -38,8 +38,8 @@ pub fn connect(link: &Link) -> Result<Client, String> {
     options.client_id = format!("dohle-link-{}", link.name);
     let tls = match options.protocol.has_tls() {
         true => {
-            let made = server_certificates::client_config(&options.tls, options.checks_host);
-            Some(made.map_err(|error| error.to_string())?)
+            let tls_config = server_certificates::client_config(&options.tls, options.checks_host);
+            Some(tls_config.map_err(|error| error.to_string())?)
         }
         false => None,
     };

@@ -65,7 +65,7 @@ pub(super) async fn write_to_source(
 }
 
 /// Commits at this node's coordinator. Returns the result of each offset, in order.
-pub(super) async fn write_here(
+pub(super) async fn commit_locally(
     node: &Node,
     group: &Arc<str>,
     commits: &[(TopicPartition, Commit)],

@@ -134,7 +134,7 @@ impl Copying {
     pub(super) async fn run(mut self) -> ClientError {
         loop {
             if Instant::now() >= self.refresh_at
-                && let Err(error) = self.look().await
+                && let Err(error) = self.refresh_source().await
             {
                 if !error.is_retriable() {
                     return error;
@@ -182,11 +182,11 @@ impl Copying {
     }
 
     /// Refreshes the source's metadata, and updates the link's status.
-    async fn look(&mut self) -> Result<(), ClientError> {
+    async fn refresh_source(&mut self) -> Result<(), ClientError> {
         self.refresh_at = Instant::now() + REFRESH_INTERVAL;
         // Read the local metadata first, so that a topic created between the two reads is not reported as deleted on the source.
         let image = self.node.metadata();
-        self.source = Source::look(&self.client).await?;
+        self.source = Source::fetch_all(&self.client).await?;
         let asked = self.brokers.values().filter(|of| !of.fetcher.is_empty());
         let brokers = asked.filter_map(|broker| broker.fails.clone());
         let partitions = self.followed.values().filter_map(|of| of.fails.clone());

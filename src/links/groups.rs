@@ -62,7 +62,7 @@ pub(super) struct Groups {
     read: BTreeSet<Arc<str>>,
 }
 
-pub(super) fn is_of_link(image: &MetadataImage, link: &str, topic: &str) -> bool {
+pub(super) fn is_mirrored_by(image: &MetadataImage, link: &str, topic: &str) -> bool {
     let linked = image.links().topic(topic);
     linked.is_some_and(|topic| topic.link == link)
 }
@@ -73,7 +73,7 @@ fn is_promoted(image: &MetadataImage, topic: &str) -> bool {
 }
 
 /// Retriable errors are not reported.
-fn not_taken(group: &str, error: &ClientError) -> Option<Note> {
+fn commit_failure_note(group: &str, error: &ClientError) -> Option<Note> {
     let reason = format!("cannot copy the offsets of group {group}: {error}");
     (!error.is_retriable()).then_some(Note::Fails(reason))
 }
@@ -122,20 +122,20 @@ impl Groups {
             // These two steps also run while the source is unreachable.
             self.notice_readers().await;
             self.renew_offsets().await;
-            let outcome = self.look().await;
+            let outcome = self.sync_groups().await;
             if let Some(error) = self.state.record_outcome(&self.link, Part::Groups, outcome) {
                 return error;
             }
             let pause = (started.elapsed() * LOOKING_SHARE).clamp(POLL_INTERVAL, LONGEST_PAUSE);
             let until = Instant::now() + pause;
             sleep(HURRY).await;
-            while Instant::now() < until && !self.is_waited_for() {
+            while Instant::now() < until && !self.is_awaited() {
                 sleep(HURRY).await;
             }
         }
     }
 
-    fn is_waited_for(&self) -> bool {
+    fn is_awaited(&self) -> bool {
         let (image, link) = (self.node.metadata(), &self.link.name);
         let topics = image.links().topics_of(link).map(|topic| topic.state);
         let groups = image.links().groups_of(link).map(|group| group.state);
@@ -148,7 +148,7 @@ impl Groups {
         let mut before = std::mem::take(&mut self.here);
         let (link, here, read) = (&self.link.name, &mut self.here, &mut self.read);
         self.node.groups.for_each_offset(|group, topic, index, at| {
-            if is_of_link(&image, link, topic) {
+            if is_mirrored_by(&image, link, topic) {
                 let partition = TopicPartition::new(Arc::clone(topic), index.0);
                 let key = (Arc::clone(group), partition);
                 if before.remove(&key).is_some_and(|known| known != at.0) {
@@ -163,11 +163,11 @@ impl Groups {
             if known.is_some_and(|known| known.is_read) {
                 continue;
             }
-            let news = LinkCommand::GroupIsRead(GroupNews {
+            let change = LinkCommand::GroupIsRead(GroupNews {
                 link: self.link.name.clone(),
                 group: group.to_string(),
             });
-            if submit(&self.node, news).await.is_err() {
+            if submit(&self.node, change).await.is_err() {
                 self.read.insert(group);
             }
         }
@@ -181,7 +181,7 @@ impl Groups {
         let old = node.groups.offsets_where(|group, topic, value| {
             let age_ms = now.0.saturating_sub(value.commit_timestamp.0);
             let (owner, is_promoted) = (owner(&image, link, group), is_promoted(&image, topic));
-            is_of_link(&image, link, topic)
+            is_mirrored_by(&image, link, topic)
                 && needs_renewal(age_ms, retention_ms, owner, is_promoted)
         });
         let mut by_group: BTreeMap<Arc<str>, Vec<TopicPartition>> = BTreeMap::new();
@@ -196,11 +196,11 @@ impl Groups {
                 .filter_map(|key| current.remove_entry(key));
             let renewed: Vec<_> = renewed.collect();
             // A failed renewal is retried in the next round, and a group with members does not need one.
-            commits::write_here(node, &group, &renewed).await;
+            commits::commit_locally(node, &group, &renewed).await;
         }
     }
 
-    async fn look(&mut self) -> Result<Vec<Note>, ClientError> {
+    async fn sync_groups(&mut self) -> Result<Vec<Note>, ClientError> {
         let image = self.node.metadata();
         let mut notes = Vec::new();
         if image.links().topics_of(&self.link.name).next().is_none() {
@@ -216,13 +216,13 @@ impl Groups {
             notes.extend(self.create_offsets_topic(&image).await);
             return Ok(notes);
         }
-        let ours = self.groups_to_ask_for(groups).await;
+        let ours = self.groups_to_query(groups).await;
         let (mut found, mut omitted) = (Vec::new(), Vec::new());
         let mut partitions: BTreeSet<_> = self.there.keys().map(|key| key.1.clone()).collect();
         for (group, positions) in offset_lookup::all_positions(&self.client, ours, false).await {
             match positions {
                 Ok(mut positions) => {
-                    positions.retain(|at, _| is_of_link(&image, &self.link.name, &at.topic));
+                    positions.retain(|at, _| is_mirrored_by(&image, &self.link.name, &at.topic));
                     partitions.extend(positions.keys().cloned());
                     found.push((group, positions));
                 }
@@ -252,7 +252,7 @@ impl Groups {
     }
 
     /// The groups that this node coordinates. A group that is no longer listed is queried by name: only its coordinator can confirm a deletion.
-    async fn groups_to_ask_for(&mut self, mut groups: Vec<ListedGroup>) -> Vec<ListedGroup> {
+    async fn groups_to_query(&mut self, mut groups: Vec<ListedGroup>) -> Vec<ListedGroup> {
         let node = &self.node;
         let is_ours = |group: &str| offset_lookup::coordinator_here(node, group) == Some(node.id.0);
         groups.retain(|group| is_ours(&group.group));
@@ -297,7 +297,7 @@ impl Groups {
         names.dedup();
         // Query the source's topics after the group offsets, to detect a recreated topic. Offsets from a recreated topic would make a group skip
         // records.
-        let source = Source::look_at(&self.client, &names).await?;
+        let source = Source::fetch_topics(&self.client, &names).await?;
         let image = self.node.metadata();
         let common = partitions.into_iter().filter_map(|partition| {
             let linked = image.links().topic(&partition.topic)?;
@@ -342,9 +342,9 @@ impl Groups {
         let is_shared = offset_lookup::is_share_group(listed);
         // Without the local offsets, a copy could rewind the group.
         let here = match is_shared {
-            true => match self.shared_here(&group).await {
+            true => match self.local_share_offsets(&group).await {
                 Ok(here) => here,
-                Err(error) => return not_taken(&group, &error),
+                Err(error) => return commit_failure_note(&group, &error),
             },
             false => commits::read_here(&self.node, &group).await?,
         };
@@ -477,9 +477,12 @@ impl Groups {
     }
 
     /// A share group's local start offsets.
-    async fn shared_here(&self, group: &str) -> Result<Commits, ClientError> {
-        let here = offset_lookup::own_client(&self.node)?;
-        let offsets = here.share_offsets(group, self.node.id.0).await?.into_iter();
+    async fn local_share_offsets(&self, group: &str) -> Result<Commits, ClientError> {
+        let local_client = offset_lookup::own_client(&self.node)?;
+        let offsets = local_client
+            .share_offsets(group, self.node.id.0)
+            .await?
+            .into_iter();
         let commit = |offset| Commit {
             offset,
             leader_epoch: -1,
@@ -503,8 +506,8 @@ impl Groups {
             return None;
         }
         let set = async {
-            let here = offset_lookup::own_client(&self.node)?;
-            here.set_share_offsets(group, &offsets).await
+            let local_client = offset_lookup::own_client(&self.node)?;
+            local_client.set_share_offsets(group, &offsets).await
         };
         match set.await {
             Ok(()) => {
@@ -516,7 +519,7 @@ impl Groups {
             Err(error) if error.code() == Some(ErrorCode::NonEmptyGroup) => {
                 self.read.insert(Arc::clone(group));
             }
-            Err(error) => return not_taken(group, &error),
+            Err(error) => return commit_failure_note(group, &error),
         }
         None
     }
@@ -526,7 +529,7 @@ impl Groups {
         group: &Arc<str>,
         wanted: Vec<(TopicPartition, Commit)>,
     ) -> Option<Note> {
-        let results = commits::write_here(&self.node, group, &wanted).await;
+        let results = commits::commit_locally(&self.node, group, &wanted).await;
         let mut failure = None;
         for ((partition, commit), error) in wanted.into_iter().zip(results) {
             let key = (Arc::clone(group), partition);

@@ -27,7 +27,7 @@ pub(super) async fn run(node: Arc<Node>) {
         if !is_new || image.brokers().count() < 2 || !is_coordinator(&image, node.id) {
             continue;
         }
-        match look(&node, &image).await {
+        match check_import(&node, &image).await {
             Ok(()) => seen = Some(image.applied()),
             Err(error) => {
                 dohle_base::debug!(%error, "cannot add replicas to imported topics at the moment")
@@ -36,7 +36,7 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-async fn look(node: &Node, image: &MetadataImage) -> Result<(), String> {
+async fn check_import(node: &Node, image: &MetadataImage) -> Result<(), String> {
     let wanted: Vec<(&str, i16)> = image.links().wanted_copies().collect();
     let at_once = node.config().auto_rebalance_partitions_at_once;
     if let Some(command) = missing_copies(image, &wanted, usize::try_from(at_once).unwrap_or(1)) {

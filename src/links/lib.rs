@@ -308,7 +308,7 @@ async fn supervise(service: ClusterLinks, node: Arc<Node>, mut shutdown: watch::
                 state.clients.lock().remove(&link.name);
                 let mut tasks = JoinSet::new();
                 for part in Part::ALL {
-                    tasks.spawn(keep_going(
+                    tasks.spawn(run_with_restarts(
                         service.clone(),
                         Arc::clone(&node),
                         Arc::clone(link),
@@ -334,7 +334,7 @@ async fn supervise(service: ClusterLinks, node: Arc<Node>, mut shutdown: watch::
 }
 
 /// Runs one task of a link. After a failure, records the error and restarts the task.
-async fn keep_going(service: ClusterLinks, node: Arc<Node>, link: Arc<Link>, part: Part) {
+async fn run_with_restarts(service: ClusterLinks, node: Arc<Node>, link: Arc<Link>, part: Part) {
     let state = &service.state;
     loop {
         let error = match service.source_client(&node.metadata(), &link) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::groups::is_of_link;
+use super::groups::is_mirrored_by;
 use super::reverse_groups::OffsetCopy;
 use super::source::Source;
 use super::{LinkState, Part, access, offset_lookup, reverse_link, submit_all, topics};
@@ -81,7 +81,7 @@ impl Driver<'_> {
                 access::follow(self.node, self.source, self.link).await?;
                 Response::CopySettings
             }
-            Query::Ends(names) => Response::Ends(self.ends(&borrowed(&names)).await?),
+            Query::EndOffsets(names) => Response::EndOffsets(self.ends(&borrowed(&names)).await?),
             Query::Groups => Response::Groups(self.groups().await?),
             Query::ReverseProgress(names) => {
                 Response::ReverseProgress(self.reverse_progress(&borrowed(&names)).await?)
@@ -99,17 +99,17 @@ impl Driver<'_> {
     }
 
     async fn ends(&self, names: &[&str]) -> Result<BTreeMap<String, TopicEnds>, ClientError> {
-        let source = Source::look_at(self.source, names).await?;
-        let there = offset_lookup::at_source(self.source, &source, names).await?;
+        let source = Source::fetch_topics(self.source, names).await?;
+        let source_ends = offset_lookup::at_source(self.source, &source, names).await?;
         let partitions = offset_lookup::partitions_of(self.node, names.iter().copied());
-        let here = offset_lookup::here(self.node, partitions).await?;
+        let local_ends = offset_lookup::here(self.node, partitions).await?;
         let image = self.node.metadata();
         let ends = names.iter().map(|name| {
             let count = image.topic(name).map_or(0, |topic| topic.partition_count());
             let ends = TopicEnds {
                 source_id: source.id(name),
-                source: there.of(name, source.leaders(name).len()),
-                here: here.of(name, count),
+                source: source_ends.of(name, source.leaders(name).len()),
+                here: local_ends.of(name, count),
             };
             ((*name).to_owned(), ends)
         });
@@ -127,7 +127,8 @@ impl Driver<'_> {
         let (image, mut local) = (self.node.metadata(), Vec::new());
         for (group, positions) in offset_lookup::positions(self.source, listed, true).await {
             let mut positions = positions?;
-            positions.retain(|partition, _| is_of_link(&image, &self.link.name, &partition.topic));
+            positions
+                .retain(|partition, _| is_mirrored_by(&image, &self.link.name, &partition.topic));
             if positions.is_empty() {
                 continue;
             }
@@ -156,18 +157,18 @@ impl Driver<'_> {
         names: &[&str],
     ) -> Result<BTreeMap<TopicPartition, ReverseProgress>, ClientError> {
         let checkpoints = reverse_link::noted(self.node, self.source, self.link).await?;
-        let source = Source::look_at(self.source, names).await?;
-        let there = offset_lookup::at_source(self.source, &source, names).await?;
+        let source = Source::fetch_topics(self.source, names).await?;
+        let source_ends = offset_lookup::at_source(self.source, &source, names).await?;
         let partitions = offset_lookup::partitions_of(self.node, names.iter().copied());
         let own = offset_lookup::own_client(self.node)?;
         let leaders = own.leaders_of(partitions.iter()).await?;
-        let here = offset_lookup::ends_of(&own, &leaders).await?;
+        let local_ends = offset_lookup::ends_of(&own, &leaders).await?;
         let progress = partitions.into_iter().map(|partition| {
             let index = usize::try_from(partition.partition.0).unwrap_or(usize::MAX);
             let progress = ReverseProgress {
                 checkpoint: checkpoints.get(&partition).copied(),
-                here: here.get(&partition),
-                source: match there.get(&partition) {
+                here: local_ends.get(&partition),
+                source: match source_ends.get(&partition) {
                     Some(log) => SourceLog::EndsAt(log.end),
                     None if index < source.leaders(&partition.topic).len() => SourceLog::Leaderless,
                     None => SourceLog::Missing,

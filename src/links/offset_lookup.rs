@@ -25,9 +25,9 @@ pub(super) type Positions = BTreeMap<TopicPartition, Option<Committed>>;
 
 /// The end offsets that are known, in partition order.
 #[derive(Debug, Default)]
-pub(super) struct Ends<T>(BTreeMap<TopicPartition, T>);
+pub(super) struct EndOffsets<T>(BTreeMap<TopicPartition, T>);
 
-impl<T: Copy> Ends<T> {
+impl<T: Copy> EndOffsets<T> {
     pub(super) fn get(&self, partition: &TopicPartition) -> Option<T> {
         self.0.get(partition).copied()
     }
@@ -45,7 +45,7 @@ pub(super) async fn at_source(
     client: &Client,
     source: &Source,
     topics: &[&str],
-) -> Result<Ends<SourceEnd>, ClientError> {
+) -> Result<EndOffsets<SourceEnd>, ClientError> {
     let mut leaders = BTreeMap::new();
     for topic in topics {
         let name: Arc<str> = (*topic).into();
@@ -61,7 +61,7 @@ pub(super) async fn at_source(
 pub(super) async fn ends_of(
     client: &Client,
     leaders: &BTreeMap<TopicPartition, i32>,
-) -> Result<Ends<SourceEnd>, ClientError> {
+) -> Result<EndOffsets<SourceEnd>, ClientError> {
     // Query the log end offset first and the last stable offset second, so that an open transaction never appears to be complete. The second query also
     // confirms the leadership, because only the current leader returns a last stable offset.
     let ends = client.log_ends(leaders).await?;
@@ -75,14 +75,14 @@ pub(super) async fn ends_of(
         let stable = known(&stable, key)?.min(end);
         Some((key.clone(), SourceEnd { end, stable }))
     });
-    Ok(Ends(ends.collect()))
+    Ok(EndOffsets(ends.collect()))
 }
 
 /// The committed end offsets in this cluster, from each partition's leader.
 pub(super) async fn here(
     node: &Node,
     partitions: impl IntoIterator<Item = TopicPartition>,
-) -> Result<Ends<i64>, ClientError> {
+) -> Result<EndOffsets<i64>, ClientError> {
     let image = node.metadata();
     let mut ends = BTreeMap::new();
     let mut elsewhere = BTreeMap::new();
@@ -106,7 +106,7 @@ pub(super) async fn here(
         let found = found.into_iter();
         ends.extend(found.filter_map(|(key, end)| Some((key, end.ok()?.offset))));
     }
-    Ok(Ends(ends))
+    Ok(EndOffsets(ends))
 }
 
 /// All partitions of those topics that exist in this cluster.

@@ -27,7 +27,7 @@ pub(super) async fn check(
         false => error.to_string(),
     };
     let client = service.source_client(&image, link)?;
-    let source = Source::look(&client).await.map_err(explain)?;
+    let source = Source::fetch_all(&client).await.map_err(explain)?;
     let mut consumed = BTreeMap::new();
     for name in &promote.groups {
         let (group, _) = client.any_group(name).await.map_err(explain)?;

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::commits::{self, Commits};
-use super::groups::is_of_link;
+use super::groups::is_mirrored_by;
 use super::offset_lookup::{self, Positions};
 use super::reverse_link::{self, WrittenPositions, digests, is_compacted};
 use dohle_base::types::TopicPartition;
@@ -43,20 +43,21 @@ impl<'a> OffsetCopy<'a> {
 
     /// Returns a note for each group that was not copied. With `is_last`, a group must have no members on this cluster.
     pub(super) async fn commit_all(&mut self, is_last: bool) -> Result<Vec<Note>, ClientError> {
-        let here = offset_lookup::own_client(self.node)?;
+        let local_client = offset_lookup::own_client(self.node)?;
         let noted = reverse_link::noted(self.node, self.there, self.link).await?;
-        let groups = offset_lookup::groups(&here).await?;
+        let groups = offset_lookup::groups(&local_client).await?;
         // Forget groups that no longer exist.
         let names: BTreeSet<&str> = groups.iter().map(|group| group.group.as_str()).collect();
-        let is_there = |group: &String| names.contains(group.as_str());
-        self.translated.retain(|(group, _), _| is_there(group));
-        self.copied.retain(|(group, _), _| is_there(group));
-        self.verified.retain(|group| is_last && is_there(group));
+        let exists = |group: &String| names.contains(group.as_str());
+        self.translated.retain(|(group, _), _| exists(group));
+        self.copied.retain(|(group, _), _| exists(group));
+        self.verified.retain(|group| is_last && exists(group));
         let image = self.node.metadata();
         let mut notes: Vec<Note> = Vec::new();
-        for (listed, positions) in offset_lookup::positions(&here, groups, is_last).await {
+        for (listed, positions) in offset_lookup::positions(&local_client, groups, is_last).await {
             let (group, mut positions) = (&listed.group, positions?);
-            positions.retain(|partition, _| is_of_link(&image, &self.link.name, &partition.topic));
+            positions
+                .retain(|partition, _| is_mirrored_by(&image, &self.link.name, &partition.topic));
             let is_open = positions.values().any(Option::is_none);
             let is_active = !listed.state.eq_ignore_ascii_case("Empty");
             if is_last && !positions.is_empty() && (is_open || is_active) {
@@ -65,7 +66,9 @@ impl<'a> OffsetCopy<'a> {
                 )));
                 continue;
             }
-            let offsets = self.translate(&here, (group, positions), &noted).await?;
+            let offsets = self
+                .translate(&local_client, (group, positions), &noted)
+                .await?;
             match self.commit_on_source((&image, &noted), &listed, offsets, is_last).await {
                 Ok(None) => {}
                 Ok(Some(partition)) => notes.push(Note::Lacks(format!(
@@ -89,7 +92,7 @@ impl<'a> OffsetCopy<'a> {
     /// Translates a group's offsets to those of the source cluster.
     async fn translate(
         &mut self,
-        here: &Client,
+        local_client: &Client,
         (group, positions): (&str, Positions),
         noted: &WrittenPositions,
     ) -> Result<Commits, ClientError> {
@@ -119,16 +122,22 @@ impl<'a> OffsetCopy<'a> {
             let offset = match how {
                 Translation::Known(offset) => offset,
                 Translation::CountFrom(from) => {
-                    from.there + count(here, &key.1, range(from.here, at.offset)).await?
+                    from.there + count(local_client, &key.1, range(from.here, at.offset)).await?
                 }
                 Translation::CountTo(to) => {
-                    to.there - count(here, &key.1, range(at.offset, to.here)).await?
+                    to.there - count(local_client, &key.1, range(at.offset, to.here)).await?
                 }
             };
             // An offset beyond what has been copied back has no exact equivalent yet.
             if noted.get(&key.1).is_some_and(|to| at.offset <= to.here) {
-                let (here, there) = (at.offset, offset);
-                self.translated.insert(key.clone(), Written { here, there });
+                let (local_client, there) = (at.offset, offset);
+                self.translated.insert(
+                    key.clone(),
+                    Written {
+                        here: local_client,
+                        there,
+                    },
+                );
             }
             let there = Commit {
                 offset,
@@ -215,13 +224,13 @@ impl<'a> OffsetCopy<'a> {
 
 /// Counts the committed records in a range of a local partition.
 async fn count(
-    here: &Client,
+    local_client: &Client,
     partition: &TopicPartition,
     mut range: Position,
 ) -> Result<i64, ClientError> {
     let mut count = 0;
     while range.next < range.until {
-        let (records, next) = digests(here, partition, range).await?;
+        let (records, next) = digests(local_client, partition, range).await?;
         if next <= range.next {
             // The leader has changed. The next round uses the new one.
             return Err(ClientError::NoBroker(range.leader));

@@ -54,12 +54,15 @@ pub(super) type WrittenPositions = BTreeMap<TopicPartition, Written>;
 /// The checkpoints on the source: how far each partition is copied back.
 pub(super) async fn noted(
     node: &Node,
-    there: &Client,
+    source_client: &Client,
     link: &Link,
 ) -> Result<WrittenPositions, ClientError> {
     let group = format!("{NOTES}{}", link.name);
-    let coordinator = there.coordinator(&group).await?;
-    let committed = there.committed(&group, coordinator).await?.into_iter();
+    let coordinator = source_client.coordinator(&group).await?;
+    let committed = source_client
+        .committed(&group, coordinator)
+        .await?
+        .into_iter();
     let image = node.metadata();
     let written = committed.filter_map(|(partition, at)| {
         let promotion = Promotion::of(&image, &partition.topic, partition.partition)?;
@@ -117,11 +120,11 @@ struct History {
 pub(super) async fn run(
     state: &LinkState,
     node: &Node,
-    there: &Client,
+    source_client: &Client,
     link: &Link,
 ) -> ClientError {
     // A produce quota must not delay the link's other requests.
-    let there = &there.with_own_connections();
+    let source_client = &source_client.with_own_connections();
     let mut history = History::default();
     loop {
         // The link may have been deleted and created again.
@@ -146,7 +149,7 @@ pub(super) async fn run(
         let mut writing = Writing {
             state,
             node,
-            there,
+            there: source_client,
             link,
             own: &own,
             written: WrittenPositions::new(),
@@ -190,8 +193,8 @@ struct Writing<'a> {
 impl<'a> Writing<'a> {
     /// Copies until the positions must be recomputed from the checkpoints.
     async fn run(&mut self) -> Result<(), ClientError> {
-        let here = offset_lookup::own_client(self.node)?;
-        self.begin(&here).await?;
+        let local_client = offset_lookup::own_client(self.node)?;
+        self.begin(&local_client).await?;
         let started = Instant::now();
         let mut positions = BTreeMap::new();
         for (partition, written) in &self.written {
@@ -202,7 +205,7 @@ impl<'a> Writing<'a> {
             };
             positions.insert(partition.clone(), position);
         }
-        let mut reader = Reader::new(&here, positions, true).with_max_bytes(MAX_BYTES);
+        let mut reader = Reader::new(&local_client, positions, true).with_max_bytes(MAX_BYTES);
         let mut producers = BTreeMap::new();
         loop {
             self.report_notes();
@@ -260,7 +263,7 @@ impl<'a> Writing<'a> {
     }
 
     /// Finds each partition's position, and commits it before any record is written.
-    async fn begin(&mut self, here: &Client) -> Result<(), ClientError> {
+    async fn begin(&mut self, local_client: &Client) -> Result<(), ClientError> {
         let noted = noted(self.node, self.there, self.link).await?;
         let own = self.own;
         let leaders = self.there.leaders_of(own.keys()).await?;
@@ -276,7 +279,7 @@ impl<'a> Writing<'a> {
             let resumed = match (ends.get(partition), leaders.get(partition)) {
                 (Some(Ok(end)), Some(leader)) => {
                     let at = (*leader, end.offset);
-                    let resumed = self.resume(here, partition, known, at).await?;
+                    let resumed = self.resume(local_client, partition, known, at).await?;
                     resumed.ok_or_else(|| foreign(known.there, end.offset))
                 }
                 (Some(Err(refusal)), _) => Err(refusal.to_string()),
@@ -302,7 +305,7 @@ impl<'a> Writing<'a> {
     /// Skips records that were written but not checkpointed. `None` if the source's log ends with other records.
     async fn resume(
         &self,
-        here: &Client,
+        local_client: &Client,
         partition: &TopicPartition,
         mut written: Written,
         (leader, end): (i32, i64),
@@ -314,7 +317,7 @@ impl<'a> Writing<'a> {
                 until,
             };
             let ours = at(self.node.id.0, written.here, i64::MAX);
-            let (ours, next) = digests(here, partition, ours).await?;
+            let (ours, next) = digests(local_client, partition, ours).await?;
             if ours.is_empty() && next > written.here {
                 written.here = next;
                 continue;
@@ -511,7 +514,7 @@ impl<'a> Writing<'a> {
                 if *rejected == index
                     && error.code() == Some(ErrorCode::OutOfOrderSequenceNumber) =>
             {
-                self.out_of_turn(partition, there).await?;
+                self.on_out_of_order_sequence(partition, there).await?;
             }
             Some((rejected, error)) if rejected.is_none_or(|rejected| rejected == index) => {
                 let reason = explain(error, rejected.is_some());
@@ -549,8 +552,8 @@ impl<'a> Writing<'a> {
         let Some(leader) = leaders.get(partition) else {
             return Ok(None);
         };
-        let (here, end) = (offset_lookup::own_client(self.node)?, (*leader, sent.there));
-        let found = self.resume(&here, partition, before, end).await?;
+        let (local_client, end) = (offset_lookup::own_client(self.node)?, (*leader, sent.there));
+        let found = self.resume(&local_client, partition, before, end).await?;
         if found.is_some_and(|found| found.here > before.here) {
             self.compared.insert(partition.clone());
         }
@@ -563,7 +566,7 @@ impl<'a> Writing<'a> {
     }
 
     /// Handles OUT_OF_ORDER_SEQUENCE_NUMBER. If the source's log still ends at `there`, no other leader has written, and the sequence has a gap.
-    async fn out_of_turn(
+    async fn on_out_of_order_sequence(
         &mut self,
         partition: &TopicPartition,
         there: i64,

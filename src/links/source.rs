@@ -24,13 +24,16 @@ struct Topic {
 
 impl Source {
     /// All topics that the link's user may see, except the cluster's internal ones.
-    pub(super) async fn look(client: &Client) -> Result<Self, ClientError> {
+    pub(super) async fn fetch_all(client: &Client) -> Result<Self, ClientError> {
         let response = client.metadata(None, false).await?;
         Ok(Self::of(response))
     }
 
-    /// Like `look`, for specific topics.
-    pub(super) async fn look_at(client: &Client, topics: &[&str]) -> Result<Self, ClientError> {
+    /// Like `fetch_all`, for specific topics.
+    pub(super) async fn fetch_topics(
+        client: &Client,
+        topics: &[&str],
+    ) -> Result<Self, ClientError> {
         let response = client.metadata(Some(topics), false).await?;
         Ok(Self::of(response))
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use super::ClusterLinks;
-use super::offset_lookup::{self, Ends};
+use super::offset_lookup::{self, EndOffsets};
 use super::promotion::is_at_source;
 use super::reverse_link::{self, WrittenPositions};
 use super::source::Source;
@@ -80,8 +80,8 @@ pub struct TopicStatus {
 /// The state of a link's topics in both clusters.
 struct TopicEnds {
     source: Source,
-    there: Ends<SourceEnd>,
-    here: Ends<i64>,
+    there: EndOffsets<SourceEnd>,
+    here: EndOffsets<i64>,
     /// Set if there is a reverse link.
     noted: Option<WrittenPositions>,
 }
@@ -156,7 +156,9 @@ async fn of_link(service: &ClusterLinks, node: &Node, link: &Link) -> LinkStatus
         // Report a lasting sealing blocker as a trouble of the topic. A forced promotion and a deletion print the troubles, but do not wait for sealing.
         match sealing::blocker(&image, topic) {
             Some(blocker @ Blocker::NotSealed(_)) => shown.waiting.push(blocker.to_string()),
-            lasting => status.troubles.extend(lasting.map(|it| it.to_string())),
+            lasting => status
+                .troubles
+                .extend(lasting.map(|trouble| trouble.to_string())),
         }
         shown.topics.push(status);
     }
@@ -173,13 +175,13 @@ async fn of_link(service: &ClusterLinks, node: &Node, link: &Link) -> LinkStatus
 async fn ask(service: &ClusterLinks, node: &Node, link: &Link) -> Result<TopicEnds, String> {
     let client = service.source_client(&node.metadata(), link)?;
     let to_message = |error: ClientError| error.to_string();
-    let source = Source::look(&client).await.map_err(to_message)?;
+    let source = Source::fetch_all(&client).await.map_err(to_message)?;
     let image = node.metadata();
     let topics = image.links().topics_of(&link.name);
     let names: Vec<&str> = topics.map(|topic| topic.name.as_str()).collect();
     // The order of the queries matters. Otherwise newly arrived records could look missing, and records that were just copied back could look like another
     // producer's.
-    let there = offset_lookup::at_source(&client, &source, &names).await;
+    let source_ends = offset_lookup::at_source(&client, &source, &names).await;
     let noted = match link.returns {
         Some(_) => Some(
             reverse_link::noted(node, &client, link)
@@ -190,7 +192,7 @@ async fn ask(service: &ClusterLinks, node: &Node, link: &Link) -> Result<TopicEn
     };
     let partitions = offset_lookup::partitions_of(node, names);
     Ok(TopicEnds {
-        there: there.map_err(to_message)?,
+        there: source_ends.map_err(to_message)?,
         here: offset_lookup::here(node, partitions)
             .await
             .map_err(to_message)?,
@@ -235,10 +237,10 @@ fn name_of(state: MirrorState) -> String {
 
 /// Whether a stored trouble already describes the source's records after `written`.
 fn has_raced(topic: &LinkedTopic, key: &TopicPartition, written: Written) -> bool {
-    topic.troubles.iter().any(|it| {
-        (it.partition, it.trouble) == (key.partition, Trouble::Passed)
-            && it.to > it.from
-            && it.to.0 > written.there
+    topic.troubles.iter().any(|trouble| {
+        (trouble.partition, trouble.trouble) == (key.partition, Trouble::Passed)
+            && trouble.to > trouble.from
+            && trouble.to.0 > written.there
     })
 }
 
@@ -294,7 +296,7 @@ fn of_topic(image: &MetadataImage, topic: &LinkedTopic, asked: Option<&TopicEnds
         let ends = asked.there.get(key).zip(written(key));
         // Skip a race with another producer that is already reported. Some of the records beyond the checkpoint then came from this cluster.
         let ends = ends.filter(|(_, from)| !has_raced(topic, key, *from));
-        if let Some((there, from)) = ends.filter(|(there, from)| there.end > from.there) {
+        if let Some((there, from)) = ends.filter(|(source_end, from)| source_end.end > from.there) {
             shown.troubles.push(format!(
                 "{key}: the source cluster has records from offset {} onward that are missing on this cluster ({} in total)",
                 from.there,

@@ -114,7 +114,7 @@ pub(super) async fn run(
     loop {
         let started = Instant::now();
         let outcome = match is_coordinator(&node.metadata(), node.id) {
-            true => look(node, client, link, &mut of_options).await,
+            true => sync_topics(node, client, link, &mut of_options).await,
             false => Ok(Vec::new()),
         };
         if let Some(error) = state.record_outcome(link, Part::Topics, outcome) {
@@ -126,7 +126,7 @@ pub(super) async fn run(
 }
 
 /// `of_options` holds the time of the next config comparison, and the notes from the last one.
-async fn look(
+async fn sync_topics(
     node: &Node,
     client: &Client,
     link: &Link,
@@ -151,7 +151,7 @@ async fn mirror_changes(
     client: &Client,
     link: &Link,
 ) -> Result<Vec<Note>, ClientError> {
-    let source = Source::look(client).await?;
+    let source = Source::fetch_all(client).await?;
     let commands = news(&node.metadata(), link, &source.topics());
     let mut names = Vec::new();
     for command in &commands {

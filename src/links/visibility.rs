@@ -18,12 +18,12 @@ pub fn filter(links: Vec<LinkStatus>, caller: &Caller) -> Vec<LinkStatus> {
         .collect()
 }
 
-type MaySee<'a> = &'a dyn Fn(&str) -> bool;
+type VisibilityFilter<'a> = &'a dyn Fn(&str) -> bool;
 
 fn hide_names(
     link: LinkStatus,
-    may_see_topic: MaySee<'_>,
-    may_see_group: MaySee<'_>,
+    may_see_topic: VisibilityFilter<'_>,
+    may_see_group: VisibilityFilter<'_>,
 ) -> LinkStatus {
     let topics = link.topics.into_iter();
     let topics = topics.map(|topic| match may_see_topic(&topic.name) {
@@ -56,7 +56,7 @@ fn hide_names(
     shown
 }
 
-fn name_for(name: String, may_see: MaySee<'_>) -> String {
+fn name_for(name: String, may_see: VisibilityFilter<'_>) -> String {
     match may_see(&name) {
         true => name,
         false => HIDDEN_NAME.to_owned(),

@@ -166,13 +166,13 @@ pub fn validation(data: &[u8]) {
     }
     assert_eq!(header.producer_id, sent.producer_id);
     assert_eq!(header.base_sequence, sent.base_sequence);
-    records_are_as_wanted(&config, &sent, &header, stored);
+    check_expected_records(&config, &sent, &header, stored);
     let compressed_here =
         sent.compression() == Ok(Compression::None) && header.compression() != sent.compression();
-    accepted_again(&config, stored, compressed_here);
+    check_revalidation(&config, stored, compressed_here);
 }
 
-fn records_are_as_wanted(
+fn check_expected_records(
     config: &LogConfig,
     sent: &BatchHeader,
     header: &BatchHeader,
@@ -204,7 +204,7 @@ fn records_are_as_wanted(
 
 /// Validating again changes nothing. Fields that the broker has set are reset first. A batch that the broker has compressed may contain records
 /// that a producer would not be allowed to compress.
-fn accepted_again(config: &LogConfig, stored: &[u8], compressed_here: bool) {
+fn check_revalidation(config: &LogConfig, stored: &[u8], compressed_here: bool) {
     if config.log_append_time {
         return;
     }
@@ -269,8 +269,8 @@ pub fn offset_index(data: &[u8]) {
             .is_none_or(|last| last.relative_offset < u32::from(probe) << 8)
     );
     index.write(&*file).unwrap();
-    let again = OffsetIndex::load(&*file).unwrap();
-    assert_eq!((again.len(), again.last()), (index.len(), index.last()));
+    let decoded = OffsetIndex::load(&*file).unwrap();
+    assert_eq!((decoded.len(), decoded.last()), (index.len(), index.last()));
     assert_eq!(
         file.len().unwrap(),
         index.len() as u64 * offset_index::ENTRY_BYTES
@@ -313,8 +313,8 @@ pub fn time_index(data: &[u8]) {
     index.push(next);
     index.truncate(u32::from(probe) << 8);
     index.write(&*file).unwrap();
-    let again = TimeIndex::load(&*file).unwrap();
-    assert_eq!((again.len(), again.last()), (index.len(), index.last()));
+    let decoded = TimeIndex::load(&*file).unwrap();
+    assert_eq!((decoded.len(), decoded.last()), (index.len(), index.last()));
     assert_eq!(
         file.len().unwrap(),
         index.len() as u64 * time_index::ENTRY_BYTES
@@ -389,9 +389,9 @@ pub fn producer_snapshot(data: &[u8]) {
     };
     assert!(state.entries().len() * 46 <= bytes.len());
     let written = producer_snapshot::encode(&state);
-    let again = producer_snapshot::decode(&written).unwrap();
-    assert_eq!(state.entries(), again.entries());
-    assert_eq!(producer_snapshot::encode(&again), written);
+    let decoded = producer_snapshot::decode(&written).unwrap();
+    assert_eq!(state.entries(), decoded.entries());
+    assert_eq!(producer_snapshot::encode(&decoded), written);
 }
 
 pub fn checkpoints(data: &[u8]) {
@@ -416,8 +416,8 @@ pub fn checkpoints(data: &[u8]) {
     if let Ok(Some(metadata)) = checkpoint::read_partition_metadata(&*storage, dir) {
         let text = metadata.to_string();
         put(&*storage, checkpoint::PARTITION_METADATA, text.as_bytes());
-        let again = checkpoint::read_partition_metadata(&*storage, dir).unwrap();
-        assert_eq!(again, Some(metadata));
+        let decoded = checkpoint::read_partition_metadata(&*storage, dir).unwrap();
+        assert_eq!(decoded, Some(metadata));
     }
     if let Ok(name) = std::str::from_utf8(data)
         && let Some(found) = checkpoint::parse_directory_name(name)
@@ -630,10 +630,10 @@ pub fn journal(data: &[u8]) {
     let mut input = Input(data);
     let dir = Path::new(DIR);
     let storage = storage_of(&[]);
-    for which in 0..2 {
+    for index in 0..2 {
         let bytes = journal_file(&mut input);
         let file = storage
-            .open(&journal::path(dir, which), OpenMode::Create)
+            .open(&journal::path(dir, index), OpenMode::Create)
             .unwrap();
         if !bytes.is_empty() {
             file.write_at(&mut [IoSlice::new(&bytes)], 0).unwrap();

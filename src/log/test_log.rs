@@ -149,14 +149,14 @@ pub fn all_batches(log: &PartitionLog, from: i64) -> Vec<(i64, i32, i32)> {
 pub(crate) struct TestHost<'a> {
     pub(crate) log: std::cell::RefCell<&'a mut PartitionLog>,
     pub(crate) now: TimestampMs,
-    pub(crate) meanwhile: Box<dyn Fn(&mut PartitionLog) + 'a>,
+    pub(crate) on_step: Box<dyn Fn(&mut PartitionLog) + 'a>,
     pub(crate) doomed: std::cell::RefCell<Vec<super::FilesToDelete>>,
 }
 
 impl crate::cleaner::CleaningHost for TestHost<'_> {
     fn pace(&self, _bytes: usize) -> Result<(), crate::cleaner::CleanError> {
         let mut log = self.log.borrow_mut();
-        (self.meanwhile)(&mut log);
+        (self.on_step)(&mut log);
         if log.may_go_on_cleaning() {
             Ok(())
         } else {
@@ -169,10 +169,10 @@ impl crate::cleaner::CleaningHost for TestHost<'_> {
         cleaned: crate::cleaner::CleanedSegment,
     ) -> Result<(), crate::cleaner::CleanError> {
         let mut log = self.log.borrow_mut();
-        (self.meanwhile)(&mut log);
-        let doomed = log.swap_cleaned(cleaned, self.now)?;
+        (self.on_step)(&mut log);
+        let pending_deletions = log.swap_cleaned(cleaned, self.now)?;
         log.storage.sync_dir(&log.dir)?;
-        self.doomed.borrow_mut().push(doomed);
+        self.doomed.borrow_mut().push(pending_deletions);
         Ok(())
     }
 }
@@ -190,7 +190,7 @@ pub(crate) fn clean_while<'a>(
     log: &'a mut PartitionLog,
     cleaner: &mut crate::cleaner::Cleaner,
     (bound, now): (i64, i64),
-    meanwhile: Box<dyn Fn(&mut PartitionLog) + 'a>,
+    on_step: Box<dyn Fn(&mut PartitionLog) + 'a>,
 ) -> Option<Result<crate::cleaner::CleanerStats, crate::cleaner::CleanError>> {
     let bounds = Offset(bound);
     let now = TimestampMs(now);
@@ -199,14 +199,14 @@ pub(crate) fn clean_while<'a>(
     let host = TestHost {
         log: std::cell::RefCell::new(log),
         now,
-        meanwhile,
+        on_step,
         doomed: Default::default(),
     };
     let result = cleaner.clean(&plan, now, &host);
     let cleaned_to = result.as_ref().ok().map(|stats| stats.cleaned_to);
     host.log.borrow_mut().end_cleaning(cleaned_to);
-    for doomed in host.doomed.take() {
-        doomed.remove(&*storage).unwrap();
+    for pending_deletions in host.doomed.take() {
+        pending_deletions.remove(&*storage).unwrap();
     }
     Some(result)
 }

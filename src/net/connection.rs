@@ -105,7 +105,7 @@ impl Closed {
     }
 
     /// The details of a failed login, for the log.
-    pub(crate) fn kept_out(&self) -> Option<&FailedLogin> {
+    pub(crate) fn login_failure(&self) -> Option<&FailedLogin> {
         match self {
             Closed::Login(kept_out) => Some(kept_out),
             _ => None,
@@ -286,7 +286,7 @@ impl Connection {
             let stopping = *shutdown.borrow_and_update();
             let ending = self.ending();
             if !stopping && ending.is_none() {
-                self.start_what_is_here().await;
+                self.start_buffered_requests().await;
             }
             if let Err(closed) = self.take_finished() {
                 // Send the responses to earlier requests first.
@@ -299,8 +299,8 @@ impl Connection {
                 self.send(shutdown).await?;
                 continue;
             }
-            let goes_on = !stopping && ending.is_none() && self.refused.is_none();
-            if goes_on && self.may_start() && self.holds_whole_frame() {
+            let continues = !stopping && ending.is_none() && self.refused.is_none();
+            if continues && self.may_start() && self.holds_whole_frame() {
                 // Requests that need no response have finished, so the next buffered request can start. Do not wait, because no more data may arrive
                 // to wake this task.
                 tokio::task::consume_budget().await;
@@ -335,7 +335,7 @@ impl Connection {
                 }
                 () = &mut idle => {
                     if self.login.due().is_some_and(|due| opened + due <= Instant::now()) {
-                        return Err(self.login.kept_out("authentication did not complete within login.timeout.ms"));
+                        return Err(self.login.login_failure("authentication did not complete within login.timeout.ms"));
                     }
                     let deadline = last_read + self.limits.idle;
                     if self.pipeline.is_empty() && deadline <= Instant::now() {
@@ -385,7 +385,7 @@ impl Connection {
     async fn finish_after_client_closed(&mut self) -> Result<Closed, Closed> {
         self.muted_until = None;
         loop {
-            self.start_what_is_here().await;
+            self.start_buffered_requests().await;
             if let Some(refused) = self.refused.take() {
                 return Err(refused);
             }
@@ -410,7 +410,7 @@ impl Connection {
         key == REPORT_KEY || (!self.unsettled.is_any() && self.pipeline.admits(key))
     }
 
-    async fn start_what_is_here(&mut self) {
+    async fn start_buffered_requests(&mut self) {
         while self.refused.is_none() && self.may_start() {
             match self.start_next().await {
                 Ok(true) => {}
@@ -501,10 +501,10 @@ impl Connection {
                 client = %self.transport.peer,
                 api = done.api.name,
                 version = done.version,
-                micros = done.took.as_micros() as u64,
+                micros = done.elapsed.as_micros() as u64,
                 "answered"
             );
-            self.node.metrics.request_served(done.api.key, done.took);
+            self.node.metrics.request_served(done.api.key, done.elapsed);
             let rest_ms = done.busy.map_or(0, |busy| self.used_time(busy));
             let mut response = done.response.unwrap_or_default();
             throttle(done.api, done.version, &mut response, rest_ms);

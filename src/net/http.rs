@@ -203,7 +203,7 @@ async fn check_access(
     let from = peer.from;
     let image = state.ensemble.get().map(MetadataHandle::image);
     if state.access.is_open()
-        && super::same_site::is_of_another_site(request.headers(), image.as_deref())
+        && super::same_site::is_cross_site(request.headers(), image.as_deref())
     {
         let message = "cross-site request rejected\n";
         return (StatusCode::FORBIDDEN, message).into_response();
@@ -216,7 +216,7 @@ async fn check_access(
     let checked = match authorization {
         Authorization::Cluster(operation) => access.authorize(shown, from.ip(), operation).await,
         Authorization::ClusterData => access.check_data(shown, from.ip()).await,
-        Authorization::Handler => Ok(Visitor::Anybody),
+        Authorization::Handler => Ok(Visitor::Unrestricted),
     };
     match checked {
         Ok(visitor) => {
@@ -560,7 +560,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_changes_something_has_to_know_the_token() {
+    async fn changes_require_the_token() {
         let delay = "connection.failed.authentication.delay.ms=300";
         let served = start_with(&["http.token=hush", delay]).await;
         let path = "/loggers/dohle?level=debug";

@@ -99,7 +99,7 @@ pub trait Users: Send + Sync {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Visitor {
     /// No authentication is required.
-    Anybody,
+    Unrestricted,
     /// The owner of the data directory, or a holder of `http.token`.
     Owner,
     User(Principal),
@@ -166,10 +166,10 @@ impl Access {
             failure_delay: Duration::from_millis(
                 u64::try_from(config.connection_failed_authentication_delay_ms).unwrap_or(0),
             ),
-            is_guarded: authorizer(config).is_on() || lets_in_more_than_listeners(config),
+            is_guarded: authorizer(config).is_on() || is_weaker_than_listeners(config),
             has_no_clients: config.listeners.is_empty(),
             is_tls: config.http_tls,
-            is_reached: !config.listeners.iter().all(is_of_this_machine),
+            is_reached: !config.listeners.iter().all(is_local_only),
             known: OnceLock::new(),
             at_once: Arc::new(Semaphore::new(1)),
         }
@@ -214,7 +214,7 @@ impl Access {
                 .is_some_and(|known| known.users.are_asked())
         };
         if self.is_open() && !(self.has_no_clients && are_asked()) {
-            return Ok(Visitor::Anybody);
+            return Ok(Visitor::Unrestricted);
         }
         let knows_users = self.is_guarded && !self.has_no_clients;
         let visitor = self.log_in(shown, from, knows_users).await?;
@@ -233,13 +233,13 @@ impl Access {
     /// request from another machine when all listeners are on loopback.
     pub async fn visitor(&self, shown: Shown, from: IpAddr) -> Result<Visitor, Refused> {
         let known = self.known.get().ok_or(Refused::TooSoon)?;
-        let is_here = from.to_canonical().is_loopback();
+        let is_local = from.to_canonical().is_loopback();
         let are_asked_elsewhere = self.has_no_clients && known.users.are_asked();
         if self.is_guarded || known.users.are_asked_here() || are_asked_elsewhere {
             return self.log_in(shown, from, !self.has_no_clients).await;
         }
-        match self.is_reached || is_here {
-            true => Ok(Visitor::Anybody),
+        match self.is_reached || is_local {
+            true => Ok(Visitor::Unrestricted),
             false => self.log_in(shown, from, false).await,
         }
     }
@@ -247,7 +247,7 @@ impl Access {
     /// Like `visitor`, for writes that a Kafka client could make. If `http.token` is set, anonymous users cannot change anything.
     pub async fn writer(&self, shown: Shown, from: IpAddr) -> Result<Visitor, Refused> {
         match self.visitor(shown.clone(), from).await? {
-            Visitor::Anybody if self.token.is_some() => self.log_in(shown, from, false).await,
+            Visitor::Unrestricted if self.token.is_some() => self.log_in(shown, from, false).await,
             visitor => Ok(visitor),
         }
     }
@@ -258,7 +258,7 @@ impl Access {
             return Ok(Visitor::Owner);
         }
         match self.visitor(shown, from).await? {
-            Visitor::Anybody => Err(Refused::NeedsToken),
+            Visitor::Unrestricted => Err(Refused::NeedsToken),
             visitor => Ok(visitor),
         }
     }
@@ -401,7 +401,7 @@ impl Access {
 }
 
 /// Whether Kafka clients must authenticate, while the HTTP listener requires no certificate.
-fn lets_in_more_than_listeners(config: &BrokerConfig) -> bool {
+fn is_weaker_than_listeners(config: &BrokerConfig) -> bool {
     let needs = |asks: ClientAuth| asks == ClientAuth::Required;
     let ask = config.http_tls && needs(config.for_listener(PAGES, None).ssl_client_auth);
     // In earlier releases, `ssl.client.auth` made the HTTP listener require a certificate, regardless of the Kafka listeners.
@@ -409,7 +409,7 @@ fn lets_in_more_than_listeners(config: &BrokerConfig) -> bool {
     !ask && (asked || config.knows_its_clients())
 }
 
-fn is_of_this_machine(listener: &Listener) -> bool {
+fn is_local_only(listener: &Listener) -> bool {
     let host = listener.host.as_str();
     let address = host.parse::<IpAddr>();
     host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
@@ -702,16 +702,20 @@ mod tests {
                 });
             }
             let authorizer = Authorizer::standard("User:admin", allows_without_acl);
-            let may = |name: &str| {
+            let is_allowed = |name: &str| {
                 let (principal, host) = (&Principal::user(name), [127, 0, 0, 1].into());
                 may_describe_all(&authorizer, &acls, Requester { principal, host })
             };
-            assert_eq!((may("bob"), may("admin")), (expected, true), "{rules:?}");
+            assert_eq!(
+                (is_allowed("bob"), is_allowed("admin")),
+                (expected, true),
+                "{rules:?}"
+            );
         }
     }
 
     #[tokio::test]
-    async fn links_are_open_to_whom_the_console_is() {
+    async fn links_have_the_same_access_rules_as_the_console() {
         /// Whether clients authenticate at this node, or only at the brokers.
         struct Asked(bool, bool);
         impl Users for Asked {
@@ -753,7 +757,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_change_needs_a_token_or_a_user_who_may() {
+    async fn a_change_needs_a_token_or_an_authorized_user() {
         const HERE: &str = "127.0.0.1";
         const THERE: &str = "192.0.2.1";
         let guarded = &[STANDARD][..];
@@ -875,7 +879,7 @@ mod tests {
                     .unwrap();
             }
             let listener = |name: &str, protocol| {
-                let security = ListenerSecurity::speaking(&config, name, protocol);
+                let security = ListenerSecurity::with_protocol(&config, name, protocol);
                 (name.to_owned(), Arc::new(security.unwrap()))
             };
             let listeners = vec![
@@ -910,14 +914,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_has_the_right_password_hears_that_it_is_not_enough() {
+    async fn an_authenticated_user_without_permission_is_forbidden() {
         let dir = tempfile::tempdir().unwrap();
         private::create_dir(&dir.path().join(ZAB_DIR)).unwrap();
         let access = Access::new(&dohle_base::config::load(None, &[STANDARD.to_owned()]).unwrap());
         access.begin(dir.path(), Arc::new(Certified)).unwrap();
-        let here = core::net::Ipv4Addr::LOCALHOST.into();
-        let told = access.check(login("alice", "p"), here, Operation::Alter);
-        assert_eq!(told.await, Err(Refused::PasswordAlone));
+        let localhost = core::net::Ipv4Addr::LOCALHOST.into();
+        let result = access.check(login("alice", "p"), localhost, Operation::Alter);
+        assert_eq!(result.await, Err(Refused::PasswordAlone));
     }
 
     /// Every user has an account, but only a super user has permissions.
@@ -940,28 +944,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_logs_in_by_http_is_a_user() {
+    async fn every_http_login_has_a_user_principal() {
         let dir = tempfile::tempdir().unwrap();
         private::create_dir(&dir.path().join(ZAB_DIR)).unwrap();
         let access = Access::new(&dohle_base::config::load(None, &[STANDARD.to_owned()]).unwrap());
         access.begin(dir.path(), Arc::new(SuperUsers)).unwrap();
-        let here = core::net::Ipv4Addr::LOCALHOST.into();
+        let localhost = core::net::Ipv4Addr::LOCALHOST.into();
         for name in ["admin", "Server:1", "1", "User:admin", "", "ANONYMOUS"] {
-            let told = access.check(login(name, "p"), here, Operation::Alter);
+            let result = access.check(login(name, "p"), localhost, Operation::Alter);
             let is_admin = name == "admin";
-            assert_eq!(told.await.is_ok(), is_admin, "{name}");
+            assert_eq!(result.await.is_ok(), is_admin, "{name}");
         }
     }
 
     #[tokio::test]
-    async fn nobody_logs_in_before_there_are_users() {
+    async fn logins_fail_until_users_exist() {
         let config = dohle_base::config::load(None, &[STANDARD.to_owned()]).unwrap();
         let access = Access::new(&config);
-        let here = core::net::Ipv4Addr::LOCALHOST.into();
-        let told = access
-            .check(login("alice", "p"), here, Operation::Alter)
+        let localhost = core::net::Ipv4Addr::LOCALHOST.into();
+        let result = access
+            .check(login("alice", "p"), localhost, Operation::Alter)
             .await;
-        assert_eq!(told, Err(Refused::TooSoon));
+        assert_eq!(result, Err(Refused::TooSoon));
     }
 
     /// Blocks a password check until the test releases it.
@@ -984,7 +988,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_hangs_up_leaves_no_place_before_its_password_was_looked_at() {
+    async fn a_disconnect_keeps_its_permit_until_the_password_check_ends() {
         let dir = tempfile::tempdir().unwrap();
         private::create_dir(&dir.path().join(ZAB_DIR)).unwrap();
         let access = Access::new(&dohle_base::config::load(None, &[STANDARD.to_owned()]).unwrap());
@@ -997,8 +1001,9 @@ mod tests {
             .unwrap();
         let own = Arc::clone(&access);
         let asked = tokio::spawn(async move {
-            let here = core::net::Ipv4Addr::LOCALHOST.into();
-            own.check(login("alice", "p"), here, Operation::Alter).await
+            let localhost = core::net::Ipv4Addr::LOCALHOST.into();
+            own.check(login("alice", "p"), localhost, Operation::Alter)
+                .await
         });
         let has_begun = tokio::task::spawn_blocking(move || has_begun.recv());
         has_begun.await.unwrap().unwrap();

@@ -110,11 +110,11 @@ fn note(update: impl FnOnce(&mut Exchange)) {
 pub(crate) fn note_visitor(visitor: &Visitor) {
     note(|exchange| {
         match visitor {
-            Visitor::Anybody => exchange.set_principal(&Principal::anonymous()),
+            Visitor::Unrestricted => exchange.set_principal(&Principal::anonymous()),
             Visitor::Owner => exchange.set_principal(&TOKEN_PRINCIPAL),
             Visitor::User(principal) => exchange.set_principal(principal),
         }
-        if *visitor != Visitor::Anybody {
+        if *visitor != Visitor::Unrestricted {
             exchange.login = Some(Ok(()));
         }
     });

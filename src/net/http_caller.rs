@@ -142,7 +142,7 @@ impl Caller {
     fn check(&self, by_acls: impl FnOnce(Requester<'_>) -> bool) -> bool {
         match &self.visitor {
             None => false,
-            Some(Visitor::Anybody | Visitor::Owner) => true,
+            Some(Visitor::Unrestricted | Visitor::Owner) => true,
             Some(Visitor::User(principal)) => by_acls(Requester {
                 principal,
                 host: self.host,

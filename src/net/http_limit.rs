@@ -35,7 +35,7 @@ impl<L: Listener> Listener for Limited<L> {
 
     async fn accept(&mut self) -> (Self::Io, Self::Addr) {
         let (stream, from) = self.listener.accept().await;
-        self.open.retain(|one| !one.is_closed());
+        self.open.retain(|connection| !connection.is_closed());
         if self.open.len() >= self.most {
             self.open.pop_front();
             // Let the evicted connection close before the next one is accepted.

@@ -72,9 +72,12 @@ impl Operator {
 
     fn partitions(&self, scope: &Scope) -> Vec<Arc<Partition>> {
         let mut partitions = self.node.partitions.all();
+        partitions.retain(|partition| {
+            scope.contains(&partition.topic, partition.index.0)
+                && self.may_describe(&partition.topic)
+        });
         partitions
-            .retain(|one| scope.contains(&one.topic, one.index.0) && self.may_describe(&one.topic));
-        partitions.sort_by(|one, other| (&one.topic, one.index).cmp(&(&other.topic, other.index)));
+            .sort_by(|first, other| (&first.topic, first.index).cmp(&(&other.topic, other.index)));
         partitions
     }
 
@@ -108,8 +111,9 @@ async fn damage(operator: Operator, Query(scope): Query<Scope>) -> Response {
             return operator.no_replica(&scope);
         }
         let mut replicas = damaged_replicas(&operator.node.replicas);
-        replicas.retain(|one| {
-            scope.contains(&one.topic, one.partition) && operator.may_describe(&one.topic)
+        replicas.retain(|replica| {
+            scope.contains(&replica.topic, replica.partition)
+                && operator.may_describe(&replica.topic)
         });
         Json(replicas).into_response()
     })

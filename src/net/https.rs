@@ -25,7 +25,7 @@ type TlsConnection = (TlsStream<TcpStream>, Peer);
 
 pub(crate) struct HttpsListener {
     address: SocketAddr,
-    shaken: mpsc::Receiver<TlsConnection>,
+    completed_handshakes: mpsc::Receiver<TlsConnection>,
 }
 
 impl HttpsListener {
@@ -35,14 +35,17 @@ impl HttpsListener {
         hooks: Arc<Hooks>,
     ) -> io::Result<Self> {
         let address = socket.local_addr()?;
-        let (sender, shaken) = mpsc::channel(AT_ONCE);
-        tokio::spawn(shake_hands(socket, security, hooks, sender));
-        Ok(Self { address, shaken })
+        let (sender, completed_handshakes) = mpsc::channel(AT_ONCE);
+        tokio::spawn(tls_handshake(socket, security, hooks, sender));
+        Ok(Self {
+            address,
+            completed_handshakes,
+        })
     }
 }
 
 /// A slow handshake does not block others.
-async fn shake_hands(
+async fn tls_handshake(
     socket: TcpListener,
     security: Arc<ListenerSecurity>,
     hooks: Arc<Hooks>,
@@ -60,7 +63,7 @@ async fn shake_hands(
         };
         let (security, shaken, hooks) = (Arc::clone(&security), shaken.clone(), hooks.clone());
         tokio::spawn(async move {
-            match security.shake_hands(stream, false).await {
+            match security.tls_handshake(stream, false).await {
                 // If the receiver is gone, the HTTP server has stopped.
                 Ok((stream, _)) => {
                     let (_, session) = stream.get_ref();
@@ -87,7 +90,7 @@ impl axum::serve::Listener for HttpsListener {
     type Addr = Peer;
 
     async fn accept(&mut self) -> TlsConnection {
-        match self.shaken.recv().await {
+        match self.completed_handshakes.recv().await {
             Some(shaken) => shaken,
             None => std::future::pending().await,
         }

@@ -18,7 +18,7 @@ use dohle_tls::{TlsError, explained};
 /// Connects to the configured HTTP listener for a confidential request, so the node must present a trusted certificate. If the node requests a client
 /// certificate, the client presents the one in the node's own key store, if any.
 pub fn dial(config: &BrokerConfig, stream: TcpStream) -> io::Result<Dialled> {
-    shake_hands_with(
+    tls_handshake_with(
         config,
         stream,
         Some(NodeVerifier::of(config)),
@@ -30,24 +30,24 @@ pub fn dial(config: &BrokerConfig, stream: TcpStream) -> io::Result<Dialled> {
 /// because a node keeps presenting its old certificate until the key store has a usable new one.
 pub fn dial_to_read(config: &BrokerConfig, stream: TcpStream) -> io::Result<Dialled> {
     let known = known_elsewhere(config, &stream)?;
-    shake_hands_with(config, stream, known, own_key(config).ok())
+    tls_handshake_with(config, stream, known, own_key(config).ok())
 }
 
 /// Like `dial_to_read`, but presents no client certificate.
 pub fn dial_without_key(config: &BrokerConfig, stream: TcpStream) -> io::Result<Dialled> {
     let known = known_elsewhere(config, &stream)?;
-    shake_hands_with(config, stream, known, None)
+    tls_handshake_with(config, stream, known, None)
 }
 
 fn known_elsewhere(config: &BrokerConfig, stream: &TcpStream) -> io::Result<Option<NodeVerifier>> {
-    let (ours, theirs) = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
-    let is_here = theirs.is_loopback() || theirs == ours;
-    Ok((!is_here).then(|| NodeVerifier::of(config)))
+    let (local_ip, remote_ip) = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
+    let is_local = remote_ip.is_loopback() || remote_ip == local_ip;
+    Ok((!is_local).then(|| NodeVerifier::of(config)))
 }
 
 pub type Dialled = StreamOwned<ClientConnection, TcpStream>;
 
-fn shake_hands_with(
+fn tls_handshake_with(
     config: &BrokerConfig,
     mut stream: TcpStream,
     known: Option<NodeVerifier>,
@@ -156,15 +156,15 @@ mod tests {
         let (root, own) = signed("broker.example", ExtendedKeyUsagePurpose::ServerAuth);
         let (_, stranger) = signed("broker.example", ExtendedKeyUsagePurpose::ServerAuth);
         std::fs::write(&path, root).unwrap();
-        let told = |listen: &str, store: &str, shown: &CertificateDer<'static>| {
+        let rendered = |listen: &str, store: &str, shown: &CertificateDer<'static>| {
             let set = [
                 format!("http.listen={listen}"),
                 "http.tls=true".to_owned(),
                 format!("ssl.truststore.location={store}"),
             ];
             let known = NodeVerifier::of(&dohle_base::config::load(None, &set).unwrap());
-            let told = known.check(shown, &[], UnixTime::now());
-            told.err().unwrap_or_default()
+            let rendered = known.check(shown, &[], UnixTime::now());
+            rendered.err().unwrap_or_default()
         };
         let store = path.to_str().unwrap();
         let table = [
@@ -195,13 +195,13 @@ mod tests {
             ),
         ];
         for (listen, store, shown, expected) in table {
-            let found = told(listen, store, shown);
+            let found = rendered(listen, store, shown);
             assert!(found.starts_with(expected), "{listen}: {found}");
             assert_eq!(found.is_empty(), expected.is_empty(), "{listen}: {found}");
         }
         let (root, of_clients) = signed("broker.example", ExtendedKeyUsagePurpose::ClientAuth);
         std::fs::write(&path, root).unwrap();
-        let found = told("broker.example:1", store, &of_clients);
+        let found = rendered("broker.example:1", store, &of_clients);
         assert!(
             found.contains("does not allow server authentication"),
             "{found}"
@@ -243,8 +243,11 @@ mod tests {
             dial(&config, TcpStream::connect(address).unwrap()).map(drop)
         };
         assert!(shake(dial_to_read).is_ok());
-        let told = shake(dial).unwrap_err().to_string();
-        assert!(told.contains("ssl.truststore.location: /nowhere"), "{told}");
+        let error_text = shake(dial).unwrap_err().to_string();
+        assert!(
+            error_text.contains("ssl.truststore.location: /nowhere"),
+            "{error_text}"
+        );
         node.join().unwrap();
     }
 }

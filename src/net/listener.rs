@@ -93,7 +93,7 @@ impl ConnectionCounts {
     }
 
     /// Resolves the hosts if the option has changed.
-    async fn know_hosts(&self, of_hosts: &BTreeMap<String, i32>) {
+    async fn resolve_hosts(&self, of_hosts: &BTreeMap<String, i32>) {
         if self.overrides.load().of_hosts == *of_hosts {
             return;
         }
@@ -208,7 +208,7 @@ impl ConnectionSource {
 #[derive(Debug, Default)]
 pub struct OwnConnections {
     open: Arc<AtomicUsize>,
-    made: Mutex<Meter>,
+    creation_meter: Mutex<Meter>,
 }
 
 impl Listener {
@@ -225,7 +225,7 @@ impl Listener {
                     Ok((stream, peer)) => {
                         let config = self.node.config();
                         let overrides = &config.max_connections_per_ip_overrides;
-                        self.counts.know_hosts(overrides).await;
+                        self.counts.resolve_hosts(overrides).await;
                         // Further clients wait in the socket's backlog.
                         let wait_ms = self.count(1.0);
                         if wait_ms > 0 {
@@ -271,7 +271,7 @@ impl Listener {
         };
         let own = config.connection_limits_of(&self.name).creation_rate;
         let own = own.map_or(0, |limit| {
-            let mut made = self.own.made.lock();
+            let mut made = self.own.creation_meter.lock();
             let quotas = &self.node.quotas;
             quotas.measure(&mut made, now, connections, f64::from(limit))
         });
@@ -324,7 +324,9 @@ impl Listener {
             dohle_base::debug!(client = %peer, %error, "cannot set TCP_NODELAY");
         }
         let limits = Limits::of(&config);
-        let here = stream.local_addr().map(|here| here.ip().to_canonical());
+        let here = stream
+            .local_addr()
+            .map(|local_ip| local_ip.ip().to_canonical());
         let meeting = ConnectionEndpoint {
             listener: &self.name,
             client: peer.ip(),
@@ -369,7 +371,7 @@ async fn enter(
         return Ok((Transport::new(stream, peer), entry));
     }
     let (stream, by_kernel) = security
-        .shake_hands(stream, true)
+        .tls_handshake(stream, true)
         .await
         .map_err(Closed::Handshake)?;
     let principal = security.principal(&stream)?;
@@ -399,7 +401,7 @@ pub(crate) fn report(
         let Some(unlogged) = limit.admit(&who, Instant::now()) else {
             return;
         };
-        let who = closed.kept_out();
+        let who = closed.login_failure();
         dohle_base::warn!(
             client = %peer, listener,
             user = who.and_then(|who| who.user.as_deref()),

@@ -119,12 +119,12 @@ impl ListenerScope<'_> {
 /// Converts a TLS error, using the option's name for this listener.
 pub fn named(config: &BrokerConfig, listener: &str, error: TlsError) -> ListenerSecurityError {
     let mechanism = None;
-    let of = ListenerScope {
+    let scope = ListenerScope {
         config,
         listener,
         mechanism,
     };
-    of.tls_fault(error)
+    scope.tls_fault(error)
 }
 
 fn millis(ms: impl TryInto<u64>) -> Duration {
@@ -134,7 +134,7 @@ fn millis(ms: impl TryInto<u64>) -> Duration {
 impl ListenerSecurity {
     pub fn new(config: &BrokerConfig, name: &str) -> Result<Self, ListenerSecurityError> {
         let protocol = config.listener_security_protocol_map.get(name);
-        Self::speaking(
+        Self::with_protocol(
             config,
             name,
             protocol.unwrap_or(SecurityProtocol::Plaintext),
@@ -154,26 +154,26 @@ impl ListenerSecurity {
     }
 
     /// Uses `protocol` instead of the listener's configured protocol.
-    pub fn speaking(
+    pub fn with_protocol(
         config: &BrokerConfig,
         name: &str,
         protocol: SecurityProtocol,
     ) -> Result<Self, ListenerSecurityError> {
-        let of = ListenerScope {
+        let scope = ListenerScope {
             config,
             listener: name,
             mechanism: None,
         };
-        let options = of.options();
+        let options = scope.options();
         let mapping = PrincipalMapping::parse(&options.ssl_principal_mapping_rules);
-        let mapping = mapping.map_err(|reason| of.fault(RULES, reason))?;
-        let sasl = protocol.has_sasl().then(|| sasl(of, &options));
+        let mapping = mapping.map_err(|reason| scope.fault(RULES, reason))?;
+        let sasl = protocol.has_sasl().then(|| sasl(scope, &options));
         let login_within = millis(options.login_timeout_ms);
         let tls = match protocol.has_tls() {
             true => {
                 let thread = HandshakeThread::start().map_err(ListenerSecurityError::Thread)?;
                 let tls = Tls::new(options, visitors(config, name));
-                Some((tls.map_err(|error| of.tls_fault(error))?, thread))
+                Some((tls.map_err(|error| scope.tls_fault(error))?, thread))
             }
             false => None,
         };
@@ -209,28 +209,28 @@ impl ListenerSecurity {
         name: &str,
         protocol: SecurityProtocol,
     ) -> Vec<ListenerSecurityError> {
-        let of = ListenerScope {
+        let scope = ListenerScope {
             config,
             listener: name,
             mechanism: None,
         };
-        let options = of.options();
+        let options = scope.options();
         let rules = PrincipalMapping::parse(&options.ssl_principal_mapping_rules);
         let mut faults: Vec<ListenerSecurityError> = Vec::new();
-        faults.extend(rules.err().map(|reason| of.fault(RULES, reason)));
+        faults.extend(rules.err().map(|reason| scope.fault(RULES, reason)));
         if protocol.has_tls() {
             let tls = tls::faults(&options, visitors(config, name));
-            faults.extend(tls.into_iter().map(|error| of.tls_fault(error)));
+            faults.extend(tls.into_iter().map(|error| scope.tls_fault(error)));
         }
         if protocol.has_sasl() {
-            faults.extend(faults_of_logins(of, &options));
+            faults.extend(faults_of_logins(scope, &options));
         }
         faults
     }
 
     /// Runs the handshake on the handshake thread, within the login timeout. Also returns whether the kernel now encrypts outgoing data, which is
     /// possible only if `kernel_may` is set.
-    pub(crate) async fn shake_hands(
+    pub(crate) async fn tls_handshake(
         self: &Arc<Self>,
         stream: TcpStream,
         kernel_may: bool,
@@ -275,12 +275,12 @@ impl ListenerSecurity {
         let Some(sasl) = sasl else {
             return Ok(false);
         };
-        let of = ListenerScope {
+        let scope = ListenerScope {
             config,
             listener: name,
             mechanism: None,
         };
-        let users = plain_users(of)?;
+        let users = plain_users(scope)?;
         let is_new = **sasl.plain_users.load() != users;
         if is_new {
             sasl.plain_users.store(Arc::new(users));
@@ -365,25 +365,25 @@ fn visitors(config: &BrokerConfig, listener: &str) -> ListenerUsers {
     match (config.is_for_brokers(listener), config.expects_brokers()) {
         _ if listener == PAGES => ListenerUsers::Probes,
         (true, true) => ListenerUsers::Brokers,
-        (true, false) => ListenerUsers::PerhapsBrokers,
+        (true, false) => ListenerUsers::PossibleBrokers,
         (false, _) => ListenerUsers::Clients,
     }
 }
 
-fn plain_users(of: ListenerScope<'_>) -> Result<PlainUsers, ListenerSecurityError> {
+fn plain_users(scope: ListenerScope<'_>) -> Result<PlainUsers, ListenerSecurityError> {
     let mechanism = Some(Mechanism::Plain.name());
-    let of = ListenerScope { mechanism, ..of };
-    let options = of.options();
+    let scope = ListenerScope { mechanism, ..scope };
+    let options = scope.options();
     let Some(jaas) = &options.sasl_jaas_config else {
-        let listener = of.listener.to_lowercase();
+        let listener = scope.listener.to_lowercase();
         return Err(ListenerSecurityError::Option {
             option: format!("listener.name.{listener}.plain.{JAAS}"),
             why: "required for the PLAIN mechanism".to_owned(),
         });
     };
-    let users = PlainUsers::parse(jaas.text()).map_err(|reason| of.fault(JAAS, reason))?;
+    let users = PlainUsers::parse(jaas.text()).map_err(|reason| scope.fault(JAAS, reason))?;
     match users.is_empty() {
-        true => Err(of.fault(
+        true => Err(scope.fault(
             JAAS,
             "no users are defined; add an entry such as user_alice=\"…\"",
         )),
@@ -391,74 +391,79 @@ fn plain_users(of: ListenerScope<'_>) -> Result<PlainUsers, ListenerSecurityErro
     }
 }
 
-fn authority(of: ListenerScope<'_>) -> Result<Authority, ListenerSecurityError> {
+fn authority(scope: ListenerScope<'_>) -> Result<Authority, ListenerSecurityError> {
     let mechanism = Some(Mechanism::OauthBearer.name());
-    let of = ListenerScope { mechanism, ..of };
-    let options = of.options();
+    let scope = ListenerScope { mechanism, ..scope };
+    let options = scope.options();
     let jaas = options.sasl_jaas_config.as_ref().map(Password::text);
-    let tls = ClientTls::of_provider(jaas, &options).map_err(|reason| of.fault(JAAS, reason))?;
+    let tls = ClientTls::of_provider(jaas, &options).map_err(|reason| scope.fault(JAAS, reason))?;
     let url = options.sasl_oauthbearer_jwks_endpoint_url.as_deref();
     if url.is_some_and(|url| has_scheme(url, "https")) {
         tls.load()
             .map_err(|error| match tls.is_from_jaas(error.option) {
-                true => of.fault(JAAS, format!("{error} (for the JWKS endpoint)")),
-                false => of.tls_fault(error),
+                true => scope.fault(JAAS, format!("{error} (for the JWKS endpoint)")),
+                false => scope.tls_fault(error),
             })?;
     }
     // The groups claim is the same for all listeners.
     let group_claim = GroupClaim::new(
-        of.config.sasl_oauthbearer_groups_claim_name.as_deref(),
-        &of.config.sasl_oauthbearer_groups_claim_delimiter,
+        scope.config.sasl_oauthbearer_groups_claim_name.as_deref(),
+        &scope.config.sasl_oauthbearer_groups_claim_delimiter,
     );
     Authority::new(&options, Some(tls))
         .map(|authority| authority.with_group_claim(group_claim))
-        .map_err(|(option, reason)| of.fault(option, reason))
+        .map_err(|(option, reason)| scope.fault(option, reason))
 }
 
 /// Checks each mechanism separately, so that one error does not hide another.
-fn faults_of_logins(of: ListenerScope<'_>, options: &BrokerOptions) -> Vec<ListenerSecurityError> {
+fn faults_of_logins(
+    scope: ListenerScope<'_>,
+    options: &BrokerOptions,
+) -> Vec<ListenerSecurityError> {
     let enabled = &options.sasl_enabled_mechanisms;
     let alone = enabled.iter().map(|mechanism| BrokerOptions {
         sasl_enabled_mechanisms: vec![mechanism.clone()],
         ..options.clone()
     });
     match enabled.is_empty() {
-        true => sasl(of, options).err().into_iter().collect(),
-        false => alone.filter_map(|alone| sasl(of, &alone).err()).collect(),
+        true => sasl(scope, options).err().into_iter().collect(),
+        false => alone
+            .filter_map(|alone| sasl(scope, &alone).err())
+            .collect(),
     }
 }
 
-fn sasl(of: ListenerScope<'_>, options: &BrokerOptions) -> Result<Sasl, ListenerSecurityError> {
+fn sasl(scope: ListenerScope<'_>, options: &BrokerOptions) -> Result<Sasl, ListenerSecurityError> {
     const ENABLED: &str = "sasl.enabled.mechanisms";
     let mut enabled = Vec::new();
     for name in &options.sasl_enabled_mechanisms {
         let known = "use PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER or GSSAPI";
         let found = SaslMechanism::named(name);
-        let refused = || of.fault(ENABLED, format!("{name} is not supported; {known}"));
+        let refused = || scope.fault(ENABLED, format!("{name} is not supported; {known}"));
         enabled.push(found.ok_or_else(refused)?);
     }
     if enabled.is_empty() {
-        return Err(of.fault(ENABLED, "a SASL listener requires at least one mechanism"));
+        return Err(scope.fault(ENABLED, "a SASL listener requires at least one mechanism"));
     }
     let names = options.sasl_enabled_mechanisms.iter();
     let mechanisms: Vec<Mechanism> = names.filter_map(|name| Mechanism::named(name)).collect();
     let kerberos = match enabled.contains(&SaslMechanism::Gssapi) {
-        true => Some(Kerberos::new(of.config, of.listener)?),
+        true => Some(Kerberos::new(scope.config, scope.listener)?),
         false => None,
     };
     let plain_users = match mechanisms.contains(&Mechanism::Plain) {
-        true => plain_users(of)?,
+        true => plain_users(scope)?,
         false => PlainUsers::default(),
     };
     let bearers = match mechanisms.contains(&Mechanism::OauthBearer) {
-        true => Some(Arc::new(authority(of)?)),
+        true => Some(Arc::new(authority(scope)?)),
         false => None,
     };
     let max_reauth = enabled.iter().map(|mechanism| {
         let name = Some(mechanism.name());
         let options = ListenerScope {
             mechanism: name,
-            ..of
+            ..scope
         }
         .options();
         (*mechanism, millis(options.connections_max_reauth_ms))
@@ -495,15 +500,18 @@ mod tests {
         }
         let protocol = SecurityProtocol::SaslPlaintext;
         let faults = ListenerSecurity::faults(&config, "SASL_PLAINTEXT", protocol);
-        let told: Vec<String> = faults.iter().map(ToString::to_string).collect();
+        let messages: Vec<String> = faults.iter().map(ToString::to_string).collect();
         for option in [
             "sasl.jaas.config",
             "jwks.endpoint.url",
             "sasl.enabled.mechanisms",
         ] {
-            assert!(told.iter().any(|line| line.contains(option)), "{told:?}");
+            assert!(
+                messages.iter().any(|line| line.contains(option)),
+                "{messages:?}"
+            );
         }
-        assert_eq!(told.len(), 3, "{told:?}");
+        assert_eq!(messages.len(), 3, "{messages:?}");
     }
 
     #[test]
@@ -524,7 +532,7 @@ mod tests {
             for (option, value) in [(RULES, rules), (JAAS, jaas.as_str()), enabled] {
                 config.set_static(option, value, Origin::File).unwrap();
             }
-            let mut security = ListenerSecurity::speaking(&config, "IN", protocol).unwrap();
+            let mut security = ListenerSecurity::with_protocol(&config, "IN", protocol).unwrap();
             // Simulate the state after a TLS handshake.
             security.protocol = match protocol {
                 SecurityProtocol::Plaintext => SecurityProtocol::Ssl,
@@ -532,7 +540,8 @@ mod tests {
             };
             let shown = shown.map(certificate);
             let who = security.principal_of_certificate(shown.as_ref());
-            who.map(|who| who.to_string()).unwrap_or_default()
+            who.map(|principal| principal.to_string())
+                .unwrap_or_default()
         };
         let (tls, login) = (SecurityProtocol::Plaintext, SecurityProtocol::SaslPlaintext);
         let common = "RULE:^CN=(.*)$/$1/";
@@ -583,7 +592,7 @@ mod tests {
 
     #[test]
     fn a_fault_names_the_option_where_it_stands() {
-        let told = |set: &[(&str, &str)]| {
+        let rendered = |set: &[(&str, &str)]| {
             let mut config = BrokerConfig::default();
             let all = [("listener.security.protocol.map", "IN:SASL_SSL,OUT:SSL")];
             for (name, value) in all.iter().chain(set) {
@@ -598,7 +607,7 @@ mod tests {
             let faults = all.into_iter().flat_map(of);
             faults.map(|fault| fault.to_string()).collect::<Vec<_>>()
         };
-        let found = told(&[
+        let found = rendered(&[
             ("listener.name.in.ssl.keystore.location", "/in.p12"),
             ("listener.name.out.ssl.keystore.location", "/out.p12"),
             ("sasl.enabled.mechanisms", "PLAIN"),
@@ -614,7 +623,7 @@ mod tests {
         for (line, begins) in found.iter().zip(begins) {
             assert!(line.starts_with(begins), "{line}");
         }
-        let found = told(&[
+        let found = rendered(&[
             ("ssl.keystore.location", "/all.p12"),
             ("sasl.enabled.mechanisms", "PLAIN"),
         ]);

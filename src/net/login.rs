@@ -232,16 +232,16 @@ impl Login {
     }
 
     /// Whether the client may create delegation tokens. It must have authenticated, and not with such a token.
-    pub(crate) fn may_have_tokens(&self, is: &Principal) -> bool {
+    pub(crate) fn may_have_tokens(&self, principal: &Principal) -> bool {
         match &self.stage {
             Stage::Inside(inside) => !inside.by_token && self.security.protocol.has_sasl(),
-            Stage::Open => self.security.tls.is_some() && *is != Principal::anonymous(),
+            Stage::Open => self.security.tls.is_some() && *principal != Principal::anonymous(),
             Stage::Outside | Stage::Tokens(_) => false,
         }
     }
 
     /// Builds the login failure, with what the client has claimed so far.
-    pub(crate) fn kept_out(&self, reason: &'static str) -> Closed {
+    pub(crate) fn login_failure(&self, reason: &'static str) -> Closed {
         let (mechanism, user) = match &self.stage {
             Stage::Open | Stage::Outside => (None, None),
             Stage::Tokens(Tokens { exchange, .. }) => {
@@ -294,12 +294,12 @@ impl Login {
             (Stage::Inside(inside), SASL_HANDSHAKE) if inside.may_renew => self.on_handshake(frame),
             (Stage::Inside(inside), _) => match inside.until {
                 Some(until) if until < Instant::now() => {
-                    Err(self.kept_out("the SASL session has expired"))
+                    Err(self.login_failure("the SASL session has expired"))
                 }
                 _ => Ok(FrameOutcome::Request(frame)),
             },
             (Stage::Tokens(_), SASL_AUTHENTICATE) => self.on_token(node, from, frame),
-            _ => Err(self.kept_out("unexpected request before authentication completed")),
+            _ => Err(self.login_failure("unexpected request before authentication completed")),
         }
     }
 
@@ -337,7 +337,7 @@ impl Login {
         }
         let names = enabled
             .iter()
-            .map(|one| StrBytes::from_static_str(one.name()));
+            .map(|entry| StrBytes::from_static_str(entry.name()));
         let mut response = SaslHandshakeResponse::default().with_mechanisms(names.collect());
         let mut refused = None;
         match wanted {
@@ -379,9 +379,9 @@ impl Login {
     ) -> Result<Result<Step, Refusal>, Closed> {
         let mut random = [0; peer_login::NONCE_BYTES];
         let filled = SystemRandom::new().fill(&mut random);
-        filled.map_err(|_| self.kept_out("the system random number generator failed"))?;
+        filled.map_err(|_| self.login_failure("the system random number generator failed"))?;
         let Stage::Tokens(tokens) = &mut self.stage else {
-            return Err(self.kept_out("received a SASL token before SaslHandshake"));
+            return Err(self.login_failure("received a SASL token before SaslHandshake"));
         };
         let mechanism = tokens.exchange.mechanism;
         if tokens
@@ -389,7 +389,7 @@ impl Login {
             .as_ref()
             .is_some_and(|before| before.mechanism != mechanism)
         {
-            return Err(self.kept_out("the SASL mechanism changed during re-authentication"));
+            return Err(self.login_failure("the SASL mechanism changed during re-authentication"));
         }
         let image = node.metadata();
         let server_key = image
@@ -431,7 +431,7 @@ impl Login {
     }
 
     /// Completes the login. Returns the session lifetime to report to the client.
-    fn enter(&mut self, is: &Identity, may_renew: bool) -> Duration {
+    fn enter(&mut self, identity: &Identity, may_renew: bool) -> Duration {
         let Stage::Tokens(tokens) = &self.stage else {
             return Duration::ZERO;
         };
@@ -445,7 +445,7 @@ impl Login {
             .filter(|(of, _)| *of == mechanism)
             .map(|(_, limit)| *limit)
             .find(|limit| !limit.is_zero());
-        let shown = is.ends_ms.map(|ends_ms| {
+        let shown = identity.ends_ms.map(|ends_ms| {
             let left = ends_ms.saturating_sub(wall_clock().0);
             Duration::from_millis(u64::try_from(left).unwrap_or(0))
         });
@@ -455,9 +455,9 @@ impl Login {
         };
         self.stage = Stage::Inside(Authenticated {
             mechanism,
-            is: is.principal.clone(),
+            is: identity.principal.clone(),
             kerberos_principal,
-            by_token: is.by_token,
+            by_token: identity.by_token,
             until: limit.map(|limit| Instant::now() + limit),
             may_renew,
         });
@@ -480,22 +480,22 @@ impl Login {
         match stepped {
             Ok(step) => {
                 response.auth_bytes = step.answer.into();
-                if let Some(who) = step.is {
-                    let lifetime = self.enter(&who, version > 0);
+                if let Some(identity) = step.is {
+                    let lifetime = self.enter(&identity, version > 0);
                     response.session_lifetime_ms =
                         i64::try_from(lifetime.as_millis()).unwrap_or(i64::MAX);
-                    is = Some(who.principal);
+                    is = Some(identity.principal);
                 }
             }
             // Clients treat an authentication error as fatal, but reconnect after a closed connection.
             Err(refusal) if self.failed_transiently() => {
-                return Err(self.kept_out(refusal.why));
+                return Err(self.login_failure(refusal.why));
             }
             Err(refusal) => {
                 response.error_code = ErrorCode::SaslAuthenticationFailed.code();
                 let message = refusal.told.unwrap_or_else(|| self.generic_failure());
                 response.error_message = Some(StrBytes::from_string(message));
-                refused = Some(self.kept_out(refusal.why));
+                refused = Some(self.login_failure(refusal.why));
                 delay = self.security.sasl.as_ref().map(|sasl| sasl.failure_delay);
             }
         }
@@ -537,12 +537,12 @@ impl Login {
         token: &[u8],
     ) -> Result<FrameOutcome, Closed> {
         let step = self.step(node, from, token)?;
-        let step = step.map_err(|refusal| self.kept_out(refusal.why))?;
+        let step = step.map_err(|refusal| self.login_failure(refusal.why))?;
         if let Some(who) = &step.is {
             self.enter(who, false);
         }
         let api = api::find(SASL_AUTHENTICATE)
-            .ok_or_else(|| self.kept_out("the SaslAuthenticate API is not available"))?;
+            .ok_or_else(|| self.login_failure("the SaslAuthenticate API is not available"))?;
         // In raw framing, the last GSSAPI token gets no response, not even an empty one.
         let is_silent = matches!(&self.stage, Stage::Inside(inside) if inside.mechanism == SaslMechanism::Gssapi);
         let mut answer = BytesMut::with_capacity(4 + step.answer.len());
@@ -555,7 +555,7 @@ impl Login {
                 true => Box::pin(std::future::ready(Ok(None))),
                 false => ready(answer.freeze().into()),
             },
-            is: step.is.map(|who| who.principal),
+            is: step.is.map(|identity| identity.principal),
             refused: None,
         }))
     }

@@ -36,22 +36,25 @@ pub(crate) enum Part {
 pub(crate) struct Sending {
     range: FileRange,
     /// Data before this position is believed to be in the page cache.
-    ready_to: u64,
+    cached_until: u64,
 }
 
 impl Sending {
     fn new(range: FileRange) -> Self {
-        let ready_to = if range.maybe_cold {
+        let cached_until = if range.maybe_cold {
             range.position
         } else {
             u64::MAX
         };
-        Self { range, ready_to }
+        Self {
+            range,
+            cached_until,
+        }
     }
 
     /// How much can be sent now.
     pub(crate) fn ready_len(&self) -> usize {
-        let ready = self.ready_to.saturating_sub(self.range.position);
+        let ready = self.cached_until.saturating_sub(self.range.position);
         usize::try_from(ready)
             .unwrap_or(usize::MAX)
             .min(self.range.len)
@@ -68,7 +71,7 @@ impl Sending {
         self.range.position = position;
     }
 
-    fn is_to_be_copied(&self) -> bool {
+    fn needs_copy(&self) -> bool {
         self.range.len <= COPIED_RANGE_BYTES || self.range.file.fd().is_none()
     }
 
@@ -85,7 +88,7 @@ impl Sending {
         ));
         self.read_ahead(cold, 0);
         reading.await;
-        self.ready_to = self.range.position + self.piece_len();
+        self.cached_until = self.range.position + self.piece_len();
     }
 
     /// Makes the next piece ready if it is in the page cache, and returns whether it was.
@@ -95,7 +98,7 @@ impl Sending {
         }
         // Earlier calls have requested all but the farthest piece.
         self.read_ahead(cold, AHEAD_PIECES - 1);
-        self.ready_to = self.range.position + self.piece_len();
+        self.cached_until = self.range.position + self.piece_len();
         true
     }
 
@@ -133,8 +136,8 @@ impl Sending {
     }
 
     /// Copies the range if it is short and cached.
-    fn copy_at_once(&self) -> io::Result<Option<Bytes>> {
-        if !self.is_to_be_copied() {
+    fn copy_if_cached(&self) -> io::Result<Option<Bytes>> {
+        if !self.needs_copy() {
             return Ok(None);
         }
         if !self.range.maybe_cold {
@@ -168,7 +171,7 @@ impl Outbox {
                 ResponsePart::Bytes(bytes) => Part::Bytes(bytes),
                 ResponsePart::File(range) => {
                     let sending = Sending::new(range);
-                    match sending.copy_at_once()? {
+                    match sending.copy_if_cached()? {
                         Some(copy) => Part::Bytes(copy),
                         None => Part::File(sending),
                     }
@@ -197,7 +200,7 @@ impl Outbox {
             return Ok(());
         }
         sending.prepare(cold).await;
-        if sending.is_to_be_copied() {
+        if sending.needs_copy() {
             let copy = sending.copy()?;
             if let Some(front) = self.parts.front_mut() {
                 *front = Part::Bytes(copy);

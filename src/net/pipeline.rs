@@ -45,7 +45,7 @@ enum State {
 pub(crate) struct CompletedRequest {
     pub(crate) api: &'static Api,
     pub(crate) version: i16,
-    pub(crate) took: Duration,
+    pub(crate) elapsed: Duration,
     pub(crate) stages: Stages,
     /// The thread time used, if it is measured.
     pub(crate) busy: Option<Duration>,
@@ -121,8 +121,8 @@ impl Pipeline {
     pub(crate) async fn finish(&mut self) {
         poll_fn(|cx| {
             let mut outcome = Poll::Pending;
-            for one in &mut self.in_flight {
-                if !one.poll(cx) {
+            for request in &mut self.in_flight {
+                if !request.poll(cx) {
                     break;
                 }
                 outcome = Poll::Ready(());
@@ -134,20 +134,20 @@ impl Pipeline {
 
     /// Removes the oldest request if it is finished. No request follows an error.
     pub(crate) fn pop(&mut self) -> Option<Result<CompletedRequest, RequestError>> {
-        let is_finished = |one: &mut InFlight| matches!(one.state, State::Finished(_));
+        let is_finished = |in_flight: &mut InFlight| matches!(in_flight.state, State::Finished(_));
         let done = self.in_flight.pop_front_if(is_finished)?;
         let State::Finished(outcome) = done.state else {
             return None;
         };
-        let took = done.started.elapsed();
+        let elapsed = done.started.elapsed();
         Some(outcome.map(|response| CompletedRequest {
             api: done.api,
             version: done.version,
-            took,
+            elapsed,
             stages: Stages {
                 local: done.first_polled,
                 remote: done.finished.saturating_sub(done.first_polled),
-                response_queue: took.saturating_sub(done.finished),
+                response_queue: elapsed.saturating_sub(done.finished),
                 throttle: Duration::ZERO,
             },
             busy: done.busy,

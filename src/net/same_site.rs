@@ -6,14 +6,14 @@ use axum::http::{HeaderMap, header};
 use dohle_controller::MetadataImage;
 
 /// Whether a browser sends this request for a page of another site, including one whose name resolves to this node.
-pub(crate) fn is_of_another_site(headers: &HeaderMap, image: Option<&MetadataImage>) -> bool {
+pub(crate) fn is_cross_site(headers: &HeaderMap, image: Option<&MetadataImage>) -> bool {
     let host = headers.get(header::HOST);
     let host = host.and_then(|host| host.to_str().ok()).unwrap_or_default();
-    headers.contains_key(header::ORIGIN) && !(is_of_own_page(headers) && is_own_name(host, image))
+    headers.contains_key(header::ORIGIN) && !(is_same_origin(headers) && is_own_name(host, image))
 }
 
 /// Whether the request comes from a page of this server. A browser names the origin of the page; other programs name none.
-pub fn is_of_own_page(headers: &HeaderMap) -> bool {
+pub fn is_same_origin(headers: &HeaderMap) -> bool {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let own = text("host").unwrap_or_default();
     let origin = text("origin").map(|origin| {

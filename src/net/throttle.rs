@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_says_how_long_the_next_one_waits() {
+    fn a_response_reports_the_throttle_time() {
         for version in [3, 9, 12] {
             let expected = MetadataResponse::default().with_throttle_time_ms(500);
             let expected = told(3, version, &expected, 0).0;
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn who_made_partitions_waits_for_as_long_as_it_was_told() {
+    fn creating_partitions_throttles_for_the_reported_time() {
         let answer = CreateTopicsResponse::default().with_throttle_time_ms(300);
         assert_eq!(told(19, 7, &answer, 0).1, 300);
         assert_eq!(told(19, 7, &answer, 500).1, 500);

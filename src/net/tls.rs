@@ -37,7 +37,7 @@ struct TlsInputs {
     stamps: [Stamp; 2],
     /// When to reload the files even if they are unchanged, in seconds since the Unix epoch: when the new certificate becomes valid, or the current one
     /// expires.
-    again_at: Option<i64>,
+    reload_at: Option<i64>,
 }
 
 /// The active TLS config.
@@ -51,9 +51,9 @@ struct Served {
 pub struct Tls {
     served: ArcSwap<Served>,
     /// `ssl.kernel.enable`
-    kernel_may: AtomicBool,
+    is_kernel_tls_enabled: AtomicBool,
     visitors: ListenerUsers,
-    made: Mutex<TlsInputs>,
+    loaded_inputs: Mutex<TlsInputs>,
 }
 
 impl Tls {
@@ -61,12 +61,12 @@ impl Tls {
         let stamps = stamps(&options);
         Ok(Self {
             served: ArcSwap::from_pointee(served(&options, visitors)?),
-            kernel_may: AtomicBool::new(options.ssl_kernel_enable),
+            is_kernel_tls_enabled: AtomicBool::new(options.ssl_kernel_enable),
             visitors,
-            made: Mutex::new(TlsInputs {
+            loaded_inputs: Mutex::new(TlsInputs {
                 options,
                 stamps,
-                again_at: None,
+                reload_at: None,
             }),
         })
     }
@@ -109,38 +109,39 @@ impl Tls {
     pub fn refresh(&self, options: BrokerOptions) -> Result<bool, TlsError> {
         let stamps = stamps(&options);
         let now = UnixTime::now().as_secs().cast_signed();
-        let mut made = self.made.lock();
+        let mut made = self.loaded_inputs.lock();
         let is_written = made.stamps != stamps;
-        let is_due = made.again_at.is_some_and(|at| at <= now);
+        let is_due = made.reload_at.is_some_and(|at| at <= now);
         if !is_written && !is_due && made.options == options {
             return Ok(false);
         }
         *made = TlsInputs {
             options,
             stamps,
-            again_at: None,
+            reload_at: None,
         };
         let new = served(&made.options, self.visitors)?;
         let before = self.served.load_full();
         let ends = before.keys.expires();
         let later = [new.keys.begins(), ends.saturating_add(1)].into_iter();
-        made.again_at = later.filter(|at| *at > now).min();
+        made.reload_at = later.filter(|at| *at > now).min();
         new.keys.check_after(&before.keys, &made.options, now)?;
-        made.again_at = None;
+        made.reload_at = None;
         self.served.store(Arc::new(new));
         let kernel_may = made.options.ssl_kernel_enable;
-        self.kernel_may.store(kernel_may, Ordering::Relaxed);
+        self.is_kernel_tls_enabled
+            .store(kernel_may, Ordering::Relaxed);
         Ok(is_written || before.keys.certificates() != self.certificates())
     }
 
-    /// Performs the handshake. Also returns whether the kernel now encrypts outgoing data, which is possible only if `kernel_may` is set.
+    /// Performs the handshake. Also returns whether the kernel now encrypts outgoing data, which is possible only if `is_kernel_tls_enabled` is set.
     pub(crate) async fn accept(
         &self,
         tcp: TcpStream,
         kernel_may: bool,
     ) -> io::Result<(TlsStream<TcpStream>, bool)> {
         let shaken = async {
-            let shaken = self.shake_hands(tcp, kernel_may).await;
+            let shaken = self.tls_handshake(tcp, kernel_may).await;
             shaken.map_err(|error| match REFUSED.with(Cell::take) {
                 Some(reason) => io::Error::new(error.kind(), reason),
                 None => explained(error),
@@ -149,13 +150,13 @@ impl Tls {
         REFUSED.scope(Cell::default(), shaken).await
     }
 
-    async fn shake_hands(
+    async fn tls_handshake(
         &self,
         tcp: TcpStream,
         kernel_may: bool,
     ) -> io::Result<(TlsStream<TcpStream>, bool)> {
         let config = Arc::clone(&self.served.load().config);
-        let is_wanted = kernel_may && self.kernel_may.load(Ordering::Relaxed);
+        let is_wanted = kernel_may && self.is_kernel_tls_enabled.load(Ordering::Relaxed);
         let Some(offer) = is_wanted.then(|| Offer::new(&tcp)).flatten() else {
             return Ok((TlsAcceptor::from(config).accept(tcp).await?, false));
         };
@@ -188,15 +189,15 @@ tokio::task_local! {
 /// Records that the current handshake has rejected the client's certificate.
 fn note_refused(shown: &CertificateDer<'_>, reason: CertificateRejection) {
     let shown = certificate::parse(shown);
-    let told = |name: Option<String>| failed_login::shown(name.as_deref().unwrap_or("unnamed"));
+    let rendered = |name: Option<String>| failed_login::shown(name.as_deref().unwrap_or("unnamed"));
     let issuer = shown.as_ref().map(|shown| shown.issuer().as_raw());
     let name = shown.as_ref().map(|shown| shown.subject().as_raw());
-    let name = told(name.and_then(subject::name));
+    let name = rendered(name.and_then(subject::name));
     // Name the issuer. Otherwise, a client that omits an intermediate CA looks like one from an unknown CA.
     let reason = match reason {
         CertificateRejection::Unknown => format!(
             "{reason}; its issuer is {}",
-            told(issuer.and_then(subject::name))
+            rendered(issuer.and_then(subject::name))
         ),
         reason => reason.to_string(),
     };
@@ -250,7 +251,7 @@ fn client_certificates(
 pub(crate) enum ListenerUsers {
     Brokers,
     /// The listener is for brokers, but no other brokers are expected yet.
-    PerhapsBrokers,
+    PossibleBrokers,
     Clients,
     /// HTTP clients. They include `dohle health`, which presents the listener's own key.
     Probes,
@@ -272,7 +273,7 @@ fn served(options: &BrokerOptions, visitors: ListenerUsers) -> Result<Served, Tl
             let believed = client_certificates(options, visitors, own)?;
             match (visitors, refused_broker(&believed, &keys)) {
                 (ListenerUsers::Brokers, Some(reason)) => return Err(error(KEY_STORE, reason)),
-                (ListenerUsers::PerhapsBrokers, Some(reason)) => note = Some(reason),
+                (ListenerUsers::PossibleBrokers, Some(reason)) => note = Some(reason),
                 _ => {}
             }
             builder.with_client_cert_verifier(Arc::new(believed))
@@ -296,8 +297,9 @@ fn missing_authority(options: &BrokerOptions, keys: &ServerKeys) -> Option<Strin
     let own = certificate::parse(key.cert.first()?)?;
     let issuer = own.issuer();
     let mut known = key.cert.iter().chain(&trusted);
-    let is_known =
-        known.any(|one| certificate::parse(one).is_some_and(|one| one.subject() == issuer));
+    let is_known = known.any(|der| {
+        certificate::parse(der).is_some_and(|certificate| certificate.subject() == issuer)
+    });
     (!is_known).then(|| {
         format!(
             "the certificate of the issuing CA {issuer} is neither in the chain nor in {TRUST_STORE}; clients that do not have it \

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn raw_snappy_is_read_as_well_as_framed() {
+    fn both_raw_and_framed_snappy_are_read() {
         let input = b"jackdaw ".repeat(10_000);
         let raw = snap::raw::Encoder::new().compress_vec(&input).unwrap();
         assert_eq!(

@@ -22,7 +22,7 @@ pub struct Decompressor<'a> {
     bytes: Vec<u8>,
     start: usize,
     end: usize,
-    made: usize,
+    output_bytes: usize,
     limit: usize,
 }
 
@@ -64,7 +64,7 @@ impl<'a> Decompressor<'a> {
             bytes: Vec::new(),
             start: 0,
             end: 0,
-            made: 0,
+            output_bytes: 0,
             limit,
         })
     }
@@ -82,7 +82,7 @@ impl<'a> Decompressor<'a> {
         let mut room = OutputWindow {
             bytes: &mut self.bytes,
             end: self.end,
-            left: self.limit - self.made,
+            left: self.limit - self.output_bytes,
             limit: self.limit,
         };
         let more = match &mut self.codec {
@@ -97,7 +97,7 @@ impl<'a> Decompressor<'a> {
             Codec::Lz4(lz4) => lz4.step(&mut room)?,
             Codec::Zstd(zstd) => room.read("zstd", zstd)?,
         };
-        self.made += room.end - self.end;
+        self.output_bytes += room.end - self.end;
         self.end = room.end;
         Ok(more)
     }
@@ -377,14 +377,14 @@ impl<'a> Lz4<'a> {
 
     fn block(&self, block: &[u8], room: &mut OutputWindow<'_>) -> Result<(), DecompressError> {
         // One input byte yields at most 255 output bytes. This bound keeps allocating and zeroing the buffer linear in the input size.
-        let most = self
+        let max = self
             .max_block
             .min(block.len().saturating_mul(255).saturating_add(64));
-        let allowed = most.min(room.left);
+        let allowed = max.min(room.left);
         let target = room.free(allowed);
         match lz4::block::decompress_to_buffer(block, Some(allowed as i32), target) {
             Ok(written) => room.written(written),
-            Err(_) if allowed < most => Err(room.too_large()),
+            Err(_) if allowed < max => Err(room.too_large()),
             Err(error) => Err(DecompressError::invalid("lz4", error)),
         }
     }

@@ -122,7 +122,7 @@ mod tests {
             coordinator_epoch: 256,
         };
         assert_eq!(later, Ok(Some(read)), "a later version is read as this one");
-        for (what, key, value) in [
+        for (case, key, value) in [
             ("no key", &[][..], &[0, 0, 0, 0, 0, 1][..]),
             ("no value", &[0, 0, 0, 1], &[]),
             ("a cut value", &[0, 0, 0, 1], &[0, 0, 0, 0, 0]),
@@ -136,7 +136,7 @@ mod tests {
         ] {
             assert!(
                 EndTxnMarker::of_batch(&batch(key, value)).is_err(),
-                "{what}"
+                "{case}"
             );
         }
         let empty = BatchBuilder::new(Offset::ZERO, Compression::None)

@@ -103,7 +103,7 @@ impl<T> FetchPartitionResponse<T> {
             diverging_epoch: None,
             current_leader: None,
             snapshot_id: None,
-            aborted_transactions: was_not_looked_for(error).then(Vec::new),
+            aborted_transactions: precedes_partition_lookup(error).then(Vec::new),
             preferred_read_replica: NodeId::NONE,
             records: None,
         }
@@ -112,7 +112,7 @@ impl<T> FetchPartitionResponse<T> {
 
 /// Whether Kafka returns this error before it accesses the partition. For such errors, the list of aborted transactions is empty. For errors from the
 /// partition itself, the list is null.
-fn was_not_looked_for(error: ErrorCode) -> bool {
+fn precedes_partition_lookup(error: ErrorCode) -> bool {
     matches!(
         error,
         ErrorCode::TopicAuthorizationFailed

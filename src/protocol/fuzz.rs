@@ -138,7 +138,7 @@ struct WalkResult {
     header: BatchHeader,
     shapes: Vec<RecordShape>,
     bytes: usize,
-    anew: RebuiltBatch,
+    rebuilt: RebuiltBatch,
 }
 
 impl WalkResult {
@@ -149,7 +149,7 @@ impl WalkResult {
             header: *header,
             shapes: Vec::new(),
             bytes: 0,
-            anew: RebuiltBatch::new(header, codec.into(), LIMIT),
+            rebuilt: RebuiltBatch::new(header, codec.into(), LIMIT),
         }
     }
 }
@@ -157,11 +157,11 @@ impl WalkResult {
 impl RecordSink for WalkResult {
     fn head(&mut self, head: RecordHead) {
         let time = self.header.record_timestamp(head.timestamp_delta);
-        self.anew.head(head, time);
+        self.rebuilt.head(head, time);
     }
     fn rest(&mut self, bytes: &[u8]) {
         self.bytes += bytes.len();
-        self.anew.rest(bytes);
+        self.rebuilt.rest(bytes);
     }
     fn record(&mut self, shape: RecordShape) {
         self.shapes.push(shape);
@@ -200,7 +200,7 @@ fn records_of(header: &BatchHeader, bytes: &[u8]) {
             }
             let sizes: usize = records.iter().map(|record| record.size_in_bytes).sum();
             assert!(told.bytes <= sizes);
-            let Ok(anew) = told.anew.build() else {
+            let Ok(anew) = told.rebuilt.build() else {
                 return;
             };
             let read = Records::new(&anew, LIMIT + HEADER_BYTES).unwrap();
@@ -255,9 +255,9 @@ pub fn decompression(data: &[u8]) {
     };
     assert!(out.len() <= limit);
     // The buffer for one step is bounded by the payload's maximum expansion, and by the limit.
-    let most = (payload.len() * 256 + 64).min(limit).max(STEP_BYTES);
+    let max = (payload.len() * 256 + 64).min(limit).max(STEP_BYTES);
     assert!(
-        steps.memory() <= 2 * most,
+        steps.memory() <= 2 * max,
         "{} for {}",
         steps.memory(),
         payload.len()

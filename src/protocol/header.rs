@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn errors_describe_the_invalid_header() {
         let cases: &[(Bytes, &str)] = &[
             (
                 Bytes::from_static(b"\0\x03\0"),

@@ -91,7 +91,7 @@ fn text(bytes: &[u8], number: u64) -> Result<Option<&str>, Malformed> {
 pub fn points<'a>(data: &'a [u8], each: &mut dyn FnMut(Point<'a>)) -> Result<(), Malformed> {
     nested(data, 1, |resource| {
         nested(resource, 2, |scope| {
-            nested(scope, 2, |one| metric(one, each))
+            nested(scope, 2, |encoded| metric(encoded, each))
         })
     })
 }
@@ -112,8 +112,8 @@ fn metric<'a>(bytes: &'a [u8], each: &mut dyn FnMut(Point<'a>)) -> Result<(), Ma
             }
             Ok(())
         })?;
-        nested(series, 1, |one| {
-            if let Some(point) = point(one, name, is_cumulative && grows)? {
+        nested(series, 1, |data| {
+            if let Some(point) = point(data, name, is_cumulative && grows)? {
                 each(point);
             }
             Ok(())
@@ -167,9 +167,9 @@ pub mod testing {
 
     /// The payload in which a client pushes these points.
     pub fn pushed(all: &[Point<'_>]) -> Vec<u8> {
-        let metrics = all.iter().flat_map(|one| {
-            let mut point = [&[4 << 3 | 1][..], &one.value.to_le_bytes()].concat();
-            for (key, value) in &one.attributes {
+        let metrics = all.iter().flat_map(|sample| {
+            let mut point = [&[4 << 3 | 1][..], &sample.value.to_le_bytes()].concat();
+            for (key, value) in &sample.attributes {
                 // librdkafka sends the id of a broker as a number.
                 let value = match value.parse::<u8>() {
                     Ok(small) => message(2, &[3 << 3, small]),
@@ -177,11 +177,11 @@ pub mod testing {
                 };
                 point.extend(message(7, &[message(1, key.as_bytes()), value].concat()));
             }
-            let series = match one.is_counter {
+            let series = match sample.is_counter {
                 true => message(7, &[&message(1, &point)[..], &[16, 2, 24, 1]].concat()),
                 false => message(5, &message(1, &point)),
             };
-            message(2, &[message(1, one.name.as_bytes()), series].concat())
+            message(2, &[message(1, sample.name.as_bytes()), series].concat())
         });
         message(1, &message(2, &metrics.collect::<Vec<u8>>()))
     }
@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn gauges_and_sums_are_read_and_what_ends_early_is_not() {
         let (bytes, mut read) = (pushed(&sample()), Vec::new());
-        assert_eq!(points(&bytes, &mut |one| read.push(one)), Ok(()));
+        assert_eq!(points(&bytes, &mut |point| read.push(point)), Ok(()));
         assert_eq!(read, sample());
         for length in 1..bytes.len() {
             assert_eq!(points(&bytes[..length], &mut drop), Err(Malformed));

@@ -24,7 +24,7 @@ use dohle_net::http_access::Visitor;
 use dohle_net::http_audit;
 use dohle_net::http_caller::{Caller, Denied};
 use dohle_net::http_routes::{Authorization, Routes};
-use dohle_net::same_site::{is_of_own_page, is_own_name};
+use dohle_net::same_site::{is_own_name, is_same_origin};
 use dohle_runtime::Node;
 use dohle_subjects::{
     Change, Environment, Error, Origin, ROOTS, Request, answer, decide, existing_registration,
@@ -349,7 +349,7 @@ fn reject_cross_site(node: &Node, parts: &Parts, is_anonymous: bool) -> Result<(
     let is_rebound = is_browser
         && is_anonymous
         && !is_own_name(text(headers, header::HOST), Some(&*node.metadata()));
-    match is_rebound || (!parts.method.is_safe() && !is_of_own_page(headers)) {
+    match is_rebound || (!parts.method.is_safe() && !is_same_origin(headers)) {
         true => Err(Error::new(
             Error::FORBIDDEN,
             "Cross-site request rejected. In a browser, use the broker's advertised host name or IP address.",

@@ -30,7 +30,7 @@ const PARTITION: PartitionId = PartitionId(0);
 type Commit = Option<oneshot::Receiver<CommitOutcome>>;
 
 /// The state at the log end. It lets the next decision start before the previous one is committed.
-pub(crate) struct Tip {
+pub(crate) struct PendingState {
     term: (TopicId, LeaderEpoch),
     state: State,
 }
@@ -108,7 +108,7 @@ pub(crate) async fn write(
     let partition = node
         .partition_by_name(TOPIC, PARTITION)
         .map_err(Failure::retriable)?;
-    let reign = partition.reign().map_err(Failure::retriable)?;
+    let term_epoch = partition.reign().map_err(Failure::retriable)?;
     let epoch = partition.leader_epoch().map_err(Failure::retriable)?;
     let (term, end) = ((partition.topic_id, epoch), partition.offsets().log_end);
     let mut state = match tip
@@ -117,7 +117,7 @@ pub(crate) async fn write(
     {
         Some(tip) => tip.state,
         None => {
-            committed(partition.committed_in(reign))
+            committed(partition.committed_in(term_epoch))
                 .await
                 .map_err(Failure::retriable)?;
             let snapshot = registry
@@ -147,9 +147,9 @@ pub(crate) async fn write(
             state.replay_batch(epoch.0, &decision.records);
             commit
         }
-        _ => partition.committed_in(reign),
+        _ => partition.committed_in(term_epoch),
     };
-    *tip = Some(Tip { term, state });
+    *tip = Some(PendingState { term, state });
     drop(tip);
     committed(commit)
         .await

@@ -34,7 +34,7 @@ pub struct SchemaRegistry(Arc<Registry>);
 struct Registry {
     replica: replica::Replica,
     /// The leader's state including its uncommitted records. The lock orders decisions.
-    tip: tokio::sync::Mutex<Option<leader::Tip>>,
+    tip: tokio::sync::Mutex<Option<leader::PendingState>>,
     cache: SchemaCache,
     limits: http::Limits,
     requests: AtomicU64,

@@ -158,13 +158,13 @@ fn replay(mut state: State, bytes: &[u8]) -> Result<State, BatchError> {
 }
 
 impl Registry {
-    /// A snapshot with every change that was acknowledged before this call. Retries for `patience`.
+    /// A snapshot with every change that was acknowledged before this call. Retries for `timeout`.
     pub(crate) async fn current(
         self: &Arc<Self>,
         node: &Arc<Node>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Arc<Snapshot>, Error> {
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let mut error = unavailable(format!(
             "{TOPIC} is still loading, or its leader does not respond"
         ));

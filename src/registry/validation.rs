@@ -297,11 +297,15 @@ impl<'a> Checker<'a> {
             SubjectStrategy::Record => String::new(),
             SubjectStrategy::TopicRecord => format!("{topic}-"),
         };
-        let mut live = self.state.with_schema_id(id).filter(|one| !one.deleted);
-        live.find(|one| {
-            one.subject
+        let mut live = self
+            .state
+            .with_schema_id(id)
+            .filter(|version| !version.deleted);
+        live.find(|version| {
+            version
+                .subject
                 .strip_prefix(prefix.as_str())
-                .is_some_and(|name| self.has_record_name(one, name))
+                .is_some_and(|name| self.has_record_name(version, name))
         })
         .cloned()
     }

@@ -79,7 +79,7 @@ impl View {
             .snapshot
             .state
             .all()
-            .filter(|one| !one.deleted)
+            .filter(|version| !version.deleted)
             .collect();
         let summaries = live
             .chunk_by(|a, b| a.subject == b.subject)
@@ -107,14 +107,14 @@ impl View {
             .state
             .versions_of(subject)
             .filter(|_| is_visible);
-        let summaries = versions.map(|one| VersionSummary {
-            version: one.version,
-            id: one.id,
-            guid: one.content.guid_text(),
-            format: one.content.format,
-            text: Arc::clone(&one.content.text),
-            references: one.content.references.clone(),
-            deleted: one.deleted,
+        let summaries = versions.map(|version| VersionSummary {
+            version: version.version,
+            id: version.id,
+            guid: version.content.guid_text(),
+            format: version.content.format,
+            text: Arc::clone(&version.content.text),
+            references: version.content.references.clone(),
+            deleted: version.deleted,
         });
         summaries.collect()
     }
@@ -135,7 +135,7 @@ impl View {
         let state = &self.snapshot.state;
         let found = state
             .with_schema_id(id)
-            .find(|one| self.rights.may_read(&one.subject));
+            .find(|version| self.rights.may_read(&version.subject));
         self.registry
             .cache
             .get(state, found.ok_or_else(Error::schema_not_found)?)

@@ -20,7 +20,7 @@ use super::fetch_waiter::FetchWaiter;
 use super::partition::{Isolation, NotRead, Partition, ReadOutcome, ReadRequest};
 use super::replication_quotas::ReplicationQuotas;
 use crate::storage::cold_reads::ColdReads;
-use dohle_base::disk::open_files::held_at_most;
+use dohle_base::disk::open_files::max_held_files;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_log::Reads;
@@ -117,7 +117,7 @@ async fn wait_and_read(
         params.follower.is_none() && results.iter().flatten().any(|outcome| outcome.held_back);
     if targets.iter().all(FetchTarget::is_left_out) || params.max_wait.is_zero() && !is_downloading
     {
-        return sure(results);
+        return require_certain_leadership(results);
     }
     let min_bytes = params.min_bytes.max(usize::from(is_downloading));
     let started = Instant::now();
@@ -134,13 +134,13 @@ async fn wait_and_read(
         results = read_all(cold, targets, params, unflushed).await;
         // The waiter counted uncommitted bytes too, so a `read_committed` fetch has to recount.
         if woken.is_err() || params.isolation != Isolation::ReadCommitted {
-            return sure(results);
+            return require_certain_leadership(results);
         }
     }
 }
 
 /// Returns NOT_LEADER_OR_FOLLOWER for partitions whose leadership was not certain throughout the read.
-fn sure(results: Vec<FetchResult>) -> Vec<FetchResult> {
+fn require_certain_leadership(results: Vec<FetchResult>) -> Vec<FetchResult> {
     let sure = results.into_iter().map(|result| match result {
         Ok(outcome) if outcome.is_unsure => Err(ErrorCode::NotLeaderOrFollower),
         result => result,
@@ -161,7 +161,7 @@ async fn read_all(
     let mut left = params.max_bytes;
     let mut found_any = false;
     // Each range keeps its file open until the client has received it.
-    let mut files_left = held_at_most();
+    let mut files_left = max_held_files();
     let mut results = Vec::with_capacity(targets.len());
     for target in targets {
         let partition = match &target.partition {

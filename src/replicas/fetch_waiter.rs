@@ -76,7 +76,7 @@ impl FetchWaiter {
     }
 
     /// The last stable offset has moved.
-    pub fn more_is_stable(&self) {
+    pub fn on_last_stable_advanced(&self) {
         if self.isolation == Isolation::ReadCommitted {
             self.wake();
         }

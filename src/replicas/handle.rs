@@ -37,7 +37,7 @@ impl Replicas {
 
     /// Submits a command to the controller. Resolves once this node has applied the commit.
     pub async fn submit(&self, command: Command) -> Result<Reply, SubmitError> {
-        if let Some(refused) = self.refuse_for_want_of_room(&command) {
+        if let Some(refused) = self.reject_if_low_on_space(&command) {
             return Ok(refused);
         }
         if handover::is_planned(&command) {
@@ -59,7 +59,7 @@ impl Replicas {
     }
 
     /// Rejects new topics and partitions when the disk has room for little more than their logs and metadata records.
-    fn refuse_for_want_of_room(&self, command: &Command) -> Option<Reply> {
+    fn reject_if_low_on_space(&self, command: &Command) -> Option<Reply> {
         let count = match command {
             Command::CreateTopics(command) => command.topics.len(),
             Command::CreatePartitions(command) => command.topics.len(),

@@ -40,9 +40,9 @@ impl Replicas {
         let (id, mut paused) = (HandoverId(rand::random()), TermsByLeader::new());
         let reply = self.drain_and_submit(command, id, &mut paused).await;
         let image = self.cluster.metadata();
-        paused.retain(|_, reigns| {
-            reigns.retain(|reign| reign.continues_in(&image));
-            !reigns.is_empty()
+        paused.retain(|_, terms| {
+            terms.retain(|term| term.continues_in(&image));
+            !terms.is_empty()
         });
         // A leader that misses this cancellation resumes appending when its pause expires.
         let _ = timeout_at(after(DRAIN_MS), self.send_to_leaders(&paused, id, None)).await;
@@ -77,8 +77,8 @@ impl Replicas {
                 Err(SubmitError::TooLarge) => return self.cluster.metadata.submit(command).await,
                 Err(error) => return Err(error),
             };
-            for (leader, reigns) in undrained {
-                paused.entry(leader).or_default().extend(reigns);
+            for (leader, terms) in undrained {
+                paused.entry(leader).or_default().extend(terms);
             }
             // This also renews the pauses of earlier rounds.
             let (started, drain) = (
@@ -99,9 +99,9 @@ impl Replicas {
 
     async fn send_to_leaders(&self, reigns: &TermsByLeader, id: HandoverId, drain_ms: Option<u32>) {
         let applied = self.cluster.metadata().applied();
-        let requests = reigns.iter().map(|(leader, reigns)| {
+        let requests = reigns.iter().map(|(leader, terms)| {
             let request = HandoverRequest {
-                reigns: reigns.iter().copied().collect(),
+                terms: terms.iter().copied().collect(),
                 drain_ms,
                 id,
                 applied,
@@ -122,21 +122,21 @@ impl Replicas {
 
     /// The partition leader's side of a handover. Resolves when the partitions are drained or the drain times out.
     async fn serve_handover(&self, request: HandoverRequest) {
-        let held = request.reigns.iter().filter_map(|reign| {
-            let partition = self.partitions.by_id(reign.topic, reign.partition).ok()?;
-            Some((partition, reign.since))
+        let held = request.terms.iter().filter_map(|term| {
+            let partition = self.partitions.by_id(term.topic, term.partition).ok()?;
+            Some((partition, term.since))
         });
         let Some(drain_ms) = request.drain_ms.map(|ms| ms.min(DRAIN_MS)) else {
-            return long_work::for_partitions(request.reigns.len(), || {
-                held.for_each(|(partition, reign)| partition.resume_appends(reign, request.id));
+            return long_work::for_partitions(request.terms.len(), || {
+                held.for_each(|(partition, term)| partition.resume_appends(term, request.id));
             });
         };
         let is_current = |image: &MetadataImage| image.applied() >= request.applied;
         let within = Duration::from_millis(drain_ms.into());
         self.cluster.current_metadata_with(is_current, within).await;
         let until = monotonic_clock().plus_ms(i64::from(drain_ms) + COMMIT_MS);
-        let commits: Vec<_> = long_work::for_partitions(request.reigns.len(), || {
-            held.filter_map(|(partition, reign)| partition.pause_appends(reign, request.id, until))
+        let commits: Vec<_> = long_work::for_partitions(request.terms.len(), || {
+            held.filter_map(|(partition, term)| partition.pause_appends(term, request.id, until))
                 .collect()
         });
         // Ignore errors: if the response is lost, the submitter reports a timeout.

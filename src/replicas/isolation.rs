@@ -118,7 +118,7 @@ pub async fn run(replicas: Arc<Replicas>, mut shutdown: watch::Receiver<bool>) {
         });
         // Probe the other brokers' ports once when an outage begins, and again while any partition is isolated. No further probes are needed while
         // the followers keep replicating.
-        if lease.is_heard() {
+        if lease.is_in_contact() {
             down = None;
         } else if down.is_none() || replicas.isolated.any() {
             down = Some(refusing_brokers(&replicas).await);
@@ -133,7 +133,7 @@ fn check(replicas: &Replicas, down: &[NodeId]) {
         replicas.cluster.metadata(),
         replicas.cluster.newest_metadata(),
     );
-    let is_heard = replicas.cluster.metadata.lease().is_heard();
+    let is_heard = replicas.cluster.metadata.lease().is_in_contact();
     let before = replicas.isolated.verdicts.load_full();
     let (mut verdicts, mut is_complete) = (Verdicts::new(), true);
     for partition in replicas.partitions.all() {

@@ -38,7 +38,7 @@ pub struct IsrChanges {
     /// The current metadata, for the state of the other brokers' disks.
     image: ArcSwapOption<MetadataImage>,
     /// Until when each dead broker is still shown to clients. `None` before the first metadata image.
-    died: Mutex<Option<BTreeMap<NodeId, Tick>>>,
+    dead_visible_until: Mutex<Option<BTreeMap<NodeId, Tick>>>,
     due: Mutex<IndexMap<(TopicId, PartitionId), Arc<Partition>>>,
     added: Notify,
     pub counts: IsrCounts,
@@ -85,7 +85,7 @@ impl IsrChanges {
             lease: Arc::default(),
             unavailable: Mutex::new([].into()),
             image: ArcSwapOption::empty(),
-            died: Mutex::default(),
+            dead_visible_until: Mutex::default(),
             due: Mutex::default(),
             added: Notify::new(),
             counts: IsrCounts::default(),
@@ -133,7 +133,7 @@ impl IsrChanges {
 
     /// A broker that shuts down cleanly is hidden from clients immediately.
     fn update_dead(&self, image: &MetadataImage, now: Tick) {
-        let mut died = self.died.lock();
+        let mut died = self.dead_visible_until.lock();
         let before = died.take();
         let until = before
             .as_ref()
@@ -155,7 +155,7 @@ impl IsrChanges {
     /// Whether the broker died only recently. Such a broker is still shown to clients, because some clients hang if a broker that they need is
     /// briefly missing.
     pub fn has_just_died(&self, node: NodeId) -> bool {
-        let died = self.died.lock();
+        let died = self.dead_visible_until.lock();
         let until = died.as_ref().and_then(|died| died.get(&node));
         until.is_some_and(|until| monotonic_clock() < *until)
     }
@@ -165,9 +165,10 @@ impl IsrChanges {
     }
 
     /// Called with every commit. Returns whether a broker has lost a log directory.
-    pub(crate) fn see_disks(&self, image: &MetadataImage, delta: &MetadataDelta) -> bool {
+    pub(crate) fn has_lost_log_dir(&self, image: &MetadataImage, delta: &MetadataDelta) -> bool {
         let before = self.image.swap(Some(Arc::new(image.clone())));
-        let online = |image: &MetadataImage, id| image.broker(id).map(|it| it.directories.len());
+        let online =
+            |image: &MetadataImage, id| image.broker(id).map(|broker| broker.directories.len());
         before.is_some_and(|before| {
             let mut changed = delta.brokers.iter();
             changed.any(|id| online(image, *id) < online(&before, *id))
@@ -182,7 +183,9 @@ impl IsrChanges {
         min_insync: i32,
     ) -> bool {
         self.image.load().as_deref().is_some_and(|image| {
-            let state = image.topic_by_id(topic).and_then(|it| it.partition(index));
+            let state = image
+                .topic_by_id(topic)
+                .and_then(|topic_activity| topic_activity.partition(index));
             state.is_some_and(|state| {
                 let min_isr = usize::try_from(min_insync).unwrap_or(1);
                 !image.is_in_online_dir(state, node)
@@ -219,9 +222,9 @@ mod tests {
     use dohle_controller::testing::{cluster_of, fence};
 
     #[test]
-    fn clients_hear_for_a_while_of_who_has_died() {
+    fn dead_brokers_stay_visible_to_clients_for_a_while() {
         let until = |changes: &IsrChanges, node| {
-            let died = changes.died.lock();
+            let died = changes.dead_visible_until.lock();
             died.as_ref().unwrap().get(&NodeId(node)).copied()
         };
         let changes = IsrChanges::default();

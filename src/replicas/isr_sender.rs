@@ -51,11 +51,11 @@ async fn change(replicas: &Replicas, batch: &[Arc<Partition>]) -> bool {
     let Some(me) = image.broker(replicas.cluster.id) else {
         return false;
     };
-    let (mut asking, mut partitions) = (Vec::new(), Vec::new());
+    let (mut requested, mut partitions) = (Vec::new(), Vec::new());
     for partition in batch {
         if let Some(wanted) = partition.ask_for_isr(|node| image.is_active(node)) {
             partitions.push(in_command(partition, wanted));
-            asking.push(partition);
+            requested.push(partition);
         }
     }
     if partitions.is_empty() {
@@ -75,7 +75,7 @@ async fn change(replicas: &Replicas, batch: &[Arc<Partition>]) -> bool {
         Ok(_) => Vec::new(),
         Err(error) => {
             dohle_base::warn!(%error, "failed to send ISR changes to the controller; retrying");
-            for partition in asking {
+            for partition in requested {
                 partition.isr_unanswered();
                 replicas.partitions.isr_changes().add(partition);
             }
@@ -84,7 +84,7 @@ async fn change(replicas: &Replicas, batch: &[Arc<Partition>]) -> bool {
     };
     let mut results = results.into_iter();
     let mut all_changed = true;
-    for partition in asking {
+    for partition in requested {
         partition.isr_answered();
         match results.next() {
             Some(Ok(_)) => continue,

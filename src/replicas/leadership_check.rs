@@ -81,9 +81,9 @@ impl Replicas {
     async fn query_successor(
         &self,
         successor: NodeId,
-        asked: &BTreeMap<TopicPartition, LeaderEpoch>,
+        requested: &BTreeMap<TopicPartition, LeaderEpoch>,
     ) -> BTreeSet<TopicPartition> {
-        let request = question(self.cluster.id, asked);
+        let request = question(self.cluster.id, requested);
         let answer = tokio::time::timeout(
             RESPONSE_TIMEOUT,
             self.cluster.ask_broker(successor, &request),
@@ -96,7 +96,7 @@ impl Replicas {
         let found = topics.flat_map(|topic| {
             let partitions = topic.partitions.iter();
             partitions
-                .filter(|found| knows_no_later(found.error_code))
+                .filter(|found| knows_no_later_epoch(found.error_code))
                 .map(|found| TopicPartition::new(topic.name.as_str(), found.partition_index))
         });
         found.collect()
@@ -105,16 +105,16 @@ impl Replicas {
 
 /// Whether the error shows that the replica knows no later leader epoch. A follower returns one of these errors to a ListOffsets request for the log
 /// start in a given epoch. If it knew a later epoch, it would return FENCED_LEADER_EPOCH.
-fn knows_no_later(code: i16) -> bool {
+fn knows_no_later_epoch(code: i16) -> bool {
     matches!(
         ErrorCode::from_code(code),
         Some(ErrorCode::NotLeaderOrFollower | ErrorCode::UnknownLeaderEpoch)
     )
 }
 
-fn question(me: NodeId, asked: &BTreeMap<TopicPartition, LeaderEpoch>) -> ListOffsetsRequest {
+fn question(me: NodeId, requested: &BTreeMap<TopicPartition, LeaderEpoch>) -> ListOffsetsRequest {
     let mut topics: HashMap<&str, Vec<ListOffsetsPartition>> = HashMap::new();
-    for (name, epoch) in asked {
+    for (name, epoch) in requested {
         let partitions = topics.entry(&name.topic).or_default();
         partitions.push(ListOffsetsPartition {
             partition_index: name.partition.0,
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_follows_in_the_same_epoch_or_an_earlier_one_confirms_it() {
+    fn only_followers_in_the_same_or_an_earlier_epoch_confirm_leadership() {
         for (code, confirms) in [
             (ErrorCode::NotLeaderOrFollower, true),
             (ErrorCode::UnknownLeaderEpoch, true),
@@ -151,16 +151,16 @@ mod tests {
             (ErrorCode::KafkaStorageError, false),
             (ErrorCode::UnknownTopicOrPartition, false),
         ] {
-            assert_eq!(knows_no_later(code.code()), confirms, "{code}");
+            assert_eq!(knows_no_later_epoch(code.code()), confirms, "{code}");
         }
     }
 
     #[test]
     fn it_is_asked_as_a_replica_under_the_epoch_of_each() {
-        let asked = [("a", 0, 5), ("a", 1, 6), ("b", 0, 7)];
-        let asked = asked
+        let requested = [("a", 0, 5), ("a", 1, 6), ("b", 0, 7)];
+        let requested = requested
             .map(|(topic, index, epoch)| (TopicPartition::new(topic, index), LeaderEpoch(epoch)));
-        let request = question(NodeId(3), &asked.into());
+        let request = question(NodeId(3), &requested.into());
         assert_eq!(
             request.replica_id,
             BrokerId(3),

@@ -91,7 +91,7 @@ struct State {
     /// This node's id.
     me: NodeId,
     /// This replica is being added by automatic rebalancing.
-    moves_here: bool,
+    is_rebalance_target: bool,
     /// The partition mirrors one in another cluster.
     mirrors: bool,
     /// The log start offset that the source cluster last reported.
@@ -166,7 +166,7 @@ impl Partition {
                 leading: None,
                 leader: NodeId::NONE,
                 me: NodeId::NONE,
-                moves_here: false,
+                is_rebalance_target: false,
                 mirrors: false,
                 source_start: Offset::ZERO,
                 leader_epoch: LeaderEpoch::UNKNOWN,
@@ -337,9 +337,9 @@ impl Partition {
     pub fn with_leader_log<T>(
         &self,
         current_leader_epoch: LeaderEpoch,
-        look: impl FnOnce(LogView<'_>) -> T,
+        read: impl FnOnce(LogView<'_>) -> T,
     ) -> Result<T, ErrorCode> {
-        self.with_certain_log(current_leader_epoch, None, look)
+        self.with_certain_log(current_leader_epoch, None, read)
     }
 
     /// Like `with_leader_log`. `certain` is the epoch for which the possible successors have confirmed that they are not the leader
@@ -348,7 +348,7 @@ impl Partition {
         &self,
         current_leader_epoch: LeaderEpoch,
         certain: Option<LeaderEpoch>,
-        look: impl FnOnce(LogView<'_>) -> T,
+        read: impl FnOnce(LogView<'_>) -> T,
     ) -> Result<T, ErrorCode> {
         let mut state = self.state.lock();
         state.check_epoch(current_leader_epoch)?;
@@ -358,7 +358,7 @@ impl Partition {
             state.last_stable_offset(),
             state.leading_from,
         );
-        let seen = look(LogView {
+        let seen = read(LogView {
             log: &mut state.log,
             leader_epoch,
             leading_from,
@@ -396,8 +396,8 @@ impl Partition {
     }
 
     /// Runs a short closure on the log, whether or not this node leads.
-    pub fn with_log<T>(&self, look: impl FnOnce(&mut PartitionLog) -> T) -> T {
-        look(&mut self.state.lock().log)
+    pub fn with_log<T>(&self, read: impl FnOnce(&mut PartitionLog) -> T) -> T {
+        read(&mut self.state.lock().log)
     }
 
     pub fn count_failed_produce(&self) {
@@ -512,7 +512,7 @@ impl State {
         }
     }
 
-    fn was_appended_lately(&self) -> bool {
+    fn has_recent_append(&self) -> bool {
         self.appended_at
             .is_some_and(|at| at.elapsed() < STAYS_CACHED)
     }
@@ -530,7 +530,7 @@ impl State {
         if last_stable != self.notified_last_stable {
             self.notified_last_stable = last_stable;
             for reader in &self.readers {
-                reader.more_is_stable();
+                reader.on_last_stable_advanced();
             }
         }
     }

@@ -93,7 +93,7 @@ pub struct Partitions {
     altering: Mutex<()>,
     /// Unfinished copies that a previous process left.
     futures: Mutex<HashMap<TopicPartition, FoundLog>>,
-    begun_anew: RecreatedReplicas,
+    recreated: RecreatedReplicas,
     deleted: deleted::Deleted,
     /// Set once the startup metadata has been applied. Any partition that appears later is new.
     started: AtomicBool,
@@ -132,7 +132,7 @@ impl Partitions {
             remote_log: Arc::default(),
             altering: Mutex::default(),
             futures: Mutex::new(futures),
-            begun_anew: RecreatedReplicas::default(),
+            recreated: RecreatedReplicas::default(),
             deleted: Arc::default(),
             started: AtomicBool::new(false),
         }
@@ -243,7 +243,7 @@ impl Partitions {
             {
                 dohle_base::warn!(%partition, "canceled replica move: the destination log directory has failed");
                 partition.cancel_move();
-                self.note_where_it_is(&partition);
+                self.report_directory(&partition);
             }
         }
         for partition in &in_it {
@@ -277,7 +277,7 @@ impl Partitions {
         self.apply_configs(image, delta, &configs, |before, after| {
             after.is_stricter_than(before)
         });
-        let has_lost_disk = self.isr_changes.see_disks(image, delta);
+        let has_lost_disk = self.isr_changes.has_lost_log_dir(image, delta);
         let has_one_gone = !delta.brokers.is_empty() && self.isr_changes.update_unavailable(image);
         // Handle deletions first, because a new topic may have reused a name.
         let mut has_deleted = false;
@@ -288,7 +288,7 @@ impl Partitions {
             }
         }
         if has_deleted {
-            self.rename_soon();
+            self.schedule_renames();
         }
         for key in delta.tiers() {
             if let Slot::Held(partition) = self.slot(key.0, key.1) {
@@ -364,7 +364,7 @@ impl Partitions {
             .flatten();
         let futures = std::mem::take(&mut *self.futures.lock()).into_values();
         for stray in strays.chain(futures) {
-            self.put_aside(
+            self.set_aside(
                 stray.log,
                 "the cluster metadata does not assign this partition to this broker",
                 now,
@@ -394,7 +394,7 @@ impl Partitions {
                     if state.leader == self.me && !partition.is_online() {
                         // An unclean election chose this replica, although its log is offline. The controller either does not know that or expects a new log,
                         // so report the directory again.
-                        self.note_where_it_is(&partition);
+                        self.report_directory(&partition);
                     }
                     continue;
                 }
@@ -502,7 +502,7 @@ impl Partitions {
             }
             table.by_id.remove(&topic.id)
         };
-        self.begun_anew.forget(topic.id);
+        self.recreated.forget(topic.id);
         for partition in held.iter().flat_map(HeldTopic::held) {
             partition.close(ErrorCode::UnknownTopicOrPartition);
             self.delete_future(partition, now);
@@ -510,7 +510,7 @@ impl Partitions {
         }
     }
 
-    fn put_aside(&self, log: PartitionLog, reason: &str, now: TimestampMs) {
+    fn set_aside(&self, log: PartitionLog, reason: &str, now: TimestampMs) {
         let partition = log.topic_partition().clone();
         if let Err(error) = self.logs.put_stray_aside(log, reason, now) {
             dohle_base::error!(%partition, %error, "failed to rename a stray log");

@@ -42,7 +42,7 @@ impl ActivePartitions {
             self.activate(session.partitions().map(|(key, _)| key.clone()));
         }
         self.active.retain(|key| session.contains(key));
-        session.in_turn(self.active.iter())
+        session.in_read_order(self.active.iter())
     }
 
     /// How long a fetch may wait, so that idle partitions are still read once per `max_wait_ms`.

@@ -74,7 +74,7 @@ pub enum LogCheck {
 
 /// Whether the log mistakes the batch's producer for a producer of the source cluster. The response is then UNKNOWN_PRODUCER_ID, after which clients
 /// retry with a higher epoch.
-pub fn is_mistaken(
+pub fn has_id_collision(
     image: &MetadataImage,
     partition: &TopicPartition,
     batch: Batch,
@@ -156,7 +156,7 @@ mod tests {
             max_timestamp: TimestampMs(5),
             is_transactional,
         };
-        is_mistaken(image, &TopicPartition::new(topic, 0), batch, check)
+        has_id_collision(image, &TopicPartition::new(topic, 0), batch, check)
     }
 
     #[test]
@@ -179,7 +179,8 @@ mod tests {
         let mut without_link = image.clone();
         decide(&mut without_link, LinkCommand::Delete("old".to_owned()));
         for (check, expected) in table {
-            let found = [&image, &without_link].map(|it| mistaken(it, "t", false, check));
+            let found =
+                [&image, &without_link].map(|metadata| mistaken(metadata, "t", false, check));
             assert_eq!(found, [expected; 2], "{check:?}");
         }
     }

@@ -37,8 +37,13 @@ pub enum Progress {
     Complete { ends: Vec<i64>, closed_ms: u64 },
 }
 
-/// Evaluates one observation of a topic's partitions. `here` has the local high watermarks.
-pub fn look(seen: &mut Option<Seen>, source: &[SourceEnd], here: &[i64], now: Tick) -> Progress {
+/// Evaluates one observation of a topic's partitions. `local_ends` has the local high watermarks.
+pub fn look(
+    seen: &mut Option<Seen>,
+    source: &[SourceEnd],
+    local_ends: &[i64],
+    now: Tick,
+) -> Progress {
     let since = match seen {
         Some(seen) if seen.ends == source => seen.since,
         _ => {
@@ -49,19 +54,24 @@ pub fn look(seen: &mut Option<Seen>, source: &[SourceEnd], here: &[i64], now: Ti
             now
         }
     };
-    let missing = source.iter().zip(here);
-    let missing: i64 = missing.map(|(there, here)| (there.end - here).max(0)).sum();
-    if missing > 0 || source.len() != here.len() {
+    let missing = source.iter().zip(local_ends);
+    let missing: i64 = missing
+        .map(|(source_end, local_end)| (source_end.end - local_end).max(0))
+        .sum();
+    if missing > 0 || source.len() != local_ends.len() {
         return Progress::Copying(missing);
     }
     if source
         .iter()
-        .zip(here)
-        .any(|(there, here)| there.end < *here)
+        .zip(local_ends)
+        .any(|(source_end, local_end)| source_end.end < *local_end)
     {
         return Progress::Ahead;
     }
-    let open: i64 = source.iter().map(|there| there.end - there.stable).sum();
+    let open: i64 = source
+        .iter()
+        .map(|source_end| source_end.end - source_end.stable)
+        .sum();
     if open > 0 {
         return Progress::Open(open);
     }
@@ -70,7 +80,7 @@ pub fn look(seen: &mut Option<Seen>, source: &[SourceEnd], here: &[i64], now: Ti
         return Progress::Written;
     }
     Progress::Complete {
-        ends: here.to_vec(),
+        ends: local_ends.to_vec(),
         closed_ms,
     }
 }
@@ -90,13 +100,13 @@ impl Watch {
     pub(crate) fn observe(
         &mut self,
         source: &[SourceEnd],
-        here: &[i64],
+        local_ends: &[i64],
         asked_at: Tick,
         now: Tick,
     ) -> Progress {
         self.started.get_or_insert(now);
         let delay_ms = now.0.saturating_sub(asked_at.0);
-        match look(&mut self.seen, source, here, now) {
+        match look(&mut self.seen, source, local_ends, now) {
             // A slow response does not count as quiet time.
             Progress::Complete { closed_ms, .. } if closed_ms < QUIET_MS + delay_ms => {
                 Progress::Written
@@ -115,10 +125,10 @@ impl Watch {
 }
 
 /// Whether all missing records are at or after the source's last stable offset, so that a fetch may not return them yet.
-pub fn is_held_back(source: &[SourceEnd], here: &[i64]) -> bool {
-    let both = || source.iter().zip(here);
-    both().any(|(there, here)| there.end > *here)
-        && both().all(|(there, here)| there.stable <= *here)
+pub fn is_held_back(source: &[SourceEnd], local_ends: &[i64]) -> bool {
+    let both = || source.iter().zip(local_ends);
+    both().any(|(source_end, local_end)| source_end.end > *local_end)
+        && both().all(|(source_end, local_end)| source_end.stable <= *local_end)
 }
 
 #[cfg(test)]

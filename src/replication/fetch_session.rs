@@ -131,7 +131,7 @@ impl FetchSession {
     }
 
     /// Some of the partitions, in the order in which they are to be read. The cost does not depend on the size of the session.
-    pub(crate) fn in_turn<'a>(
+    pub(crate) fn in_read_order<'a>(
         &self,
         keys: impl Iterator<Item = &'a FetchKey>,
     ) -> Vec<(FetchKey, FetchPartition)> {
@@ -160,14 +160,14 @@ impl FetchSession {
     }
 
     /// Reorders the partitions before the next fetch.
-    fn take_turns(&mut self) {
+    fn rotate_partitions(&mut self) {
         if !self
             .partitions
             .values()
             .is_sorted_by_key(|cached| cached.turn)
         {
             self.partitions
-                .sort_by(|_, one, _, other| one.turn.cmp(&other.turn));
+                .sort_by(|_, first, _, other| first.turn.cmp(&other.turn));
         }
     }
 
@@ -217,7 +217,7 @@ pub enum Begun {
 enum Slot {
     Here(Box<FetchSession>),
     /// A fetch is using the session. Only the data that eviction needs stays here.
-    Out {
+    CheckedOut {
         last_used: TimestampMs,
     },
 }
@@ -257,7 +257,7 @@ impl SessionCache {
     pub fn begin(&mut self, request: SessionRequest, now: TimestampMs) -> Begun {
         let mut begun = self.begin_unordered(request, now);
         if let Begun::Incremental(session) = &mut begun {
-            session.take_turns();
+            session.rotate_partitions();
         }
         begun
     }
@@ -278,7 +278,7 @@ impl SessionCache {
                     return Begun::Refused(ErrorCode::FetchSessionIdNotFound);
                 };
                 match slot {
-                    Slot::Out { .. } => {
+                    Slot::CheckedOut { .. } => {
                         return Begun::Refused(ErrorCode::InvalidFetchSessionEpoch);
                     }
                     Slot::Here(session) if session.next_epoch != epoch => {
@@ -289,14 +289,16 @@ impl SessionCache {
                     }
                     Slot::Here(_) => {}
                 }
-                self.take_out(request, now)
+                self.check_out(request, now)
             }
         }
     }
 
-    fn take_out(&mut self, request: SessionRequest, now: TimestampMs) -> Begun {
+    fn check_out(&mut self, request: SessionRequest, now: TimestampMs) -> Begun {
         let id = request.session_id;
-        let Some(Slot::Here(mut session)) = self.sessions.insert(id, Slot::Out { last_used: now })
+        let Some(Slot::Here(mut session)) = self
+            .sessions
+            .insert(id, Slot::CheckedOut { last_used: now })
         else {
             return Begun::Refused(ErrorCode::FetchSessionIdNotFound);
         };
@@ -314,7 +316,7 @@ impl SessionCache {
 
     /// Returns the session after an incremental fetch. A session that was evicted in the meantime is dropped.
     pub fn finish(&mut self, session: Box<FetchSession>) {
-        if let Some(slot @ Slot::Out { .. }) = self.sessions.get_mut(&session.id) {
+        if let Some(slot @ Slot::CheckedOut { .. }) = self.sessions.get_mut(&session.id) {
             *slot = Slot::Here(session);
         }
     }
@@ -327,7 +329,7 @@ impl SessionCache {
         random: i32,
         now: TimestampMs,
     ) -> i32 {
-        if !self.make_room(answered.len(), kind.from_follower, now) {
+        if !self.evict_for(answered.len(), kind.from_follower, now) {
             return 0;
         }
         let id = self.free_id(random);
@@ -366,7 +368,7 @@ impl SessionCache {
 
     /// Evicts the least recently used session if it has been idle for long. A follower's session can also evict a consumer's, and a larger
     /// session can evict an old, smaller one.
-    fn make_room(&mut self, partitions: usize, from_follower: bool, now: TimestampMs) -> bool {
+    fn evict_for(&mut self, partitions: usize, from_follower: bool, now: TimestampMs) -> bool {
         if self.sessions.len() < self.slots {
             return true;
         }
@@ -415,7 +417,7 @@ impl SessionCache {
     fn remove(&mut self, id: i32) {
         match self.sessions.remove(&id) {
             Some(Slot::Here(session)) => self.by_last_use.remove(&(session.last_used, id)),
-            Some(Slot::Out { last_used }) => self.by_last_use.remove(&(last_used, id)),
+            Some(Slot::CheckedOut { last_used }) => self.by_last_use.remove(&(last_used, id)),
             None => false,
         };
     }
@@ -512,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn only_news_is_told() {
+    fn responses_include_only_changed_partitions() {
         let mut cache = SessionCache::new(10);
         let id = open(&mut cache, &["a", "b"], 0);
         let mut session = incremental(cache.begin(request(id, 1, vec![]), TimestampMs(1)));

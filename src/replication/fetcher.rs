@@ -56,7 +56,7 @@ pub struct Fetcher {
     changed: BTreeSet<FollowedPartition>,
     /// The partitions to remove from the session, because they are no longer followed or are backing off.
     forgotten: BTreeSet<FollowedPartition>,
-    resting: Timers<FollowedPartition>,
+    delayed: Timers<FollowedPartition>,
     session_id: i32,
     session_epoch: i32,
     /// The last response opened no session, so the next request must list every partition again.
@@ -85,7 +85,7 @@ impl Fetcher {
             followed.turn = self.last_turn;
         }
         followed.position = Some(position);
-        self.resting.cancel(&partition);
+        self.delayed.cancel(&partition);
         self.changed.insert(partition);
     }
 
@@ -116,7 +116,7 @@ impl Fetcher {
     }
 
     pub fn unfollow(&mut self, partition: FollowedPartition) {
-        self.resting.cancel(&partition);
+        self.delayed.cancel(&partition);
         self.changed.remove(&partition);
         let followed = self.followed.remove(&partition);
         if followed.is_some_and(|followed| followed.session_position.is_some()) {
@@ -151,7 +151,7 @@ impl Fetcher {
     /// The partitions that would be fetched, and are known to be below the leader's high watermark.
     pub fn behind(&self) -> impl Iterator<Item = FollowedPartition> {
         let awake = self.followed.iter();
-        let awake = awake.filter(|(partition, _)| self.resting.deadline(partition).is_none());
+        let awake = awake.filter(|(partition, _)| self.delayed.deadline(partition).is_none());
         let behind = awake.filter(|(_, followed)| {
             let reached = followed.position.map(|position| position.offset);
             followed.high_watermark.is_none() || reached < followed.high_watermark
@@ -164,7 +164,7 @@ impl Fetcher {
         let Some(followed) = self.followed.get_mut(&partition) else {
             return;
         };
-        self.resting.schedule(partition, until);
+        self.delayed.schedule(partition, until);
         self.changed.remove(&partition);
         if followed.session_position.take().is_some() {
             self.forgotten.insert(partition);
@@ -173,7 +173,7 @@ impl Fetcher {
 
     /// When the next backoff ends.
     pub fn next_deadline(&self) -> Option<Tick> {
-        self.resting.next()
+        self.delayed.next()
     }
 
     /// The next request, or `None` if there is no partition to fetch.
@@ -182,7 +182,7 @@ impl Fetcher {
         if is_sessionless {
             self.begin_again();
         }
-        while let Some(partition) = self.resting.pop_due(now) {
+        while let Some(partition) = self.delayed.pop_due(now) {
             self.changed.insert(partition);
         }
         let mut partitions = Vec::new();
@@ -236,7 +236,7 @@ impl Fetcher {
         self.forgotten.clear();
         for (partition, followed) in &mut self.followed {
             followed.session_position = None;
-            if self.resting.deadline(partition).is_none() {
+            if self.delayed.deadline(partition).is_none() {
                 self.changed.insert(*partition);
             }
         }
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_has_changed_is_said() {
+    fn requests_include_only_changed_partitions() {
         let mut fetcher = Fetcher::default();
         assert_eq!(fetcher.next_fetch(Tick(0)), None);
         fetcher.follow(partition(1), at(0));
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_refused_rests_longer_each_time() {
+    fn the_backoff_grows_with_each_refusal() {
         let mut fetcher = Fetcher::default();
         fetcher.follow(partition(1), at(0));
         fetcher.follow(partition(2), at(0));
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_asked_for_under_an_epoch_that_is_over_does_not_rest() {
+    fn an_error_from_an_old_epoch_causes_no_backoff() {
         let mut fetcher = Fetcher::default();
         fetcher.follow(partition(1), at(7));
         fetcher.next_fetch(Tick(0));
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_held_back_is_left_out_and_comes_again() {
+    fn a_held_back_partition_is_omitted_and_added_again() {
         let mut fetcher = Fetcher::default();
         for index in 1..=3 {
             fetcher.follow(partition(index), at(5));
@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_session_begins_with_everybody_who_does_not_rest() {
+    fn a_new_session_includes_all_partitions_that_are_not_backing_off() {
         let mut fetcher = Fetcher::default();
         for index in 1..=3 {
             fetcher.follow(partition(index), at(0));

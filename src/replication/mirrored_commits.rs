@@ -52,7 +52,7 @@ pub fn to_copy(seen: &Forward<'_>) -> Option<Commit> {
         leader_epoch: if keeps_epoch { source.leader_epoch } else { -1 },
         metadata: Arc::clone(&source.metadata),
     };
-    let is_copied = match seen.here.filter(|here| here.offset == offset) {
+    let is_copied = match seen.here.filter(|local| local.offset == offset) {
         Some(here) if seen.owner == Owner::Source && !seen.is_promoted => *here != wanted,
         // Replace the metadata only if it has changed on the source, because a local client may have written the current value.
         Some(here) => {
@@ -62,7 +62,7 @@ pub fn to_copy(seen: &Forward<'_>) -> Option<Commit> {
             let offsets = Offsets {
                 source: source.offset,
                 before: seen.before.map(|before| before.offset),
-                here: seen.here.map(|here| here.offset),
+                here: seen.here.map(|local| local.offset),
                 common: seen.common,
             };
             take_over(offsets, seen.owner, seen.is_promoted).is_some()
@@ -101,8 +101,8 @@ pub struct Reverse<'a> {
 
 impl Reverse<'_> {
     /// Whether the local commit has changed since the clusters last agreed.
-    pub fn has_changed(here: &Commit, sent: Option<&Commit>) -> bool {
-        sent.is_none_or(|sent| !sent.matches(here))
+    pub fn has_changed(local: &Commit, sent: Option<&Commit>) -> bool {
+        sent.is_none_or(|sent| !sent.matches(local))
     }
 }
 
@@ -218,11 +218,11 @@ mod tests {
         }
     }
 
-    fn mirrored<'a>(source: &'a Commit, here: Option<&'a Commit>) -> Forward<'a> {
+    fn mirrored<'a>(source: &'a Commit, local: Option<&'a Commit>) -> Forward<'a> {
         Forward {
             source,
             before: None,
-            here,
+            here: local,
             common: 90,
             partition_epoch: LeaderEpoch(3),
             owner: Owner::Source,
@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn an_epoch_is_copied_only_if_the_partition_has_reached_it() {
-        let copied = |source, here: Option<Commit>| to_copy(&mirrored(&source, here.as_ref()));
+        let copied = |source, local: Option<Commit>| to_copy(&mirrored(&source, local.as_ref()));
         assert_eq!(copied(commit(50, 3, ""), None), Some(commit(50, 3, "")));
         assert_eq!(copied(commit(50, 4, ""), None), Some(commit(50, -1, "")));
         assert_eq!(copied(commit(95, 3, ""), None), Some(commit(90, -1, "")));

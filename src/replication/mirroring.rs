@@ -30,7 +30,7 @@ pub enum Next {
 
 /// `own` is this log's largest epoch not above the source's, with its end offset.
 pub fn next(
-    here: Position,
+    position: Position,
     error: ErrorCode,
     diverging: Option<(LeadersEpoch, Option<(LeaderEpoch, Offset)>)>,
 ) -> Next {
@@ -38,8 +38,8 @@ pub fn next(
         ErrorCode::None => match diverging {
             None => Next::Take,
             Some((leaders, own)) => {
-                let common = diverging::truncation(leaders, own, here.offset);
-                Next::Stop(Trouble::Diverged, (common, here.offset))
+                let common = diverging::truncation(leaders, own, position.offset);
+                Next::Stop(Trouble::Diverged, (common, position.offset))
             }
         },
         ErrorCode::OffsetOutOfRange => Next::FindEnds,
@@ -64,13 +64,13 @@ pub enum Outside {
 }
 
 /// Handles an out-of-range error from the source, whose log spans `start..end`.
-pub fn outside(here: Position, start: Offset, end: Offset) -> Outside {
-    if here.offset < start {
+pub fn outside(position: Position, start: Offset, end: Offset) -> Outside {
+    if position.offset < start {
         // If nothing has been copied yet, no records count as missed.
-        let missing = (here.offset > Offset::ZERO).then_some((here.offset, start));
+        let missing = (position.offset > Offset::ZERO).then_some((position.offset, start));
         Outside::BeginAt(start, missing)
-    } else if here.offset > end {
-        Outside::Stop(Trouble::Diverged, (end, here.offset))
+    } else if position.offset > end {
+        Outside::Stop(Trouble::Diverged, (end, position.offset))
     } else {
         Outside::AskWithoutEpoch
     }
@@ -91,8 +91,8 @@ impl Allowance {
     pub fn grant(&mut self, rate: i64, now: Tick) -> Option<i64> {
         let before = self.filled.replace(now).unwrap_or(now);
         let seconds = now.0.saturating_sub(before.0) as f64 / 1000.0;
-        let most = rate as f64 * SAVED_SECONDS;
-        self.bytes = most.min(self.bytes + rate as f64 * seconds);
+        let max = rate as f64 * SAVED_SECONDS;
+        self.bytes = max.min(self.bytes + rate as f64 * seconds);
         (self.bytes >= 0.0).then_some(rate)
     }
 

@@ -121,7 +121,7 @@ pub struct Pace {
     asked: Tick,
     burst: Option<Burst>,
     limit: Option<Limit>,
-    left_alone_until: Tick,
+    suspended_until: Tick,
 }
 
 impl Pace {
@@ -132,7 +132,7 @@ impl Pace {
         let gap_ms = now.0.saturating_sub(burst.last_reply.0);
         if gap_ms >= PAUSE_MS.start {
             self.burst = None;
-            self.limit = match PAUSE_MS.contains(&gap_ms) && now >= self.left_alone_until {
+            self.limit = match PAUSE_MS.contains(&gap_ms) && now >= self.suspended_until {
                 true => self.after_pause(&burst, now),
                 false => None,
             };
@@ -171,14 +171,14 @@ impl Pace {
             limit.due = from + sent.bytes as f64 / (limit.rate * limit.growth(now));
             let tried_ms = now.0.saturating_sub(burst.began.0);
             if tried_ms >= TRIED_FOR_MS && burst.bytes < limit.unpaced_rate * tried_ms as f64 {
-                self.leave_alone(now);
+                self.suspend_pacing(now);
             }
         }
     }
 
-    fn leave_alone(&mut self, now: Tick) {
+    fn suspend_pacing(&mut self, now: Tick) {
         self.limit = None;
-        self.left_alone_until = Tick(now.0 + LEFT_ALONE_MS);
+        self.suspended_until = Tick(now.0 + LEFT_ALONE_MS);
     }
 
     fn after_pause(&mut self, burst: &Burst, now: Tick) -> Option<Limit> {
@@ -188,7 +188,7 @@ impl Pace {
         if burst.bytes <= queue_bytes * LEAST_OF_QUEUE {
             // The client pauses even after a small burst, so pacing does not prevent its pauses. Stop pacing if it has lowered the throughput.
             if self.limit.is_some_and(|limit| reached < limit.unpaced_rate) {
-                self.leave_alone(now);
+                self.suspend_pacing(now);
             }
             return None;
         }
@@ -198,7 +198,7 @@ impl Pace {
             Some(limit) => (limit.unpaced_rate, limit.failures + 1),
         };
         if failures >= FAILURES {
-            self.leave_alone(now);
+            self.suspend_pacing(now);
             return None;
         }
         // The backoff starts when the client has decoded the last response.

@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_when_told_to_keeps_to_the_limit() {
+    fn a_client_that_obeys_throttle_times_stays_within_the_limit() {
         for (piece, limit) in [(1_000, 100_000), (50_000, 1_000_000), (1 << 20, 5 << 20)] {
             let rate = copy(piece, limit, 100);
             let range = limit * 9 / 10..=limit * 12 / 10;
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn below_the_limit_nobody_waits() {
+    fn there_is_no_throttling_below_the_limit() {
         let mut meter = Meter::default();
         assert_eq!(meter.exceeded_until(Tick(5), 10, WINDOWS), None);
         meter.record(Tick(5), 10, WINDOWS);

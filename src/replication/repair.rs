@@ -75,7 +75,7 @@ pub struct Repair {
     /// The damage that the last completed attempt could not repair, and why.
     shortfall: Option<Shortfall>,
     error: Option<String>,
-    is_unfit: bool,
+    must_stay_out_of_isr: bool,
     /// Another in-sync or eligible replica should serve the partition instead of this one.
     has_better_replica: bool,
 }
@@ -89,7 +89,7 @@ impl Repair {
             keeps_role_until: now.plus_ms(GRACE_MS),
             shortfall: None,
             error: None,
-            is_unfit: false,
+            must_stay_out_of_isr: false,
             has_better_replica: true,
         }
     }
@@ -117,7 +117,7 @@ impl Repair {
     }
 
     /// Whether readers should stop retrying: no replica has a copy, and no other replica will take over.
-    pub fn is_hopeless(&self) -> bool {
+    pub fn is_unrecoverable(&self) -> bool {
         self.status() == RepairStatus::NoCopy && !self.has_better_replica
     }
 
@@ -129,8 +129,8 @@ impl Repair {
     }
 
     /// Whether this follower asks to stay outside the ISR.
-    pub fn is_unfit(&self) -> bool {
-        self.is_unfit
+    pub fn must_stay_out_of_isr(&self) -> bool {
+        self.must_stay_out_of_isr
     }
 
     /// More damage has been found, for which there may be a copy.
@@ -162,10 +162,10 @@ impl Repair {
         self.retry_ms = (self.retry_ms * 2).min(longest);
     }
 
-    fn may_be_better(&self, node: NodeId) -> bool {
+    fn may_have_intact_copy(&self, node: NodeId) -> bool {
         self.shortfall
             .as_ref()
-            .is_none_or(|shortfall| !shortfall.no_better.contains(&node))
+            .is_none_or(|shortfall| !shortfall.equally_damaged.contains(&node))
     }
 
     pub fn review(&mut self, me: NodeId, partition: &PartitionState, now: Tick) -> RepairActions {
@@ -175,8 +175,9 @@ impl Repair {
         };
         let (leader, is_in_sync) = (partition.leader, partition.isr.contains(&me));
         let is_overdue = now >= self.keeps_role_until;
-        self.is_unfit = leader != me && self.may_be_better(leader) && (is_overdue || !is_in_sync);
-        let is_better = |node: &NodeId| *node != me && self.may_be_better(*node);
+        self.must_stay_out_of_isr =
+            leader != me && self.may_have_intact_copy(leader) && (is_overdue || !is_in_sync);
+        let is_better = |node: &NodeId| *node != me && self.may_have_intact_copy(*node);
         self.has_better_replica =
             partition.isr.iter().any(is_better) || partition.elr().iter().any(is_better);
         if leader == me && is_overdue && self.has_better_replica {
@@ -248,13 +249,13 @@ mod tests {
             (2, &[2, 3], &[2], 3_000, (false, false)),
         ] {
             let mut repair = after(Shortfall {
-                no_better: nodes(no_better),
+                equally_damaged: nodes(no_better),
                 unreachable: nodes(&[4]),
                 ..Shortfall::default()
             });
             let actions = repair.review(ME, &partition(leader, isr), Tick(at));
             assert_eq!(
-                (actions.yield_leadership, repair.is_unfit()),
+                (actions.yield_leadership, repair.must_stay_out_of_isr()),
                 expected,
                 "{leader} {isr:?} {no_better:?} {at}"
             );
@@ -287,7 +288,7 @@ mod tests {
         ] {
             let mut repair = after(Shortfall {
                 unreachable: nodes(unreachable),
-                no_better: nodes(no_better),
+                equally_damaged: nodes(no_better),
                 ..Shortfall::default()
             });
             let actions = repair.review(ME, &partition(leader, isr), Tick(0));

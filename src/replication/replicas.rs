@@ -197,7 +197,8 @@ impl Replicas {
     pub fn is_in_sync(&self, node: NodeId, now: Tick) -> bool {
         let mut observers = self.observers.iter().filter(|known| known.node == node);
         let is_recent = |at: Tick| now <= at.plus_ms(self.lag_ms);
-        self.isr.contains(&node) || observers.any(|one| one.caught_up.is_some_and(is_recent))
+        self.isr.contains(&node)
+            || observers.any(|observer| observer.caught_up.is_some_and(is_recent))
     }
 
     pub fn is_observed(&self) -> bool {
@@ -269,10 +270,10 @@ impl Replicas {
         let in_sync = self
             .followers
             .iter()
-            .filter(|one| self.isr.contains(&one.node));
+            .filter(|entry| self.isr.contains(&entry.node));
         let others = in_sync
             .chain(&self.observers)
-            .filter(|one| !one.is_damaged());
+            .filter(|entry| !entry.is_damaged());
         let near = others.filter(has_it);
         let near = near.filter(|follower| is_near(follower.node));
         near.max_by_key(|follower| (follower.acknowledged, follower.caught_up))
@@ -358,7 +359,7 @@ impl Replicas {
         let mut followers = self.followers.iter();
         !self.is_awaited
             && self.isr.contains(&node)
-            && followers.any(|one| one.node == node && one.is_damaged())
+            && followers.any(|follower| follower.node == node && follower.is_damaged())
     }
 
     /// Whether the controller needs confirmation that the ISR acknowledges only flushed records, and this leader can give it.

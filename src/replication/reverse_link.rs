@@ -134,9 +134,13 @@ pub type Digest = (i64, u64);
 
 /// Compares the source's records after the checkpoint with the local ones. They were either copied just before a crash, or written by another producer.
 /// Returns the position up to which they match, or `None` if the first ones differ.
-pub fn recognize(noted: Written, there: &[Digest], here: &[Digest]) -> Option<Written> {
+pub fn recognize(
+    noted: Written,
+    source_digests: &[Digest],
+    local_digests: &[Digest],
+) -> Option<Written> {
     let mut written = noted;
-    for (theirs, ours) in there.iter().zip(here) {
+    for (theirs, ours) in source_digests.iter().zip(local_digests) {
         if *theirs != (written.there, ours.1) {
             break;
         }
@@ -148,11 +152,11 @@ pub fn recognize(noted: Written, there: &[Digest], here: &[Digest]) -> Option<Wr
     (written != noted).then_some(written)
 }
 
-/// The source offset at which the comparison of a compacted partition continues: the next matching record, or the end of `there`.
-pub fn behind_others(there: &[Digest], here: &[Digest]) -> Option<i64> {
-    let next = here.first().map(|ours| ours.1);
-    let same = there.iter().find(|theirs| Some(theirs.1) == next);
-    let behind = there.last().map(|last| last.0 + 1);
+/// The source offset at which the comparison of a compacted partition continues: the next matching record, or the end of `source_digests`.
+pub fn behind_others(source_digests: &[Digest], local_digests: &[Digest]) -> Option<i64> {
+    let next = local_digests.first().map(|ours| ours.1);
+    let same = source_digests.iter().find(|theirs| Some(theirs.1) == next);
+    let behind = source_digests.last().map(|last| last.0 + 1);
     same.map(|same| same.0).or(behind)
 }
 

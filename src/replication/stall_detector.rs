@@ -200,7 +200,7 @@ mod tests {
     }
 
     fn hangs(during: &[std::ops::Range<u64>]) -> impl Fn(u64) -> u64 {
-        |now| match during.iter().any(|one| one.contains(&(now / 1_000))) {
+        |now| match during.iter().any(|period| period.contains(&(now / 1_000))) {
             true => 1_000_000,
             false => 0,
         }

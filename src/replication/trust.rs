@@ -42,7 +42,7 @@ pub struct Trust {
     yields: bool,
     refusals: u8,
     /// When this leader first acknowledged an unreplicated record in this leadership term.
-    alone_since: Option<Tick>,
+    unreplicated_since: Option<Tick>,
 }
 
 impl Trust {
@@ -77,13 +77,13 @@ impl Trust {
 
     pub fn on_answered_alone(&mut self, now: impl FnOnce() -> Tick) {
         if self.doubt != LogConfidence::None {
-            self.alone_since.get_or_insert_with(now);
+            self.unreplicated_since.get_or_insert_with(now);
         }
     }
 
     /// Reports that an eligible replica has records that this leader lacked at the start of its term.
     pub fn on_heir_ahead(&mut self, now: Tick) {
-        let since = self.alone_since;
+        let since = self.unreplicated_since;
         let is_early = since.is_none_or(|since| now < since.plus_ms(ALONE_FOR_MS));
         self.yields |= self.doubt != LogConfidence::None && is_early;
     }
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_caught_up_is_trusted_again() {
+    fn a_replica_that_has_caught_up_is_trusted_again() {
         // The log end, the leader's high watermark, and whether the response had records.
         for (doubt, (end, committed, has_got), is_trusted) in [
             (LogConfidence::Unproven, (50, 60, true), false),

@@ -65,9 +65,9 @@ pub struct NodeParts {
 }
 
 /// Checks that the listeners of a changed config can replace the current ones. This reads their keys.
-pub struct CheckListeners(Box<CheckWanted>);
+pub struct CheckListeners(Box<ListenerCheck>);
 
-type CheckWanted = dyn Fn(&BrokerConfig) -> Result<(), String> + Send + Sync;
+type ListenerCheck = dyn Fn(&BrokerConfig) -> Result<(), String> + Send + Sync;
 
 impl CheckListeners {
     pub fn new(

@@ -55,14 +55,14 @@ struct CachedList {
 #[derive(Debug)]
 pub struct TopicLists {
     kept: ArcSwap<Vec<Arc<CachedList>>>,
-    making: Semaphore,
+    build_permits: Semaphore,
 }
 
 impl Default for TopicLists {
     fn default() -> Self {
         Self {
             kept: ArcSwap::default(),
-            making: Semaphore::new(1),
+            build_permits: Semaphore::new(1),
         }
     }
 }
@@ -78,7 +78,7 @@ impl Node {
             return list;
         }
         // The semaphore is never closed.
-        let _turn = self.topic_lists.making.acquire().await;
+        let _turn = self.topic_lists.build_permits.acquire().await;
         if let Some(list) = self.kept_list(&key) {
             return list;
         }
@@ -141,7 +141,7 @@ mod tests {
         let maker = Arc::clone(&node);
         let doubtful = node
             .topic_list(key.clone(), move |_| {
-                maker.metadata.lose_for_a_moment(NodeId(2));
+                maker.metadata.drop_connection(NodeId(2));
                 TopicList::default()
             })
             .await;

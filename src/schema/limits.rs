@@ -16,7 +16,10 @@ pub const MAX_STEPS: usize = 2_000_000;
 pub const MAX_DECODED_BYTES: usize = 16 << 20;
 
 pub(crate) fn check_size(text: &str, dependencies: &[Dependency]) -> Result<(), SchemaError> {
-    let dependency_bytes: usize = dependencies.iter().map(|one| one.text.len()).sum();
+    let dependency_bytes: usize = dependencies
+        .iter()
+        .map(|dependency| dependency.text.len())
+        .sum();
     let checks = [
         (text.len(), MAX_SCHEMA_BYTES, "bytes"),
         (dependencies.len(), MAX_DEPENDENCIES, "references"),

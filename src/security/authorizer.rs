@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_named_may_nothing() {
+    fn a_principal_without_acls_is_denied() {
         let mut acls = AclSet::default();
         acls.insert(Acl {
             resource: ResourceType::Topic,
@@ -354,7 +354,7 @@ mod tests {
             operation: Operation::Read,
             permission: Permission::Allow,
         });
-        let may = |authorizer: &Authorizer, principal: Principal, topic| {
+        let is_allowed = |authorizer: &Authorizer, principal: Principal, topic| {
             let requester = Requester {
                 principal: &principal,
                 host: HOST,
@@ -363,13 +363,13 @@ mod tests {
             authorizer.allows(&acls, requester, Operation::Read, topic)
         };
         let strict = Authorizer::standard("User:admin; User:other", false);
-        assert!(may(&strict, Principal::user("a"), "t"));
-        assert!(!may(&strict, Principal::user("b"), "t"));
-        assert!(!may(&strict, Principal::user("a"), "u"));
-        assert!(may(&strict, Principal::user("admin"), "u"));
-        assert!(may(&strict, Principal::user("other"), "u"));
+        assert!(is_allowed(&strict, Principal::user("a"), "t"));
+        assert!(!is_allowed(&strict, Principal::user("b"), "t"));
+        assert!(!is_allowed(&strict, Principal::user("a"), "u"));
+        assert!(is_allowed(&strict, Principal::user("admin"), "u"));
+        assert!(is_allowed(&strict, Principal::user("other"), "u"));
         let open = Authorizer::standard("", true);
-        assert!(may(&open, Principal::user("b"), "u"));
-        assert!(!may(&open, Principal::user("b"), "t"));
+        assert!(is_allowed(&open, Principal::user("b"), "u"));
+        assert!(!is_allowed(&open, Principal::user("b"), "t"));
     }
 }

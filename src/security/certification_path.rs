@@ -84,7 +84,7 @@ const MOST_SIGNATURES: usize = 32;
 pub struct Trusted {
     by_name: BTreeMap<Folded, Vec<CertificateDer<'static>>>,
     /// `ssl.weak.certificates.allowed`
-    takes_weak: bool,
+    allows_weak: bool,
 }
 
 struct Search<'a> {
@@ -93,22 +93,22 @@ struct Search<'a> {
     now: i64,
     signatures_left: usize,
     /// The reason why the best path found so far was rejected.
-    why: CertificateRejection,
+    rejection: CertificateRejection,
 }
 
 impl Trusted {
     /// Certificates that cannot be parsed are ignored.
-    pub fn new(certificates: &[CertificateDer<'static>], takes_weak: bool) -> Self {
+    pub fn new(certificates: &[CertificateDer<'static>], allows_weak: bool) -> Self {
         let mut by_name: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for one in certificates {
-            if let Some(parsed) = parse(one) {
+        for certificate in certificates {
+            if let Some(parsed) = parse(certificate) {
                 let same_name = by_name.entry(Folded::of(parsed.subject())).or_default();
-                same_name.push(one.clone());
+                same_name.push(certificate.clone());
             }
         }
         Self {
             by_name,
-            takes_weak,
+            allows_weak,
         }
     }
 
@@ -152,18 +152,18 @@ impl Trusted {
             shown: above.iter().take(LONGEST).filter_map(parse).collect(),
             now,
             signatures_left: MOST_SIGNATURES,
-            why: CertificateRejection::Unknown,
+            rejection: CertificateRejection::Unknown,
         };
-        match search.leads_up(&[&client], &[]) {
+        match search.leads_to_root(&[&client], &[]) {
             true => check_use(&client),
-            false => Err(search.why),
+            false => Err(search.rejection),
         }
     }
 }
 
 impl Search<'_> {
     /// `path` runs from the client's certificate to the one whose issuer is sought next. `used` has the indexes of the certificates already in the path.
-    fn leads_up(&mut self, path: &[&X509Certificate<'_>], used: &[usize]) -> bool {
+    fn leads_to_root(&mut self, path: &[&X509Certificate<'_>], used: &[usize]) -> bool {
         let Some(last) = path.last() else {
             return false;
         };
@@ -173,9 +173,9 @@ impl Search<'_> {
             let Some(anchor) = parse(anchor).filter(|anchor| self.has_signed(anchor, last)) else {
                 continue;
             };
-            match check_path(path, &anchor, self.now, trusted.takes_weak) {
+            match check_path(path, &anchor, self.now, trusted.allows_weak) {
                 Ok(()) => return true,
-                Err(reason) => self.why = reason,
+                Err(reason) => self.rejection = reason,
             }
         }
         if path.len() >= LONGEST {
@@ -189,7 +189,7 @@ impl Search<'_> {
             if is_next && self.has_signed(&next, last) {
                 let longer: Vec<&X509Certificate<'_>> =
                     path.iter().copied().chain([&next]).collect();
-                if self.leads_up(&longer, &[used, &[at]].concat()) {
+                if self.leads_to_root(&longer, &[used, &[at]].concat()) {
                     return true;
                 }
             }
@@ -298,7 +298,7 @@ fn check_path(
         return Err(CertificateRejection::NoAuthority);
     }
     let mut all = path.iter();
-    let is_weak = has_weak_key(anchor) || all.any(|one| has_weak_key(one) || is_signed_weakly(one));
+    let is_weak = has_weak_key(anchor) || all.any(|der| has_weak_key(der) || is_signed_weakly(der));
     if is_weak && !takes_weak {
         return Err(CertificateRejection::Weak);
     }
@@ -310,7 +310,8 @@ fn check_path(
     for (below, certificate) in path.iter().enumerate().rev() {
         check_time(certificate, now)?;
         let mut extensions = certificate.extensions().iter();
-        let is_unknown = extensions.any(|one| one.critical && !is_known(one.parsed_extension()));
+        let is_unknown = extensions
+            .any(|extension| extension.critical && !is_known(extension.parsed_extension()));
         // With duplicate extensions, one of two conflicting values would be overlooked.
         if is_unknown || certificate.extensions_map().is_err() {
             return Err(CertificateRejection::Extension);
@@ -374,7 +375,11 @@ impl Policies {
         for extension in certificate.extensions() {
             match extension.parsed_extension() {
                 ParsedExtension::CertificatePolicies(policies) => {
-                    own.extend(policies.iter().map(|one| one.policy_id.to_id_string()));
+                    own.extend(
+                        policies
+                            .iter()
+                            .map(|policy| policy.policy_id.to_id_string()),
+                    );
                 }
                 ParsedExtension::PolicyConstraints(constraints) => {
                     asked = constraints.require_explicit_policy;

@@ -123,8 +123,8 @@ mod tests {
             expires_ms: 50,
             credentials: Vec::new(),
         };
-        let may = ["a", "b", "r", "c"].map(|name| token.is_renewed_by(&user(name)));
-        assert_eq!(may, [true, true, false, false]);
+        let is_allowed = ["a", "b", "r", "c"].map(|name| token.is_renewed_by(&user(name)));
+        assert_eq!(is_allowed, [true, true, false, false]);
         assert!(!token.is_expired(50) && token.is_expired(51));
     }
 }

@@ -31,7 +31,7 @@ pub fn parse(text: &str, mut new_salt: impl FnMut() -> Vec<u8>) -> Result<Vec<Fi
         let mechanism = ScramMechanism::named(mechanism)
             .ok_or("the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512")?;
         let behind = behind.strip_prefix('[').ok_or(FORM)?;
-        let (user, next) = up_to_the_end(behind).ok_or(FORM)?;
+        let (user, next) = split_at_closing_bracket(behind).ok_or(FORM)?;
         users.push(first_user(mechanism, user, &mut new_salt)?);
         rest = next;
     }
@@ -39,7 +39,7 @@ pub fn parse(text: &str, mut new_salt: impl FnMut() -> Vec<u8>) -> Result<Vec<Fi
 }
 
 /// Splits at the first `]` that is followed by a semicolon or ends the text, because a password may contain either character.
-fn up_to_the_end(text: &str) -> Option<(&str, &str)> {
+fn split_at_closing_bracket(text: &str) -> Option<(&str, &str)> {
     text.match_indices(']').find_map(|(at, _)| {
         let behind = text.get(at + 1..)?.trim_start();
         let next = match behind {
@@ -150,8 +150,8 @@ mod tests {
             "SCRAM-SHA-256=[name=a,password=hush,iteration=8192]",
             "SCRAM-SHA-256=[name=a,password=hush];hush];",
         ] {
-            let told = parse(bad, Vec::new).unwrap_err();
-            assert!(!told.contains("hush"), "{told}");
+            let error_text = parse(bad, Vec::new).unwrap_err();
+            assert!(!error_text.contains("hush"), "{error_text}");
         }
     }
 

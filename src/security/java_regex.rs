@@ -261,12 +261,12 @@ impl Translator {
         self.rest.next()
     }
 
-    fn takes(&mut self, c: char) -> bool {
+    fn consume_if(&mut self, c: char) -> bool {
         self.rest.next_if_eq(&c).is_some()
     }
 
     fn expect(&mut self, c: char) -> Result<(), String> {
-        match self.takes(c) {
+        match self.consume_if(c) {
             true => Ok(()),
             false => Err(format!("missing {c}")),
         }
@@ -274,7 +274,7 @@ impl Translator {
 
     fn skip_comments(&mut self) {
         while self.flags.comments {
-            if self.takes('#') {
+            if self.consume_if('#') {
                 while self.rest.next_if(|c| *c != '\n').is_some() {}
             } else if self.rest.next_if(char::is_ascii_whitespace).is_none() {
                 return;
@@ -313,8 +313,8 @@ impl Translator {
             '{' => self.times()?,
             _ => c.to_string(),
         };
-        let is_possessive = self.takes('+');
-        let is_lazy = !is_possessive && self.takes('?');
+        let is_possessive = self.consume_if('+');
+        let is_lazy = !is_possessive && self.consume_if('?');
         let may_be_absent = ["*", "?"].contains(&&*times) || times.starts_with("{0");
         if atom == Atom::Place {
             if may_be_absent {
@@ -402,7 +402,7 @@ impl Translator {
     fn literal(&mut self, c: char) {
         match self.flags.any_case {
             true => {
-                let class = self.in_any_case(c, c);
+                let class = self.range_with_case_folding(c, c);
                 self.push_class(&format!("[{class}]"));
             }
             false => self.out.push_str(&format!(r"\x{{{:X}}}", u32::from(c))),
@@ -410,7 +410,7 @@ impl Translator {
     }
 
     /// A character range, including the other case if matching is case-insensitive.
-    fn in_any_case(&self, first: char, last: char) -> String {
+    fn range_with_case_folding(&self, first: char, last: char) -> String {
         let range = |first: char, last: char| {
             format!(r"\x{{{:X}}}-\x{{{:X}}}", u32::from(first), u32::from(last))
         };
@@ -440,10 +440,10 @@ impl Translator {
     fn group(&mut self) -> Result<Atom, String> {
         let before = self.flags;
         let mut atom = Atom::Text;
-        if !self.takes('?') {
+        if !self.consume_if('?') {
             self.groups += 1;
             self.out.push('(');
-        } else if self.takes('<') {
+        } else if self.consume_if('<') {
             let behind = self.rest.next_if(|c| ['=', '!'].contains(c));
             match behind {
                 Some(c) => {
@@ -466,7 +466,7 @@ impl Translator {
             self.out.push_str(&format!("(?{c}"));
         } else {
             self.flags()?;
-            if self.takes(')') {
+            if self.consume_if(')') {
                 // The flags apply to the rest of the enclosing group.
                 return Ok(Atom::Nothing);
             }

@@ -393,19 +393,20 @@ impl<'a> Token<'a> {
             Some(Value::String(scope)) => !scope.trim().is_empty(),
             Some(Value::Array(all)) => {
                 let mut known = BTreeSet::new();
-                let texts = all.iter().map(|one| one.as_str().map_or("", str::trim));
+                let texts = all.iter().map(|value| value.as_str().map_or("", str::trim));
                 texts
                     .into_iter()
-                    .all(|one| !one.is_empty() && known.insert(one))
+                    .all(|text| !text.is_empty() && known.insert(text))
             }
             _ => true,
         }
     }
 
     pub(crate) fn is_for(&self, audience: &[String]) -> bool {
-        let is_ours = |one: &Value| {
-            one.as_str()
-                .is_some_and(|one| audience.iter().any(|own| own == one))
+        let is_ours = |value: &Value| {
+            value
+                .as_str()
+                .is_some_and(|value| audience.iter().any(|own| own == value))
         };
         audience.is_empty()
             || match self.claims.get("aud") {

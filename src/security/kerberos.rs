@@ -47,14 +47,14 @@ pub struct Random {
 pub struct Inputs<'a> {
     pub service: &'a Service,
     /// Calls `ReplayCache::insert`. It is a function so that a shared cache stays unlocked during decryption.
-    pub remember: &'a dyn Fn(&Use) -> Result<(), Cause>,
+    pub remember: &'a dyn Fn(&ReplayEntry) -> Result<(), Cause>,
     /// Seconds since 1970.
     pub now: i64,
     pub random: &'a Random,
 }
 
 /// One use of an authenticator, for the replay cache. Times are in seconds.
-pub struct Use {
+pub struct ReplayEntry {
     authenticator: [u8; 16],
     client: [u8; 16],
     created: i64,
@@ -124,7 +124,7 @@ impl Acceptor {
             Some(subkey) => subkey.supported("subkey")?,
             None => session_key.clone(),
         };
-        (inputs.remember)(&Use {
+        (inputs.remember)(&ReplayEntry {
             authenticator: crypto::fingerprint(request.authenticator),
             client: crypto::fingerprint(client.as_bytes()),
             created: authenticator.created,

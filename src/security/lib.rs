@@ -37,7 +37,7 @@ pub use authorizer::{Authorizer, Operation, ResourceType};
 pub use principal::{Principal, USER};
 
 /// Compares two secrets in a time that does not reveal where they differ.
-pub fn is_same(one: &[u8], other: &[u8]) -> bool {
-    let differences = one.iter().zip(other).fold(0, |all, (a, b)| all | (a ^ b));
-    one.len() == other.len() && std::hint::black_box(differences) == 0
+pub fn is_same(first: &[u8], other: &[u8]) -> bool {
+    let differences = first.iter().zip(other).fold(0, |all, (a, b)| all | (a ^ b));
+    first.len() == other.len() && std::hint::black_box(differences) == 0
 }

@@ -80,14 +80,15 @@ fn names(certificate: &X509Certificate<'_>) -> Vec<Name> {
         Some(others) => others.value.general_names.iter().filter_map(name).collect(),
         None => {
             let attributes = subject.iter_attributes();
-            let mails = attributes.filter(|one| one.attr_type().to_id_string() == EMAIL);
+            let mails =
+                attributes.filter(|attribute| attribute.attr_type().to_id_string() == EMAIL);
             mails
                 .filter_map(|mail| Some(Name::Mail(mail.as_str().ok()?.to_lowercase())))
                 .collect()
         }
     };
     let attributes = subject.iter_attributes();
-    let common = attributes.filter(|one| one.attr_type().to_id_string() == COMMON_NAME);
+    let common = attributes.filter(|attribute| attribute.attr_type().to_id_string() == COMMON_NAME);
     if let Some(common) = common.last().and_then(|common| common.as_str().ok()) {
         match common.parse::<IpAddr>() {
             Ok(ip) if !all.iter().any(|name| matches!(name, Name::Address(_))) => {
@@ -126,7 +127,7 @@ pub fn hosts(certificate: &X509Certificate<'_>) -> Vec<String> {
     hosts.collect()
 }
 
-fn is_called(host: &str, name: &str) -> bool {
+fn is_same_host_name(host: &str, name: &str) -> bool {
     match name.strip_prefix("*.") {
         // The wildcard matches exactly one label.
         Some(domain) => host
@@ -142,7 +143,7 @@ pub fn names_host(certificate: &X509Certificate<'_>, host: &str) -> bool {
     let mut others = other_names(certificate).iter();
     others.any(|name| match (name, &ip) {
         (GeneralName::IPAddress(own), Some(ip)) => **own == **ip,
-        (GeneralName::DNSName(name), None) => is_called(host, name),
+        (GeneralName::DNSName(name), None) => is_same_host_name(host, name),
         _ => false,
     })
 }
@@ -165,16 +166,19 @@ pub fn is_of_host(certificate: &X509Certificate<'_>, host: &str) -> bool {
         return names_host(certificate, host);
     }
     let mut common = certificate.subject().iter_common_name();
-    common.any(|name| name.as_str().is_ok_and(|name| is_called(host, name)))
+    common.any(|name| {
+        name.as_str()
+            .is_ok_and(|name| is_same_host_name(host, name))
+    })
 }
 
 /// Whether two certificates have the same subject.
-pub fn is_same_subject(one: &X509Certificate<'_>, other: &X509Certificate<'_>) -> bool {
-    Folded::of(one.subject()) == Folded::of(other.subject())
+pub fn is_same_subject(first: &X509Certificate<'_>, other: &X509Certificate<'_>) -> bool {
+    Folded::of(first.subject()) == Folded::of(other.subject())
 }
 
-/// Whether `one` has every `subjectAltName` entry of `before`.
-pub fn has_other_names_of(one: &X509Certificate<'_>, before: &X509Certificate<'_>) -> bool {
+/// Whether `first` has every `subjectAltName` entry of `before`.
+pub fn has_other_names_of(first: &X509Certificate<'_>, before: &X509Certificate<'_>) -> bool {
     let others = |certificate: &X509Certificate<'_>| -> Vec<String> {
         let names = certificate.subject_alternative_name().ok().flatten();
         let names = names.iter().flat_map(|names| &names.value.general_names);
@@ -182,7 +186,7 @@ pub fn has_other_names_of(one: &X509Certificate<'_>, before: &X509Certificate<'_
             .map(|name| format!("{name:?}").to_lowercase())
             .collect()
     };
-    let own = others(one);
+    let own = others(first);
     others(before).iter().all(|name| own.contains(name))
 }
 

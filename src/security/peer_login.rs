@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_has_the_key_is_believed() {
+    fn a_login_requires_the_key() {
         let (ours, theirs) = ([1; NONCE_BYTES], [2; NONCE_BYTES]);
         let me = NodeId(3);
         let (answered, awaited) = answer(b"key", &hello(me, &ours), &theirs).unwrap();

@@ -230,8 +230,8 @@ mod tests {
     }
 
     #[test]
-    fn rules_that_make_everybody_one_user_or_nobody_are_doubted() {
-        for (rules, told) in [
+    fn rules_that_map_all_names_to_one_user_or_to_none_cause_a_warning() {
+        for (rules, expected) in [
             ("DEFAULT", ""),
             ("RULE:^CN=(.*?),.*$/$1/L,DEFAULT", ""),
             ("RULE:^CN=(.*?),.*$/$0/", ""),
@@ -247,13 +247,20 @@ mod tests {
             ("", "no rules are defined"),
         ] {
             let doubts = doubts(rules);
-            assert_eq!(doubts.len(), usize::from(!told.is_empty()), "{doubts:?}");
-            assert!(doubts.iter().all(|line| line.contains(told)), "{doubts:?}");
+            assert_eq!(
+                doubts.len(),
+                usize::from(!expected.is_empty()),
+                "{doubts:?}"
+            );
+            assert!(
+                doubts.iter().all(|line| line.contains(expected)),
+                "{doubts:?}"
+            );
         }
     }
 
     #[test]
-    fn a_rule_that_tries_too_much_names_nobody() {
+    fn a_rule_that_exceeds_the_backtracking_limit_matches_no_name() {
         let mapping = PrincipalMapping::parse(r"RULE:(?:(a+)\1?)+b/x/,DEFAULT").unwrap();
         assert_eq!(mapping.apply(&"a".repeat(200)), None);
     }

@@ -275,7 +275,7 @@ mod tests {
             let (shared, limit) = quotas.of_client(key, "u", "c").unwrap();
             assert_eq!(limit, at as f64);
             // A default quota applies to each client separately.
-            let names = |one: Option<&str>, name| one.map(|_| EntityName::of(name));
+            let names = |entity_name: Option<&str>, name| entity_name.map(|_| EntityName::of(name));
             assert_eq!(shared.user, names(user, "u"));
             assert_eq!(shared.client_id, names(client, "c"));
         }
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn who_goes_beyond_rests_until_the_rate_is_the_limit() {
+    fn an_exceeded_quota_throttles_until_the_rate_is_at_the_limit() {
         let mut meter = Meter::default();
         let windows = Windows::default();
         let mut record = |at, used| meter.record(windows, at, used, 100.0);

@@ -38,7 +38,7 @@ impl Mechanism {
     /// Looks up a mechanism that the cluster's nodes use.
     pub fn of_servers(name: &str) -> Option<Self> {
         let both = [Self::ServerKey, Self::Server];
-        both.into_iter().find(|one| one.name() == name)
+        both.into_iter().find(|variant| variant.name() == name)
     }
 
     /// Looks up a mechanism that clients may use.
@@ -146,10 +146,10 @@ impl Step {
         }
     }
 
-    fn done(answer: Vec<u8>, is: impl Into<Identity>) -> Self {
+    fn done(answer: Vec<u8>, identity: impl Into<Identity>) -> Self {
         Self {
             answer,
-            is: Some(is.into()),
+            is: Some(identity.into()),
             doubled_nonce: false,
         }
     }
@@ -346,7 +346,7 @@ fn scram(
     accounts: &dyn Accounts,
     random: &peer_login::Nonce,
 ) -> Result<(String, Identity, AwaitedProof), Refusal> {
-    let (is, credential) = if first.is_token {
+    let (identity, credential) = if first.is_token {
         let token = accounts.token(&first.user);
         let token = token.ok_or(Refusal::quiet("unknown delegation token id"))?;
         if token.is_expired(accounts.now_ms()) {
@@ -355,17 +355,17 @@ fn scram(
             ));
         }
         let owner = token.owner.user();
-        let is = Identity {
+        let identity = Identity {
             principal: owner.ok_or(Refusal::quiet(
                 "the delegation token's owner is not a User principal",
             ))?,
             ends_ms: Some(token.expires_ms),
             by_token: true,
         };
-        (is, token.credential(mechanism))
+        (identity, token.credential(mechanism))
     } else {
-        let is = Principal::user(&first.user).into();
-        (is, accounts.scram(mechanism, &first.user))
+        let identity = Principal::user(&first.user).into();
+        (identity, accounts.scram(mechanism, &first.user))
     };
     let credential = credential.ok_or(Refusal::quiet("unknown user"))?;
     check_acts_for(&first.acts_for, &first.user)?;
@@ -376,7 +376,7 @@ fn scram(
     }
     let nonce: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
     let (answer, awaited) = first.answer(mechanism, credential, &nonce);
-    Ok((answer, is, awaited))
+    Ok((answer, identity, awaited))
 }
 
 #[cfg(test)]
@@ -483,18 +483,18 @@ mod tests {
         ];
         for (token, expected) in table {
             let mut login = Login::new(Mechanism::Plain);
-            let told = login.step(token.as_bytes(), &accounts(), &[0; 32]);
+            let result = login.step(token.as_bytes(), &accounts(), &[0; 32]);
             let named = match token.split('\0').collect::<Vec<_>>()[..] {
                 [_, user, _] => Some(user),
                 _ => None,
             };
             assert_eq!(login.claimed.as_deref(), named, "{token:?}");
-            let told = match told {
+            let result = match result {
                 Ok(step) => Ok(step.is.unwrap().principal.to_string()),
                 Err(refusal) => Err(refusal.told.unwrap()),
             };
             assert_eq!(
-                told.as_deref().map_err(String::as_str),
+                result.as_deref().map_err(String::as_str),
                 expected,
                 "{token:?}"
             );
@@ -504,13 +504,13 @@ mod tests {
     }
 
     #[test]
-    fn who_brings_no_good_token_hears_it_twice() {
+    fn an_invalid_token_gets_an_error_challenge_and_then_fails() {
         let open = |token: &str| format!("n,,\x01auth=Bearer {token}\x01\x01").into_bytes();
         let mut login = Login::new(Mechanism::OauthBearer);
         let step = login.step(&open("of-a"), &accounts(), &[0; 32]).unwrap();
-        let is = step.is.unwrap();
+        let identity = step.is.unwrap();
         assert_eq!(
-            (is.principal.to_string(), is.ends_ms),
+            (identity.principal.to_string(), identity.ends_ms),
             ("User:a".into(), Some(5))
         );
         let mut login = Login::new(Mechanism::OauthBearer);
@@ -527,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_unknown_is_told_nothing() {
+    fn an_unknown_user_gets_no_details() {
         let mut login = Login::new(Mechanism::Scram(ScramMechanism::Sha256));
         let refusal = login
             .step(b"n,,n=a,r=x", &accounts(), &[0; 32])

@@ -39,7 +39,7 @@ impl ScramMechanism {
     }
 
     pub fn from_code(code: i8) -> Option<Self> {
-        Self::ALL.into_iter().find(|one| one.code() == code)
+        Self::ALL.into_iter().find(|variant| variant.code() == code)
     }
 
     pub fn name(self) -> &'static str {
@@ -50,7 +50,7 @@ impl ScramMechanism {
     }
 
     pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|one| one.name() == name)
+        Self::ALL.into_iter().find(|variant| variant.name() == name)
     }
 
     pub fn hash(self, data: &[u8]) -> digest::Digest {
@@ -172,7 +172,7 @@ pub(crate) fn saslname(text: &str) -> Option<String> {
 pub fn foreign_name(message: &[u8]) -> Option<String> {
     let message = std::str::from_utf8(message).ok()?;
     let mut attributes = message.strip_prefix("n,")?.split(',');
-    let name = attributes.find_map(|one| attribute(one, "n"))?;
+    let name = attributes.find_map(|field| attribute(field, "n"))?;
     (!name.is_ascii()).then(|| name.to_owned())
 }
 

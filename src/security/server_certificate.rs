@@ -63,13 +63,13 @@ impl KnownServer {
     fn has(&self, shown: &Shown<'_>) -> bool {
         let is_node = self.node == shown.node;
         match self.subject.as_deref() {
-            Some("") => is_node && shown.subject.is_empty() && self.is_spelt_out_in(shown),
+            Some("") => is_node && shown.subject.is_empty() && self.is_named_exactly_in(shown),
             Some(subject) => subject == shown.subject && self.is_named_in(shown),
             None => is_node && !self.votes && self.is_named_in(shown),
         }
     }
 
-    fn is_spelt_out_in(&self, shown: &Shown<'_>) -> bool {
+    fn is_named_exactly_in(&self, shown: &Shown<'_>) -> bool {
         let mut hosts = self.hosts.iter();
         hosts.any(|host| names::spells_out(shown.certificate, host))
     }
@@ -126,7 +126,8 @@ pub fn check(
         _ => {
             // Voters are already configured, and need not be listed again.
             let mut voters = servers.iter().filter(|server| server.votes);
-            let is_voters = voters.any(|voter| voter.is_spelt_out_in(shown) || voter.has(shown));
+            let is_voters =
+                voters.any(|voter| voter.is_named_exactly_in(shown) || voter.has(shown));
             (listed.is_empty() || is_voters, NoServer::NotListed)
         }
     };
@@ -318,14 +319,14 @@ mod tests {
     }
 
     #[test]
-    fn who_is_refused_hears_what_would_let_it_in() {
+    fn a_refusal_names_the_missing_permission() {
         let der = signed("alice", &["alice.example"], None);
         let shown = Shown {
             certificate: &certificate::parse(&der).unwrap(),
             subject: "CN=alice",
             node: NodeId(4),
         };
-        let told = |right, user, reason| {
+        let rendered = |right, user, reason| {
             let refused = Refused {
                 shown,
                 user,
@@ -364,14 +365,14 @@ mod tests {
                 [false, false],
             ),
         ] {
-            let told = told(right, user, reason);
+            let rendered = rendered(right, user, reason);
             assert_eq!(
-                [by_acl, by_list].map(|way| told.contains(way)),
+                [by_acl, by_list].map(|way| rendered.contains(way)),
                 has,
-                "{told}"
+                "{rendered}"
             );
             let begins = "the certificate of node 4 (CN=alice; hosts: alice.example) ";
-            assert!(told.starts_with(begins), "{told}");
+            assert!(rendered.starts_with(begins), "{rendered}");
         }
     }
 }

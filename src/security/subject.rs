@@ -184,10 +184,10 @@ pub fn is_well_spelt(name: &str) -> Option<bool> {
     let kinds: Vec<&str> = kinds.collect::<Option<_>>()?;
     let is_keyword = |kind: &str| KEYWORDS.iter().any(|(_, keyword)| *keyword == kind);
     let is_number = |kind: &str| kind.chars().all(|c| c.is_ascii_digit() || c == '.');
-    let is_meant = kinds
+    let is_intended = kinds
         .iter()
         .any(|kind| is_keyword(&kind.trim().to_ascii_uppercase()));
-    is_meant.then(|| kinds.iter().all(|kind| is_keyword(kind) || is_number(kind)))
+    is_intended.then(|| kinds.iter().all(|kind| is_keyword(kind) || is_number(kind)))
 }
 
 /// Returns each part with the `,` or `+` that follows it.
@@ -311,7 +311,7 @@ mod tests {
 
         /// No value can be mistaken for a separate part, and no two subjects have the same name.
         #[test]
-        fn a_name_tells_its_parts(values in prop::collection::vec(r#"([,=+<>#;"\\ OU]|[^\x00]){0,6}"#, 1..4)) {
+        fn a_name_is_split_into_its_parts(values in prop::collection::vec(r#"([,=+<>#;"\\ OU]|[^\x00]){0,6}"#, 1..4)) {
             let name = name(&subject(&values)).unwrap();
             let told = parts(&name).into_iter().rev().map(|(part, _)| {
                 unescaped(part.strip_prefix("OU=").unwrap())

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_no_quota_pays_nothing() {
+    fn a_client_without_a_quota_is_not_charged() {
         let mut buckets = Buckets::default();
         let quotas = Quotas::default();
         let charged = buckets.charge(&quotas, &payer("a", true), Tick(0), usize::MAX);

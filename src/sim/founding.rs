@@ -53,7 +53,10 @@ impl World {
     /// If the first node stopped before its first proposal reached any disk, no cluster ever existed, and its epoch may be reused.
     pub(crate) fn forget_false_start(&mut self, node: NodeId) {
         let is_grown = matches!(self.plan.beginning, InitialCluster::Grown { .. });
-        let mut running = self.servers.values().filter_map(|one| one.running.as_ref());
+        let mut running = self
+            .servers
+            .values()
+            .filter_map(|server| server.running.as_ref());
         let is_first = is_grown && node == NodeId(1) && self.history.is_false_start_of(node);
         if is_first && running.all(|one| one.peer.is_new()) {
             self.history = History::default();
@@ -71,7 +74,7 @@ impl World {
     }
 
     /// With `InitialCluster::Given`, nodes reject a voter whose disk has changed, as the previous release did. An operator then restores its vote.
-    pub(crate) fn keeps_out(&self, peer: &Peer, hello: &Hello) -> Option<String> {
+    pub(crate) fn is_blocked_on_port(&self, peer: &Peer, hello: &Hello) -> Option<String> {
         let recorded = peer.voters().get(hello.node)?.directory?;
         let is_kept_out =
             self.plan.beginning == InitialCluster::Given && recorded != hello.directory;

@@ -265,7 +265,9 @@ impl History {
     /// Whether nothing has been delivered, and only this node has led.
     pub(crate) fn is_false_start_of(&self, node: NodeId) -> bool {
         let mut leaders = self.established.values();
-        self.order.is_empty() && !self.established.is_empty() && leaders.all(|one| *one == node)
+        self.order.is_empty()
+            && !self.established.is_empty()
+            && leaders.all(|leader| *leader == node)
     }
 
     fn set_delivered(&mut self, node: NodeId, delivered: usize) {

@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn who_never_heard_of_the_end_hears_of_it_when_the_next_link_is_refused() {
+    fn a_missed_disconnect_is_detected_when_the_next_link_is_refused() {
         let (mut network, mut chance) = connected();
         network.crash(A, Notice::Never, 0, &mut chance);
         assert_eq!(drain(&mut network), []);
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn who_crashes_hears_nothing_and_is_missed() {
+    fn a_crashed_node_receives_nothing_and_its_peers_notice() {
         let (mut network, mut chance) = connected();
         network.send(B, A, 1, 0, &mut chance);
         network.crash(A, Notice::After(5_000_000), 0, &mut chance);

@@ -152,6 +152,6 @@ impl World {
         let admitted = peer.admit(&hello);
         let admitted = admitted.and_then(|()| is_of_same_founding(&hello, &self.hello(node)));
         let refusal = admitted.err().map(|refusal| refusal.to_string());
-        refusal.or_else(|| self.keeps_out(peer, &hello))
+        refusal.or_else(|| self.is_blocked_on_port(peer, &hello))
     }
 }

@@ -89,7 +89,8 @@ fn for_change(change: &Change) -> Vec<Permission> {
 fn with_references(own: fn(String) -> Permission, submission: &Submission) -> Vec<Permission> {
     let context = names::context_of(&submission.subject);
     let references = submission.body.references.iter();
-    let references = references.map(|one| Permission::Read(names::qualify(context, &one.subject)));
+    let references =
+        references.map(|reference| Permission::Read(names::qualify(context, &reference.subject)));
     std::iter::once(own(submission.subject.clone()))
         .chain(references)
         .collect()

@@ -34,13 +34,13 @@ pub(crate) fn predecessors<'a>(
     candidate: &Candidate,
 ) -> Vec<&'a Arc<Version>> {
     let group = config.compatibility_group.as_deref();
-    let in_group = |one: &Version| {
-        group.is_none_or(|key| one.content.property(key) == candidate.content.property(key))
+    let in_group = |version: &Version| {
+        group.is_none_or(|key| version.content.property(key) == candidate.content.property(key))
     };
     let live = state
         .versions_of(subject)
         .rev()
-        .filter(|one| !one.deleted && in_group(one));
+        .filter(|schema_version| !schema_version.deleted && in_group(schema_version));
     live.take(if config.level().is_transitive() {
         usize::MAX
     } else {
@@ -75,11 +75,11 @@ impl Verdict {
                     explanation: format!("The stored version cannot be parsed ({error}). Delete that version, or set the compatibility level to NONE."),
                 }),
             }
-            problems.extend(found.into_iter().map(|one| Problem {
+            problems.extend(found.into_iter().map(|problem| Problem {
                 version: old.version,
-                kind: one.kind,
-                path: one.path,
-                explanation: one.explanation,
+                kind: problem.kind,
+                path: problem.path,
+                explanation: problem.explanation,
             }));
             if problems.len() >= MAX_PROBLEMS {
                 problems.truncate(MAX_PROBLEMS);

@@ -153,7 +153,7 @@ impl Content {
         const OVERHEAD: usize = 512;
         let references = self.references.iter();
         let references: usize = references
-            .map(|one| one.name.len() + one.subject.len() + OVERHEAD / 2)
+            .map(|reference| reference.name.len() + reference.subject.len() + OVERHEAD / 2)
             .sum();
         OVERHEAD
             + self.text.len()

@@ -138,7 +138,9 @@ fn require_unreferenced(
 ) -> Result<(), Error> {
     for version in versions {
         let mut referrers = state.referrers(version).into_iter();
-        if referrers.any(|one| (permanent || !one.deleted) && !versions.contains(&one)) {
+        if referrers
+            .any(|referrer| (permanent || !referrer.deleted) && !versions.contains(&referrer))
+        {
             let (subject, number) = (&version.subject, version.version);
             return Err(Error::new(
                 42206,
@@ -157,7 +159,7 @@ fn purge(state: &State, cache: &SchemaCache, versions: &[&Arc<Version>]) -> Vec<
     let tombstones = versions
         .iter()
         .rev()
-        .flat_map(|one| state.tombstones(&Key::schema(&one.subject, one.version)));
+        .flat_map(|version| state.tombstones(&Key::schema(&version.subject, version.version)));
     retired.into_iter().chain(tombstones).collect()
 }
 
@@ -221,10 +223,12 @@ fn delete_subject(
 ) -> Result<Decision, Error> {
     let last = state.version(subject, None, true)?.version;
     require_writable(state, subject)?;
-    let has_live = state.versions_of(subject).any(|one| !one.deleted);
+    let has_live = state
+        .versions_of(subject)
+        .any(|schema_version| !schema_version.deleted);
     let versions: Vec<_> = state
         .versions_of(subject)
-        .filter(|one| permanent || !one.deleted)
+        .filter(|schema_version| permanent || !schema_version.deleted)
         .collect();
     let mut records = match (permanent, has_live) {
         (true, true) => {
@@ -252,7 +256,7 @@ fn delete_subject(
     if permanent {
         records.extend(purge_settings(state, subject));
     }
-    let numbers: Vec<i32> = versions.iter().map(|one| one.version).collect();
+    let numbers: Vec<i32> = versions.iter().map(|version| version.version).collect();
     Ok(Decision::new(records, json(&numbers)))
 }
 
@@ -291,8 +295,8 @@ fn set_mode(
     if mode == Mode::Import && !force && state.mode(scope) != Mode::Import {
         let versions: Vec<_> = state.in_scope(scope).collect();
         let has_live = match scope == names::GLOBAL_SCOPE {
-            true => state.all().any(|one| !one.deleted),
-            false => versions.iter().any(|one| !one.deleted),
+            true => state.all().any(|schema_version| !schema_version.deleted),
+            false => versions.iter().any(|version| !version.deleted),
         };
         if has_live {
             return Err(Error::not_permitted(

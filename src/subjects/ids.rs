@@ -177,12 +177,15 @@ pub(crate) fn retire(
     cache: &SchemaCache,
     versions: &[&Arc<Version>],
 ) -> Vec<Record> {
-    let by_id: BTreeMap<i32, &Arc<Version>> = versions.iter().map(|one| (one.id, *one)).collect();
+    let by_id: BTreeMap<i32, &Arc<Version>> = versions
+        .iter()
+        .map(|schema_version| (schema_version.id, *schema_version))
+        .collect();
     let mut records = Vec::new();
     records.extend(
         versions
             .first()
-            .map(|one| state.ids.highest_id_record(one.context())),
+            .map(|schema_version| state.ids.highest_id_record(schema_version.context())),
     );
     for (id, version) in by_id {
         let subject = retired_subject(version.context(), id);

@@ -110,7 +110,10 @@ impl SchemaCache {
             ..
         } = Resolved::of(state, version.context(), &content.references)?;
         contents.push(Arc::clone(content));
-        let key: Vec<usize> = contents.iter().map(|one| Arc::as_ptr(one).addr()).collect();
+        let key: Vec<usize> = contents
+            .iter()
+            .map(|schema_version| Arc::as_ptr(schema_version).addr())
+            .collect();
         let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((schema, _)) = lock().recent.get(&key) {
             return Ok(Arc::clone(schema));
@@ -134,8 +137,11 @@ impl SchemaCache {
             cache.older = std::mem::take(&mut cache.recent);
             cache.recent_bytes = 0;
         }
-        cache.recent_bytes +=
-            pattern_bytes + contents.iter().map(|one| one.size_bytes()).sum::<usize>();
+        cache.recent_bytes += pattern_bytes
+            + contents
+                .iter()
+                .map(|schema_version| schema_version.size_bytes())
+                .sum::<usize>();
         cache.recent.insert(key, (Arc::clone(&schema), contents));
         Ok(schema)
     }

@@ -45,8 +45,10 @@ pub fn answer(
         Target::Subjects { prefix } => Ok(reader.subjects(prefix)),
         Target::Versions { subject } => {
             state.version(subject, None, options.deleted)?;
-            let listed = state.versions_of(subject).filter(|one| reader.lists(one));
-            Ok(reader.page(listed.map(|one| one.version)))
+            let listed = state
+                .versions_of(subject)
+                .filter(|schema_version| reader.lists(schema_version));
+            Ok(reader.page(listed.map(|schema_version| schema_version.version)))
         }
         Target::Version {
             subject,
@@ -61,14 +63,14 @@ pub fn answer(
             properties,
         } => {
             state.version(subject, None, options.deleted)?;
-            let matches = |one: &Version| {
-                properties
-                    .iter()
-                    .all(|(key, value)| one.content.property(key) == Some(value.as_str()))
+            let matches = |schema_version: &Version| {
+                properties.iter().all(|(key, value)| {
+                    schema_version.content.property(key) == Some(value.as_str())
+                })
             };
             let found = state
                 .versions_of(subject)
-                .rfind(|one| reader.lists(one) && matches(one));
+                .rfind(|schema_version| reader.lists(schema_version) && matches(schema_version));
             Ok(json(
                 &reader.formatted(found.ok_or_else(Error::schema_not_found)?)?,
             ))
@@ -91,17 +93,18 @@ pub fn answer(
             prefix,
             latest_only,
         } => {
-            let is_latest = |one: &Version| {
+            let is_latest = |schema_version: &Version| {
                 state
-                    .version(&one.subject, None, options.deleted)
-                    .is_ok_and(|latest| latest.version == one.version)
+                    .version(&schema_version.subject, None, options.deleted)
+                    .is_ok_and(|latest| latest.version == schema_version.version)
             };
-            let listed = state
-                .all()
-                .filter(|one| names::has_prefix(&one.subject, prefix) && reader.lists(one));
-            let listed =
-                listed.filter(|one| (!latest_only || is_latest(one)) && is_visible(&one.subject));
-            Ok(reader.page(listed.map(|one| SchemaResponse::of(one))))
+            let listed = state.all().filter(|schema_version| {
+                names::has_prefix(&schema_version.subject, prefix) && reader.lists(schema_version)
+            });
+            let listed = listed.filter(|schema_version| {
+                (!latest_only || is_latest(schema_version)) && is_visible(&schema_version.subject)
+            });
+            Ok(reader.page(listed.map(|schema_version| SchemaResponse::of(schema_version))))
         }
         Target::ById { id, scope, part } => reader.by_id(*id, scope, *part),
         Target::ByGuid { guid, lists_ids } => reader.by_guid(*guid, *lists_ids),
@@ -136,10 +139,12 @@ pub fn answer(
             Ok(json!({ "mode": mode }).to_string())
         }
         Target::Contexts => {
-            let used = state
-                .all()
-                .filter(|one| one.context() != DEFAULT_CONTEXT && is_visible(&one.subject));
-            let mut contexts: BTreeSet<&str> = used.map(|one| one.context()).collect();
+            let used = state.all().filter(|schema_version| {
+                schema_version.context() != DEFAULT_CONTEXT && is_visible(&schema_version.subject)
+            });
+            let mut contexts: BTreeSet<&str> = used
+                .map(|schema_version| schema_version.context())
+                .collect();
             let named = state
                 .contexts
                 .iter()
@@ -183,8 +188,8 @@ impl<'a> Reader<'a> {
         let listed = self
             .state
             .all()
-            .filter(|one| names::has_prefix(&one.subject, prefix) && self.lists(one));
-        let mut subjects: Vec<&str> = listed.map(|one| &*one.subject).collect();
+            .filter(|version| names::has_prefix(&version.subject, prefix) && self.lists(version));
+        let mut subjects: Vec<&str> = listed.map(|version| &*version.subject).collect();
         subjects.dedup();
         let is_live = |subject: &str| self.state.version(subject, None, false).is_ok();
         subjects.retain(|subject| {
@@ -233,11 +238,12 @@ impl<'a> Reader<'a> {
             VersionPart::Text => self.formatted(version)?.schema.to_string(),
             VersionPart::Referrers => {
                 let referrers = self.state.referrers(version).into_iter();
-                let listed =
-                    referrers.filter(|one| self.lists(one) && (self.is_visible)(&one.subject));
+                let listed = referrers.filter(|referrer| {
+                    self.lists(referrer) && (self.is_visible)(&referrer.subject)
+                });
                 self.page(
                     listed
-                        .map(|one| one.id)
+                        .map(|schema_version| schema_version.id)
                         .collect::<BTreeSet<i32>>()
                         .into_iter(),
                 )
@@ -293,7 +299,7 @@ impl<'a> Reader<'a> {
         if versions.is_empty() {
             return Err(Error::schema_not_found());
         }
-        versions.retain(|one| (self.is_visible)(&one.subject));
+        versions.retain(|version| (self.is_visible)(&version.subject));
         match versions.is_empty() {
             true => Err(Error::new(
                 Error::FORBIDDEN,
@@ -305,27 +311,32 @@ impl<'a> Reader<'a> {
 
     fn by_id(&self, id: i32, scope: &str, part: IdPart) -> Result<String, Error> {
         let (mut context, name) = names::split(scope);
-        if context == DEFAULT_CONTEXT && !self.state.with_id(id).any(|one| *one.subject == *scope) {
+        if context == DEFAULT_CONTEXT
+            && !self
+                .state
+                .with_id(id)
+                .any(|schema_version| *schema_version.subject == *scope)
+        {
             // Find the context in which this subject has the id, because a consumer need not know its subject's context. The same id in the default
             // context may be an unrelated schema.
             context = self
                 .state
                 .with_id(id)
-                .find(|one| names::split(&one.subject).1 == name)
-                .map_or(DEFAULT_CONTEXT, |one| one.context());
+                .find(|schema_version| names::split(&schema_version.subject).1 == name)
+                .map_or(DEFAULT_CONTEXT, |schema_version| schema_version.context());
         }
         let versions: Vec<_> = self
             .state
             .with_id(id)
-            .filter(|one| one.context() == context)
+            .filter(|schema_version| schema_version.context() == context)
             .collect();
         let versions = self.readable(versions)?;
         let preferred = versions
             .iter()
             .copied()
-            .min_by_key(|one| (names::split(&one.subject).1 != name, one.deleted));
+            .min_by_key(|version| (names::split(&version.subject).1 != name, version.deleted));
         let preferred = preferred.ok_or_else(Error::schema_not_found)?;
-        let listed = versions.iter().filter(|one| self.lists(one));
+        let listed = versions.iter().filter(|version| self.lists(version));
         Ok(match part {
             IdPart::Whole { with_max_id } => json(&SchemaResponse {
                 id: None,
@@ -335,12 +346,12 @@ impl<'a> Reader<'a> {
             IdPart::Text => self.formatted(preferred)?.schema.to_string(),
             IdPart::Subjects => self.page(
                 listed
-                    .map(|one| &*one.subject)
+                    .map(|schema_version| &*schema_version.subject)
                     .collect::<BTreeSet<&str>>()
                     .into_iter(),
             ),
             IdPart::Versions => self.page(
-                listed.map(|one| json!({ "subject": &*one.subject, "version": one.version })),
+                listed.map(|schema_version| json!({ "subject": &*schema_version.subject, "version": schema_version.version })),
             ),
         })
     }
@@ -349,14 +360,16 @@ impl<'a> Reader<'a> {
         let guid = guid.ok_or_else(Error::schema_not_found)?;
         let versions = self.readable(self.state.with_guid(guid).collect())?;
         if lists_ids {
-            let ids: BTreeSet<(&str, i32)> =
-                versions.iter().map(|one| (one.context(), one.id)).collect();
+            let ids: BTreeSet<(&str, i32)> = versions
+                .iter()
+                .map(|version| (version.context(), version.id))
+                .collect();
             return Ok(self.page(
                 ids.into_iter()
                     .map(|(context, id)| json!({ "context": context, "id": id })),
             ));
         }
-        let preferred = versions.into_iter().min_by_key(|one| one.deleted);
+        let preferred = versions.into_iter().min_by_key(|version| version.deleted);
         let response = self.formatted(preferred.ok_or_else(Error::schema_not_found)?)?;
         Ok(json(&SchemaResponse {
             subject: None,

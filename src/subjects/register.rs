@@ -134,11 +134,11 @@ impl Candidate {
             state
                 .versions_of(subject)
                 .rev()
-                .filter(move |one| with_deleted || !one.deleted)
+                .filter(move |schema_version| with_deleted || !schema_version.deleted)
         };
         if let Some(exact) = versions()
-            .filter(|one| *one.content == *wanted)
-            .min_by_key(|one| one.deleted)
+            .filter(|version| *version.content == *wanted)
+            .min_by_key(|version| version.deleted)
         {
             // Confluent's registry includes `deleted` only if its index of schema texts maps this schema to a different id.
             let is_indexed = known_id(state, exact.context(), wanted) == Some(exact.id);
@@ -149,12 +149,12 @@ impl Candidate {
             });
         }
         // Another registry may have stored the same schema with different formatting.
-        let equivalent = versions().find(|one| {
-            let stored = &one.content;
+        let equivalent = versions().find(|version| {
+            let stored = &version.content;
             (stored.format, &stored.references, &stored.metadata)
                 == (wanted.format, &wanted.references, &wanted.metadata)
                 && cache
-                    .get(state, one)
+                    .get(state, version)
                     .is_ok_and(|schema| print(&schema, self.normalize) == *wanted.text)
         })?;
         Some(SchemaResponse::of(equivalent))
@@ -173,8 +173,8 @@ fn print(schema: &Schema, normalize: bool) -> String {
 fn known_id(state: &State, context: &str, content: &Content) -> Option<i32> {
     let same = state
         .with_guid(content.guid)
-        .filter(|one| one.context() == context && *one.content == *content);
-    same.map(|one| one.id).max()
+        .filter(|version| version.context() == context && *version.content == *content);
+    same.map(|version| version.id).max()
 }
 
 /// The id and version that the caller asks for. Clients send 0 or -1 for "any".
@@ -292,18 +292,18 @@ fn require_importable(
     id: i32,
     content: &Content,
 ) -> Result<(), Error> {
-    let is_same = |one: &Version| {
-        let stored = &one.content;
+    let is_same = |version: &Version| {
+        let stored = &version.content;
         **stored == *content
             || (stored.format, &stored.references, &stored.metadata)
                 == (content.format, &content.references, &content.metadata)
                 && cache
-                    .get(state, one)
+                    .get(state, version)
                     .is_ok_and(|schema| schema.canonical() == *content.text)
     };
     let cause = if state
         .with_id(id)
-        .any(|one| one.context() == context && !is_same(one))
+        .any(|schema_version| schema_version.context() == context && !is_same(schema_version))
     {
         "the id belongs to another schema."
     } else if state.ids.was_other_schema(context, id, content) {
@@ -329,7 +329,7 @@ fn choose_id_and_version(
     let last = state
         .versions_of(subject)
         .next_back()
-        .map_or(0, |one| one.version);
+        .map_or(0, |schema_version| schema_version.version);
     let next = last.checked_add(1).ok_or_else(|| {
         Error::not_permitted(format!(
             "Subject {subject} has reached the highest version number."

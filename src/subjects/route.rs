@@ -68,27 +68,27 @@ pub fn route(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Reque
         ["mode"] => http.mode(http.qualify("")),
         ["mode", scope] => http.mode(http.qualify(scope)),
         ["contexts"] => http.get(Target::Contexts),
-        ["contexts", context] => http.only(
+        ["contexts", context] => http.require_method(
             "DELETE",
             Request::Write(Change::DeleteContext {
                 context: context_name(context),
             }),
         ),
         ["associations", "resources" | "subjects", _, ..] => {
-            http.only("GET", Request::Constant("[]"))
+            http.require_method("GET", Request::Constant("[]"))
         }
-        ["v1", "metadata", "id"] => http.only("GET", Request::ClusterId),
+        ["v1", "metadata", "id"] => http.require_method("GET", Request::ClusterId),
         ["v1", "metadata", "version"] => {
             let version = concat!(
                 r#"{"version":""#,
                 env!("CARGO_PKG_VERSION"),
                 r#"","commitId":"dohle"}"#
             );
-            http.only("GET", Request::Constant(version))
+            http.require_method("GET", Request::Constant(version))
         }
         ["registry", "owner"] => match http.method {
             "PUT" | "DELETE" => Ok(Request::Owner(Some(http.method == "PUT"))),
-            _ => http.only("GET", Request::Owner(None)),
+            _ => http.require_method("GET", Request::Owner(None)),
         },
         [] => Ok(Request::Constant("{}")),
         _ => Err(not_found()),
@@ -100,7 +100,7 @@ impl Http<'_> {
         let permanent = self.flag("permanent");
         match (self.method, rest) {
             ("POST", []) => Ok(self.read(Target::Lookup(self.submission(subject)?))),
-            (_, []) => self.only(
+            (_, []) => self.require_method(
                 "DELETE",
                 Request::Write(Change::DeleteSubject { subject, permanent }),
             ),
@@ -151,7 +151,8 @@ impl Http<'_> {
                 latest_only: self.flag("latestOnly"),
             },
             ["types"] => {
-                return self.only("GET", Request::Constant(r#"["JSON","PROTOBUF","AVRO"]"#));
+                return self
+                    .require_method("GET", Request::Constant(r#"["JSON","PROTOBUF","AVRO"]"#));
             }
             ["guids", guid] | ["guids", guid, "ids"] => Target::ByGuid {
                 guid: parse_guid(guid),
@@ -240,12 +241,12 @@ impl Http<'_> {
             .ok_or_else(|| Error::new(405, "HTTP 405 Method Not Allowed"))
     }
 
-    fn only(&self, method: &str, request: Request) -> Result<Request, Error> {
+    fn require_method(&self, method: &str, request: Request) -> Result<Request, Error> {
         self.require(method).map(|()| request)
     }
 
     fn get(&self, target: Target) -> Result<Request, Error> {
-        self.only("GET", self.read(target))
+        self.require_method("GET", self.read(target))
     }
 
     fn read(&self, target: Target) -> Request {

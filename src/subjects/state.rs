@@ -99,11 +99,11 @@ impl State {
             "CLEAR_SUBJECT" => {
                 let cleared = self
                     .in_scope(&scope)
-                    .filter(|one| one.deleted && value.is_some());
+                    .filter(|version| version.deleted && value.is_some());
                 let cleared: Vec<_> = cleared.cloned().collect();
                 cleared
                     .iter()
-                    .for_each(|one| self.remove(&one.subject, one.version));
+                    .for_each(|version| self.remove(&version.subject, version.version));
                 return Some(());
             }
             "NOOP" => return Some(()),
@@ -131,7 +131,7 @@ impl State {
         let mut version = value.into_version(subject, version)?;
         if let Some(same) = self
             .with_guid(version.content.guid)
-            .find(|one| one.content == version.content)
+            .find(|schema_version| schema_version.content == version.content)
         {
             version.content = Arc::clone(&same.content);
         }
@@ -175,8 +175,10 @@ impl State {
             .version;
         let live = self
             .versions_of(subject)
-            .filter(|one| !one.deleted && one.version <= last);
-        let live: Vec<Version> = live.map(|one| (**one).clone()).collect();
+            .filter(|schema_version| !schema_version.deleted && schema_version.version <= last);
+        let live: Vec<Version> = live
+            .map(|schema_version| (**schema_version).clone())
+            .collect();
         for version in live {
             self.insert(Version {
                 deleted: true,
@@ -241,7 +243,7 @@ impl State {
         match names::is_context(scope) {
             true => Box::new(
                 self.all()
-                    .filter(move |one| one.context() == names::context_of(scope)),
+                    .filter(move |version| version.context() == names::context_of(scope)),
             ),
             false => Box::new(self.versions_of(scope)),
         }
@@ -251,7 +253,7 @@ impl State {
     pub(crate) fn with_id(&self, id: i32) -> impl Iterator<Item = &Arc<Version>> {
         let from = self.by_id.range::<_, (i32, Slot)>((id, first_slot())..);
         from.map(|(_, version)| version)
-            .take_while(move |one| one.id == id)
+            .take_while(move |schema_version| schema_version.id == id)
     }
 
     pub(crate) fn with_guid(&self, guid: [u8; 16]) -> impl Iterator<Item = &Arc<Version>> {
@@ -259,7 +261,7 @@ impl State {
             .by_guid
             .range::<_, ([u8; 16], Slot)>((guid, first_slot())..);
         from.map(|(_, version)| version)
-            .take_while(move |one| one.content.guid == guid)
+            .take_while(move |schema_version| schema_version.content.guid == guid)
     }
 
     /// The versions that a record's schema id can mean. A numeric id belongs to the default context.
@@ -267,7 +269,7 @@ impl State {
         match id {
             SchemaId::Id(id) => Box::new(
                 self.with_id(id)
-                    .filter(|one| one.context() == DEFAULT_CONTEXT),
+                    .filter(|version| version.context() == DEFAULT_CONTEXT),
             ),
             SchemaId::Guid(guid) => Box::new(self.with_guid(guid)),
         }
@@ -282,12 +284,12 @@ impl State {
                 .by_id
                 .range::<_, (i32, Slot)>((id, first)..=(id, last))
                 .map(|(_, version)| version)
-                .find(|one| !one.deleted),
+                .find(|schema_version| !schema_version.deleted),
             SchemaId::Guid(guid) => self
                 .by_guid
                 .range::<_, ([u8; 16], Slot)>((guid, first)..=(guid, last))
                 .map(|(_, version)| version)
-                .find(|one| !one.deleted),
+                .find(|schema_version| !schema_version.deleted),
         }
     }
 
@@ -309,7 +311,7 @@ impl State {
         version: Option<i32>,
         with_deleted: bool,
     ) -> Result<&Arc<Version>, Error> {
-        let counts = |one: &&Arc<Version>| with_deleted || !one.deleted;
+        let counts = |schema_version: &&Arc<Version>| with_deleted || !schema_version.deleted;
         let latest = self.versions_of(subject).rfind(counts);
         let latest = latest.ok_or_else(|| Error::subject_not_found(subject))?;
         let Some(number) = version else {
@@ -326,7 +328,7 @@ impl State {
         let own = |scope: &str| {
             self.configs
                 .get(scope)
-                .map(|one| (**one).clone())
+                .map(|entry| (**entry).clone())
                 .unwrap_or_default()
         };
         let inherited = own(&names::qualify(names::context_of(scope), "")).or(own(GLOBAL_SCOPE));
@@ -394,8 +396,8 @@ impl State {
     /// The number of subjects that are not deleted. The cost grows with the number of versions.
     pub fn subject_count(&self) -> usize {
         let mut previous = None;
-        let live = self.all().filter(|one| !one.deleted);
-        live.map(|one| &*one.subject)
+        let live = self.all().filter(|version| !version.deleted);
+        live.map(|version| &*version.subject)
             .filter(|name| previous.replace(*name) != Some(*name))
             .count()
     }
@@ -413,10 +415,10 @@ impl State {
 
 fn targets(version: &Version) -> impl Iterator<Item = Slot> {
     let references = version.content.references.iter();
-    references.map(move |one| {
+    references.map(move |reference| {
         (
-            Arc::from(names::qualify(version.context(), &one.subject)),
-            one.version,
+            Arc::from(names::qualify(version.context(), &reference.subject)),
+            reference.version,
         )
     })
 }

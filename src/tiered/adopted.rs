@@ -35,7 +35,7 @@ impl SharedPieces {
     /// Counts one use of a piece, and forgets the piece after its last use.
     fn claim(&self, segment: ObjectId, piece: &Piece) -> Arc<OnceCell<Bytes>> {
         let (key, mut pieces) = ((segment, piece.stored.start), self.0.lock());
-        let found = pieces.iter().position(|one| one.key == key);
+        let found = pieces.iter().position(|entry| entry.key == key);
         let found = found.and_then(|at| pieces.remove(at));
         let mut shared = found.unwrap_or_else(|| SharedPiece {
             key,
@@ -46,7 +46,7 @@ impl SharedPieces {
         let data = Arc::clone(&shared.data);
         shared.remaining_uses = shared.remaining_uses.saturating_sub(1);
         if shared.remaining_uses > 0 {
-            let mut bytes = shared.bytes + pieces.iter().map(|one| one.bytes).sum::<usize>();
+            let mut bytes = shared.bytes + pieces.iter().map(|entry| entry.bytes).sum::<usize>();
             while bytes > SHARED_PIECES_BYTES
                 && let Some(oldest) = pieces.pop_front()
             {
@@ -59,7 +59,7 @@ impl SharedPieces {
 
     /// Forgets the pieces of a damaged segment, so that a restored object is downloaded again.
     fn forget(&self, segment: ObjectId) {
-        self.0.lock().retain(|one| one.key.0 != segment);
+        self.0.lock().retain(|piece| piece.key.0 != segment);
     }
 }
 

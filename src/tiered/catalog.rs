@@ -67,7 +67,7 @@ impl Entries {
     }
 
     /// Evicts a quarter of the capacity at a time, because each eviction has to sort all entries.
-    fn make_room(&mut self, now: Tick) {
+    fn evict_if_full(&mut self, now: Tick) {
         if self.bytes <= CAPACITY_BYTES {
             return;
         }
@@ -93,7 +93,7 @@ impl Catalog {
             entry.used_at = now;
             return Arc::clone(&entry.cell);
         }
-        entries.make_room(now);
+        entries.evict_if_full(now);
         let (cell, bytes) = (Cell::default(), bytes.max(MIN_ENTRY_BYTES));
         entries.bytes += bytes;
         entries.by_id.insert(

@@ -52,14 +52,14 @@ impl ReadErrors {
     /// Forgets the error at an offset that has now been read.
     pub(crate) fn clear(&self, key: TierKey, offset: Offset) {
         let mut errors = self.0.lock();
-        if errors.get(&key).is_some_and(|one| one.offset == offset) {
+        if errors.get(&key).is_some_and(|error| error.offset == offset) {
             errors.remove(&key);
         }
     }
 
     fn recent(&self) -> BTreeMap<TierKey, ReadError> {
         let (mut errors, now) = (self.0.lock(), Instant::now());
-        errors.retain(|_, one| one.expires > now);
+        errors.retain(|_, error| error.expires > now);
         errors.clone()
     }
 }
@@ -187,7 +187,7 @@ impl TierMonitor for Monitor {
         let mut problems = BTreeMap::new();
         for (key, failed) in reader.errors.recent() {
             let found = read_problem(node, query, key, &failed);
-            problems.extend(found.map(|one| ((key, one.kind), one)));
+            problems.extend(found.map(|problem| ((key, problem.kind), problem)));
         }
         let (led, reason) = (
             self.statuses.selected(query),
@@ -198,7 +198,7 @@ impl TierMonitor for Monitor {
                 Some(reason) => Some(read_only_problem(node, key, Some(status), reason)),
                 None => leader_problem(node, key, status),
             };
-            problems.extend(found.map(|one| ((key, one.kind), one)));
+            problems.extend(found.map(|problem| ((key, problem.kind), problem)));
         }
         if let Some(reason) = reason.filter(|_| led.is_empty() && query.topics.is_none()) {
             let key = (TopicId::ZERO, PartitionId(0));

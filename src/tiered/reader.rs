@@ -50,7 +50,7 @@ enum Load {
 
 #[derive(Debug)]
 pub(crate) struct Reader {
-    this: Weak<Self>,
+    weak_self: Weak<Self>,
     runtime: Handle,
     pub(crate) store: Arc<Store>,
     pub(crate) catalog: Catalog,
@@ -63,7 +63,7 @@ pub(crate) struct Reader {
 impl Reader {
     pub(crate) fn new(store: Arc<Store>, log_dirs: Vec<Arc<LogDir>>, runtime: Handle) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
-            this: this.clone(),
+            weak_self: this.clone(),
             runtime,
             chunks: Arc::new(Chunks::new(Arc::clone(&store), log_dirs)),
             store,
@@ -116,7 +116,7 @@ impl Reader {
     /// fetch has skipped a gap.
     fn on_miss(&self, range: &RemoteRange, fetch_offset: Offset, offset: Offset) -> RemoteRead {
         let (key, mut loads) = ((range.key, fetch_offset), self.loads.lock());
-        match (loads.get(&key), self.this.upgrade()) {
+        match (loads.get(&key), self.weak_self.upgrade()) {
             (Some(Load::Running(_)), _) => RemoteRead::Loading,
             (Some(&Load::Failed(code, _)), _) => {
                 loads.remove(&key);
@@ -169,7 +169,7 @@ impl Reader {
 
     fn start_read_ahead(&self, range: &RemoteRange, place: &ChunkLocation, chunk: &CachedChunk) {
         let Some(reader) = self
-            .this
+            .weak_self
             .upgrade()
             .filter(|_| !chunk.was_read.swap(true, Ordering::Relaxed))
         else {
@@ -395,11 +395,11 @@ impl RemoteLog for Reader {
         self.start_read_ahead(range, &place, &chunk);
         let aborted = table
             .aborted_in(offset..slice.offsets.end)
-            .map(|one| AbortedTxn {
-                producer_id: one.producer_id,
-                first_offset: one.first_offset,
-                last_offset: one.last_offset,
-                last_stable_offset: one.last_stable_offset,
+            .map(|transaction| AbortedTxn {
+                producer_id: transaction.producer_id,
+                first_offset: transaction.first_offset,
+                last_offset: transaction.last_offset,
+                last_stable_offset: transaction.last_stable_offset,
             });
         let aborted = match request.isolation {
             Isolation::ReadCommitted => aborted.collect(),
@@ -460,7 +460,7 @@ impl RemoteLog for Reader {
         range: RemoteRange,
         timestamp: TimestampMs,
     ) -> BoxFuture<'static, Result<Option<TimestampOffset>, ErrorCode>> {
-        let reader = self.this.upgrade();
+        let reader = self.weak_self.upgrade();
         let search = self.runtime.spawn(async move {
             let reader = reader.ok_or(ErrorCode::KafkaStorageError)?;
             let found = reader.find(&range, timestamp).await;

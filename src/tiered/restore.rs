@@ -44,7 +44,7 @@ pub struct RestorePlan {
     /// The directory of the original cluster.
     pub cluster: String,
     /// False if only some topics are restored.
-    pub is_whole: bool,
+    pub is_full_restore: bool,
     pub metadata: LoadedMetadata,
     /// When the original cluster was last known to be running.
     pub last_heartbeat: Option<TimestampMs>,
@@ -91,7 +91,7 @@ impl RestorePlan {
                     None => "compacted topics",
                 };
                 let oldest = (time, Some(format!("{}-{index}", topic.name)));
-                match all.iter_mut().find(|one| one.data == data) {
+                match all.iter_mut().find(|candidate| candidate.data == data) {
                     Some(one) => {
                         one.partitions += 1;
                         one.newest = one.newest.max(time);
@@ -119,7 +119,7 @@ impl RestorePlan {
         for TopicPlan { topic, partitions } in &self.topics {
             for (index, plan) in partitions.iter().enumerate() {
                 let warnings = plan.warnings.iter();
-                notes.extend(warnings.map(|one| format!("{}-{index}: {one}", topic.name)));
+                notes.extend(warnings.map(|warning| format!("{}-{index}: {warning}", topic.name)));
             }
             let empty = partitions
                 .iter()
@@ -214,7 +214,9 @@ impl Archive {
     /// Fails if a cluster that uses the plan's tiered segments may be running: the original cluster, or one from an earlier takeover.
     pub async fn check_stopped(&self, plan: &RestorePlan) -> Result<(), String> {
         let partitions = plan.topics.iter().flat_map(|topic| &topic.partitions);
-        let tiers: BTreeSet<&String> = partitions.filter_map(|one| one.tier.as_ref()).collect();
+        let tiers: BTreeSet<&String> = partitions
+            .filter_map(|partition| partition.tier.as_ref())
+            .collect();
         let now = dohle_runtime::wall_clock();
         for cluster in self.clusters().await? {
             let (name, is_original) = (cluster.trim_end_matches('/'), cluster == plan.cluster);
@@ -231,7 +233,7 @@ impl Archive {
                 let loaded = metadata::load(&self.store, &cluster).await;
                 let topics = loaded.map_err(|error| error.to_string())?.saved.topics;
                 let partitions = topics.iter().flat_map(|topic| &topic.partitions);
-                let mut used = partitions.filter_map(|one| one.tier.as_ref());
+                let mut used = partitions.filter_map(|partition| partition.tier.as_ref());
                 if !used.any(|tier| tiers.contains(tier)) {
                     continue;
                 }
@@ -269,8 +271,10 @@ impl Archive {
         };
         for cluster in &clusters {
             let loaded = metadata::load(&self.store, cluster).await;
-            let content =
-                loaded.map_or_else(|error| error.to_string(), |one| topic_names(&one.saved));
+            let content = loaded.map_or_else(
+                |error| error.to_string(),
+                |candidate| topic_names(&candidate.saved),
+            );
             let heartbeat = match self.heartbeat(cluster).await? {
                 Some(last) => {
                     let age = age(last.time, dohle_runtime::wall_clock());
@@ -303,7 +307,13 @@ impl Archive {
     async fn saved_backup_hint(&self, cluster: &str, topic: &str) -> String {
         for directory in saved::find(&self.store, cluster).await.unwrap_or_default() {
             let loaded = metadata::load(&self.store, &directory).await;
-            if loaded.is_ok_and(|one| one.saved.topics.iter().any(|one| one.name == topic)) {
+            if loaded.is_ok_and(|candidate| {
+                candidate
+                    .saved
+                    .topics
+                    .iter()
+                    .any(|topic_activity| topic_activity.name == topic)
+            }) {
                 let name = directory.trim_end_matches('/');
                 return format!(
                     "\nthe bucket's previous owner had that topic; restore it with --cluster {name}"
@@ -353,7 +363,7 @@ impl Archive {
         Ok(RestorePlan {
             cluster,
             last_heartbeat,
-            is_whole: topics.is_empty(),
+            is_full_restore: topics.is_empty(),
             metadata,
             topics: plans,
             warnings,

@@ -105,7 +105,7 @@ fn survey(
 ) -> (Vec<LedPartition>, Vec<LaggingPartition>) {
     let behind = tiered
         .iter()
-        .filter_map(|one| Some((Arc::clone(one), one.tier_ahead_of_log()?)));
+        .filter_map(|entry| Some((Arc::clone(entry), entry.tier_ahead_of_log()?)));
     let view = |partition: &Arc<Partition>| {
         if partition.has_released_segments() {
             delete_old_segments_of(&node.partitions, partition, node.now());
@@ -228,8 +228,8 @@ impl Supervisor {
     async fn start_jobs(&mut self) {
         if self.wakeup.is_stale.swap(false, Ordering::AcqRel) {
             let (image, mut all) = (self.node.metadata(), self.node.partitions.all());
-            all.retain(|one| {
-                one.config().remote_storage_enable || image.tier(one.tier_key()).is_some()
+            all.retain(|entry| {
+                entry.config().remote_storage_enable || image.tier(entry.tier_key()).is_some()
             });
             self.tiered = all.into();
         }

@@ -194,11 +194,11 @@ impl Uploader {
                 let mut bytes = vec![0; file.len()? as usize];
                 read_exact_at(&*file, &mut bytes, 0).map(|()| bytes)
             });
-        let aborted = aborted.into_iter().map(|one| Aborted {
-            producer_id: one.producer_id,
-            first_offset: one.first_offset,
-            last_offset: one.last_offset,
-            last_stable_offset: one.last_stable_offset,
+        let aborted = aborted.into_iter().map(|transaction| Aborted {
+            producer_id: transaction.producer_id,
+            first_offset: transaction.first_offset,
+            last_offset: transaction.last_offset,
+            last_stable_offset: transaction.last_stable_offset,
         });
         Ok(SegmentFacts {
             id,

@@ -236,15 +236,15 @@ impl SegmentBuilder {
 
     fn transaction_index(&self, aborted: &[Aborted]) -> Vec<u8> {
         let mut index = Vec::new();
-        for one in aborted
+        for transaction in aborted
             .iter()
-            .filter(|one| one.last_offset < self.offsets.end)
+            .filter(|transaction| transaction.last_offset < self.offsets.end)
         {
             let fields = [
-                one.producer_id.0,
-                one.first_offset.0,
-                one.last_offset.0,
-                one.last_stable_offset.0,
+                transaction.producer_id.0,
+                transaction.first_offset.0,
+                transaction.last_offset.0,
+                transaction.last_stable_offset.0,
             ];
             index.extend(0i16.to_be_bytes());
             index.extend(fields.into_iter().flat_map(i64::to_be_bytes));

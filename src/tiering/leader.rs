@@ -322,8 +322,9 @@ impl<E: Environment> Round<'_, E> {
         if let Err(error) = self.commit(TierChange::Publish { revision, list }).await {
             // Delete the uploaded objects of a deleted topic here. If this broker was paused, the topic's purge may have finished long ago.
             if error.kind == ErrorKind::TopicDeleted {
-                let keys =
-                    |one: &Segment| layout::segment_keys(&self.head.directory, one.start, one.id);
+                let keys = |segment: &Segment| {
+                    layout::segment_keys(&self.head.directory, segment.start, segment.id)
+                };
                 let keys: Vec<String> = uploaded
                     .iter()
                     .flat_map(keys)
@@ -379,7 +380,10 @@ impl<E: Environment> Round<'_, E> {
             uploads.push(self.upload_segment(local));
         }
         let results = join_all(uploads).await;
-        let uploaded: Vec<Segment> = results.iter().map_while(|one| one.clone().ok()).collect();
+        let uploaded: Vec<Segment> = results
+            .iter()
+            .map_while(|result| result.clone().ok())
+            .collect();
         if !uploaded.is_empty() {
             let (mut edit, was_stale) = (self.edit(), self.is_list_stale());
             let was_expired = self.head.live_list().is_none();

@@ -64,7 +64,7 @@ impl PageSummary {
             end: segments.last()?.end,
             bytes: segments.iter().map(|segment| segment.bytes).sum(),
             segments: segments.len() as u64,
-            max_timestamp: segments.iter().map(|one| one.max_timestamp).max()?,
+            max_timestamp: segments.iter().map(|stored| stored.max_timestamp).max()?,
         })
     }
 }
@@ -230,7 +230,7 @@ impl ListEdit {
         if self.root.first().is_none_or(|first| first.end > start) {
             return Ok(());
         }
-        let remove = |segments: &mut Vec<Segment>| segments.retain(|one| one.end > start);
+        let remove = |segments: &mut Vec<Segment>| segments.retain(|segment| segment.end > start);
         self.change_page(store, start, remove).await
     }
 
@@ -270,8 +270,13 @@ impl ListEdit {
         let mut segments = load_page(store, &self.directory, old).await?;
         change(&mut segments);
         let new = self.new_page(segments);
-        if let (Some(page), Some(new)) = (self.root.pages.iter_mut().find(|one| one.id == old), new)
-        {
+        if let (Some(page), Some(new)) = (
+            self.root
+                .pages
+                .iter_mut()
+                .find(|root_page| root_page.id == old),
+            new,
+        ) {
             *page = new;
             self.obsolete
                 .extend(layout::list_keys(&self.directory, old, PAGE));

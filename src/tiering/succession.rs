@@ -47,7 +47,9 @@ pub async fn load_root_or_newer(
         result => return result,
     };
     let mut versions = versions(store, directory).await?;
-    let is_kept = |one: &Version| is_same_history(one, id) && one.kept_end >= Some(head.end());
+    let is_kept = |schema_version: &Version| {
+        is_same_history(schema_version, id) && schema_version.kept_end >= Some(head.end())
+    };
     let kept = versions.iter().copied().find(is_kept);
     if let Some(kept) = kept {
         let keys = list_after(store, directory, directory.clone()).await?;
@@ -82,7 +84,7 @@ async fn newest_list(
                 if found
                     .segments
                     .iter()
-                    .all(|one| has_table(directory, keys, one)) =>
+                    .all(|segment| has_table(directory, keys, segment)) =>
             {
                 return Ok(Some(found));
             }
@@ -306,7 +308,9 @@ pub(crate) async fn succeed(
 ) -> Result<Succession, TierError> {
     let (directory, log_end) = (&head.directory, env.log_end());
     let versions = versions(env, directory).await?;
-    let newer = versions.iter().find(|one| is_newer_root(one, head));
+    let newer = versions
+        .iter()
+        .find(|schema_version| is_newer_root(schema_version, head));
     let newest = newer.map_or(head.revision, |version| version.id.revision);
     let (mut start, mut segments) = inherit(env, head, era, &versions).await?;
     let list_end = segments.last().map(|last| last.end);

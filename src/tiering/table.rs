@@ -81,9 +81,9 @@ impl SegmentTable {
     pub fn aborted_in(&self, offsets: Range<Offset>) -> impl Iterator<Item = &Aborted> {
         let first = self
             .aborted
-            .partition_point(|one| one.last_offset < offsets.start);
+            .partition_point(|transaction| transaction.last_offset < offsets.start);
         let later = self.aborted.iter().skip(first);
-        later.filter(move |one| one.first_offset < offsets.end)
+        later.filter(move |transaction| transaction.first_offset < offsets.end)
     }
 }
 
@@ -144,14 +144,15 @@ impl BatchIndex {
         let absolute = |relative: u32| self.base.plus(i64::from(relative));
         let skipped = self
             .batches
-            .partition_point(|one| absolute(one.end) <= offsets.start);
+            .partition_point(|batch| absolute(batch.end) <= offsets.start);
         let (before, rest) = self.batches.split_at(skipped);
-        let position = before.last().map_or(0, |one| one.end_position);
+        let position = before.last().map_or(0, |entry| entry.end_position);
         let first = rest
             .first()
-            .filter(|one| absolute(one.start) < offsets.end)?;
-        let count = rest.partition_point(|one| {
-            (one.end_position - position) as usize <= max_bytes && absolute(one.start) < offsets.end
+            .filter(|entry| absolute(entry.start) < offsets.end)?;
+        let count = rest.partition_point(|entry| {
+            (entry.end_position - position) as usize <= max_bytes
+                && absolute(entry.start) < offsets.end
         });
         let last = rest.get(count.saturating_sub(1))?;
         Some(ChunkSlice {
@@ -193,7 +194,8 @@ mod tests {
         ];
         for ((start, end, max_bytes), expected) in table {
             let slice = index().slice(Offset(start)..Offset(end), max_bytes);
-            let found = slice.map(|one| (one.positions, one.offsets.start.0..one.offsets.end.0));
+            let found =
+                slice.map(|batch| (batch.positions, batch.offsets.start.0..batch.offsets.end.0));
             assert_eq!(found, expected, "{start}..{end}, {max_bytes} bytes");
         }
     }
@@ -212,6 +214,9 @@ mod tests {
             source: None,
         };
         let found = table.aborted_in(Offset(6)..Offset(8));
-        assert_eq!(Vec::from_iter(found.map(|one| one.producer_id.0)), [1]);
+        assert_eq!(
+            Vec::from_iter(found.map(|transaction| transaction.producer_id.0)),
+            [1]
+        );
     }
 }

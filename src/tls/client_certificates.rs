@@ -24,8 +24,8 @@ impl ClientCertificates {
         is_mandatory: bool,
         takes_weak: bool,
     ) -> Result<Self, String> {
-        let names = trusted.iter().map(|one| {
-            let parsed = certificate::parse(one);
+        let names = trusted.iter().map(|certificate| {
+            let parsed = certificate::parse(certificate);
             let parsed =
                 parsed.ok_or("the trust store contains a certificate that cannot be parsed")?;
             Ok(parsed.subject().as_raw().to_vec().into())

@@ -76,10 +76,13 @@ impl ServerKey {
         })?;
         let ends = |of: &X509Certificate<'_>| of.validity().not_after.timestamp();
         // Ignore roots. Clients have their own copy, which may be newer.
-        let is_between = |one: &&X509Certificate<'_>| {
-            one.subject() == known.issuer() && one.subject() != one.issuer()
+        let is_between = |candidate: &&X509Certificate<'_>| {
+            candidate.subject() == known.issuer() && candidate.subject() != candidate.issuer()
         };
-        let signer = above.iter().filter(is_between).max_by_key(|one| ends(one));
+        let signer = above
+            .iter()
+            .filter(is_between)
+            .max_by_key(|candidate| ends(candidate));
         let signer = signer.filter(|signer| ends(signer) < ends(&known));
         let valid = (
             known.validity().not_before.timestamp(),
@@ -142,7 +145,7 @@ impl ServerKeys {
     fn choose(all: Vec<ServerKey>, unusable: &[String]) -> Option<Self> {
         let mut shown: Vec<ServerKey> = Vec::new();
         for key in &all {
-            if shown.iter().all(|one| one.kind() != key.kind()) {
+            if shown.iter().all(|candidate| candidate.kind() != key.kind()) {
                 shown.push(key.clone());
             }
         }
@@ -195,7 +198,7 @@ impl ServerKeys {
         suites: &[CipherSuite],
     ) -> Arc<CertifiedKey> {
         let fits = |key: &&ServerKey| {
-            key.key.key.choose_scheme(schemes).is_some() && suits(key.kind(), suites)
+            key.key.key.choose_scheme(schemes).is_some() && is_usable_with(key.kind(), suites)
         };
         let mut wanted = schemes.iter().filter(|_| !self.others.is_empty());
         let wanted = wanted.find_map(|scheme| {
@@ -325,7 +328,7 @@ fn kind(scheme: SignatureScheme) -> SignatureAlgorithm {
 }
 
 /// Whether a key of this type works with any of these suites. TLS 1.2 suites specify the key type.
-fn suits(kind: SignatureAlgorithm, suites: &[CipherSuite]) -> bool {
+fn is_usable_with(kind: SignatureAlgorithm, suites: &[CipherSuite]) -> bool {
     let wanted = match kind {
         SignatureAlgorithm::RSA => "_RSA_",
         _ => "_ECDSA_",

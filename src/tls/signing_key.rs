@@ -172,23 +172,23 @@ impl Signer for OtherSigner {
         };
         let (sha256, sha384) = (Sha256::digest(message), Sha384::digest(message));
         // Use random blinding, so that timing reveals nothing about the key.
-        let mut chance = rand::rng();
+        let mut rng = rand::rng();
         let signed = match self.scheme {
             SignatureScheme::RSA_PSS_SHA256 => {
-                key.sign_with_rng(&mut chance, Pss::<Sha256>::new(), &sha256)
+                key.sign_with_rng(&mut rng, Pss::<Sha256>::new(), &sha256)
             }
             SignatureScheme::RSA_PSS_SHA384 => {
-                key.sign_with_rng(&mut chance, Pss::<Sha384>::new(), &sha384)
+                key.sign_with_rng(&mut rng, Pss::<Sha384>::new(), &sha384)
             }
             SignatureScheme::RSA_PKCS1_SHA256 => {
-                key.sign_with_rng(&mut chance, Pkcs1v15Sign::new::<Sha256>(), &sha256)
+                key.sign_with_rng(&mut rng, Pkcs1v15Sign::new::<Sha256>(), &sha256)
             }
             SignatureScheme::RSA_PKCS1_SHA384 => {
-                key.sign_with_rng(&mut chance, Pkcs1v15Sign::new::<Sha384>(), &sha384)
+                key.sign_with_rng(&mut rng, Pkcs1v15Sign::new::<Sha384>(), &sha384)
             }
             _ => {
                 let sha512 = Sha512::digest(message);
-                key.sign_with_rng(&mut chance, Pkcs1v15Sign::new::<Sha512>(), &sha512)
+                key.sign_with_rng(&mut rng, Pkcs1v15Sign::new::<Sha512>(), &sha512)
             }
         };
         signed.map_err(|_| failed())

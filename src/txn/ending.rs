@@ -16,7 +16,7 @@ use std::sync::Arc;
 use super::{EPOCH_BUMPED_SINCE, LAST_EPOCH, TransactionKey, TxnCoordinatorState};
 use crate::command::{Answer, EndTxn};
 use crate::metadata::{TransactionMetadata, TransactionState};
-use crate::shard::{RequestOutcome, Turn};
+use crate::shard::{DecisionContext, RequestOutcome};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{ProducerEpoch, ProducerId};
 use dohle_controller::producer_ids::supersedes;
@@ -27,11 +27,11 @@ enum EndTxnKind {
     /// The open transaction, or the next one.
     Now,
     /// The last transaction. The request is a retry because its response was lost.
-    Again,
+    Retry,
 }
 
 pub(crate) fn end(
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     hard: &TxnCoordinatorState,
     end: &EndTxn,
 ) -> Result<RequestOutcome, ErrorCode> {
@@ -40,15 +40,15 @@ pub(crate) fn end(
         .ok_or(ErrorCode::InvalidProducerIdMapping)?;
     let last_epoch = turn.last_epoch(&end.transactional_id);
     if known.has_just_replaced((end.producer_id, end.epoch), last_epoch) {
-        return end_again(turn, known, end);
+        return on_repeated_end(turn, known, end);
     }
-    match asked(known, end)? {
+    match requested_kind(known, end)? {
         EndTxnKind::Now => end_now(turn, known, end),
-        EndTxnKind::Again => end_again(turn, known, end),
+        EndTxnKind::Retry => on_repeated_end(turn, known, end),
     }
 }
 
-fn asked(known: &TransactionMetadata, end: &EndTxn) -> Result<EndTxnKind, ErrorCode> {
+fn requested_kind(known: &TransactionMetadata, end: &EndTxn) -> Result<EndTxnKind, ErrorCode> {
     let bumps = end.client_version >= EPOCH_BUMPED_SINCE;
     if bumps && known.decision_gives(end.producer_id, end.epoch) {
         return Ok(EndTxnKind::Now);
@@ -63,9 +63,9 @@ fn asked(known: &TransactionMetadata, end: &EndTxn) -> Result<EndTxnKind, ErrorC
         known.state,
         TransactionState::CompleteCommit | TransactionState::CompleteAbort
     );
-    let again = known.epoch == end.epoch.next() || with_last_producer_id;
-    if bumps && again && (is_over || known.state.decision().is_some()) {
-        return Ok(EndTxnKind::Again);
+    let is_retry = known.epoch == end.epoch.next() || with_last_producer_id;
+    if bumps && is_retry && (is_over || known.state.decision().is_some()) {
+        return Ok(EndTxnKind::Retry);
     }
     match known.epoch == end.epoch {
         true => Ok(EndTxnKind::Now),
@@ -74,7 +74,7 @@ fn asked(known: &TransactionMetadata, end: &EndTxn) -> Result<EndTxnKind, ErrorC
 }
 
 fn end_now(
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     known: &TransactionMetadata,
     end: &EndTxn,
 ) -> Result<RequestOutcome, ErrorCode> {
@@ -88,13 +88,13 @@ fn end_now(
         // After an error, a producer cannot know whether any partition was added, so allow the abort.
         _ if bumps && !end.committed => Ok(decide(turn, known, end)),
         _ if bumps => Err(ErrorCode::InvalidTxnState),
-        _ => end_again(turn, known, end),
+        _ => on_repeated_end(turn, known, end),
     }
 }
 
 /// Handles a repeated request to end the last transaction.
-fn end_again(
-    turn: &mut Turn<'_>,
+fn on_repeated_end(
+    turn: &mut DecisionContext<'_>,
     known: &TransactionMetadata,
     end: &EndTxn,
 ) -> Result<RequestOutcome, ErrorCode> {
@@ -126,7 +126,11 @@ fn end_again(
 }
 
 /// Stores the decision. The response is sent once it is committed, and the markers follow.
-fn decide(turn: &mut Turn<'_>, known: &TransactionMetadata, end: &EndTxn) -> RequestOutcome {
+fn decide(
+    turn: &mut DecisionContext<'_>,
+    known: &TransactionMetadata,
+    end: &EndTxn,
+) -> RequestOutcome {
     let id = &end.transactional_id;
     let wall = turn.now.wall;
     if end.client_version < EPOCH_BUMPED_SINCE {
@@ -148,7 +152,7 @@ fn decide(turn: &mut Turn<'_>, known: &TransactionMetadata, end: &EndTxn) -> Req
 }
 
 /// Aborts the open transaction with an epoch that its producer does not have.
-pub(crate) fn fence(turn: &mut Turn<'_>, id: &Arc<str>, known: &TransactionMetadata) {
+pub(crate) fn fence(turn: &mut DecisionContext<'_>, id: &Arc<str>, known: &TransactionMetadata) {
     let wall = turn.now.wall;
     let next = if turn.transaction_version >= EPOCH_BUMPED_SINCE {
         // A producer that was merely slow may resume from this epoch (KIP-588).
@@ -164,7 +168,7 @@ pub(crate) fn fence(turn: &mut Turn<'_>, id: &Arc<str>, known: &TransactionMetad
     store(turn, id, next);
 }
 
-fn store(turn: &mut Turn<'_>, id: &Arc<str>, next: TransactionMetadata) {
+fn store(turn: &mut DecisionContext<'_>, id: &Arc<str>, next: TransactionMetadata) {
     turn.decided(TransactionKey {
         transactional_id: id.clone(),
         producer_id: next.producer_id,

@@ -39,7 +39,7 @@ pub(crate) struct Markers {
     unmarked: BTreeMap<Arc<str>, Unmarked>,
     ready: Vec<Marker>,
     /// The request that is waiting for the next markers.
-    pub(crate) taker: Option<ReplyToken>,
+    pub(crate) waiting_request: Option<ReplyToken>,
 }
 
 impl Markers {
@@ -123,6 +123,9 @@ impl Markers {
 
     /// The number of partitions that are waiting for a marker.
     pub(crate) fn waiting(&self) -> usize {
-        self.unmarked.values().map(|one| one.left.len()).sum()
+        self.unmarked
+            .values()
+            .map(|transaction| transaction.left.len())
+            .sum()
     }
 }

@@ -6,11 +6,11 @@
 use super::{TimerKey, TxnCoordinatorState};
 use crate::command::{AddPartitions, Answer};
 use crate::metadata::TransactionState;
-use crate::shard::{RequestOutcome, Turn};
+use crate::shard::{DecisionContext, RequestOutcome};
 use dohle_base::error::ErrorCode;
 
 pub(crate) fn add(
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     hard: &TxnCoordinatorState,
     add: &AddPartitions,
 ) -> Result<RequestOutcome, ErrorCode> {

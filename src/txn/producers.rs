@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::{LAST_EPOCH, TxnCoordinatorState, ending};
 use crate::command::{Answer, InitProducerId};
 use crate::metadata::TransactionMetadata;
-use crate::shard::{RequestOutcome, Turn};
+use crate::shard::{DecisionContext, RequestOutcome};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{ProducerEpoch, ProducerId};
 use dohle_controller::producer_ids::supersedes;
@@ -24,7 +24,7 @@ enum Grant {
 }
 
 pub(crate) fn init(
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     hard: &TxnCoordinatorState,
     init: &InitProducerId,
 ) -> Result<RequestOutcome, ErrorCode> {
@@ -49,7 +49,7 @@ pub(crate) fn init(
         return Ok(RequestOutcome::Answer(answer));
     }
     if let Some(expected) = init.expected
-        && !is_its_producer(known, expected)
+        && !is_own_producer(known, expected)
     {
         return Err(ErrorCode::ProducerFenced);
     }
@@ -98,7 +98,7 @@ pub(crate) fn init(
 
 /// Whether the id and epoch that a producer reports belong to this transactional id. This includes the previous producer id if its epochs were
 /// exhausted, because the producer may have missed the new id.
-fn is_its_producer(known: &TransactionMetadata, expected: (ProducerId, ProducerEpoch)) -> bool {
+fn is_own_producer(known: &TransactionMetadata, expected: (ProducerId, ProducerEpoch)) -> bool {
     let (producer_id, epoch) = expected;
     producer_id == known.producer_id
         || (producer_id == known.previous_producer_id && epoch >= LAST_EPOCH)
@@ -124,7 +124,7 @@ fn grant(
 }
 
 fn begin(
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     id: &Arc<str>,
     next: TransactionMetadata,
     last_epoch: ProducerEpoch,

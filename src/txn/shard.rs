@@ -50,7 +50,7 @@ pub struct TxnCoordinatorShard {
 }
 
 /// The context of a decision in progress, other than the hard state.
-pub(crate) struct Turn<'a> {
+pub(crate) struct DecisionContext<'a> {
     pub(crate) now: Now,
     pub(crate) config: &'a TxnConfig,
     pub(crate) transaction_version: i16,
@@ -59,7 +59,7 @@ pub(crate) struct Turn<'a> {
     out: &'a mut TxnDecision,
 }
 
-impl Turn<'_> {
+impl DecisionContext<'_> {
     pub(crate) fn schedule(&mut self, name: TimerKey, delay_ms: i64) {
         self.timers.schedule(name, self.now.tick.plus_ms(delay_ms));
     }
@@ -124,7 +124,7 @@ impl Coordinator for TxnCoordinator {
             Command::Unload => soft.unload(&mut out),
             Command::TransactionVersion(version) => soft.transaction_version = version,
         }
-        soft.hand_out(&mut out);
+        soft.deliver_markers(&mut out);
         out
     }
 
@@ -154,7 +154,7 @@ impl Coordinator for TxnCoordinator {
                 }
             }
         }
-        soft.hand_out(&mut out);
+        soft.deliver_markers(&mut out);
         out
     }
 
@@ -176,7 +176,7 @@ impl Coordinator for TxnCoordinator {
             Some(TimerKey::Expiration) => soft.expire(hard, &mut out, now),
             None => {}
         }
-        soft.hand_out(&mut out);
+        soft.deliver_markers(&mut out);
         out
     }
 }
@@ -198,8 +198,8 @@ impl TxnCoordinatorShard {
         self.markers.waiting()
     }
 
-    fn turn<'a>(&'a mut self, out: &'a mut TxnDecision, now: Now) -> Turn<'a> {
-        Turn {
+    fn turn<'a>(&'a mut self, out: &'a mut TxnDecision, now: Now) -> DecisionContext<'a> {
+        DecisionContext {
             now,
             config: &self.config,
             transaction_version: self.transaction_version,
@@ -226,7 +226,7 @@ impl TxnCoordinatorShard {
             },
             Request::List => Ok(RequestOutcome::Answer(Answer::Listed(list(hard)))),
             Request::TakeMarkers => {
-                if let Some(before) = self.markers.taker.replace(request.token) {
+                if let Some(before) = self.markers.waiting_request.replace(request.token) {
                     out.reply(before, Ok(Answer::Markers(Vec::new())), Release::AtOnce);
                 }
                 return;
@@ -255,13 +255,13 @@ impl TxnCoordinatorShard {
             Some(id) => {
                 let waiting = self.waiting.entry(id.clone()).or_default();
                 waiting.push_back(request);
-                let until = waiting.iter().map(|one| one.until).min();
+                let until = waiting.iter().map(|waiter| waiter.until).min();
                 let at = until.unwrap_or(now.tick);
                 self.timers.schedule(TimerKey::Waiting(id), at);
             }
             None => {
-                let again = Err(ErrorCode::ConcurrentTransactions);
-                out.reply(request.token, again, Release::WhenCommitted);
+                let retry = Err(ErrorCode::ConcurrentTransactions);
+                out.reply(request.token, retry, Release::WhenCommitted);
             }
         }
     }
@@ -284,7 +284,7 @@ impl TxnCoordinatorShard {
         let next = match (waiting.is_empty(), is_over) {
             (true, _) => None,
             (false, true) => Some(now.tick),
-            (false, false) => waiting.iter().map(|one| one.until).min(),
+            (false, false) => waiting.iter().map(|waiter| waiter.until).min(),
         };
         match next {
             Some(at) => self.timers.schedule(TimerKey::Waiting(id.clone()), at),
@@ -320,8 +320,8 @@ impl TxnCoordinatorShard {
 
     fn unload(&mut self, out: &mut TxnDecision) {
         let waiting = std::mem::take(&mut self.waiting);
-        let tokens = waiting.into_values().flatten().map(|one| one.token);
-        for token in tokens.chain(self.markers.taker.take()) {
+        let tokens = waiting.into_values().flatten().map(|waiter| waiter.token);
+        for token in tokens.chain(self.markers.waiting_request.take()) {
             out.reply(token, failed(ErrorCode::NotCoordinator), Release::AtOnce);
         }
         *self = Self::new(self.config.clone());
@@ -444,13 +444,13 @@ impl TxnCoordinatorShard {
     }
 
     /// Passes the ready markers to the waiting request, if any.
-    fn hand_out(&mut self, out: &mut TxnDecision) {
-        let Some(taker) = self.markers.taker else {
+    fn deliver_markers(&mut self, out: &mut TxnDecision) {
+        let Some(taker) = self.markers.waiting_request else {
             return;
         };
         let markers = self.markers.take();
         if !markers.is_empty() {
-            self.markers.taker = None;
+            self.markers.waiting_request = None;
             out.reply(taker, Ok(Answer::Markers(markers)), Release::AtOnce);
         }
     }

@@ -90,13 +90,13 @@ pub fn admit(
     if hello.node == node {
         return Err(Refusal::SameNode(node));
     }
-    if let (Some(theirs), Some(ours)) = (&hello.cluster_id, cluster_id)
-        && theirs != ours
+    if let (Some(peer_cluster_id), Some(own_cluster_id)) = (&hello.cluster_id, cluster_id)
+        && peer_cluster_id != own_cluster_id
     {
         return Err(Refusal::Cluster {
             node: hello.node,
-            theirs: theirs.clone(),
-            ours: ours.to_owned(),
+            theirs: peer_cluster_id.clone(),
+            ours: own_cluster_id.to_owned(),
         });
     }
     let has_its_disk = |(other, voter): &(NodeId, &Voter)| {
@@ -114,9 +114,9 @@ pub fn admit(
 }
 
 /// Compares the cluster marks, because all clusters that are bootstrapped with the same `cluster.id` have the same id.
-pub fn is_of_same_founding(theirs: &Hello, own: &Hello) -> Result<(), Refusal> {
-    match theirs.founding.zip(own.founding) {
-        Some((one, other)) if one != other => Err(Refusal::Founding(theirs.node)),
+pub fn is_of_same_founding(peer_hello: &Hello, own: &Hello) -> Result<(), Refusal> {
+    match peer_hello.founding.zip(own.founding) {
+        Some((one, other)) if one != other => Err(Refusal::Founding(peer_hello.node)),
         _ => Ok(()),
     }
 }
@@ -136,16 +136,19 @@ pub struct LocalMembership<'a> {
 ///
 /// Until then, the node must not lead an observer that already belongs to a cluster, because the node may be bootstrapping a different one. Voters
 /// stay connected, because the bootstrap needs them and they reported new disks.
-pub fn disconnect_reason(theirs: &Hello, own: LocalMembership<'_>) -> Option<&'static str> {
-    let Some(ours) = own.cluster_id else {
-        let is_observer = theirs.cluster_id.is_some() && !own.voters.contains(theirs.node);
+pub fn disconnect_reason(peer_hello: &Hello, own: LocalMembership<'_>) -> Option<&'static str> {
+    let Some(own_cluster_id) = own.cluster_id else {
+        let is_observer = peer_hello.cluster_id.is_some() && !own.voters.contains(peer_hello.node);
         let reason =
             "the peer already belongs to a cluster, and this node is still bootstrapping its own";
         return (own.leads && is_observer).then_some(reason);
     };
-    let has_other_id = theirs.cluster_id.as_deref().is_some_and(|id| id != ours);
-    let mut marks = theirs.founding.zip(own.founding).into_iter();
-    let is_other = has_other_id || marks.any(|(one, other)| one != other);
+    let has_other_id = peer_hello
+        .cluster_id
+        .as_deref()
+        .is_some_and(|id| id != own_cluster_id);
+    let mut marks = peer_hello.founding.zip(own.founding).into_iter();
+    let is_other = has_other_id || marks.any(|(first, other)| first != other);
     is_other.then_some("the peer belongs to a different cluster")
 }
 

@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_message_is_told_why() {
+    fn invalid_messages_are_rejected_with_the_cause() {
         let decode = |bytes: &'static [u8]| decode(&mut Bytes::from_static(bytes)).unwrap_err();
         assert_eq!(decode(&[]), MessageError::Short);
         assert_eq!(decode(&[0]), MessageError::Tag(0));

@@ -209,8 +209,8 @@ impl Election {
             .filter(|(node, settled)| settled.leader == **node && **node != me && has_link(**node));
         let joinable = leading.filter(|(leader, _)| {
             let behind = self.settled.iter().filter(|(_, s)| s.leader == **leader);
-            let voices = behind.map(|(node, _)| *node).chain([me]);
-            !voters.contains(me) || voters.is_quorum(voices)
+            let supporters = behind.map(|(node, _)| *node).chain([me]);
+            !voters.contains(me) || voters.is_quorum(supporters)
         });
         let newest = joinable.max_by_key(|(_, settled)| (settled.epoch, settled.round));
         newest.map(|(leader, _)| *leader)

@@ -13,7 +13,7 @@
 use bytes::{Buf, BufMut, BytesMut};
 
 use crate::checksums::{Digest, Digests};
-use crate::lost_proposals::{Inquiry, Position, SuspectedLoss};
+use crate::lost_proposals::{LossCheck, Position, SuspectedLoss};
 use crate::message::Message;
 use crate::peer::Peer;
 use dohle_base::types::{NodeId, Zxid};
@@ -88,18 +88,18 @@ impl Peer {
     pub fn enable_checks(&mut self, doubt: Option<SuspectedLoss>, earlier: Vec<Digest>) {
         let in_memory = self.history.after(Zxid::ZERO).map(Digest::of);
         self.digests = Some(Digests::new(earlier.into_iter().chain(in_memory)));
-        self.inquiry = doubt.map(Inquiry::new);
+        self.inquiry = doubt.map(LossCheck::new);
     }
 
     /// Whether every voter is connected and runs a release with extensions.
     pub fn are_voters_upgraded(&self) -> bool {
         let mut voters = self.voters().nodes();
-        voters.all(|node| node == self.id || self.greeted_by.contains(&node))
+        voters.all(|node| node == self.id || self.extension_peers.contains(&node))
     }
 
     /// Whether the node is an up-to-date learner, which `answer` can reach, and runs a release with extensions.
     pub fn is_upgraded_learner(&self, node: NodeId) -> bool {
-        self.is_learner_up_to_date(node) && self.greeted_by.contains(&node)
+        self.is_learner_up_to_date(node) && self.extension_peers.contains(&node)
     }
 
     pub(crate) fn greet(&mut self, node: NodeId) {
@@ -116,7 +116,7 @@ impl Peer {
     }
 
     pub(crate) fn send_extension(&mut self, to: NodeId, extension: &Extension) {
-        if self.greeted_by.contains(&to) {
+        if self.extension_peers.contains(&to) {
             self.send(to, extension.encode());
         }
     }
@@ -136,7 +136,7 @@ impl Peer {
         };
         match Extension::decode(payload) {
             Some(Extension::Greeting(position)) => {
-                self.greeted_by.insert(from);
+                self.extension_peers.insert(from);
                 self.note_position(from, position);
             }
             Some(Extension::Checksums { common, sums }) => self.on_checksums(from, common, &sums),

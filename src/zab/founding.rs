@@ -198,19 +198,21 @@ impl Situation<'_> {
     ///
     /// In two cases, the node first checks whether the configured peers belong to a different cluster: if it is the only voter, because it would lead
     /// immediately; and if its disk has none of the configured addresses, because clients would take it for a member of the peers' cluster.
-    fn decide_member(&self, ours: Option<&str>, voters: &Voters) -> Decision {
+    fn decide_member(&self, own_cluster_id: Option<&str>, voters: &Voters) -> Decision {
         let is_alone = voters.len() == 1 && voters.contains(self.node);
         let asks = is_alone || are_strangers(self.named, voters);
         if !asks || !self.named.contains(self.node) {
             return Decision::Join;
         }
-        if let Some(ours) = ours {
-            let other = self.clusters().find(|(_, theirs)| *theirs != ours);
+        if let Some(own_cluster_id) = own_cluster_id {
+            let other = self
+                .clusters()
+                .find(|(_, theirs)| *theirs != own_cluster_id);
             if let Some((node, theirs)) = other {
                 return Decision::Refuse(Conflict::OtherCluster {
                     node,
                     theirs: theirs.to_owned(),
-                    ours: ours.to_owned(),
+                    ours: own_cluster_id.to_owned(),
                 });
             }
         }
@@ -230,8 +232,8 @@ impl Situation<'_> {
         let known: BTreeSet<&str> = known.collect();
         let mut known = known.into_iter();
         let cluster = known.next();
-        if let (Some(one), Some(other)) = (cluster, known.next()) {
-            return Decision::Refuse(Conflict::Disagreement(one.to_owned(), other.to_owned()));
+        if let (Some(first), Some(other)) = (cluster, known.next()) {
+            return Decision::Refuse(Conflict::Disagreement(first.to_owned(), other.to_owned()));
         }
         // With only one configured voter, a new node also reports itself as a member, so only a cluster id proves that a cluster exists.
         let is_only_voter = self.named.nodes().eq([self.node]);

@@ -36,7 +36,7 @@ pub struct Leading {
     /// 0 until a quorum has reported its accepted epochs.
     pub epoch: u32,
     /// currentEpoch and the last zxid when this node was elected. No member of the quorum may be ahead of them.
-    began_with: (u32, Zxid),
+    elected_with: (u32, Zxid),
     began: Tick,
     pub learners: BTreeMap<NodeId, Learner>,
     /// The nodes that accepted this epoch from this leader, and from no other.
@@ -112,7 +112,7 @@ impl Peer {
         self.role = Role::Leading(Box::new(Leading {
             stage: LeadingStage::Discovery,
             epoch: 0,
-            began_with: (self.epochs.current, self.history.last()),
+            elected_with: (self.epochs.current, self.history.last()),
             began: self.now,
             learners: BTreeMap::new(),
             epoch_acks: BTreeSet::new(),
@@ -137,7 +137,7 @@ impl Peer {
             self.seen_epoch = self.seen_epoch.max(info.accepted_epoch);
         }
         if let Some(disk) = info.directory {
-            self.know_disk(from, disk);
+            self.record_disk(from, disk);
         }
         let now = self.now;
         let Role::Leading(leading) = &mut self.role else {
@@ -222,7 +222,7 @@ impl Peer {
             self.synchronize(from);
             return;
         }
-        if promised && is_voter && (current, last) > leading.began_with && !goes_on_anyway {
+        if promised && is_voter && (current, last) > leading.elected_with && !goes_on_anyway {
             // The learner's extra proposals may be committed, so the leader must be a node that has them.
             self.elect();
             return;

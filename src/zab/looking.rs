@@ -24,7 +24,7 @@ pub struct Looking {
     /// How often the wait for an unreachable candidate has been doubled. It doubles after each abandoned round, so that slow nodes get enough time.
     doublings: u32,
     /// The number of consecutive votes for an unreachable candidate.
-    in_vain: u32,
+    futile_votes: u32,
 }
 
 impl Looking {
@@ -46,20 +46,20 @@ impl Peer {
             Role::Looking(looking) => looking.doublings,
             _ => 0,
         };
-        self.look(doublings);
+        self.start_election(doublings);
     }
 
-    fn look(&mut self, doublings: u32) {
+    fn start_election(&mut self, doublings: u32) {
         self.attempt += 1;
         self.role = Role::Looking(Looking {
             deciding: None,
             repeat_at: self.repeat_at(),
             doublings,
-            in_vain: 0,
+            futile_votes: 0,
         });
         self.decide_again();
-        self.elections += u64::from(self.takes_part());
-        let takes_part = self.takes_part() && self.may_lead();
+        self.elections += u64::from(self.is_participating());
+        let takes_part = self.is_participating() && self.may_lead();
         let own = takes_part.then(|| Vote {
             current_epoch: self.epochs.current,
             last_zxid: self.history.last(),
@@ -85,7 +85,7 @@ impl Peer {
     pub(crate) fn notification(&self) -> Notification {
         let round = self.election.round();
         let standing = match &self.role {
-            Role::Looking(_) if !self.takes_part() => Standing::Looking(None),
+            Role::Looking(_) if !self.is_participating() => Standing::Looking(None),
             Role::Looking(_) => return self.election.notification(),
             Role::Following(following) => Standing::Following {
                 leader: following.leader,
@@ -113,7 +113,8 @@ impl Peer {
             self.end(conflict);
             return;
         }
-        if self.note_standing(from, notification.standing) && matches!(self.role, Role::Looking(_))
+        if self.record_election_state(from, notification.standing)
+            && matches!(self.role, Role::Looking(_))
         {
             self.elect();
         }
@@ -123,7 +124,7 @@ impl Peer {
             self.early_infos.remove(&from);
         }
         if let Standing::Looking(Some(vote)) = notification.standing {
-            self.learn_of_false_start(from, vote);
+            self.on_interrupted_bootstrap(from, vote);
         }
         let round = self.election.round();
         if matches!(notification.standing, Standing::Leading { epoch: 1.. }) {
@@ -144,7 +145,7 @@ impl Peer {
                 match outcome {
                     Outcome::Nothing => {}
                     // Two nodes without a vote would reply to each other forever.
-                    Outcome::Reply if !self.takes_part() => {}
+                    Outcome::Reply if !self.is_participating() => {}
                     Outcome::Reply => self.notify(from),
                     Outcome::Changed => self.tell_all(),
                 }
@@ -200,7 +201,7 @@ impl Peer {
 
     /// Acts on the current votes.
     pub(crate) fn consider_verdict(&mut self) {
-        if !matches!(self.role, Role::Looking(_)) || !self.takes_part() {
+        if !matches!(self.role, Role::Looking(_)) || !self.is_participating() {
             return;
         }
         let followers = self.early_infos.keys().copied();
@@ -294,19 +295,23 @@ impl Peer {
             return;
         };
         looking.repeat_at = repeat_at;
-        looking.in_vain = if is_in_vain { looking.in_vain + 1 } else { 0 };
-        if looking.in_vain < MAX_UNREACHABLE_REPEATS << looking.doublings {
+        looking.futile_votes = if is_in_vain {
+            looking.futile_votes + 1
+        } else {
+            0
+        };
+        if looking.futile_votes < MAX_UNREACHABLE_REPEATS << looking.doublings {
             self.tell_all();
         } else {
             let doublings = (looking.doublings + 1).min(MAX_DOUBLINGS);
-            self.look(doublings);
+            self.start_election(doublings);
         }
     }
 
     /// Adds jitter, so that the nodes do not resend in lockstep.
     fn repeat_at(&mut self) -> Tick {
         let every_ms = self.settings.election_repeat_ms;
-        let chance = self.next_chance(every_ms / 2);
-        self.now.plus_ms((every_ms + chance) as i64)
+        let jitter_ms = self.next_random(every_ms / 2);
+        self.now.plus_ms((every_ms + jitter_ms) as i64)
     }
 }

@@ -46,14 +46,14 @@ pub struct SuspectedLoss {
 /// A suspected loss in this node's own history, and what the other nodes have reported since this node started.
 #[derive(Debug)]
 #[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
-pub(crate) struct Inquiry {
+pub(crate) struct LossCheck {
     doubt: SuspectedLoss,
     /// The nodes that have been seen in an election. They no longer count any acknowledgement that this node sent before its restart.
     seen_looking: BTreeSet<NodeId>,
     positions: BTreeMap<NodeId, Position>,
 }
 
-impl Inquiry {
+impl LossCheck {
     pub(crate) fn new(doubt: SuspectedLoss) -> Self {
         Self {
             doubt,
@@ -94,7 +94,7 @@ impl Peer {
         position.is_some_and(|position| position >= self.required_position(inquiry))
     }
 
-    fn required_position(&self, inquiry: &Inquiry) -> Position {
+    fn required_position(&self, inquiry: &LossCheck) -> Position {
         let SuspectedLoss { cause, limit } = inquiry.doubt;
         let ignores = match cause {
             Cause::TornTail => mutated!(self, TornTailTrusted),
@@ -112,13 +112,13 @@ impl Peer {
     }
 
     /// Starts the wait for all voters at startup. It lasts half as long as an elected leader waits for its followers.
-    pub(crate) fn begin_to_await_voters(&mut self) {
+    pub(crate) fn start_waiting_for_voters(&mut self) {
         let until = self.now.plus_ms((self.settings.timeout_ms / 2) as i64);
         self.awaits_voters_until = self.digests.is_some().then_some(until);
     }
 
     pub(crate) fn awaits_voters(&self) -> bool {
-        let is_heard = |node| self.links.contains(&node) && !self.unheard.contains(&node);
+        let is_heard = |node| self.links.contains(&node) && !self.unreported_peers.contains(&node);
         let mut others = self.voters().nodes().filter(|node| *node != self.id);
         self.awaits_voters_until.is_some() && !others.all(is_heard)
     }
@@ -130,7 +130,7 @@ impl Peer {
     }
 
     /// Records another node's election state. Returns whether this node has thereby become an eligible candidate.
-    pub(crate) fn note_standing(&mut self, from: NodeId, standing: Standing) -> bool {
+    pub(crate) fn record_election_state(&mut self, from: NodeId, standing: Standing) -> bool {
         let was_candidate = self.may_support(self.id);
         if let (Some(inquiry), Standing::Looking(vote)) = (&mut self.inquiry, standing) {
             inquiry.seen_looking.insert(from);

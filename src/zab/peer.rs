@@ -18,7 +18,7 @@ use crate::founding::{Answer, Conflict, Decision};
 use crate::history::History;
 use crate::leading::{Leading, LeadingStage};
 use crate::looking::Looking;
-use crate::lost_proposals::Inquiry;
+use crate::lost_proposals::LossCheck;
 use crate::message::{LearnerInfo, Message, Proposal, ProposalKind};
 use crate::options::{EnsembleError, NotLeading, PeerOptions};
 use crate::ready::{Event, Input, Ready, Receipt};
@@ -70,7 +70,7 @@ pub struct Peer {
     /// The node that this node must hear from before it participates (`standalone::Rival`).
     pub rival: Option<NodeId>,
     /// Connected peers that have not reported their leader yet.
-    pub unheard: BTreeSet<NodeId>,
+    pub unreported_peers: BTreeSet<NodeId>,
     /// The directory id with which each node last connected.
     pub disks: BTreeMap<NodeId, Uuid>,
     pub settings: Settings,
@@ -98,13 +98,13 @@ pub struct Peer {
     pub(crate) inbox: VecDeque<Message>,
     pub ready: Ready,
     /// Set while this node may have lost proposals that it acknowledged.
-    pub(crate) inquiry: Option<Inquiry>,
+    pub(crate) inquiry: Option<LossCheck>,
     /// Until this tick, a node that has just started elects a leader only if it has heard from every voter.
     pub(crate) awaits_voters_until: Option<Tick>,
     /// `None` until `enable_checks`.
     pub digests: Option<Digests>,
     /// The connected nodes that support protocol extensions.
-    pub(crate) greeted_by: BTreeSet<NodeId>,
+    pub(crate) extension_peers: BTreeSet<NodeId>,
     /// The leader whose history differs from this node's, until `take_divergence` returns it.
     pub diverged_from: Option<NodeId>,
     #[cfg(any(test, feature = "test-hooks"))]
@@ -140,7 +140,7 @@ impl Peer {
             answers: BTreeMap::new(),
             ended: None,
             rival,
-            unheard: BTreeSet::new(),
+            unreported_peers: BTreeSet::new(),
             disks: BTreeMap::new(),
             settings: options.settings,
             now: Tick(0),
@@ -166,7 +166,7 @@ impl Peer {
             inquiry: None,
             awaits_voters_until: None,
             digests: None,
-            greeted_by: BTreeSet::new(),
+            extension_peers: BTreeSet::new(),
             diverged_from: None,
             #[cfg(any(test, feature = "test-hooks"))]
             mutation: crate::mutation::Mutation::None,
@@ -276,7 +276,7 @@ impl Peer {
         Hello {
             version: PROTOCOL_VERSION,
             cluster_id: self.cluster_id.clone(),
-            is_new: Some(self.would_found()),
+            is_new: Some(self.would_bootstrap()),
             founding: None,
             node: self.id,
             directory: self.directory.unwrap_or_default(),
@@ -298,7 +298,7 @@ impl Peer {
         self.now = now.max(self.now);
         match input {
             Input::Start => {
-                self.begin_to_await_voters();
+                self.start_waiting_for_voters();
                 self.elect();
             }
             Input::Tick => self.on_tick(),
@@ -385,7 +385,7 @@ impl Peer {
         }
         self.links.insert(node);
         self.greet(node);
-        self.unheard.insert(node);
+        self.unreported_peers.insert(node);
         self.reconsider();
         let notification = self.notification();
         self.send(node, Message::Notification(notification));
@@ -394,8 +394,8 @@ impl Peer {
 
     fn on_disconnected(&mut self, node: NodeId) {
         self.links.remove(&node);
-        self.greeted_by.remove(&node);
-        self.unheard.remove(&node);
+        self.extension_peers.remove(&node);
+        self.unreported_peers.remove(&node);
         // Messages for the old connection must not be sent on the next one.
         self.ready.send.retain(|(to, _)| *to != node);
         self.early_infos.remove(&node);
@@ -482,7 +482,7 @@ impl Peer {
         Ok(())
     }
 
-    pub(crate) fn next_chance(&mut self, below: u64) -> u64 {
+    pub(crate) fn next_random(&mut self, below: u64) -> u64 {
         // splitmix64
         self.chance = self.chance.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.chance ^ (self.chance >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

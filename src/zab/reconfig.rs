@@ -150,12 +150,12 @@ impl Peer {
     fn with_named_voters(&self, voters: &Voters) -> Option<Voters> {
         let named = &self.named;
         let has_address = |(_, voter): (NodeId, &Voter)| !voter.host.is_empty();
-        let is_there = |node| voters.contains(node) || self.caught_up_disk(node).is_some();
+        let exists = |node| voters.contains(node) || self.caught_up_disk(node).is_some();
         let is_done = voters.iter().all(has_address);
         if is_done
             || !voters.nodes().all(|node| named.contains(node))
             || !named.iter().all(has_address)
-            || !named.nodes().all(is_there)
+            || !named.nodes().all(exists)
         {
             return None;
         }

@@ -49,17 +49,17 @@ impl Recovered {
     }
 }
 
-/// The writes that make a node standalone, to be performed in order while it is stopped. The random `chance` distinguishes two surviving nodes that
+/// The writes that make a node standalone, to be performed in order while it is stopped. The value of `random` distinguishes two surviving nodes that
 /// are both made standalone. Returns `None` if the epochs are exhausted.
 pub fn stand_alone(
     recovered: &Recovered,
     node: NodeId,
     directory: Uuid,
-    chance: u16,
+    random: u16,
 ) -> Option<Vec<Write>> {
     let newest = recovered.last_zxid().epoch();
     let newest = newest.max(recovered.accepted_epoch);
-    let epoch = newest.checked_add(LEAP)?.checked_add(u32::from(chance))?;
+    let epoch = newest.checked_add(LEAP)?.checked_add(u32::from(random))?;
     // The voter gets no address, like a node that started alone, so that the ensemble grows again once other nodes have caught up.
     let voter = Voter::default().with_directory(directory);
     let change = Proposal {

@@ -22,7 +22,7 @@ impl Peer {
     /// Records a new peer's `Hello`. Must be called before `Input::Connected`.
     pub fn meet(&mut self, hello: &Hello) {
         if !hello.directory.is_nil() {
-            self.know_disk(hello.node, hello.directory);
+            self.record_disk(hello.node, hello.directory);
         }
         let past = hello.past();
         if past != Past::New && self.is_new() && self.cluster_id.is_none() {
@@ -75,7 +75,7 @@ impl Peer {
     ///
     /// The peer has the cluster's first proposal, but this node has started a later epoch without it, so the proposal was never committed and the peer cannot
     /// lead. The same applies to a leader that stepped down before its first proposal.
-    pub(crate) fn learn_of_false_start(&mut self, node: NodeId, vote: Vote) {
+    pub(crate) fn on_interrupted_bootstrap(&mut self, node: NodeId, vote: Vote) {
         let has_no_claim = vote.current_epoch < self.epochs.current || vote.last_zxid == Zxid::ZERO;
         let is_passed_over = vote.candidate == node && has_no_claim;
         if is_passed_over
@@ -108,7 +108,7 @@ impl Peer {
 
     /// Whether this node reports to its peers that it would bootstrap a cluster with them. A node that will start alone reports itself as a member
     /// instead, because it consults no peer and no peer waits for it.
-    pub(crate) fn would_found(&self) -> bool {
+    pub(crate) fn would_bootstrap(&self) -> bool {
         self.is_new() && self.named.len() > 1 && !self.is_damaged()
     }
 
@@ -118,7 +118,7 @@ impl Peer {
     }
 
     /// Whether this node has a history, or has decided how to proceed without one.
-    pub(crate) fn takes_part(&self) -> bool {
+    pub(crate) fn is_participating(&self) -> bool {
         !matches!(self.decision, Decision::Wait(_) | Decision::Refuse(_))
     }
 
@@ -155,7 +155,7 @@ impl Peer {
             // A node with a suspected loss may vote for only a few candidates. It can follow any established leader, which has every committed
             // proposal.
             let joins = |epoch| self.is_overruled(epoch) || self.doubt().is_some();
-            return self.takes_part()
+            return self.is_participating()
                 && matches!(standing, Standing::Leading { epoch: epoch @ 1.. } if joins(epoch));
         };
         if self.votes_alone() {
@@ -183,7 +183,7 @@ impl Peer {
         let mut answers = self.answers.clone();
         if self.votes_alone() {
             // A sole voter waits until each connected peer has reported its leader. It would otherwise lead immediately, alongside that leader.
-            answers.retain(|node, _| !self.unheard.contains(node));
+            answers.retain(|node, _| !self.unreported_peers.contains(node));
         }
         let own = if self.is_new() {
             let remembers = self.remembers.as_deref();
@@ -211,10 +211,10 @@ impl Peer {
     /// Handles the first notification of a newly connected peer, or any notification while this node waits for a rival. A sole voter that hears of
     /// another leader has a conflict, because it would form a second cluster.
     pub fn hear(&mut self, from: NodeId, standing: Standing) -> Result<(), Conflict> {
-        if !self.unheard.contains(&from) && self.rival.is_none() {
+        if !self.unreported_peers.contains(&from) && self.rival.is_none() {
             return Ok(());
         }
-        if !self.takes_part() && self.votes_alone() {
+        if !self.is_participating() && self.votes_alone() {
             match standing {
                 Standing::Leading { epoch: 1.. } => return Err(Conflict::LedWithout(from)),
                 // The peer's leader may not be elected yet, and may never be. The peer will report again.
@@ -222,7 +222,7 @@ impl Peer {
                 _ => {}
             }
         }
-        self.unheard.remove(&from);
+        self.unreported_peers.remove(&from);
         self.reconsider();
         Ok(())
     }
@@ -240,13 +240,13 @@ impl Peer {
 
     /// Restarts the election if this node has just become able, or unable, to participate. A follower or leader continues.
     pub(crate) fn reconsider(&mut self) {
-        let is_settled = !self.asks && self.takes_part();
+        let is_settled = !self.asks && self.is_participating();
         if is_settled || !matches!(self.role, Role::Looking(_)) {
             return;
         }
-        let (before, took_part) = (self.decision.clone(), self.takes_part());
+        let (before, took_part) = (self.decision.clone(), self.is_participating());
         self.decide_again();
-        if self.decision != before && (took_part || self.takes_part()) {
+        if self.decision != before && (took_part || self.is_participating()) {
             self.elect();
         }
     }
@@ -291,7 +291,7 @@ impl Peer {
     }
 
     /// A node with a new disk counts as a different node, because the disk lacks its earlier promises and acknowledged proposals.
-    pub(crate) fn know_disk(&mut self, node: NodeId, disk: Uuid) {
+    pub(crate) fn record_disk(&mut self, node: NodeId, disk: Uuid) {
         let before = self.disks.insert(node, disk);
         if before.is_some_and(|before| before != disk)
             && !mutated!(self, AnyDiskVotes)

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_says_where_its_file_belongs() {
+    fn a_file_name_determines_its_directory() {
         let place = |generation, zxid| HistoryPosition {
             generation,
             zxid: Zxid(zxid),

@@ -38,7 +38,7 @@ pub struct Inspection {
     /// Neither copy of `acceptedEpoch` is left, so the node does not know what it has promised.
     pub is_promise_lost: bool,
     /// The current epoch before it was lowered to match the intact prefix.
-    pub(crate) current_epoch_as_found: u32,
+    pub(crate) stored_current_epoch: u32,
     /// The extent as it was found, if it is intact.
     pub(crate) extent: Option<Extent>,
     /// All segments and snapshots, oldest first.
@@ -421,7 +421,7 @@ impl Inspector<'_> {
                 self.report.partly_usable.push(segment.path);
             }
         }
-        self.report.current_epoch_as_found = self.report.recovered.current_epoch;
+        self.report.stored_current_epoch = self.report.recovered.current_epoch;
         let recovered = &mut self.report.recovered;
         let is_only_torn = self.torn_proposals.is_some()
             && !self.is_cut_short
@@ -446,9 +446,9 @@ impl Inspector<'_> {
             .into_iter()
             .flatten();
         let open = doubts.filter(|doubt| doubt.limit > Position { epoch, last });
-        self.report.doubt = open.reduce(|one, other| SuspectedLoss {
-            cause: one.cause.max(other.cause),
-            limit: one.limit.max(other.limit),
+        self.report.doubt = open.reduce(|first, other| SuspectedLoss {
+            cause: first.cause.max(other.cause),
+            limit: first.limit.max(other.limit),
         });
         self.report
     }

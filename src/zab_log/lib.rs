@@ -323,17 +323,17 @@ impl ZabLog {
 }
 
 impl OpenSegment {
-    /// `so_far` is the valid part of the file, which is `written` bytes long.
+    /// `prefix` is the valid part of the file, which is `written` bytes long.
     fn open(
         storage: &dyn Storage,
         path: &Path,
         stamp: Stamp,
-        so_far: &[u8],
+        prefix: &[u8],
         written: u64,
     ) -> io::Result<Self> {
         let file = storage.open(path, OpenMode::Unbuffered)?;
         Ok(Self {
-            writer: BlockWriter::behind(file, so_far),
+            writer: BlockWriter::behind(file, prefix),
             stamp,
             written,
             last_batch: None,
@@ -357,8 +357,8 @@ impl OpenSegment {
         let end = self.position() + batch.len() as u64;
         let zeroes = if end > self.written {
             // Grow the file by more than this batch, so that later batches find the space already written, unless the segment is about to roll.
-            let most = usize::try_from(SEGMENT_BYTES.saturating_sub(end)).unwrap_or(0);
-            written_ahead(self.position(), preallocated).min(most)
+            let max = usize::try_from(SEGMENT_BYTES.saturating_sub(end)).unwrap_or(0);
+            written_ahead(self.position(), preallocated).min(max)
         } else {
             0
         };

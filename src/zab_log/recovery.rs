@@ -183,7 +183,7 @@ struct Names {
 
 /// The newest readable snapshot.
 #[derive(Default)]
-struct Newest {
+struct NewestSnapshot {
     zxid: Zxid,
     voters: Option<Voters>,
     body: Option<Bytes>,
@@ -230,7 +230,11 @@ impl Names {
         places.iter().filter(counts).map(|place| place.zxid)
     }
 
-    fn newest_snapshot(&self, storage: &dyn Storage, dir: &Path) -> Result<Newest, ZabLogError> {
+    fn newest_snapshot(
+        &self,
+        storage: &dyn Storage,
+        dir: &Path,
+    ) -> Result<NewestSnapshot, ZabLogError> {
         let mut unreadable = None;
         let snapshots: Vec<Zxid> = self.of_generation(&self.snapshots).collect();
         for zxid in snapshots.into_iter().rev() {
@@ -239,7 +243,7 @@ impl Names {
                 .map_err(|error| ZabLogError::io(&path, error))?;
             match snapshot::decode(self.place(zxid), &bytes) {
                 Ok((voters, body)) => {
-                    return Ok(Newest {
+                    return Ok(NewestSnapshot {
                         zxid,
                         voters,
                         body: Some(body),
@@ -255,7 +259,7 @@ impl Names {
         match unreadable {
             // The log of a later generation starts with a snapshot. Earlier generations are different histories.
             Some((path, reason)) if self.generation > 0 => Err(ZabLogError::damaged(&path, reason)),
-            _ => Ok(Newest::default()),
+            _ => Ok(NewestSnapshot::default()),
         }
     }
 
@@ -382,10 +386,10 @@ impl LogReader<'_> {
             self.bytes += end;
         }
         // The file may end within the padding of its last batch, and the next batch must be aligned.
-        let mut so_far = bytes;
-        so_far.truncate(scanned.end);
-        so_far.resize(scanned.end.next_multiple_of(segment::ALIGNMENT), 0);
-        OpenSegment::open(self.storage, path, header.stamp, &so_far, written)
+        let mut prefix = bytes;
+        prefix.truncate(scanned.end);
+        prefix.resize(scanned.end.next_multiple_of(segment::ALIGNMENT), 0);
+        OpenSegment::open(self.storage, path, header.stamp, &prefix, written)
             .map(Some)
             .map_err(at_path)
     }

@@ -81,7 +81,7 @@ pub fn repair(
     // stale.
     let during = Extent {
         accepted_epoch: recovered.accepted_epoch,
-        current_epoch: inspection.current_epoch_as_found,
+        current_epoch: inspection.stored_current_epoch,
         doubt,
         ..found
     };

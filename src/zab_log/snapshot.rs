@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_version_1_is_read_and_says_nothing_of_voters() {
+    fn a_version_1_snapshot_is_read_without_voters() {
         let zxid = Zxid::new(3, 4);
         let mut bytes = MAGIC.to_vec();
         bytes.extend(1u32.to_le_bytes());

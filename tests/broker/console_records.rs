@@ -137,7 +137,7 @@ async fn transactions_are_marked_and_do_not_shorten_the_last_records() {
     let summary = |records: Vec<Value>| {
         let pairs = records
             .iter()
-            .map(|one| json!([one["value"], one["transaction"]]));
+            .map(|record| json!([record["value"], record["transaction"]]));
         pairs.collect::<Value>()
     };
     let marked = json!([["open", "pending"], ["lost", "aborted"], ["b", null]]);
@@ -328,7 +328,10 @@ async fn the_last_records_of_a_compacted_log_are_counted_without_its_gaps() {
         ("-1000000", json!([0, 1, 2, 10, 11])),
     ] {
         let records = list(&broker, &format!("from={from}")).await;
-        let offsets: Value = records.iter().map(|one| one["offset"].clone()).collect();
+        let offsets: Value = records
+            .iter()
+            .map(|record| record["offset"].clone())
+            .collect();
         assert_eq!(offsets, expected, "{from}");
     }
 }

@@ -195,7 +195,7 @@ async fn each_route_opens_with_the_right_that_a_client_needs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_writes_and_reads_no_faster_than_his_quotas_allow() {
+async fn produce_and_fetch_rates_respect_user_quotas() {
     let broker = start(&LOGINS).await;
     // The quota allows a burst of up to 11 seconds' worth of data. This record is one second's worth larger.
     let message = format!(r#"{{"value":"{}"}}"#, "x".repeat(120_000));

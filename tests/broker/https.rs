@@ -74,7 +74,7 @@ async fn a_secret_goes_to_the_node_of_the_known_certificate_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_changes_something_owns_the_data_or_may_alter_the_cluster() {
+async fn changes_require_data_ownership_or_alter_on_the_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestNode::start(&[
         ("listeners", "SASL_PLAINTEXT://127.0.0.1:0"),

@@ -143,7 +143,7 @@ async fn nothing_but_a_login_is_heard_before_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_logs_in_is_in_and_may_do_it_again_as_the_same() {
+async fn a_client_logs_in_and_reauthenticates_as_the_same_user() {
     let two = USERS.replace(';', " user_c=\"d\";");
     let users = (
         "listener.name.sasl_plaintext.plain.sasl.jaas.config",
@@ -248,7 +248,7 @@ async fn publish(text: String) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_bears_a_token_of_a_believed_key_is_in() {
+async fn a_token_signed_by_a_trusted_key_is_accepted() {
     let random = SystemRandom::new();
     let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
     let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();

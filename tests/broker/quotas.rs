@@ -52,7 +52,7 @@ async fn ask(stream: &mut TcpStream) -> Option<i32> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_uses_too_much_time_is_told_to_rest_and_rests() {
+async fn exceeding_the_request_quota_throttles_the_client() {
     let broker = TestNode::start(&[]);
     let mut stream = connect(&broker).await;
     assert_eq!(ask(&mut stream).await, Some(0));
@@ -139,7 +139,7 @@ async fn bytes_beyond_a_quota_are_waited_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_comes_too_often_is_turned_away_after_a_while() {
+async fn connections_above_the_rate_quota_are_eventually_rejected() {
     let broker = TestNode::start(&[]);
     let key = "connection_creation_rate";
     limit(&broker, "ip", "127.0.0.1", key, 1.0).await;
@@ -248,7 +248,7 @@ async fn a_host_has_a_limit_by_its_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_no_partitions_left_gets_no_topic_by_asking_for_it() {
+async fn an_exhausted_mutation_quota_prevents_topic_auto_creation() {
     // The quota allows a burst of one second's worth per window, and the last request may slightly exceed it.
     for (windows, expected) in [("11", [0, 3]), ("30", [0, 0])] {
         let options = [

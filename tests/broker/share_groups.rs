@@ -227,7 +227,7 @@ impl Queue {
         each_record(&fetched, |_, record| {
             let mut headers = record
                 .headers
-                .filter(|one| one.key == b"__dlq.errors.message");
+                .filter(|header| header.key == b"__dlq.errors.message");
             let reason = String::from_utf8_lossy(headers.next().unwrap().value.unwrap());
             letters.push((record.value.map(<[u8]>::len), reason.into_owned()));
             ControlFlow::Continue(())
@@ -335,7 +335,7 @@ async fn a_dead_letter_that_is_too_large_goes_without_its_record_and_takes_no_ot
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_letter_says_why_also_after_the_last_delivery_and_one_that_is_lost_is_counted() {
+async fn dead_letters_carry_their_cause_and_lost_ones_are_counted() {
     let queue = Queue::start(&[HAS_QUEUE, ("share.delivery.count.limit", "2")]).await;
     queue.write(&[1, 1, 1]).await;
     let mut member = queue.member();
@@ -455,7 +455,7 @@ async fn a_queue_is_made_and_gets_the_records_that_are_still_there_from_no_new_p
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_queue_that_can_never_be_made_holds_up_nobody() {
+async fn a_queue_that_cannot_be_created_does_not_block_delivery() {
     let misnamed = (HAS_QUEUE.0, "dlq.my jobs");
     let queue = Queue::start_with(&[MAKES_QUEUES], &[misnamed]).await;
     queue.write(&[1]).await;

@@ -382,7 +382,7 @@ async fn produces_without_a_reply_are_carried_out_after_the_client_has_left() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn produces_without_a_reply_are_carried_out_while_the_client_says_no_more() {
+async fn produces_without_acks_are_processed_while_the_client_is_idle() {
     let node = TestNode::start(&[("max.pipelined.requests.per.connection", "4")]);
     let _silent = produce_without_replies(&node, 50).await;
     read_batches(&node, 50).await;
@@ -631,7 +631,7 @@ async fn a_shutdown_answers_what_is_due_first() {
 /// A shutdown aborts requests that are only waiting, with errors that redirect the client. It must not wait for them, because a container is killed
 /// after 10 s.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shutdown_does_not_wait_for_who_only_waits() {
+async fn a_shutdown_does_not_wait_for_long_polls() {
     const NOT_COORDINATOR: i16 = 16;
     let node = TestNode::start(&[("group.initial.rebalance.delay.ms", "60000")]);
     create(&node, "t").await;

@@ -311,7 +311,9 @@ pub(super) fn shared(address: &str, group: &str) -> Result<Vec<i64>> {
     let response = settled(address, "DescribeShareGroupOffsets", 0, &request)?;
     let partitions =
         each(&response["groups"][0]["topics"]).flat_map(|one| each(&one["partitions"]));
-    Ok(partitions.map(|one| number(&one["start_offset"])).collect())
+    Ok(partitions
+        .map(|partition| number(&partition["start_offset"]))
+        .collect())
 }
 
 /// A share group that lost its offsets would skip its whole backlog.

@@ -487,7 +487,9 @@ fn java(name: &str, address: &str) -> Result<Driver> {
 fn places(driver: &mut Driver, topic: &str) -> Result<Vec<(String, bool, i64)>> {
     let response = driver.call("describe_log_dirs", json!({}))?;
     let replicas = response["replicas"].as_array().context("no replicas")?;
-    let mine = replicas.iter().filter(|one| one["topic"] == json!(topic));
+    let mine = replicas
+        .iter()
+        .filter(|replica| replica["topic"] == json!(topic));
     let mut places: Vec<_> = mine
         .map(|one| {
             let path = one["path"].as_str().unwrap_or_default().to_owned();

@@ -215,7 +215,7 @@ fn unmarked(_shared: &str) -> Result<()> {
     let marks = [1, 2, 3].map(|node| remove_marks(&cluster.data_dir(node)));
     let marks = marks.into_iter().collect::<Result<Vec<_>>>()?;
     ensure!(
-        marks[0].len() == 1 && marks.iter().all(|one| *one == marks[0]),
+        marks[0].len() == 1 && marks.iter().all(|mark| *mark == marks[0]),
         "{marks:?}"
     );
     Ok(())

@@ -233,7 +233,7 @@ fn has_finished(cluster: &Cluster) -> Result<bool> {
     let request = json!({"groups": [{"group_id": "g", "topics": null}]});
     let response = spoken::ask(&at, "DescribeShareGroupOffsets", 1, &request)?;
     let partitions = each(&response["groups"][0]["topics"][0]["partitions"]);
-    Ok(partitions.filter(|one| one["lag"] == 0).count() == PARTITIONS as usize)
+    Ok(partitions.filter(|partition| partition["lag"] == 0).count() == PARTITIONS as usize)
 }
 
 /// The records in the dead-letter topic, each with its reason.

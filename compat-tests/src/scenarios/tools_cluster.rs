@@ -101,8 +101,8 @@ fn reassign(address: &str) -> Result<()> {
         .nth(1);
     let proposed: serde_json::Value = serde_json::from_str(proposed.context(told.clone())?.trim())?;
     let partitions = proposed["partitions"].as_array().context("no partitions")?;
-    let on = |one: &serde_json::Value| {
-        one["replicas"] == json!([1, 3]) || one["replicas"] == json!([3, 1])
+    let on = |value: &serde_json::Value| {
+        value["replicas"] == json!([1, 3]) || value["replicas"] == json!([3, 1])
     };
     ensure!(partitions.len() == 2 && partitions.iter().all(on), "{told}");
 

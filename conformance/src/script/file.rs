@@ -465,7 +465,7 @@ a> close
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_line() {
+    fn errors_include_the_line_number() {
         for (text, said) in [
             (
                 "> Metadata v1 {}\n> Nonsense v1 {}\n",

@@ -38,11 +38,11 @@ pub(crate) async fn handle(
     let now_ms = ctx.node.now().0;
     let image = ctx.node.metadata();
     let tokens = image.security().tokens().filter(|token| {
-        let asked = |owners: &Vec<TokenUser>| {
+        let requested = |owners: &Vec<TokenUser>| {
             let mut owners = owners.iter();
             owners.any(|owner| is_for(token, owner))
         };
-        !token.is_expired(now_ms) && owners.as_ref().is_none_or(asked) && may_see(&ctx, token)
+        !token.is_expired(now_ms) && owners.as_ref().is_none_or(requested) && may_see(&ctx, token)
     });
     let tokens = tokens.map(|token| describe(token, secret, ctx.version));
     response.with_tokens(tokens.collect())

@@ -54,11 +54,12 @@ async fn add(ctx: &RequestContext, request: AddRaftVoterRequest) -> Result<(), A
 /// A missing id matches any cluster.
 pub(crate) fn check_cluster(ctx: &RequestContext, given: Option<&str>) -> Result<(), ApiError> {
     let image = ctx.node.metadata();
-    let ours = image.cluster_id();
+    let own_cluster_id = image.cluster_id();
     match given {
-        Some(given) if given != ours => {
-            let reason =
-                format!("The given id \"{given}\" doesn't match the cluster id \"{ours}\"");
+        Some(given) if given != own_cluster_id => {
+            let reason = format!(
+                "The given id \"{given}\" doesn't match the cluster id \"{own_cluster_id}\""
+            );
             Err(ApiError::new(ErrorCode::InconsistentClusterId, reason))
         }
         _ => Ok(()),

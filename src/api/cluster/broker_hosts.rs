@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn each_client_is_told_what_it_can_reach() {
+    fn each_client_gets_an_address_that_it_can_reach() {
         const CONTAINER: &str = "172.18.0.3";
         const HOST: &str = "172.18.0.1";
         let published = ("advertised.published.host", "localhost");

@@ -48,19 +48,19 @@ pub(crate) fn serves(ctx: &RequestContext, api: &crate::Api) -> bool {
     }
     // A client that is denied access can still get the response that explains why.
     let tells_why = ["ApiVersions", "DescribeCluster"].contains(&api.name);
-    tells_why || (SERVED.contains(&api.name) && !keeps_out(ctx))
+    tells_why || (SERVED.contains(&api.name) && !is_blocked_on_port(ctx))
 }
 
 /// Whether a tool may discover the controllers here. Kafka's controllers require the same permission.
 pub(crate) fn admit(ctx: &RequestContext) -> Result<(), ApiError> {
-    if !keeps_out(ctx) {
+    if !is_blocked_on_port(ctx) {
         return ctx.authorize_cluster(Operation::Alter);
     }
     let reason = "This cluster requires authentication, which the controller port does not support. Connect to a broker with --bootstrap-server.";
     Err(ApiError::new(ErrorCode::ClusterAuthorizationFailed, reason))
 }
 
-fn keeps_out(ctx: &RequestContext) -> bool {
+fn is_blocked_on_port(ctx: &RequestContext) -> bool {
     is_closed(&ctx.node.config(), &ctx.node.metadata())
 }
 

@@ -105,7 +105,10 @@ fn placed(voters: &Voters, config: &BrokerConfig, hosts: &BrokerHosts) -> Voters
         Some(Voter::at(host, config.ensemble_listener.as_ref()?.port))
     };
     let placed = voters.iter().filter_map(|(node, logged)| {
-        let named = config.ensemble_voters.iter().find(|one| one.node == node.0);
+        let named = config
+            .ensemble_voters
+            .iter()
+            .find(|ensemble_voter| ensemble_voter.node == node.0);
         let named = named.map(|named| Voter::at(named.host.clone(), named.port));
         let logged = Some(logged.clone()).filter(|voter| !voter.host.is_empty());
         let own = own().filter(|_| node.0 == config.node_id);

@@ -73,16 +73,18 @@ fn traffic_report(ctx: &RequestContext, query: &[u8]) -> Option<Vec<u8>> {
 fn tiered(ctx: &RequestContext, query: &[u8]) -> Option<Vec<u8>> {
     const MAX_PROBLEMS: usize = 1000;
     let query: Query = serde_json::from_slice(query).ok()?;
-    let may = |resource, name: &str| ctx.authorize(Operation::Describe, resource, name);
+    let is_allowed = |resource, name: &str| ctx.authorize(Operation::Describe, resource, name);
     let mut usages = match query.subject {
         Subject::Metadata => remote_usages(&ctx.node.metadata(), &query),
         Subject::Leader => ctx.node.hooks.tier_monitor()?.usages(&query),
         Subject::Problems => {
             let mut problems = ctx.node.hooks.tier_monitor()?.problems(&ctx.node, &query);
-            if problems.is_empty() || !may(ResourceType::Cluster, CLUSTER) {
+            if problems.is_empty() || !is_allowed(ResourceType::Cluster, CLUSTER) {
                 return None;
             }
-            problems.retain(|one| one.topic.is_empty() || may(ResourceType::Topic, &one.topic));
+            problems.retain(|entry| {
+                entry.topic.is_empty() || is_allowed(ResourceType::Topic, &entry.topic)
+            });
             problems.sort_by_key(|problem| problem.kind);
             problems.truncate(MAX_PROBLEMS);
             return json(problems);
@@ -90,21 +92,22 @@ fn tiered(ctx: &RequestContext, query: &[u8]) -> Option<Vec<u8>> {
     };
     // Respond even without tiered topics if the backup has a problem. The client asks for problems only after it gets this response.
     let monitor = ctx.node.hooks.tier_monitor();
-    let has_problem = || monitor.is_some_and(|one| !one.problems(&ctx.node, &query).is_empty());
-    if usages.is_empty() && !has_problem() || !may(ResourceType::Cluster, CLUSTER) {
+    let has_problem =
+        || monitor.is_some_and(|tier_monitor| !tier_monitor.problems(&ctx.node, &query).is_empty());
+    if usages.is_empty() && !has_problem() || !is_allowed(ResourceType::Cluster, CLUSTER) {
         return None;
     }
-    usages.retain(|topic, _| may(ResourceType::Topic, topic));
+    usages.retain(|topic, _| is_allowed(ResourceType::Topic, topic));
     json(usages)
 }
 
 fn damaged(ctx: &RequestContext) -> Option<Vec<u8>> {
     const MAX_REPLICAS: usize = 1000;
     const MAX_FILES: usize = 100;
-    let may = |resource, name: &str| ctx.authorize(Operation::Describe, resource, name);
+    let is_allowed = |resource, name: &str| ctx.authorize(Operation::Describe, resource, name);
     let mut replicas =
-        may(ResourceType::Cluster, CLUSTER).then(|| damaged_replicas(&ctx.node.replicas))?;
-    replicas.retain(|replica| may(ResourceType::Topic, &replica.topic));
+        is_allowed(ResourceType::Cluster, CLUSTER).then(|| damaged_replicas(&ctx.node.replicas))?;
+    replicas.retain(|replica| is_allowed(ResourceType::Topic, &replica.topic));
     replicas.truncate(MAX_REPLICAS);
     for replica in &mut replicas {
         replica.files.truncate(MAX_FILES);
@@ -117,20 +120,23 @@ fn json(diagnostics: impl Serialize) -> Option<Vec<u8>> {
 }
 
 fn diagnose(ctx: &RequestContext, question: Question) -> Option<Vec<u8>> {
-    let may = |resource, name: &str| ctx.authorize(Operation::Describe, resource, name);
+    let is_allowed = |resource, name: &str| ctx.authorize(Operation::Describe, resource, name);
     match question {
-        Question::Clients => may(ResourceType::Cluster, CLUSTER).then(|| {
+        Question::Clients => is_allowed(ResourceType::Cluster, CLUSTER).then(|| {
             let mut clients = ctx.node.clients.shown();
             for client in &mut clients {
                 let topics = &mut client.topics;
-                topics.retain(|one| may(ResourceType::Topic, &one.topic));
+                topics.retain(|topic| is_allowed(ResourceType::Topic, &topic.topic));
             }
             json(clients)
         })?,
-        Question::Health => may(ResourceType::Cluster, CLUSTER).then(|| json(ctx.node.health()))?,
+        Question::Health => {
+            is_allowed(ResourceType::Cluster, CLUSTER).then(|| json(ctx.node.health()))?
+        }
         Question::Rebalance(group) => {
-            let may = may(ResourceType::Group, &group);
-            may.then(|| json(ctx.node.groups.rebalance(&group, ctx.node.now())))
+            let is_allowed = is_allowed(ResourceType::Group, &group);
+            is_allowed
+                .then(|| json(ctx.node.groups.rebalance(&group, ctx.node.now())))
                 .flatten()
         }
     }

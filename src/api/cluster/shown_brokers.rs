@@ -51,7 +51,7 @@ mod tests {
     use dohle_controller::testing::{cluster_of, fence};
 
     #[test]
-    fn the_controller_is_a_broker_that_the_client_is_told_of() {
+    fn the_reported_controller_is_one_of_the_listed_brokers() {
         let mut image = cluster_of(&[(1, None), (2, None), (3, None), (4, None)]);
         fence(&mut image, 3);
         // Columns: the ensemble's leader, the broker that gets the request, the node that was just lost, and the expected controller.

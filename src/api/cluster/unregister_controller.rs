@@ -46,7 +46,7 @@ mod tests {
     use dohle_base::config::{BrokerConfig, Origin};
 
     #[tokio::test]
-    async fn who_has_lost_its_vote_can_be_unregistered() {
+    async fn a_node_that_is_no_longer_a_voter_can_be_unregistered() {
         // This node's ensemble consists of node 1 only.
         let mut config = BrokerConfig::default();
         let named = "1@localhost:1,2@localhost:2";

@@ -115,12 +115,12 @@ pub(crate) fn describe(
         Ok(id) if id != me.0 => invalid(format!(
             "Unexpected broker id, expected {me} but received {name}"
         )),
-        Ok(_) => Ok(both_ways(&ctx.node.log_levels)),
+        Ok(_) => Ok(with_dotted_names(&ctx.node.log_levels)),
     }
 }
 
 /// Lists each logger under a dotted name as well. Kafka's tool accepts only loggers that are listed, and rejects colons in a key.
-fn both_ways(levels: &LogLevels) -> BTreeMap<String, &'static str> {
+fn with_dotted_names(levels: &LogLevels) -> BTreeMap<String, &'static str> {
     let loggers = levels.loggers().into_iter();
     let named = loggers.flat_map(|(name, level)| [(name.replace("::", "."), level), (name, level)]);
     named.collect()
@@ -145,7 +145,7 @@ mod tests {
             };
             assert_eq!(check(&levels, &op), Ok(()));
             apply(&levels, &op);
-            let listed = both_ways(&levels);
+            let listed = with_dotted_names(&levels);
             assert_eq!([listed["dohle.net"], listed["dohle::net"]], [level; 2]);
         }
     }
@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn operations_are_refused_in_kafkas_words() {
         let levels = LogLevels::detached("info").unwrap();
-        let told = |op, logger: &str, level: Option<&str>| {
+        let rendered = |op, logger: &str, level: Option<&str>| {
             let op = AlterConfigOp {
                 name: logger.into(),
                 op,
@@ -162,8 +162,8 @@ mod tests {
             check(&levels, &op).err().map(|error| error.to_string())
         };
         use OpType::{Append, Delete, Set};
-        assert_eq!(told(Set, "root", Some("DEBUG")), None);
-        assert_eq!(told(Delete, "dohle::net", None), None);
+        assert_eq!(rendered(Set, "root", Some("DEBUG")), None);
+        assert_eq!(rendered(Delete, "dohle::net", None), None);
         let table = [
             (
                 Set,
@@ -191,7 +191,7 @@ mod tests {
             ),
         ];
         for (op, logger, level, expected) in table {
-            assert_eq!(told(op, logger, level).unwrap(), expected);
+            assert_eq!(rendered(op, logger, level).unwrap(), expected);
         }
         assert_eq!(
             check_name(NodeId(1), "2").unwrap_err().to_string(),

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use crate::RequestContext;
 use crate::cluster::controller_port;
 use crate::submit::unexpected;
-use dohle_base::config::broker::{is_of_listeners, validate_overrides};
+use dohle_base::config::broker::{is_listener_option, validate_overrides};
 use dohle_base::config::{BrokerConfig, ConfigOverrides};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
@@ -178,7 +178,7 @@ fn check_for_other(
         .collect();
     let removed = before.keys().filter(|key| !after.contains_key(key));
     let mut changed = set.keys().chain(removed);
-    let own = changed.find(|key| is_of_listeners(key));
+    let own = changed.find(|key| is_listener_option(key));
     if let Some(key) = own.or_else(|| set.keys().find(|key| key.as_str() == "cordoned.log.dirs")) {
         return Err(invalid(format!(
             "Only broker {name} can validate a change to {key}. Connect to a broker with --bootstrap-server."
@@ -240,18 +240,18 @@ mod tests {
 
     #[test]
     fn keys_come_once_and_with_a_value() {
-        let told = |keys: &[&str], nulls: &[&str]| {
+        let rendered = |keys: &[&str], nulls: &[&str]| {
             check_keys(keys.iter().copied(), nulls)
                 .err()
                 .map(|e| e.to_string())
         };
-        assert_eq!(told(&["a", "b"], &[]), None);
+        assert_eq!(rendered(&["a", "b"], &[]), None);
         assert_eq!(
-            told(&["a", "a"], &["a"]).unwrap(),
+            rendered(&["a", "a"], &["a"]).unwrap(),
             "INVALID_REQUEST: Error due to duplicate config keys"
         );
         assert_eq!(
-            told(&["a", "b"], &["a", "b"]).unwrap(),
+            rendered(&["a", "b"], &["a", "b"]).unwrap(),
             "INVALID_REQUEST: Null value not supported for : a, b"
         );
     }
@@ -281,20 +281,25 @@ mod tests {
             ),
             (&[], Some("--bootstrap-server")),
         ] {
-            let told =
+            let error_text =
                 check_for_other(&BrokerConfig::default(), "4", &of(&[kept]), &of(after)).err();
-            let told = told.map(|error| error.to_string());
-            assert_eq!(told.is_some(), refusal.is_some(), "{after:?}: {told:?}");
+            let error_text = error_text.map(|error| error.to_string());
+            assert_eq!(
+                error_text.is_some(),
+                refusal.is_some(),
+                "{after:?}: {error_text:?}"
+            );
             assert!(
-                told.zip(refusal)
-                    .is_none_or(|(told, part)| told.contains(part))
+                error_text
+                    .zip(refusal)
+                    .is_none_or(|(error_text, part)| error_text.contains(part))
             );
         }
     }
 
     #[test]
     fn a_broker_takes_only_its_own_name() {
-        let told = |name| {
+        let rendered = |name| {
             let checked = check_options(
                 NodeId(1),
                 &BrokerConfig::default(),
@@ -303,14 +308,14 @@ mod tests {
             );
             checked.err().map(|error| error.to_string())
         };
-        assert_eq!(told("1"), None);
-        assert_eq!(told(""), None);
+        assert_eq!(rendered("1"), None);
+        assert_eq!(rendered(""), None);
         assert_eq!(
-            told("2").unwrap(),
+            rendered("2").unwrap(),
             "INVALID_REQUEST: Unexpected broker id, expected 1, but received 2"
         );
         assert_eq!(
-            told("x").unwrap(),
+            rendered("x").unwrap(),
             "INVALID_REQUEST: Node id must be an integer, but it is: x"
         );
     }

@@ -204,12 +204,14 @@ fn shown(
     resource: &DescribeConfigsResource,
     request: &DescribeConfigsRequest,
 ) -> Vec<DescribeConfigsResourceResult> {
-    let is_asked = |name: &str| match resource.configuration_keys.as_deref() {
+    let is_requested = |name: &str| match resource.configuration_keys.as_deref() {
         None | Some([]) => true,
         Some(keys) => keys.iter().any(|key| key.as_str() == name),
     };
     let text = |text: String| StrBytes::from_string(text);
-    let entries = entries.into_iter().filter(|entry| is_asked(&entry.name));
+    let entries = entries
+        .into_iter()
+        .filter(|entry| is_requested(&entry.name));
     let entries = entries.map(|entry| {
         let secret = entry.is_sensitive;
         let value = |value: Option<String>| value.filter(|_| !secret).map(text);
@@ -281,8 +283,8 @@ mod tests {
         request.include_synonyms = true;
         request.include_documentation = true;
         let keys = vec![StrBytes::from_static_str("secret")];
-        let one = DescribeConfigsResource::default().with_configuration_keys(Some(keys));
-        let full = shown(entries(), &one, &request);
+        let resource = DescribeConfigsResource::default().with_configuration_keys(Some(keys));
+        let full = shown(entries(), &resource, &request);
         assert_eq!(full.len(), 1);
         assert_eq!(full[0].synonyms[0].value, None);
         assert_eq!(full[0].documentation.as_deref(), Some("what it is"));

@@ -168,16 +168,19 @@ mod tests {
                 .with_config_operation(code);
             AlterConfigsResource::default().with_configs(vec![config])
         };
-        let told = |code, kind| match ops(&resource(code), kind) {
+        let rendered = |code, kind| match ops(&resource(code), kind) {
             Ok(ops) => ops[0].op.name().to_owned(),
             Err(error) => error.to_string(),
         };
         let topic = ConfigResourceType::Topic;
-        let names = [0, 1, 2, 3].map(|code| told(code, topic));
+        let names = [0, 1, 2, 3].map(|code| rendered(code, topic));
         assert_eq!(names, ["SET", "DELETE", "APPEND", "SUBTRACT"]);
-        assert_eq!(told(4, topic), "INVALID_REQUEST: Unknown operations type 4");
         assert_eq!(
-            told(4, ConfigResourceType::BrokerLogger),
+            rendered(4, topic),
+            "INVALID_REQUEST: Unknown operations type 4"
+        );
+        assert_eq!(
+            rendered(4, ConfigResourceType::BrokerLogger),
             "INVALID_REQUEST: Unknown operation type 4 is not allowed for the BROKER_LOGGER resource"
         );
     }

@@ -55,7 +55,7 @@ pub(crate) async fn handle(
 fn only_visible(ctx: &RequestContext, group: ConsumerGroupDescription) -> ConsumerGroupDescription {
     let members = group.members.iter();
     let mut topics = members.flat_map(|member| member.assigned.iter().chain(&member.target));
-    if topics.all(|one| ctx.authorize(Operation::Describe, ResourceType::Topic, &one.topic)) {
+    if topics.all(|topic| ctx.authorize(Operation::Describe, ResourceType::Topic, &topic.topic)) {
         return group;
     }
     let reason = "The group has described topic(s) that the client is not authorized to describe.";
@@ -76,7 +76,7 @@ fn answer(group: &ConsumerGroupDescription, version: i16) -> DescribedGroup {
             group
                 .members
                 .iter()
-                .map(|one| member(one, version))
+                .map(|described| member(described, version))
                 .collect(),
         )
 }
@@ -103,11 +103,11 @@ fn member(member: &ConsumerMemberDescription, version: i16) -> Member {
 }
 
 fn assignment(partitions: &[DescribedPartitions]) -> Assignment {
-    let topics = partitions.iter().map(|one| {
+    let topics = partitions.iter().map(|partition| {
         TopicPartitions::default()
-            .with_topic_id(one.topic_id.0)
-            .with_topic_name(wire(&one.topic).into())
-            .with_partitions(one.partitions.clone())
+            .with_topic_id(partition.topic_id.0)
+            .with_topic_name(wire(&partition.topic).into())
+            .with_partitions(partition.partitions.clone())
     });
     Assignment::default().with_topic_partitions(topics.collect())
 }

@@ -55,7 +55,7 @@ fn answer(group: &DescribedGroup, version: i16) -> WireGroup {
             group
                 .members
                 .iter()
-                .map(|one| member(one, version))
+                .map(|described| member(described, version))
                 .collect(),
         )
         .with_authorized_operations(i32::MIN)

@@ -96,8 +96,8 @@ async fn find(
             Ok(find_leader(ctx, CONSUMER_OFFSETS, index)?)
         }
         TRANSACTION => {
-            let made = ctx.node.make_internal_topic(TRANSACTION_STATE).await;
-            made.map_err(|error| unavailable(error.message))?;
+            let created = ctx.node.make_internal_topic(TRANSACTION_STATE).await;
+            created.map_err(|error| unavailable(error.message))?;
             let index = ctx.node.transactions.partition_of(key);
             Ok(find_leader(ctx, TRANSACTION_STATE, index)?)
         }

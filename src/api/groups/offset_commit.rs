@@ -220,7 +220,7 @@ mod tests {
                 .iter()
                 .map(|topic| {
                     let partitions = topic.partitions.iter();
-                    let codes = partitions.map(|one| (one.partition_index, one.error_code));
+                    let codes = partitions.map(|entry| (entry.partition_index, entry.error_code));
                     codes.collect()
                 })
                 .collect();

@@ -124,7 +124,13 @@ mod tests {
             .iter()
             .flat_map(|topic| {
                 let partitions = topic.partitions.iter();
-                partitions.map(|one| (topic.name.as_str(), one.partition_index, one.error_code))
+                partitions.map(|partition| {
+                    (
+                        topic.name.as_str(),
+                        partition.partition_index,
+                        partition.error_code,
+                    )
+                })
             })
             .collect();
         assert_eq!(answered, [("u", 9, 3), ("u", 1, 0), ("t", 0, 86)]);

@@ -25,7 +25,7 @@ use dohle_security::{Operation, ResourceType};
 
 /// One group of a request, in the same form for every version.
 #[derive(Debug)]
-struct AskedGroup {
+struct RequestedGroup {
     group_id: Arc<str>,
     /// From version 9: the requesting member and its epoch.
     member: Option<(Arc<str>, i32)>,
@@ -38,15 +38,15 @@ pub(crate) async fn handle(
 ) -> OffsetFetchResponse {
     let require_stable = request.require_stable;
     let mut replies = Vec::new();
-    for group in asked(&request, ctx.version) {
+    for group in requested_groups(&request, ctx.version) {
         replies.push(fetch(&ctx, group, require_stable).await);
     }
     answer(replies, ctx.version)
 }
 
-fn asked(request: &OffsetFetchRequest, version: i16) -> Vec<AskedGroup> {
+fn requested_groups(request: &OffsetFetchRequest, version: i16) -> Vec<RequestedGroup> {
     if version >= 8 {
-        let groups = request.groups.iter().map(|group| AskedGroup {
+        let groups = request.groups.iter().map(|group| RequestedGroup {
             group_id: shared(&group.group_id),
             member: asking_member(group),
             topics: group.topics.as_ref().map(|topics| {
@@ -60,7 +60,7 @@ fn asked(request: &OffsetFetchRequest, version: i16) -> Vec<AskedGroup> {
         });
         return groups.collect();
     }
-    vec![AskedGroup {
+    vec![RequestedGroup {
         group_id: shared(&request.group_id),
         member: None,
         topics: request.topics.as_ref().map(|topics| {
@@ -82,7 +82,11 @@ fn asking_member(group: &OffsetFetchRequestGroup) -> Option<(Arc<str>, i32)> {
     (!is_nobody).then_some((member_id, group.member_epoch))
 }
 
-async fn fetch(ctx: &RequestContext, group: AskedGroup, require_stable: bool) -> OffsetFetchReply {
+async fn fetch(
+    ctx: &RequestContext,
+    group: RequestedGroup,
+    require_stable: bool,
+) -> OffsetFetchReply {
     let asked_topics = match ctx.version {
         1 => group.topics.clone(),
         _ => None,
@@ -107,10 +111,10 @@ async fn fetch(ctx: &RequestContext, group: AskedGroup, require_stable: bool) ->
 
 async fn fetch_allowed(
     ctx: &RequestContext,
-    group: AskedGroup,
+    group: RequestedGroup,
     require_stable: bool,
 ) -> OffsetFetchReply {
-    let AskedGroup {
+    let RequestedGroup {
         group_id,
         member,
         topics,
@@ -317,14 +321,14 @@ mod tests {
             group_id: group_id("g"),
             ..OffsetFetchRequest::default()
         };
-        let asked_old = asked(&old, 7);
+        let asked_old = requested_groups(&old, 7);
         assert_eq!(asked_old.len(), 1);
         assert_eq!(&*asked_old[0].group_id, "g");
-        assert!(asked(&old, 8).is_empty());
+        assert!(requested_groups(&old, 8).is_empty());
         let all = OffsetFetchRequest {
             topics: None,
             ..OffsetFetchRequest::default()
         };
-        assert!(asked(&all, 2)[0].topics.is_none());
+        assert!(requested_groups(&all, 2)[0].topics.is_none());
     }
 }

@@ -146,14 +146,17 @@ fn topology(topology: &Topology) -> told::Topology {
         topics.sort_by(|a, b| a.name.cmp(&b.name));
         topics
     };
-    let subtopologies = topology.subtopologies.iter().map(|one| told::Subtopology {
-        subtopology_id: wire(&one.id),
-        source_topics: names(&one.source_topics),
-        repartition_sink_topics: names(&one.repartition_sink_topics),
-        state_changelog_topics: topics(&one.changelog_topics),
-        repartition_source_topics: topics(&one.repartition_source_topics),
-        ..Default::default()
-    });
+    let subtopologies = topology
+        .subtopologies
+        .iter()
+        .map(|subtopology| told::Subtopology {
+            subtopology_id: wire(&subtopology.id),
+            source_topics: names(&subtopology.source_topics),
+            repartition_sink_topics: names(&subtopology.repartition_sink_topics),
+            state_changelog_topics: topics(&subtopology.changelog_topics),
+            repartition_source_topics: topics(&subtopology.repartition_source_topics),
+            ..Default::default()
+        });
     told::Topology {
         epoch: topology.epoch,
         subtopologies: Some(subtopologies.collect()),

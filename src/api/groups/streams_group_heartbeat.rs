@@ -11,7 +11,7 @@ use super::group_text::{client_host, shared, shared_option, wire};
 use super::streams_text::{check_filled, check_group, invalid, message, shared_names};
 use crate::RequestContext;
 use crate::cluster::describe_quorum::METADATA_TOPIC;
-use crate::submit::{log_topic_change, submit_paid};
+use crate::submit::{log_topic_change, submit_with_quota};
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::{Command, ConfigEntry, CreatableTopic, CreateTopics, Reply};
 use dohle_controller::topics::{is_internal, validate_name};
@@ -69,7 +69,8 @@ async fn beat(
     let mut reply = reply?;
     if let Some(reason) = create(ctx, &reply.missing_topics).await {
         let statuses = reply.statuses.iter_mut();
-        for status in statuses.filter(|one| one.code == StatusCode::MissingInternalTopics) {
+        for status in statuses.filter(|reported| reported.code == StatusCode::MissingInternalTopics)
+        {
             status.detail = format!("{}; {reason}.", status.detail);
         }
     }
@@ -106,7 +107,7 @@ fn check(
     topology: Option<&Topology>,
 ) -> Result<(), Refusal> {
     let mut subtopologies = request.topology.iter().flat_map(|all| &all.subtopologies);
-    if subtopologies.any(|one| !one.source_topic_regex.is_empty()) {
+    if subtopologies.any(|subtopology| !subtopology.source_topic_regex.is_empty()) {
         let reason = "Regular expressions for source topics are not supported yet.";
         return Err(invalid(reason));
     }
@@ -128,7 +129,8 @@ fn check(
         }
         0 => {
             let mut tasks = tasks.iter();
-            if let Some((name, _)) = tasks.find(|(_, its)| !its.as_ref().is_some_and(Vec::is_empty))
+            if let Some((name, _)) =
+                tasks.find(|(_, task)| !task.as_ref().is_some_and(Vec::is_empty))
             {
                 return Err(invalid(format!("{name} must be empty when (re-)joining.")));
             }
@@ -143,7 +145,10 @@ fn check(
         }
         _ => {}
     }
-    if matches!(tasks.iter().filter(|(_, its)| its.is_some()).count(), 1 | 2) {
+    if matches!(
+        tasks.iter().filter(|(_, task)| task.is_some()).count(),
+        1 | 2
+    ) {
         let reason = "If one task-type is non-null, all must be non-null.";
         return Err(invalid(reason));
     }
@@ -163,17 +168,20 @@ fn topology(topology: &asked::Topology) -> Topology {
         });
         all.collect()
     };
-    let subtopologies = topology.subtopologies.iter().map(|one| {
-        let groups = one.copartition_groups.iter().map(|group| CopartitionGroup {
-            source_topics: group.source_topics.clone(),
-            repartition_source_topics: group.repartition_source_topics.clone(),
-        });
+    let subtopologies = topology.subtopologies.iter().map(|subtopology| {
+        let groups = subtopology
+            .copartition_groups
+            .iter()
+            .map(|group| CopartitionGroup {
+                source_topics: group.source_topics.clone(),
+                repartition_source_topics: group.repartition_source_topics.clone(),
+            });
         Subtopology {
-            id: shared(&one.subtopology_id),
-            source_topics: shared_names(&one.source_topics),
-            changelog_topics: topics(&one.state_changelog_topics),
-            repartition_sink_topics: shared_names(&one.repartition_sink_topics),
-            repartition_source_topics: topics(&one.repartition_source_topics),
+            id: shared(&subtopology.subtopology_id),
+            source_topics: shared_names(&subtopology.source_topics),
+            changelog_topics: topics(&subtopology.state_changelog_topics),
+            repartition_sink_topics: shared_names(&subtopology.repartition_sink_topics),
+            repartition_source_topics: topics(&subtopology.repartition_source_topics),
             copartition_groups: groups.collect(),
         }
     });
@@ -182,7 +190,7 @@ fn topology(topology: &asked::Topology) -> Topology {
 
 fn pairs<T: FromIterator<(Arc<str>, Arc<str>)>>(all: &[asked::KeyValue]) -> T {
     let all = all.iter();
-    all.map(|one| (shared(&one.key), shared(&one.value)))
+    all.map(|pair| (shared(&pair.key), shared(&pair.value)))
         .collect()
 }
 
@@ -233,12 +241,12 @@ fn owned(request: &StreamsGroupHeartbeatRequest) -> Result<Option<Duties>, Refus
         let Some(list) = list else {
             return Ok(None);
         };
-        if list.iter().map(|one| one.partitions.len()).sum::<usize>() > MAX_TASKS {
+        if list.iter().map(|ids| ids.partitions.len()).sum::<usize>() > MAX_TASKS {
             return Err(too_many_tasks());
         }
-        for one in list {
-            let subtopology = shared(&one.subtopology_id);
-            owned.extend(one.partitions.iter().map(|partition| {
+        for ids in list {
+            let subtopology = shared(&ids.subtopology_id);
+            owned.extend(ids.partitions.iter().map(|partition| {
                 let task = Task {
                     subtopology: subtopology.clone(),
                     partition: *partition,
@@ -255,15 +263,15 @@ fn offsets(list: &[asked::TaskOffset]) -> Result<TaskOffsets, Refusal> {
         return Err(too_many_tasks());
     }
     let mut offsets = BTreeMap::new();
-    for one in list {
+    for task_offset in list {
         let task = Task {
-            subtopology: shared(&one.subtopology_id),
-            partition: one.partition,
+            subtopology: shared(&task_offset.subtopology_id),
+            partition: task_offset.partition,
         };
-        if offsets.insert(task, one.offset).is_some() {
+        if offsets.insert(task, task_offset.offset).is_some() {
             return Err(invalid(format!(
                 "Task offsets contain a duplicate entry for subtopology {} and partition {}.",
-                one.subtopology_id, one.partition
+                task_offset.subtopology_id, task_offset.partition
             )));
         }
     }
@@ -304,7 +312,7 @@ async fn create(ctx: &RequestContext, missing: &[InternalTopic]) -> Option<Strin
         validate_only: false,
     });
     let (Ok(Reply::CreateTopics(results)), _) =
-        submit_paid(ctx, command, CREATES_WITHIN_MS, 0).await
+        submit_with_quota(ctx, command, CREATES_WITHIN_MS, 0).await
     else {
         return None;
     };

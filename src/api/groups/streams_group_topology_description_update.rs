@@ -57,9 +57,13 @@ async fn update(ctx: &RequestContext, request: &Request) -> Result<(), Refusal> 
 
 fn description(asked: &asked::TopologyDescription) -> Result<TopologyDescription, Refusal> {
     let mut description = TopologyDescription::default();
-    for one in &asked.subtopologies {
-        let nodes = one.nodes.iter().map(node).collect::<Result<_, _>>()?;
-        let id = shared(&one.subtopology_id);
+    for subtopology in &asked.subtopologies {
+        let nodes = subtopology
+            .nodes
+            .iter()
+            .map(node)
+            .collect::<Result<_, _>>()?;
+        let id = shared(&subtopology.subtopology_id);
         description.subtopologies.push((id, nodes));
     }
     for store in &asked.global_stores {

@@ -43,7 +43,12 @@ fn translate(request: &SyncGroupRequest) -> SyncGroup {
         assignments: request
             .assignments
             .iter()
-            .map(|one| (shared(&one.member_id), copied(&one.assignment)))
+            .map(|assignment| {
+                (
+                    shared(&assignment.member_id),
+                    copied(&assignment.assignment),
+                )
+            })
             .collect(),
     }
 }

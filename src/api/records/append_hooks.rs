@@ -83,7 +83,9 @@ pub(super) async fn check(ctx: &RequestContext, batches: Vec<Batch>) -> Verdicts
         let verdict = batch.checks.run(&ctx.node, &batch.topic, &batch.records);
         let rejection = match verdict.await {
             Ok(summary) => {
-                verdicts.summaries.extend(summary.map(|one| (place, one)));
+                verdicts
+                    .summaries
+                    .extend(summary.map(|batch_summary| (place, batch_summary)));
                 continue;
             }
             Err(rejection) => rejection,

@@ -14,7 +14,7 @@ use dohle_protocol::messages::StrBytes;
 use dohle_protocol::produce::ProducePartitionResponse;
 use dohle_protocol::record_batch::BatchHeader;
 use dohle_replication::copied_producers::{
-    Batch, conflicts_with_transaction, is_mistaken, must_abort,
+    Batch, conflicts_with_transaction, has_id_collision, must_abort,
 };
 use dohle_runtime::replicas::partition::Partition;
 
@@ -49,7 +49,7 @@ pub(super) fn rejection(
     };
     let is_rejected =
         (is_transactional && must_abort(&image, &name.topic, producer) && conflicts())
-            || is_mistaken(&image, &name, batch, partition.check_producer(&header));
+            || has_id_collision(&image, &name, batch, partition.check_producer(&header));
     let error = match is_transactional && ctx.version >= KNOWS_ABORTABLE_SINCE {
         true => ErrorCode::TransactionAbortable,
         false => ErrorCode::UnknownProducerId,

@@ -63,7 +63,7 @@ pub(crate) async fn handle(
     }
     let moved = deleted.iter().flat_map(|(_, partitions)| partitions);
     let moved = moved.filter_map(|(_, deleted)| deleted.as_ref().ok());
-    write_down(&ctx, moved.map(|(partition, _)| partition)).await;
+    checkpoint_log_starts(&ctx, moved.map(|(partition, _)| partition)).await;
     let mut topics = Vec::new();
     for (name, partitions) in deleted {
         let mut answers = Vec::new();
@@ -117,7 +117,7 @@ async fn move_tier(
 }
 
 /// Checkpoints the log start offsets on a blocking thread. Requests that arrive meanwhile share a write.
-async fn write_down(ctx: &RequestContext, moved: impl Iterator<Item = &Arc<Partition>>) {
+async fn checkpoint_log_starts(ctx: &RequestContext, moved: impl Iterator<Item = &Arc<Partition>>) {
     let dirs: BTreeSet<PathBuf> = moved.map(|log| log.dir().path().to_owned()).collect();
     if dirs.is_empty() {
         return;

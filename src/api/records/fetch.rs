@@ -223,14 +223,14 @@ fn session_request(ctx: &RequestContext, request: &FetchRequest) -> SessionReque
     for topic in &request.topics {
         let key = topic_key(ctx, &topic.name, topic.topic_id);
         for partition in &topic.partitions {
-            let asked = FetchPartition {
+            let requested = FetchPartition {
                 fetch_offset: partition.fetch_offset,
                 max_bytes: partition.max_bytes,
                 current_leader_epoch: known(partition.current_leader_epoch),
                 last_fetched_epoch: known(partition.last_fetched_epoch),
                 log_start_offset: partition.log_start_offset,
             };
-            partitions.push(((key.clone(), partition.index.0), asked));
+            partitions.push(((key.clone(), partition.index.0), requested));
         }
     }
     let mut forgotten = Vec::new();
@@ -288,7 +288,7 @@ impl<'a> InSession<'a> {
                 must_tell: partition.diverging_epoch.is_some()
                     || partition.preferred_read_replica != NodeId::NONE,
             };
-            let told = match &mut self.session {
+            let is_included = match &mut self.session {
                 Session::None => true,
                 Session::Open => {
                     answered.push((target.key.clone(), target.request.clone(), state));
@@ -296,7 +296,7 @@ impl<'a> InSession<'a> {
                 }
                 Session::Continue(session) => session.tell(&target.key, state),
             };
-            if told {
+            if is_included {
                 let partition =
                     self.add_leader_hint(&mut response.node_endpoints, target, partition, kind);
                 add_partition(&mut response.topics, &target.key.0, partition);

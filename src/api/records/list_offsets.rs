@@ -199,7 +199,7 @@ fn find(
     partition.with_certain_log(epoch, certain, |view| {
         let readable = Readable::of(&view, bound);
         match requested.timestamp {
-            LATEST if readable.may_go_back => Err(ErrorCode::OffsetNotAvailable),
+            LATEST if readable.may_regress => Err(ErrorCode::OffsetNotAvailable),
             LATEST => Ok((TimestampMs::NONE, readable.end, view.leader_epoch)),
             EARLIEST | EARLIEST_LOCAL => {
                 let start = view.log.log_start_offset();
@@ -225,7 +225,7 @@ fn is_searched_for(timestamp: i64) -> bool {
 struct Readable {
     end: Offset,
     /// Whether `end` may be below a high watermark that the previous leader has shown to consumers (KIP-207).
-    may_go_back: bool,
+    may_regress: bool,
 }
 
 impl Readable {
@@ -243,7 +243,7 @@ impl Readable {
         };
         Self {
             end,
-            may_go_back: bound.for_consumer && view.leading_from > view.high_watermark,
+            may_regress: bound.for_consumer && view.leading_from > view.high_watermark,
         }
     }
 }
@@ -278,7 +278,7 @@ fn search(
             {
                 from = next;
             }
-            Ok(_) if readable.may_go_back => return Err(ErrorCode::OffsetNotAvailable),
+            Ok(_) if readable.may_regress => return Err(ErrorCode::OffsetNotAvailable),
             Ok(_) => return Ok(NOT_FOUND),
             Err(error) => {
                 // The log may have been truncated for a new leader meanwhile.

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::append_hooks::{self, Verdicts};
 use super::copied_producers;
 use super::refused_batches::{Sequenced, Target};
-use super::transactional_produce::{self, DeferredBatch, is_of_several, new_transaction};
+use super::transactional_produce::{self, DeferredBatch, has_several_producers, new_transaction};
 use crate::topics::partition_view::serving_leader;
 use crate::{RequestContext, RequestError, Response};
 use dohle_base::error::ErrorCode;
@@ -176,7 +176,7 @@ fn append_all(
     request: ProduceRequest,
     pending: &mut Pending,
 ) -> ProduceResponse {
-    let refusal = refuse_whole(ctx, &request);
+    let refusal = reject_request(ctx, &request);
     let transactional_id = request.transactional_id.as_deref().unwrap_or_default();
     let options = RequestOptions {
         transactional_id,
@@ -270,7 +270,7 @@ impl From<ErrorCode> for Refusal {
 const SEVERAL_PRODUCERS: &str = "Transactional records contained more than one producer ID";
 
 /// Checks the request as a whole. As in Kafka, one batch with invalid framing fails all batches.
-fn refuse_whole(ctx: &RequestContext, request: &ProduceRequest) -> Option<Refusal> {
+fn reject_request(ctx: &RequestContext, request: &ProduceRequest) -> Option<Refusal> {
     let partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
     let all_records = || {
         partitions
@@ -281,13 +281,13 @@ fn refuse_whole(ctx: &RequestContext, request: &ProduceRequest) -> Option<Refusa
         match next_batch(records) {
             Ok(Some(batch)) if is_transactional(batch) => {
                 let id = request.transactional_id.as_ref();
-                let may = id.is_some_and(|id| {
+                let is_allowed = id.is_some_and(|id| {
                     ctx.authorize(Operation::Write, ResourceType::TransactionalId, id)
                 });
-                if !may {
+                if !is_allowed {
                     return Some(ErrorCode::TransactionalIdAuthorizationFailed.into());
                 }
-                if is_of_several(all_records()) {
+                if has_several_producers(all_records()) {
                     return Some(Refusal {
                         code: ErrorCode::InvalidProducerIdMapping,
                         message: Some(SEVERAL_PRODUCERS.to_owned()),
@@ -540,10 +540,10 @@ async fn redirect(ctx: &RequestContext, response: &mut ProduceResponse, deadline
     let mut refused = Vec::new();
     for topic in &response.topics {
         let all = topic.partitions.iter();
-        let here = all.filter(|it| it.error == ErrorCode::NotLeaderOrFollower);
-        refused.extend(here.filter_map(|it| match topic.topic_id.is_zero() {
-            true => node.partitions.by_name(&topic.name, it.index).ok(),
-            false => node.partitions.by_id(topic.topic_id, it.index).ok(),
+        let here = all.filter(|entry| entry.error == ErrorCode::NotLeaderOrFollower);
+        refused.extend(here.filter_map(|entry| match topic.topic_id.is_zero() {
+            true => node.partitions.by_name(&topic.name, entry.index).ok(),
+            false => node.partitions.by_id(topic.topic_id, entry.index).ok(),
         }));
     }
     if !refused.is_empty() && node.replicas.isolated.any() {

@@ -48,7 +48,7 @@ pub(crate) fn new_transaction(batch: &[u8], version: i16) -> Option<NewTransacti
 }
 
 /// Whether the transactional batches come from several producers, and so cannot belong to one transaction.
-pub(crate) fn is_of_several<'a>(batches: impl Iterator<Item = &'a [u8]>) -> bool {
+pub(crate) fn has_several_producers<'a>(batches: impl Iterator<Item = &'a [u8]>) -> bool {
     let mut producers = batches.filter_map(producer_of);
     let first = producers.next();
     producers.any(|producer| Some(producer) != first)
@@ -65,7 +65,9 @@ pub(crate) async fn verify(
     transactional_id: &str,
     postponed: &[DeferredBatch],
 ) -> Vec<Result<(), ProducePartitionResponse>> {
-    let mut producers = postponed.iter().filter_map(|one| producer_of(&one.records));
+    let mut producers = postponed
+        .iter()
+        .filter_map(|postponed_append| producer_of(&postponed_append.records));
     let (producer_id, epoch) = producers
         .next()
         .unwrap_or((ProducerId::NONE, ProducerEpoch::NONE));
@@ -75,14 +77,17 @@ pub(crate) async fn verify(
         epoch,
         joins: ctx.version >= JOINS_SINCE,
     };
-    let unverified: Vec<Unverified> = postponed.iter().map(|one| one.unverified.clone()).collect();
+    let unverified: Vec<Unverified> = postponed
+        .iter()
+        .map(|postponed_append| postponed_append.unverified.clone())
+        .collect();
     let errors = ctx.node.verify_transaction(&writer, &unverified).await;
     let answers = postponed
         .iter()
         .zip(errors)
-        .map(|(one, error)| match error {
+        .map(|(postponed_append, error)| match error {
             ErrorCode::None => Ok(()),
-            error => Err(refused(one.index, error, ctx.version)),
+            error => Err(refused(postponed_append.index, error, ctx.version)),
         });
     answers.collect()
 }
@@ -121,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn coordinators_errors_are_told_in_words_that_producers_know() {
+    fn coordinator_errors_are_mapped_to_produce_errors() {
         let table = [
             (
                 ErrorCode::ProducerFenced,
@@ -172,7 +177,8 @@ mod tests {
         use dohle_log::test_txn::txn_batch;
         let (a, b) = (txn_batch(1, 0, 0), txn_batch(2, 0, 0));
         let plain = batch(0, 1, 1);
-        let several = |batches: &[&Vec<u8>]| is_of_several(batches.iter().map(|b| b.as_slice()));
+        let several =
+            |batches: &[&Vec<u8>]| has_several_producers(batches.iter().map(|b| b.as_slice()));
         assert!(!several(&[&plain, &a, &a]));
         assert!(several(&[&a, &plain, &b]));
         assert!(!several(&[&plain, &plain]));

@@ -45,30 +45,30 @@ async fn alter(
     check(ctx, Operation::Read, &group)?;
     let mut topics = BTreeMap::new();
     for topic in &request.topics {
-        let there = existing_partitions(ctx, topic);
-        if !there.is_empty() {
-            topics.insert(shared(&topic.topic_name), there);
+        let existing = existing_partitions(ctx, topic);
+        if !existing.is_empty() {
+            topics.insert(shared(&topic.topic_name), existing);
         }
     }
     // Do not initialize anything if none of the partitions exist.
     let made = match topics.is_empty() {
         true => BTreeMap::new(),
-        false => make(ctx, &group, topics).await?,
+        false => apply_offsets(ctx, &group, topics).await?,
     };
     let image = ctx.node.metadata();
     let answers = request.topics.iter().map(|topic| {
         let id = image.topic_id(&topic.topic_name).unwrap_or(TopicId::ZERO);
-        let refused = may_not(ctx, &topic.topic_name);
-        let partitions = topic.partitions.iter().map(|one| {
+        let refused = authorization_error(ctx, &topic.topic_name);
+        let partitions = topic.partitions.iter().map(|partition| {
             let unknown = Err(Refused::from(ErrorCode::UnknownTopicOrPartition));
             let outcome = match refused {
                 Some(error) => Err(error.into()),
                 None => made
-                    .get(&(id, one.partition_index))
+                    .get(&(id, partition.partition_index))
                     .cloned()
                     .unwrap_or(unknown),
             };
-            answer(one.partition_index, &outcome)
+            answer(partition.partition_index, &outcome)
         });
         AlterShareGroupOffsetsResponseTopic::default()
             .with_topic_name(topic.topic_name.clone())
@@ -78,7 +78,7 @@ async fn alter(
     Ok(answers.collect())
 }
 
-async fn make(
+async fn apply_offsets(
     ctx: &RequestContext,
     group: &Arc<str>,
     topics: BTreeMap<Arc<str>, BTreeMap<i32, i64>>,
@@ -95,7 +95,7 @@ async fn make(
     }
 }
 
-fn may_not(ctx: &RequestContext, topic: &str) -> Option<ErrorCode> {
+fn authorization_error(ctx: &RequestContext, topic: &str) -> Option<ErrorCode> {
     let is_allowed = ctx.authorize(Operation::Read, ResourceType::Topic, topic);
     (!is_allowed).then_some(ErrorCode::TopicAuthorizationFailed)
 }
@@ -107,13 +107,13 @@ fn existing_partitions(
 ) -> BTreeMap<i32, i64> {
     let image = ctx.node.metadata();
     let known = image.topic(&topic.topic_name);
-    let known = known.filter(|_| may_not(ctx, &topic.topic_name).is_none());
+    let known = known.filter(|_| authorization_error(ctx, &topic.topic_name).is_none());
     let count = known.map_or(0, |topic| topic.partition_count());
     let partitions = topic.partitions.iter();
-    let there =
-        partitions.filter(|one| usize::try_from(one.partition_index).is_ok_and(|at| at < count));
+    let there = partitions
+        .filter(|partition| usize::try_from(partition.partition_index).is_ok_and(|at| at < count));
     there
-        .map(|one| (one.partition_index, one.start_offset))
+        .map(|entry| (entry.partition_index, entry.start_offset))
         .collect()
 }
 

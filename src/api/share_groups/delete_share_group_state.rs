@@ -18,7 +18,7 @@ pub(crate) async fn handle(
 ) -> DeleteShareGroupStateResponse {
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter();
-        let partitions = partitions.map(|one| (one.partition, Asked::Delete));
+        let partitions = partitions.map(|entry| (entry.partition, Asked::Delete));
         (TopicId(topic.topic_id), partitions.collect())
     });
     let answers = ask(&ctx, &request.group_id, topics.collect()).await;

@@ -19,12 +19,12 @@ pub(crate) async fn handle(
     request: InitializeShareGroupStateRequest,
 ) -> InitializeShareGroupStateResponse {
     let topics = request.topics.iter().map(|topic| {
-        let partitions = topic.partitions.iter().map(|one| {
+        let partitions = topic.partitions.iter().map(|entry| {
             let operation = Asked::Initialize {
-                state_epoch: one.state_epoch,
-                start_offset: one.start_offset,
+                state_epoch: entry.state_epoch,
+                start_offset: entry.start_offset,
             };
-            (one.partition, operation)
+            (entry.partition, operation)
         });
         (TopicId(topic.topic_id), partitions.collect())
     });

@@ -17,9 +17,9 @@ pub(crate) async fn handle(
     request: ReadShareGroupStateRequest,
 ) -> ReadShareGroupStateResponse {
     let topics = request.topics.iter().map(|topic| {
-        let partitions = topic.partitions.iter().map(|one| {
-            let leader_epoch = one.leader_epoch;
-            (one.partition, Asked::Read { leader_epoch })
+        let partitions = topic.partitions.iter().map(|entry| {
+            let leader_epoch = entry.leader_epoch;
+            (entry.partition, Asked::Read { leader_epoch })
         });
         (TopicId(topic.topic_id), partitions.collect())
     });

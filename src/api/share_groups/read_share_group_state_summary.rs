@@ -20,7 +20,7 @@ pub(crate) async fn handle(
 ) -> ReadShareGroupStateSummaryResponse {
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter();
-        let partitions = partitions.map(|one| (one.partition, Asked::Summary));
+        let partitions = partitions.map(|entry| (entry.partition, Asked::Summary));
         (TopicId(topic.topic_id), partitions.collect())
     });
     let answers = ask(&ctx, &request.group_id, topics.collect()).await;

@@ -40,12 +40,12 @@ async fn serve(
     };
     let epoch = request.share_session_epoch;
     ctx.node.shares.sessions.lock().step_on(&key, epoch)?;
-    let speaker = AckSender {
+    let sender = AckSender {
         group: &group,
         member: &member,
         renews: request.is_renew_ack,
     };
-    let answers = acknowledge(ctx, &speaker, acknowledgements(request)).await;
+    let answers = acknowledge(ctx, &sender, acknowledgements(request)).await;
     if epoch == FINAL_EPOCH {
         ctx.node.shares.close(&ctx.node, &key);
     }
@@ -102,8 +102,13 @@ fn acknowledgements(request: ShareAcknowledgeRequest) -> Vec<(Place, Vec<Batch>)
         let id = TopicId(topic.topic_id);
         topic.partitions.into_iter().map(move |partition| {
             let batches = partition.acknowledgement_batches.into_iter();
-            let batches =
-                batches.map(|one| (one.first_offset, one.last_offset, one.acknowledge_types));
+            let batches = batches.map(|batch| {
+                (
+                    batch.first_offset,
+                    batch.last_offset,
+                    batch.acknowledge_types,
+                )
+            });
             ((id, partition.partition_index), batches.collect())
         })
     });

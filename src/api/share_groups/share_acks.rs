@@ -98,14 +98,14 @@ pub(crate) fn may_read(ctx: &RequestContext, (id, index): Place) -> Result<(), E
 /// Each partition is accepted or rejected independently. Returns once everything is stored.
 pub(crate) async fn acknowledge(
     ctx: &RequestContext,
-    speaker: &AckSender<'_>,
+    sender: &AckSender<'_>,
     acks: Vec<(Place, Vec<Batch>)>,
 ) -> BTreeMap<Place, Acknowledged> {
     let answers = acks.into_iter().map(async |(place, batches)| {
         let mut response: Acknowledged =
-            match may_read(ctx, place).and_then(|()| words(speaker, &batches)) {
+            match may_read(ctx, place).and_then(|()| words(sender, &batches)) {
                 Ok(words) if words.is_empty() => ErrorCode::None.into(),
-                Ok(words) => acknowledge_one(ctx, speaker, place, &words).await,
+                Ok(words) => acknowledge_one(ctx, sender, place, &words).await,
                 Err(error) => error.into(),
             };
         response.error = client_errors::for_acknowledgment(response.error);
@@ -116,12 +116,12 @@ pub(crate) async fn acknowledge(
 
 async fn acknowledge_one(
     ctx: &RequestContext,
-    speaker: &AckSender<'_>,
+    sender: &AckSender<'_>,
     place: Place,
     words: &[Acknowledgement],
 ) -> Acknowledged {
     let (topic, index): (TopicId, i32) = place;
-    let key = ShareKey::new(speaker.group, topic, index);
+    let key = ShareKey::new(sender.group, topic, index);
     let Some(share) = ctx.node.shares.known(&key) else {
         // If this broker is no longer the leader, return that error. The new leader does not know the member either, but the error makes the client
         // look it up.
@@ -132,9 +132,9 @@ async fn acknowledge_one(
             .unwrap_or(ErrorCode::UnknownTopicOrPartition)
             .into();
     };
-    let limits = ctx.node.share_options(speaker.group).limits;
+    let limits = ctx.node.share_options(sender.group).limits;
     let now = ctx.node.shares.now();
-    match share.acknowledge(speaker.member, words, &limits, now).await {
+    match share.acknowledge(sender.member, words, &limits, now).await {
         Ok(()) => ErrorCode::None.into(),
         Err(refused) => Acknowledged {
             error: refused.error,
@@ -144,17 +144,17 @@ async fn acknowledge_one(
 }
 
 /// Validates and converts the acknowledgement batches.
-fn words(speaker: &AckSender<'_>, batches: &[Batch]) -> Result<Vec<Acknowledgement>, ErrorCode> {
+fn words(sender: &AckSender<'_>, batches: &[Batch]) -> Result<Vec<Acknowledgement>, ErrorCode> {
     let mut behind = -1;
     let words = batches.iter().map(|(first, last, types)| {
         let count = i64::try_from(types.len()).unwrap_or(i64::MAX);
         let fits = count == 1 || last.checked_sub(*first).is_some_and(|gap| gap == count - 1);
         let is_renewal = types.contains(&RENEW);
-        if first > last || *first < behind || !fits || is_renewal && !speaker.renews {
+        if first > last || *first < behind || !fits || is_renewal && !sender.renews {
             return Err(ErrorCode::InvalidRequest);
         }
         behind = *last;
-        let types = types.iter().map(|one| AcknowledgeType::from_code(*one));
+        let types = types.iter().map(|code| AcknowledgeType::from_code(*code));
         let types = types.collect::<Option<Vec<AcknowledgeType>>>();
         Ok(Acknowledgement {
             first: *first,
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn words_are_in_order_and_as_many_as_they_are_for() {
         let (group, member) = ("g".into(), "m".into());
-        let speaker = |renews| AckSender {
+        let sender = |renews| AckSender {
             group: &group,
             member: &member,
             renews,
@@ -190,10 +190,10 @@ mod tests {
             (&[(0, 0, vec![4])], true, true),
         ];
         for (batches, renews, is_fine) in table {
-            let taken = words(&speaker(renews), batches);
+            let taken = words(&sender(renews), batches);
             assert_eq!(taken.is_ok(), is_fine, "{batches:?}");
         }
         let overflows = [(i64::MIN, i64::MAX, vec![1, 1])];
-        assert!(words(&speaker(true), &overflows).is_err());
+        assert!(words(&sender(true), &overflows).is_err());
     }
 }

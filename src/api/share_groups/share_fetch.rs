@@ -74,7 +74,13 @@ fn session_fields(request: &mut ShareFetchRequest) -> SessionFields {
             let place = (TopicId(topic.topic_id), partition.partition_index);
             let batches = partition.acknowledgement_batches.into_iter();
             let batches: Vec<Batch> = batches
-                .map(|one| (one.first_offset, one.last_offset, one.acknowledge_types))
+                .map(|batch| {
+                    (
+                        batch.first_offset,
+                        batch.last_offset,
+                        batch.acknowledge_types,
+                    )
+                })
                 .collect();
             listed.push(Listed {
                 place,
@@ -112,13 +118,13 @@ async fn serve(
     let fields = session_fields(&mut request);
     let epoch = request.share_session_epoch;
     begin(ctx, &key, epoch, request.max_wait_ms, &fields).await?;
-    let speaker = AckSender {
+    let sender = AckSender {
         group: &key.group,
         member: &key.member,
         renews: request.is_renew_ack,
     };
     // Acknowledge first, because released records may be the next ones that the member gets.
-    let acknowledged = acknowledge(ctx, &speaker, fields.words).await;
+    let acknowledged = acknowledge(ctx, &sender, fields.words).await;
     let answers = match epoch {
         FINAL_EPOCH => {
             ctx.node.shares.close(&ctx.node, &key);
@@ -157,7 +163,10 @@ async fn open_or_continue(
             return Err(ErrorCode::InvalidRequest);
         }
         let limit = ctx.node.config().group_share_max_share_sessions;
-        let places = fields.listed.iter().map(|one| one.place);
+        let places = fields
+            .listed
+            .iter()
+            .map(|listed_partition| listed_partition.place);
         let connection = ctx.shares.id(&ctx.node);
         let limit = usize::try_from(limit).unwrap_or(0);
         let opened = shares
@@ -234,7 +243,7 @@ async fn fetch(
         if let Some(fetched) = response
             .as_ref()
             .ok()
-            .filter(|one| !one.acquired.is_empty())
+            .filter(|result| !result.acquired.is_empty())
         {
             count_out(ctx, *place, fetched);
         }
@@ -249,7 +258,9 @@ fn count_out(ctx: &RequestContext, (topic, index): Place, fetched: &Fetched) {
     };
     let bytes = fetched.records.len() as u64;
     let records = fetched.acquired.iter();
-    let records = records.map(|one| one.last.abs_diff(one.first) + 1).sum();
+    let records = records
+        .map(|record| record.last.abs_diff(record.first) + 1)
+        .sum();
     ctx.activity.read(&partition.topic, bytes);
     let counters = &partition.counters;
     counters.bytes_out.fetch_add(bytes, Ordering::Relaxed);
@@ -269,12 +280,14 @@ fn respond(
     let places: BTreeSet<Place> = answers.keys().chain(acknowledged.keys()).copied().collect();
     for place in places {
         let (fetched, words) = (answers.remove(&place), acknowledged.remove(&place));
-        let tells = fetched.as_ref().is_some_and(|fetched| {
-            let has_records = fetched.as_ref().is_ok_and(|one| !one.acquired.is_empty());
+        let is_included = fetched.as_ref().is_some_and(|fetched| {
+            let has_records = fetched
+                .as_ref()
+                .is_ok_and(|result| !result.acquired.is_empty());
             let mut sessions = ctx.node.shares.sessions.lock();
             sessions.tell(key, place, has_records, fetched.is_err())
         });
-        if !tells && words.is_none() {
+        if !is_included && words.is_none() {
             continue;
         }
         let partition = partition(ctx, place, fetched, words, &mut response.node_endpoints);
@@ -308,10 +321,10 @@ fn partition(
     }
     match fetched {
         Some(Ok(fetched)) => {
-            let acquired = fetched.acquired.iter().map(|one| AcquiredRecords {
-                first_offset: one.first,
-                last_offset: one.last,
-                delivery_count: one.deliveries,
+            let acquired = fetched.acquired.iter().map(|range| AcquiredRecords {
+                first_offset: range.first,
+                last_offset: range.last,
+                delivery_count: range.deliveries,
                 ..AcquiredRecords::default()
             });
             partition.acquired_records = acquired.collect();

@@ -71,7 +71,7 @@ pub(crate) async fn handle(
 
 fn only_visible(ctx: &RequestContext, group: ShareGroupDescription) -> ShareGroupDescription {
     let mut topics = group.members.iter().flat_map(|member| &member.assigned);
-    if topics.all(|one| ctx.authorize(Operation::Describe, ResourceType::Topic, &one.topic)) {
+    if topics.all(|topic| ctx.authorize(Operation::Describe, ResourceType::Topic, &topic.topic)) {
         return group;
     }
     let reason = "The group has described topic(s) that the client is not authorized to describe.";
@@ -80,7 +80,7 @@ fn only_visible(ctx: &RequestContext, group: ShareGroupDescription) -> ShareGrou
 }
 
 fn answer(group: &ShareGroupDescription) -> DescribedGroup {
-    let is_there = group.error == ErrorCode::None;
+    let exists = group.error == ErrorCode::None;
     DescribedGroup::default()
         .with_error_code(group.error.code())
         .with_error_message(group.message.as_deref().map(wire))
@@ -88,18 +88,18 @@ fn answer(group: &ShareGroupDescription) -> DescribedGroup {
         .with_group_state(wire(group.state))
         .with_group_epoch(group.epoch)
         .with_assignment_epoch(group.assignment_epoch)
-        .with_assignor_name(wire(if is_there { ASSIGNOR } else { "" }))
+        .with_assignor_name(wire(if exists { ASSIGNOR } else { "" }))
         .with_members(group.members.iter().map(member).collect())
 }
 
 fn member(member: &ShareMemberDescription) -> Member {
     let metadata = &member.metadata;
     let names = metadata.subscribed_topic_names.iter();
-    let topics = member.assigned.iter().map(|one| {
+    let topics = member.assigned.iter().map(|assigned| {
         TopicPartitions::default()
-            .with_topic_id(one.topic_id.0)
-            .with_topic_name(wire(&one.topic).into())
-            .with_partitions(one.partitions.clone())
+            .with_topic_id(assigned.topic_id.0)
+            .with_topic_name(wire(&assigned.topic).into())
+            .with_partitions(assigned.partitions.clone())
     });
     Member::default()
         .with_member_id(wire(&member.member_id))

@@ -599,7 +599,7 @@ async fn records_are_deleted_but_where_they_are_only_compacted() {
 
 /// The log start offset is durable before the response, so the records do not reappear if the broker is killed right after it.
 #[tokio::test]
-async fn deleted_records_are_gone_for_good_when_it_is_said() {
+async fn record_deletion_is_durable_before_the_response() {
     use std::path::Path;
 
     use kafka_protocol::messages::delete_records_request as delete;

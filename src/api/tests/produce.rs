@@ -93,7 +93,7 @@ async fn the_time_that_the_own_disk_takes_is_not_the_replicas() {
 }
 
 #[tokio::test]
-async fn internal_topics_are_written_by_who_repairs_them() {
+async fn admin_clients_can_write_to_internal_topics_for_repair() {
     const OFFSETS: &str = "__consumer_offsets";
     let node = node(BrokerConfig::default()).await;
     make_topic(&node, OFFSETS).await;

@@ -84,7 +84,7 @@ async fn codes(ctx: RequestContext, asks: Asks) -> Vec<i16> {
                 .responses
                 .iter()
                 .flat_map(|topic| &topic.partitions);
-            let parts = parts.map(|one| one.error_code);
+            let parts = parts.map(|part| part.error_code);
             parts.chain([response.error_code]).collect()
         }
         Asks::DescribeOffsets | Asks::AlterOffsets | Asks::DeleteOffsets => {
@@ -143,7 +143,7 @@ async fn fetched(ctx: RequestContext) -> Vec<i16> {
         .responses
         .iter()
         .flat_map(|topic| &topic.partitions);
-    let parts = parts.map(|one| one.error_code);
+    let parts = parts.map(|part| part.error_code);
     parts.chain([response.error_code]).collect()
 }
 
@@ -168,7 +168,7 @@ async fn offsets(ctx: RequestContext, asks: Asks) -> Vec<i16> {
             let response = describe_share_group_offsets::handle(ctx, request).await;
             let group = &response.groups[0];
             let parts = group.topics.iter().flat_map(|topic| &topic.partitions);
-            let parts = parts.map(|one| one.error_code);
+            let parts = parts.map(|part| part.error_code);
             parts.chain([group.error_code]).collect()
         }
         Asks::AlterOffsets => {

@@ -122,7 +122,7 @@ async fn fetched_of(
 }
 
 #[tokio::test]
-async fn a_fetch_tells_of_aborted_transactions_who_asks_for_what_is_committed() {
+async fn read_committed_fetches_list_aborted_transactions() {
     let node = node(BrokerConfig::default()).await;
     with_transactions(&node).await;
     for version in 4..=18 {
@@ -208,7 +208,7 @@ async fn offset(
 }
 
 #[tokio::test]
-async fn offsets_are_listed_as_far_as_the_asker_may_read() {
+async fn listed_offsets_respect_the_isolation_level() {
     const ALL: (i32, i8) = (-1, 0);
     const COMMITTED: (i32, i8) = (-1, 1);
     const REPLICA: (i32, i8) = (2, 1);

@@ -233,7 +233,7 @@ async fn a_transaction_without_a_record_ends_like_any_other() {
 
 /// `read_committed` consumers wait for the crashed producer no longer than its transaction timeout.
 #[tokio::test]
-async fn an_application_that_crashed_and_came_back_under_another_id_holds_nobody_back() {
+async fn a_crashed_producer_that_returns_with_another_id_does_not_block_consumers() {
     let node = ready().await;
     let crashed = init_for(&node, id(), 50).await;
     assert_eq!(produce(&node, 12, crashed, 0).await, ErrorCode::None);

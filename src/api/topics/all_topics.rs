@@ -41,7 +41,7 @@ pub async fn answer(
         ctx.node.metrics.replied_error(KEY, *code);
     }
     let frame = encode("Metadata", KEY, ctx.version, ctx.correlation_id, rest)?;
-    put_in(ctx.version, frame, &list).ok_or_else(|| {
+    insert_topics(ctx.version, frame, &list).ok_or_else(|| {
         failed(
             ctx.version,
             "cannot locate the topic list in the encoded response",
@@ -89,8 +89,9 @@ fn build_list(ctx: &RequestContext, image: &MetadataImage) -> TopicList {
 
 /// The topics that the client may see, or `None` if it may see all.
 fn seen_by(ctx: &RequestContext, all: &TopicList) -> Option<TopicList> {
-    let may = |topic: &ListedTopic| ctx.may(Operation::Describe, ResourceType::Topic, &topic.name);
-    let seen: Vec<bool> = all.topics.iter().map(may).collect();
+    let is_allowed =
+        |topic: &ListedTopic| ctx.may(Operation::Describe, ResourceType::Topic, &topic.name);
+    let seen: Vec<bool> = all.topics.iter().map(is_allowed).collect();
     if seen.iter().all(|seen| *seen) {
         return None;
     }
@@ -115,7 +116,7 @@ fn seen_by(ctx: &RequestContext, all: &TopicList) -> Option<TopicList> {
 }
 
 /// Inserts the topics into a response frame that has none. Returns `None` if the frame is not of that form.
-fn put_in(version: i16, frame: Bytes, list: &TopicList) -> Option<Response> {
+fn insert_topics(version: i16, frame: Bytes, list: &TopicList) -> Option<Response> {
     let schema = schema::api(KEY)?;
     let header = match schema.response_header_version(version) {
         0 => 8,
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_sees_more_than_it_may() {
+    async fn clients_see_only_authorized_topics() {
         let mut config = BrokerConfig::default();
         for (name, value) in [
             (

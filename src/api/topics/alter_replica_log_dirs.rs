@@ -110,10 +110,10 @@ mod tests {
             topics: vec![topic("t", 1, 1)],
             validate_only: false,
         });
-        let Ok(Reply::CreateTopics(made)) = node.submit(command).await else {
+        let Ok(Reply::CreateTopics(created)) = node.submit(command).await else {
             panic!("no topic");
         };
-        assert!(made.iter().all(Result::is_ok));
+        assert!(created.iter().all(Result::is_ok));
         let request = asked(&[
             ("/elsewhere", "t", &[0]),
             ("/data", "t", &[0, 1]),

@@ -9,7 +9,7 @@ use kafka_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse
 
 use super::create_topics::duplicates;
 use crate::RequestContext;
-use crate::submit::{log_topic_change, message, submit_paid, unexpected};
+use crate::submit::{log_topic_change, message, submit_with_quota, unexpected};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::command::{
@@ -100,7 +100,8 @@ async fn create(
         topics,
         validate_only: request.validate_only,
     });
-    let (reply, throttle_ms) = submit_paid(ctx, command, request.timeout_ms, REFUSED_SINCE).await;
+    let (reply, throttle_ms) =
+        submit_with_quota(ctx, command, request.timeout_ms, REFUSED_SINCE).await;
     let results = match reply {
         Ok(Reply::CreatePartitions(results)) => results,
         Ok(_) => vec![Err(unexpected()); count],

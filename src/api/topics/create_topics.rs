@@ -15,7 +15,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use crate::RequestContext;
 use crate::cluster::describe_quorum::METADATA_TOPIC;
-use crate::submit::{log_topic_change, message, submit_paid, unexpected};
+use crate::submit::{log_topic_change, message, submit_with_quota, unexpected};
 use dohle_base::config::{BrokerConfig, ConfigOverrides, describe};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
@@ -49,7 +49,7 @@ pub(crate) async fn handle(
 
     let config = ctx.node.config();
     let mut created = created.into_iter();
-    let (mut answered, mut made) = (BTreeSet::new(), Vec::new());
+    let (mut answered, mut result) = (BTreeSet::new(), Vec::new());
     let mut response = CreateTopicsResponse::default().with_throttle_time_ms(throttle_time_ms);
     for (topic, refusal) in request.topics.iter().zip(refusals) {
         let outcome = match refusal {
@@ -61,7 +61,7 @@ pub(crate) async fn handle(
             if let Ok(created) = &outcome {
                 let (partitions, replicas) = (created.num_partitions, created.replication_factor);
                 let name = topic.name.as_str();
-                made.push(format!(
+                result.push(format!(
                     "{name} (partitions: {partitions}, replicas: {replicas})"
                 ));
             }
@@ -72,7 +72,7 @@ pub(crate) async fn handle(
         }
     }
     if !request.validate_only {
-        log_topic_change(&ctx, "topics created", &made);
+        log_topic_change(&ctx, "topics created", &result);
     }
     response
 }
@@ -150,7 +150,8 @@ async fn create(
         topics,
         validate_only: request.validate_only,
     });
-    let (reply, throttle_ms) = submit_paid(ctx, command, request.timeout_ms, REFUSED_SINCE).await;
+    let (reply, throttle_ms) =
+        submit_with_quota(ctx, command, request.timeout_ms, REFUSED_SINCE).await;
     let results = match reply {
         Ok(Reply::CreateTopics(results)) => results,
         Ok(_) => vec![Err(unexpected()); count],

@@ -12,7 +12,7 @@ use kafka_protocol::messages::{DeleteTopicsRequest, DeleteTopicsResponse, TopicN
 use kafka_protocol::protocol::StrBytes;
 
 use crate::RequestContext;
-use crate::submit::{log_topic_change, message, submit_paid, unexpected};
+use crate::submit::{log_topic_change, message, submit_with_quota, unexpected};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
 use dohle_controller::command::{ApiError, Command, Reply};
@@ -44,30 +44,30 @@ pub(crate) async fn handle(
     ctx: RequestContext,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
-    let asked = asked(&request);
+    let requested = requested_topics(&request);
     let (verdicts, throttle_time_ms) = if ctx.node.config().delete_topic_enable {
         let may_delete_all = ctx.may(Operation::Delete, ResourceType::Cluster, CLUSTER);
         let allows = |operation, name: &str| {
             (may_delete_all && !ctx.is_forbidden(operation, ResourceType::Topic, name))
                 || ctx.authorize(operation, ResourceType::Topic, name)
         };
-        let is_there = |image: &MetadataImage, named: &Named| match named {
+        let exists = |image: &MetadataImage, named: &Named| match named {
             Named::Name(name) => image.topic(name).is_some(),
             Named::Id(id) => image.topic_by_id(*id).is_some(),
             Named::Both(..) | Named::Neither => true,
         };
-        let has_all = |image: &MetadataImage| asked.iter().all(|named| is_there(image, named));
+        let has_all = |image: &MetadataImage| requested.iter().all(|named| exists(image, named));
         let within = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
         match ctx.node.current_metadata_with(has_all, within).await {
             Some(image) => {
-                let verdicts = precheck(&image, asked, allows);
+                let verdicts = precheck(&image, requested, allows);
                 delete(&ctx, verdicts, request.timeout_ms).await
             }
             // This node cannot tell whether the topics exist.
-            None => (asked.into_iter().map(timed_out).collect(), 0),
+            None => (requested.into_iter().map(timed_out).collect(), 0),
         }
     } else {
-        (refuse_all(ctx.version, asked), 0)
+        (refuse_all(ctx.version, requested), 0)
     };
     let responses = verdicts.into_iter().map(|verdict| {
         let result = DeletableTopicResult::default()
@@ -89,7 +89,7 @@ pub(crate) async fn handle(
         .with_responses(responses.collect())
 }
 
-fn asked(request: &DeleteTopicsRequest) -> Vec<Named> {
+fn requested_topics(request: &DeleteTopicsRequest) -> Vec<Named> {
     let by_name = request
         .topic_names
         .iter()
@@ -301,7 +301,7 @@ async fn delete(
     }
     let count = ids.len();
     let command = Command::DeleteTopics(ids);
-    let (reply, throttle_ms) = submit_paid(ctx, command, timeout_ms, REFUSED_SINCE).await;
+    let (reply, throttle_ms) = submit_with_quota(ctx, command, timeout_ms, REFUSED_SINCE).await;
     let deleted = match reply {
         Ok(Reply::DeleteTopics(results)) => results,
         Ok(_) => vec![Err(unexpected()); count],
@@ -345,20 +345,20 @@ mod tests {
     #[test]
     fn each_topic_is_judged_by_itself() {
         let mut image = cluster_of(&[(1, None)]);
-        let made = make(
+        let created = make(
             &mut image,
             ["a", "b", "c", "hidden", "shown"]
                 .map(|name| topic(name, 1, 1))
                 .to_vec(),
         );
-        let id = |at: usize| made[at].id;
+        let id = |at: usize| created[at].id;
         let unknown = TopicId(uuid::Uuid::from_u128(1));
         let allows = |operation, name: &str| match name {
             "hidden" => false,
             "shown" => operation == Operation::Describe,
             _ => true,
         };
-        let asked = vec![
+        let requested = vec![
             name("a"),
             Named::Id(id(1)),
             name("c"),
@@ -378,7 +378,7 @@ mod tests {
             "INVALID_REQUEST: The provided topic name maps to an ID that was already supplied.";
         let denied = "TOPIC_AUTHORIZATION_FAILED: Topic authorization failed.";
         assert_eq!(
-            told(&precheck(&image, asked, allows)),
+            told(&precheck(&image, requested, allows)),
             [
                 "a deleted".to_owned(),
                 "b deleted".to_owned(),

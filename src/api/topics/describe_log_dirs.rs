@@ -27,10 +27,10 @@ pub(crate) async fn handle(
             ..Default::default()
         };
     }
-    let asked = asked(&request);
-    let wanted = |topic: &str, partition: i32| match &asked {
+    let requested = requested_partitions(&request);
+    let wanted = |topic: &str, partition: i32| match &requested {
         None => true,
-        Some(asked) => asked
+        Some(requested) => requested
             .get(topic)
             .is_some_and(|partitions| partitions.contains(&partition)),
     };
@@ -87,7 +87,9 @@ pub(crate) async fn handle(
 }
 
 /// `None` means all partitions.
-fn asked(request: &DescribeLogDirsRequest) -> Option<BTreeMap<String, BTreeSet<i32>>> {
+fn requested_partitions(
+    request: &DescribeLogDirsRequest,
+) -> Option<BTreeMap<String, BTreeSet<i32>>> {
     let topics = request.topics.as_ref()?;
     let mut requested: BTreeMap<String, BTreeSet<i32>> = BTreeMap::new();
     for topic in topics {

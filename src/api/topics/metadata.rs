@@ -18,7 +18,7 @@ use super::all_topics;
 use super::partition_view::{broker_ids, is_reachable, offline_replicas, serving_leader};
 use crate::cluster::describe_quorum::METADATA_TOPIC;
 use crate::cluster::shown_brokers::{controller, shown};
-use crate::submit::{log_topic_change, paid, received};
+use crate::submit::{log_topic_change, received, with_quota_charge};
 use crate::{RequestContext, RequestError, RequestInfo, Response, decode};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, TopicId};
@@ -115,8 +115,8 @@ fn describe_wanted(
 ) -> MetadataResponse {
     let mut topics: Vec<MetadataResponseTopic> = match wanted {
         RequestedTopics::All => {
-            let may = |name: &str| ctx.may(Operation::Describe, ResourceType::Topic, name);
-            let seen = image.topics().filter(|topic| may(&topic.name));
+            let is_allowed = |name: &str| ctx.may(Operation::Describe, ResourceType::Topic, name);
+            let seen = image.topics().filter(|topic| is_allowed(&topic.name));
             seen.map(|topic| describe(ctx, image, topic)).collect()
         }
         RequestedTopics::Ids(ids) => ids.into_iter().map(|id| by_id(ctx, image, id)).collect(),
@@ -301,15 +301,18 @@ async fn create_missing(ctx: &RequestContext, names: &BTreeSet<String>, allowed:
         topics,
         validate_only: false,
     });
-    let made = ctx.node.submit_soon(paid(ctx, command, true)).await;
-    match made.map(|reply| received(reply).0) {
+    let created = ctx
+        .node
+        .submit_soon(with_quota_charge(ctx, command, true))
+        .await;
+    match created.map(|reply| received(reply).0) {
         Ok(Reply::CreateTopics(results)) => {
-            let mut made = Vec::new();
+            let mut created = Vec::new();
             for (name, result) in missing.into_iter().zip(results) {
                 match result {
                     Ok(_) => {
                         crate::audit::topic_creation(ctx, "Metadata", &name);
-                        made.push(name);
+                        created.push(name);
                     }
                     // Another request created it first.
                     Err(error) if error.error == ErrorCode::TopicAlreadyExists => {}
@@ -325,7 +328,7 @@ async fn create_missing(ctx: &RequestContext, names: &BTreeSet<String>, allowed:
             log_topic_change(
                 ctx,
                 "topics created automatically (auto.create.topics.enable)",
-                &made,
+                &created,
             );
         }
         Ok(_) | Err(_) => {

@@ -30,16 +30,16 @@ pub(crate) async fn handle(
     };
     let listed = listed
         .iter()
-        .filter(|one| filter.admits(one))
-        .filter(|one| {
-            let id = &one.transactional_id;
+        .filter(|transaction| filter.admits(transaction))
+        .filter(|transaction| {
+            let id = &transaction.transactional_id;
             ctx.authorize(Operation::Describe, ResourceType::TransactionalId, id)
         })
-        .map(|one| {
+        .map(|transaction| {
             ListedState::default()
-                .with_transactional_id(wire(&one.transactional_id).into())
-                .with_producer_id(ProducerId(one.producer_id.0))
-                .with_transaction_state(wire(one.state.name()))
+                .with_transactional_id(wire(&transaction.transactional_id).into())
+                .with_producer_id(ProducerId(transaction.producer_id.0))
+                .with_transaction_state(wire(transaction.state.name()))
         });
     response
         .with_transaction_states(listed.collect())
@@ -59,11 +59,11 @@ impl Filter {
     fn new(request: &ListTransactionsRequest, now_ms: i64) -> Result<Self, regex::Error> {
         let pattern = request.transactional_id_pattern.as_deref();
         let pattern = pattern.filter(|pattern| !pattern.is_empty());
-        let asked = |state: &TransactionState| {
-            let asked = request.state_filters.iter();
-            asked.into_iter().any(|name| **name == *state.name())
+        let requested = |state: &TransactionState| {
+            let requested = request.state_filters.iter();
+            requested.into_iter().any(|name| **name == *state.name())
         };
-        let states = TransactionState::ALL.into_iter().filter(asked);
+        let states = TransactionState::ALL.into_iter().filter(requested);
         Ok(Self {
             producer_ids: request.producer_id_filters.iter().map(|id| id.0).collect(),
             states: (!request.state_filters.is_empty())
@@ -77,19 +77,19 @@ impl Filter {
         })
     }
 
-    fn admits(&self, one: &ListedTransaction) -> bool {
-        (self.producer_ids.is_empty() || self.producer_ids.contains(&one.producer_id.0))
+    fn admits(&self, transaction: &ListedTransaction) -> bool {
+        (self.producer_ids.is_empty() || self.producer_ids.contains(&transaction.producer_id.0))
             && self
                 .states
                 .as_ref()
-                .is_none_or(|states| states.contains(one.state.name()))
+                .is_none_or(|states| states.contains(transaction.state.name()))
             && self
                 .started_before
-                .is_none_or(|before| one.started_ms < before)
+                .is_none_or(|before| transaction.started_ms < before)
             && self
                 .id
                 .as_ref()
-                .is_none_or(|id| id.is_match(&one.transactional_id))
+                .is_none_or(|id| id.is_match(&transaction.transactional_id))
     }
 }
 
@@ -137,8 +137,10 @@ mod tests {
         ];
         let found = |request: &ListTransactionsRequest| {
             let filter = Filter::new(request, 1000).unwrap();
-            let found = all.iter().filter(|one| filter.admits(one));
-            found.map(|one| one.producer_id.0).collect::<Vec<_>>()
+            let found = all.iter().filter(|transaction| filter.admits(transaction));
+            found
+                .map(|transaction| transaction.producer_id.0)
+                .collect::<Vec<_>>()
         };
         let any = ListTransactionsRequest::default().with_duration_filter(-1);
         let text = |text: &'static str| StrBytes::from_static_str(text);

@@ -135,7 +135,7 @@ impl BrokerConfig {
     pub fn differs_in_listeners(&self, other: &BrokerConfig) -> bool {
         let of = |config: &BrokerConfig| -> BTreeMap<String, String> {
             let set = config.cluster.iter().chain(config.node.iter());
-            let set = set.filter(|(name, _)| is_of_listeners(name));
+            let set = set.filter(|(name, _)| is_listener_option(name));
             set.map(|(name, value)| (name.to_string(), value.to_string()))
                 .collect()
         };
@@ -282,7 +282,7 @@ pub fn validate_overrides(
 }
 
 /// Whether an option affects where or how clients connect.
-pub fn is_of_listeners(name: &str) -> bool {
+pub fn is_listener_option(name: &str) -> bool {
     let parts = ["listener", "ssl.", "sasl."];
     parts.iter().any(|part| name.starts_with(part))
 }
@@ -369,19 +369,19 @@ mod tests {
     fn only_log_directories_are_cordoned_or_all_of_them() {
         let mut base = BrokerConfig::default();
         base.set_static("log.dirs", "/a,b", Origin::File).unwrap();
-        let told = |value: &str| {
-            let told = validate_overrides(&base, &map(&[("cordoned.log.dirs", value)]), true);
-            told.map_or_else(|error| error.to_string(), |()| "taken".to_owned())
+        let rendered = |value: &str| {
+            let rendered = validate_overrides(&base, &map(&[("cordoned.log.dirs", value)]), true);
+            rendered.map_or_else(|error| error.to_string(), |()| "taken".to_owned())
         };
         for taken in ["", "/a", "b", "/a,b", "*"] {
-            assert_eq!(told(taken), "taken", "{taken}");
+            assert_eq!(rendered(taken), "taken", "{taken}");
         }
         assert_eq!(
-            told("*,/a"),
+            rendered("*,/a"),
             "requirement failed: When cordoned.log.dirs is set to *, it must not contain other values"
         );
         assert_eq!(
-            told("/a,/c,d"),
+            rendered("/a,/c,d"),
             "requirement failed: All entries in cordoned.log.dirs must be present in log.dirs or log.dir. Missing entries : /c, d"
         );
         let for_all = validate_overrides(&base, &map(&[("cordoned.log.dirs", "/a")]), false);
@@ -400,7 +400,7 @@ mod tests {
 
     #[test]
     fn cleaner_threads_at_most_double_or_halve() {
-        let told = |now: &str, wanted: &str| {
+        let rendered = |now: &str, wanted: &str| {
             let mut base = BrokerConfig::default();
             base.set_static("log.cleaner.threads", now, Origin::File)
                 .unwrap();
@@ -432,7 +432,7 @@ mod tests {
             ),
         ];
         for (now, wanted, expected) in table {
-            assert_eq!(told(now, wanted), expected, "{now} {wanted}");
+            assert_eq!(rendered(now, wanted), expected, "{now} {wanted}");
         }
     }
 
@@ -462,31 +462,31 @@ mod tests {
 
     #[test]
     fn only_what_can_change_may_be_changed() {
-        let told = |name, value, per_broker| {
+        let rendered = |name, value, per_broker| {
             validate_overrides(&BrokerConfig::default(), &map(&[(name, value)]), per_broker)
                 .err()
                 .map(|error| error.to_string())
         };
-        assert_eq!(told("message.max.bytes", "10", false), None);
+        assert_eq!(rendered("message.max.bytes", "10", false), None);
         assert_eq!(
-            told("node.id", "10", true).unwrap(),
+            rendered("node.id", "10", true).unwrap(),
             "Cannot update these configs dynamically: [node.id]"
         );
         assert_eq!(
-            told("message.max.bytes", "-1", false).unwrap(),
+            rendered("message.max.bytes", "-1", false).unwrap(),
             "Invalid value -1 for configuration message.max.bytes: Value must be at least 0"
         );
         assert_eq!(
-            told("message.max.bytes", "1KiB", false).unwrap(),
+            rendered("message.max.bytes", "1KiB", false).unwrap(),
             "Invalid value 1KiB for configuration message.max.bytes: Not a number of type INT"
         );
         // Kafka-only options follow Kafka's rules. Unknown options are kept.
         assert_eq!(
-            told("broker.id", "10", true).unwrap(),
+            rendered("broker.id", "10", true).unwrap(),
             "Cannot update these configs dynamically: [broker.id]"
         );
         assert_eq!(
-            told("ssl.keystore.location", "x", true).unwrap(),
+            rendered("ssl.keystore.location", "x", true).unwrap(),
             "These security configs can be dynamically updated only per-listener using the listener prefix: [ssl.keystore.location]"
         );
         let only_one =
@@ -494,13 +494,13 @@ mod tests {
         let listener = "listener.name.internal.ssl.keystore.location";
         for name in ["ssl.protocol", listener] {
             assert_eq!(
-                told(name, "x", false).unwrap(),
+                rendered(name, "x", false).unwrap(),
                 format!("{only_one}[{name}]")
             );
-            assert_eq!(told(name, "x", true), None);
+            assert_eq!(rendered(name, "x", true), None);
         }
-        assert_eq!(told("background.threads", "4", false), None);
-        assert_eq!(told("my.plugin", "4", false), None);
+        assert_eq!(rendered("background.threads", "4", false), None);
+        assert_eq!(rendered("my.plugin", "4", false), None);
     }
 
     #[test]

@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_option_tells_every_place_it_could_come_from() {
+    fn a_topic_option_lists_all_its_synonyms() {
         let mut config = BrokerConfig::default();
         config
             .set_static("log.retention.minutes", "5", Origin::File)
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_not_told() {
+    fn secrets_are_not_described() {
         let mut config = BrokerConfig::default();
         config
             .set_static("ensemble.secret", "swordfish", Origin::File)
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_told_by_strength_before_name() {
+    fn synonyms_are_ordered_by_precedence_before_name() {
         let dynamic =
             |name: &str, value: &str| ConfigOverrides::from([(name.to_owned(), value.to_owned())]);
         let config = BrokerConfig::default().with_dynamic(
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_option_changed_while_running_says_so() {
+    fn a_dynamic_broker_option_reports_its_source() {
         let cluster = ConfigOverrides::from([("message.max.bytes".to_owned(), "7".to_owned())]);
         let config = BrokerConfig::default().with_dynamic(&cluster, &ConfigOverrides::new());
         let entry = find(broker(&config), "message.max.bytes");

@@ -27,8 +27,8 @@ impl OptionValue for Vec<EnsembleVoter> {
             if voters.iter().any(|known| known.node == node) {
                 return Err(Refusal::Text(format!("node {node} is listed twice")));
             }
-            let is_there = |known: &&EnsembleVoter| known.host == host && known.port == port;
-            if let Some(known) = voters.iter().find(is_there) {
+            let exists = |known: &&EnsembleVoter| known.host == host && known.port == port;
+            if let Some(known) = voters.iter().find(exists) {
                 let message = format!("nodes {} and {node} have the same address", known.node);
                 return Err(Refusal::Text(message));
             }

@@ -143,13 +143,13 @@ pub(super) fn options(
     named.sort_unstable();
     for (is_bitnamis, name, variable, value) in named {
         let for_scripts = name.strip_suffix(IN_FILE).unwrap_or(name);
-        if FOR_SCRIPTS.contains(&for_scripts) || is_of_kubernetes(name, value) {
+        if FOR_SCRIPTS.contains(&for_scripts) || is_kubernetes_variable(name, value) {
             continue;
         }
         if value.is_empty() && empty_is_unset(name) {
             continue;
         }
-        let name = with_bitnamis_listener(name)
+        let name = with_bitnami_listener(name)
             .filter(|_| is_bitnamis)
             .unwrap_or(name.to_owned());
         match option(&name, value, read).map_err(|reason| (variable.to_owned(), reason))? {
@@ -162,7 +162,7 @@ pub(super) fn options(
     }
     found.listen_where_advertised();
     let script = Script { variables, read };
-    found.let_in(&script)?;
+    found.add_external_users(&script)?;
     if let Some(separators) = script.get("KAFKA_CREATE_TOPICS_SEPARATOR") {
         found.split_declared_topics(separators);
     }
@@ -178,7 +178,7 @@ pub(super) fn options(
 
 /// Whether an empty value of this variable means unset, as it does in the images' scripts. Compose expands every undefined `${NAME}` to an empty value.
 fn empty_is_unset(name: &str) -> bool {
-    let is_in_a_file = name.ends_with(IN_FILE) && !is_known(&spelt_out(name));
+    let is_in_a_file = name.ends_with(IN_FILE) && !is_known(&to_option_name(name));
     is_in_a_file
         || [CONTROLLERS, "LOG_DIRS"].contains(&name)
         || IN_SECRETS.iter().any(|(known, ..)| *known == name)
@@ -187,12 +187,12 @@ fn empty_is_unset(name: &str) -> bool {
 
 /// Adds the double underscore to the listener names `SASL_SSL` and `SASL_PLAINTEXT` in a variable's name. Bitnami's image accepts them with a single
 /// underscore.
-fn with_bitnamis_listener(name: &str) -> Option<String> {
+fn with_bitnami_listener(name: &str) -> Option<String> {
     const LISTENER: &str = "LISTENER_NAME_SASL_";
     let rest = name.strip_prefix(LISTENER)?;
     let name = format!("{LISTENER}_{rest}");
     let is_protocol = rest.starts_with("SSL_") || rest.starts_with("PLAINTEXT_");
-    let option = spelt_out(name.strip_suffix(IN_FILE).unwrap_or(&name));
+    let option = to_option_name(name.strip_suffix(IN_FILE).unwrap_or(&name));
     (is_protocol && is_known(&option)).then_some(name)
 }
 
@@ -257,7 +257,7 @@ fn option(
         return Ok(Some(voters));
     }
     let alias = ALIASES.iter().find(|(known, _)| *known == name);
-    let option = alias.map_or_else(|| spelt_out(name), |(_, option)| (*option).to_owned());
+    let option = alias.map_or_else(|| to_option_name(name), |(_, option)| (*option).to_owned());
     let mut levels = LOG4J_LEVELS.iter().filter(|_| name == ROOT_LEVEL);
     if let Some((_, level)) = levels.find(|(known, _)| known.eq_ignore_ascii_case(value.trim())) {
         return Ok(Some((option, (*level).to_owned())));
@@ -275,15 +275,15 @@ fn option(
 fn without_disks(controllers: &str) -> String {
     let voters = controllers
         .split(',')
-        .map(|one| match one.rsplit_once(':') {
+        .map(|controller| match controller.rsplit_once(':') {
             Some((voter, disk)) if disk.trim().parse::<u16>().is_err() => voter,
-            _ => one,
+            _ => controller,
         });
     voters.collect::<Vec<_>>().join(",")
 }
 
 /// `LISTENER_NAME_A___B_SSL_KEY` is `listener.name.a-b.ssl.key`.
-fn spelt_out(name: &str) -> String {
+fn to_option_name(name: &str) -> String {
     let dotted = name.to_ascii_lowercase().replace('_', ".");
     dotted.replace("...", "-").replace("..", "_")
 }
@@ -291,7 +291,7 @@ fn spelt_out(name: &str) -> String {
 /// The option name that a variable maps to, whether or not that option exists.
 pub(super) fn option_of(variable: &str) -> String {
     let name = variable.strip_prefix(PREFIX).unwrap_or(variable);
-    spelt_out(name.strip_prefix(BITNAMI).unwrap_or(name))
+    to_option_name(name.strip_prefix(BITNAMI).unwrap_or(name))
 }
 
 fn is_known(option: &str) -> bool {
@@ -301,7 +301,7 @@ fn is_known(option: &str) -> bool {
 }
 
 /// Whether Kubernetes set this variable for service discovery, as it does for a service named `kafka`.
-fn is_of_kubernetes(name: &str, value: &str) -> bool {
+fn is_kubernetes_variable(name: &str, value: &str) -> bool {
     let is_service = name.contains("SERVICE_") && !name.ends_with("KERBEROS_SERVICE_NAME");
     value.starts_with("tcp://") || is_service || name.starts_with("PORT_")
 }
@@ -330,7 +330,7 @@ impl FromEnvironment {
     }
 
     /// Adds the users that are defined outside the options: in Bitnami's variables, or in a JAAS file.
-    fn let_in(&mut self, script: &Script<'_>) -> Result<(), Unreadable> {
+    fn add_external_users(&mut self, script: &Script<'_>) -> Result<(), Unreadable> {
         const MECHANISMS: &str = "sasl.enabled.mechanisms";
         let mut users = BTreeMap::new();
         for (names, passwords) in USERS {
@@ -414,7 +414,7 @@ pub(super) fn forget_advertised(settings: &mut Settings) {
     if listeners.origin <= origin {
         return;
     }
-    endpoint.retain(|one| there.iter().any(|listener| listener.name == one.name));
+    endpoint.retain(|address| there.iter().any(|listener| listener.name == address.name));
     settings.take(ADVERTISED);
     if !endpoint.is_empty() {
         settings.set(ADVERTISED, &endpoint.show().unwrap_or_default(), origin);
@@ -650,7 +650,7 @@ mod tests {
     }
 
     #[test]
-    fn who_advertises_listeners_takes_away_what_the_image_says_of_a_published_port() {
+    fn advertised_listeners_override_the_published_port_of_the_image() {
         let table = [
             (Origin::File, Origin::Environment, None),
             (Origin::File, Origin::File, Some("localhost")),

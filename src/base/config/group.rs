@@ -338,11 +338,11 @@ mod tests {
         ];
         for (name, value, expected) in table {
             let overrides = ConfigOverrides::from([(name.to_owned(), value.to_owned())]);
-            let told = match validate(&BrokerConfig::default(), &overrides) {
+            let rendered = match validate(&BrokerConfig::default(), &overrides) {
                 Ok(()) => "taken".to_owned(),
                 Err(error) => error.to_string(),
             };
-            assert!(told.contains(expected), "{name}={value}: {told}");
+            assert!(rendered.contains(expected), "{name}={value}: {rendered}");
         }
         let nothing = ConfigOverrides::new();
         assert_eq!(
@@ -391,20 +391,20 @@ mod tests {
         ] {
             broker.set_static(name, value, Origin::File).unwrap();
         }
-        let told = |name: &str, value: &str| {
+        let rendered = |name: &str, value: &str| {
             let overrides = ConfigOverrides::from([(name.to_owned(), value.to_owned())]);
-            let told = validate(&broker, &overrides);
-            told.map_or_else(|error| error.to_string(), |()| "taken".to_owned())
+            let rendered = validate(&broker, &overrides);
+            rendered.map_or_else(|error| error.to_string(), |()| "taken".to_owned())
         };
-        assert_eq!(told("consumer.session.timeout.ms", "6000"), "taken");
-        assert_eq!(told("streams.num.standby.replicas", "4"), "taken");
+        assert_eq!(rendered("consumer.session.timeout.ms", "6000"), "taken");
+        assert_eq!(rendered("streams.num.standby.replicas", "4"), "taken");
         assert_eq!(
-            told("consumer.session.timeout.ms", "45000"),
+            rendered("consumer.session.timeout.ms", "45000"),
             "consumer.session.timeout.ms must be in the range 5000 to 20000 inclusive."
         );
         // Checked against the broker's session timeout, not against Kafka's default.
         assert_eq!(
-            told("consumer.heartbeat.interval.ms", "12000"),
+            rendered("consumer.heartbeat.interval.ms", "12000"),
             "consumer.session.timeout.ms must be greater than consumer.heartbeat.interval.ms"
         );
         let entries = describe(&broker, &ConfigOverrides::new());
@@ -419,15 +419,15 @@ mod tests {
 
     #[test]
     fn what_no_group_can_be_run_by_is_named() {
-        let told = |name: &str, value: &str| {
+        let rendered = |name: &str, value: &str| {
             let mut broker = BrokerConfig::default();
             broker.set_static(name, value, Origin::File).unwrap();
             unusable(&broker).map(|(key, _)| key)
         };
         let assignors = "group.consumer.assignors";
-        assert_eq!(told(assignors, &CONSUMER_ASSIGNORS.join(",")), None);
-        assert_eq!(told(assignors, "uniform,mine"), Some(assignors));
+        assert_eq!(rendered(assignors, &CONSUMER_ASSIGNORS.join(",")), None);
+        assert_eq!(rendered(assignors, "uniform,mine"), Some(assignors));
         let heartbeat = "group.consumer.heartbeat.interval.ms";
-        assert_eq!(told(heartbeat, "45000"), Some(heartbeat));
+        assert_eq!(rendered(heartbeat, "45000"), Some(heartbeat));
     }
 }

@@ -165,8 +165,8 @@ mod tests {
             "KafkaServer { x.PlainLoginModule required user_a=\"hush\" };",
             "KafkaServer { x.PlainLoginModule required user_a=\"hush\"; }",
         ] {
-            let told = settings(broken).unwrap_err();
-            assert!(!told.contains("hush"), "{broken}");
+            let error_text = settings(broken).unwrap_err();
+            assert!(!error_text.contains("hush"), "{broken}");
         }
     }
 }

@@ -36,7 +36,7 @@ pub struct WithoutEffect {
     pub reason: &'static str,
     topic: &'static str,
     /// The option that the user may have meant.
-    meant: Option<&'static str>,
+    suggestion: Option<&'static str>,
 }
 
 /// Returns `None` if dohle has the option, or Kafka does not.
@@ -54,17 +54,17 @@ pub(super) fn without_effect(name: &str) -> Option<WithoutEffect> {
         name: name.to_owned(),
         reason: reason(topic),
         topic,
-        meant: None,
+        suggestion: None,
     })
 }
 
 /// An option in a Kafka config file that is meant for a plugin class, and can have any name.
-pub(super) fn of_a_plug_in(name: &str) -> WithoutEffect {
+pub(super) fn for_plugin(name: &str) -> WithoutEffect {
     WithoutEffect {
         name: name.to_owned(),
         reason: "unknown to both dohle and Apache Kafka; possibly an option of a Java plugin",
         topic: "java",
-        meant: None,
+        suggestion: None,
     }
 }
 
@@ -75,7 +75,7 @@ pub(super) fn of_topics(name: &str) -> Option<WithoutEffect> {
         name: name.to_owned(),
         reason: reason("topics"),
         topic: "topics",
-        meant: spec.synonyms.first().copied(),
+        suggestion: spec.synonyms.first().copied(),
     })
 }
 
@@ -85,18 +85,18 @@ pub(super) fn ignored_option(name: &str, topic: &'static str) -> WithoutEffect {
         name: name.to_owned(),
         reason: reason(topic),
         topic,
-        meant: None,
+        suggestion: None,
     }
 }
 
 /// An environment variable that matches no option, and the option that the user may have meant.
-pub(super) fn of_the_environment(variable: &str, meant: Option<&'static str>) -> WithoutEffect {
+pub(super) fn for_variable(variable: &str, suggestion: Option<&'static str>) -> WithoutEffect {
     let topic = match variable.contains("_LISTENER_NAME_") {
         true => "underscores",
         false => "environment",
     };
     WithoutEffect {
-        meant,
+        suggestion,
         ..ignored_option(variable, topic)
     }
 }
@@ -202,7 +202,7 @@ const AS_HERE: [(&str, &str); 6] = [
 ];
 
 /// Whether this global or per-listener option is set to dohle's built-in behavior.
-pub(super) fn is_as_here(name: &str, value: &str) -> bool {
+pub(super) fn matches_built_in(name: &str, value: &str) -> bool {
     let option = per_listener(name).map_or(name, |(_, option)| option);
     AS_HERE.contains(&(option, value.trim()))
 }
@@ -238,7 +238,7 @@ pub(super) fn guard(option: &WithoutEffect, config: &BrokerConfig) -> Option<Str
 pub fn explain(options: &[WithoutEffect]) -> Vec<String> {
     let mut lines: Vec<(&str, Vec<String>)> = Vec::new();
     for option in options {
-        let name = match option.meant {
+        let name = match option.suggestion {
             Some(meant) => format!("{} (did you mean {meant}?)", option.name),
             None => option.name.clone(),
         };
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reason_is_told_once() {
+    fn a_reason_is_reported_once() {
         let names = [
             "zookeeper.connect",
             "num.network.threads",

@@ -54,12 +54,12 @@ pub(super) fn faults(config: &BrokerConfig) -> Vec<Fault> {
     {
         faults.push(("http.listen", message));
     }
-    let is_there = |name: &str| {
+    let exists = |name: &str| {
         let mut listeners = config.listeners.iter();
         listeners.any(|listener| listener.name.eq_ignore_ascii_case(name))
     };
     if let Some(name) = &config.inter_broker_listener_name
-        && !is_there(name)
+        && !exists(name)
     {
         let message = format!("{name} is not defined in listeners");
         faults.push(("inter.broker.listener.name", message));
@@ -325,12 +325,12 @@ mod tests {
         ] {
             now.set_static(name, value, Origin::File).unwrap();
         }
-        let told = |pairs: &[(&str, &str)]| {
+        let rendered = |pairs: &[(&str, &str)]| {
             let pairs = pairs
                 .iter()
                 .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-            let told = check_change(&now, &now.with_node(&pairs.collect::<ConfigOverrides>()));
-            told.map_or_else(
+            let rendered = check_change(&now, &now.with_node(&pairs.collect::<ConfigOverrides>()));
+            rendered.map_or_else(
                 |error| {
                     let text = error.to_string();
                     let text = text.split("ConfigException: ").nth(1).unwrap();
@@ -340,19 +340,22 @@ mod tests {
             )
         };
         let without_ssl = ("listeners", "PLAINTEXT://h:1,OUT://h:3");
-        assert_eq!(told(&[without_ssl]), "taken");
-        assert_eq!(told(&[("listeners", "PLAINTEXT://h:1,OUT://h:4")]), "taken");
+        assert_eq!(rendered(&[without_ssl]), "taken");
+        assert_eq!(
+            rendered(&[("listeners", "PLAINTEXT://h:1,OUT://h:4")]),
+            "taken"
+        );
         let client_auth = ("listener.name.ssl.ssl.client.auth", "none");
-        assert_eq!(told(&[without_ssl, client_auth]), "taken");
+        assert_eq!(rendered(&[without_ssl, client_auth]), "taken");
         let moved = ("listeners", "PLAINTEXT://h:1,OUT://h:3,SSL://h:4");
         let store = ("listener.name.ssl.ssl.keystore.location", "/other");
-        assert_eq!(told(&[moved, store]), "taken");
+        assert_eq!(rendered(&[moved, store]), "taken");
         assert_eq!(
-            told(&[moved, client_auth]),
+            rendered(&[moved, client_auth]),
             "Configs cannot be updated dynamically for existing listener ListenerName(SSL), restart broker or create a new listener for update"
         );
         assert_eq!(
-            told(&[(
+            rendered(&[(
                 "listener.security.protocol.map",
                 "PLAINTEXT:PLAINTEXT,SSL:SASL_SSL,OUT:SSL"
             )]),
@@ -373,7 +376,7 @@ mod tests {
                 "listeners: NEW has no entry in listener.security.protocol.map",
             ),
         ] {
-            assert_eq!(told(&[("listeners", listeners)]), reason);
+            assert_eq!(rendered(&[("listeners", listeners)]), reason);
         }
     }
 }

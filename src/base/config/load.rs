@@ -131,8 +131,8 @@ pub fn examine(
     for variable in &surroundings.unknown {
         let near =
             nearest(&environment::option_of(variable)).filter(|(distance, _)| *distance <= 2);
-        let meant = near.map(|(_, name)| name);
-        config.note_without_effect(kafka_only::of_the_environment(variable, meant));
+        let suggestion = near.map(|(_, name)| name);
+        config.note_without_effect(kafka_only::for_variable(variable, suggestion));
     }
     for setting in settings.iter() {
         let known = faults.iter().any(|fault| fault.key() == setting.name);
@@ -141,7 +141,9 @@ pub fn examine(
     for option in listener_rules::ignored_options(&config, &items(&controllers)) {
         config.note_without_effect(option);
     }
-    let others = together(&config).into_iter().chain(guards(&config));
+    let others = check_combinations(&config)
+        .into_iter()
+        .chain(guards(&config));
     let others = others.filter(|fault| !follows(&fault.to_string(), &faults));
     let others: Vec<ConfigError> = others.collect();
     faults.extend(others);
@@ -245,7 +247,7 @@ fn apply(config: &mut BrokerConfig, setting: &Setting, format: Format) -> Result
         let is_kafkas = format == Format::Properties && *origin == Origin::File;
         let option = without_effect(name, is_kafkas).map_err(refused)?;
         // An empty value would not enable anything in Kafka either, so it needs no report.
-        if !value.trim().is_empty() && !kafka_only::is_as_here(name, value) {
+        if !value.trim().is_empty() && !kafka_only::matches_built_in(name, value) {
             config.note_without_effect(option);
         }
         return Ok(());
@@ -284,11 +286,11 @@ fn without_effect(key: &str, is_kafkas: bool) -> Result<WithoutEffect, String> {
         return Ok(option);
     }
     let protects = GUARDED.iter().any(|prefix| key.starts_with(prefix));
-    let typo = if begins_as_an_option(key) { 4 } else { 2 };
+    let typo = if has_known_prefix(key) { 4 } else { 2 };
     match nearest(key) {
         // Kafka ignores unknown names, so its files accumulate options of plugins and old releases.
         Some((distance, _)) if is_kafkas && distance > typo && !protects => {
-            Ok(kafka_only::of_a_plug_in(key))
+            Ok(kafka_only::for_plugin(key))
         }
         Some((distance, name)) if distance <= key.len().div_ceil(2) => {
             Err(format!("unknown option (did you mean {name}?)"))
@@ -305,7 +307,7 @@ pub(super) fn nearest(key: &str) -> Option<(usize, &'static str)> {
 }
 
 /// Whether the key's first component is also that of a known option.
-fn begins_as_an_option(key: &str) -> bool {
+fn has_known_prefix(key: &str) -> bool {
     let first = |name: &str| name.split('.').next().map(str::to_owned);
     let mut ours = BROKER_OPTIONS.iter().map(|spec| spec.name);
     ours.any(|name| first(name) == first(key))
@@ -333,7 +335,7 @@ fn distance(a: &str, b: &str) -> usize {
 }
 
 /// Checks the constraints that involve several options.
-fn together(config: &BrokerConfig) -> Vec<ConfigError> {
+fn check_combinations(config: &BrokerConfig) -> Vec<ConfigError> {
     let fault = |key: &str, reason: String| ConfigError::Option {
         key: key.to_owned(),
         reason,
@@ -499,8 +501,8 @@ mod tests {
         }
         let both = "num.partitions = 1\nmax.connections = 5\nmax.connections.per.ip = 3";
         let error = load_text(both, &[]).unwrap_err();
-        let told = "line 3: cannot extend value of type integer with a dotted key (max.connections is a prefix of other options, so quote it: write \"max.connections\")";
-        assert!(error.ends_with(told), "{error}");
+        let error_text = "line 3: cannot extend value of type integer with a dotted key (max.connections is a prefix of other options, so quote it: write \"max.connections\")";
+        assert!(error.ends_with(error_text), "{error}");
         let turned = "max.connections.per.ip = 3\nmax.connections = 5";
         let error = load_text(turned, &[]).unwrap_err();
         assert!(
@@ -525,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_is_wrong_is_told_at_once_and_nothing_twice() {
+    fn all_errors_are_reported_together_without_duplicates() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("d.toml");
         let text = "num.partition = 3\nlog.segment.bytes = 1\n\
@@ -533,8 +535,8 @@ mod tests {
             log.level = \"loud\"\nadvertised.listeners = \"C://a:1,A://0.0.0.0:1\"\nlog.retention.hours = 0";
         std::fs::write(&path, text).unwrap();
         let (_, faults) = examine(Some(&path), &["x".to_owned()], &[]);
-        let mut told: Vec<&str> = faults.iter().map(ConfigError::key).collect();
-        told.sort_unstable();
+        let mut messages: Vec<&str> = faults.iter().map(ConfigError::key).collect();
+        messages.sort_unstable();
         let expected = [
             "",
             "advertised.listeners",
@@ -545,18 +547,18 @@ mod tests {
             "log.segment.bytes",
             "num.partition",
         ];
-        assert_eq!(told, expected, "{faults:?}");
+        assert_eq!(messages, expected, "{faults:?}");
     }
 
     #[test]
-    fn a_file_of_kafkas_says_what_it_said_there_and_the_rest_is_told() {
+    fn a_kafka_config_file_keeps_its_meaning_and_unused_options_are_reported() {
         let file = "# as it is\r\nbroker.id=7\r\nlog.dir=/data/\\u00f6\r\nlog.retention.hours : 1\r\n\
             num.network.threads 3\r\nzookeeper.connect=a:2181,\\\r\n  b:2181\r\nssl.engine.factory.class=x\r\n\
             authorizer.class.name=\r\nacme.reporter.url=x\r\nlistener.name.a.connections.max.idle.ms=1";
         let config = load_properties(file.as_bytes()).unwrap();
         assert_eq!((config.node_id, config.log_retention_hours), (7, 1));
         assert_eq!(config.log_dirs, [PathBuf::from("/data/ö")]);
-        let told: Vec<&str> = config
+        let messages: Vec<&str> = config
             .without_effect()
             .iter()
             .map(|o| o.name.as_str())
@@ -568,7 +570,7 @@ mod tests {
             "acme.reporter.url",
             "listener.name.a.connections.max.idle.ms",
         ];
-        assert_eq!(told, expected);
+        assert_eq!(messages, expected);
         let changed = config.with_dynamic(&config.cluster, &config.node);
         assert_eq!(changed.without_effect().len(), expected.len());
     }
@@ -588,7 +590,7 @@ mod tests {
             let all = all
                 .iter()
                 .chain(more)
-                .map(|one| one.split_once('=').unwrap());
+                .map(|pair| pair.split_once('=').unwrap());
             let all: Vec<_> = all
                 .map(|(k, v)| (format!("KAFKA_{k}"), v.to_owned()))
                 .collect();
@@ -668,12 +670,15 @@ mod tests {
             ("num.network.tread=1", "num.network.threads"),
             ("listener.name.a.max.conections=1", ""),
         ] {
-            let told = load_properties(line.as_bytes()).unwrap_err();
-            assert!(told.contains("unknown option"), "{told}");
-            assert!(told.contains(near), "{told}");
+            let error_text = load_properties(line.as_bytes()).unwrap_err();
+            assert!(error_text.contains("unknown option"), "{error_text}");
+            assert!(error_text.contains(near), "{error_text}");
         }
-        let told = load_properties(b"a=1\nb=\\users").unwrap_err();
-        assert!(told.contains("line 2: \\u needs four"), "{told}");
+        let error_text = load_properties(b"a=1\nb=\\users").unwrap_err();
+        assert!(
+            error_text.contains("line 2: \\u needs four"),
+            "{error_text}"
+        );
     }
 
     #[test]
@@ -681,7 +686,7 @@ mod tests {
         let stale =
             b"log.cleanup.interval.mins=1\nauto.commit.enable=true\nkafka.csv.metrics.dir=/a";
         assert_eq!(load_properties(stale).unwrap().without_effect().len(), 3);
-        for (line, told) in [
+        for (line, expected) in [
             ("log.retention.days=7", "did you mean log.retention."),
             ("ssl.require.client.certificates=true", "unknown option"),
             (
@@ -691,7 +696,7 @@ mod tests {
             ("num.partitions=\"3\"", "remove the quotation marks"),
         ] {
             let refused = load_properties(line.as_bytes()).unwrap_err();
-            assert!(refused.contains(told), "{refused}");
+            assert!(refused.contains(expected), "{refused}");
         }
     }
 
@@ -704,12 +709,16 @@ mod tests {
         ];
         let variables = names.map(|name| (format!("KAFKA_{name}"), "none".to_owned()));
         let (config, faults) = examine(None, &[], &variables);
-        let told = faults[0].to_string();
-        assert!(told.ends_with("comes from a KAFKA_* variable)"), "{told}");
-        let told = kafka_only::explain(config.without_effect()).concat();
+        let error_text = faults[0].to_string();
         assert!(
-            told.contains("(did you mean advertised.listeners?)") && told.contains("write __"),
-            "{told}"
+            error_text.ends_with("comes from a KAFKA_* variable)"),
+            "{error_text}"
+        );
+        let error_text = kafka_only::explain(config.without_effect()).concat();
+        assert!(
+            error_text.contains("(did you mean advertised.listeners?)")
+                && error_text.contains("write __"),
+            "{error_text}"
         );
     }
 
@@ -731,7 +740,7 @@ mod tests {
     }
 
     #[test]
-    fn toml_is_utf8_or_says_what_else_it_is() {
+    fn toml_in_another_encoding_than_utf8_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("d.toml");
         let text = "node.id = 3\nbroker.rack = \"ö\"";
@@ -747,10 +756,10 @@ mod tests {
         );
         let latin1: Vec<u8> = text.chars().map(|c| c as u8).collect();
         std::fs::write(&path, latin1).unwrap();
-        let told = load(Some(&path), &[]).unwrap_err().to_string();
+        let error_text = load(Some(&path), &[]).unwrap_err().to_string();
         assert!(
-            told.contains("line 2 is not UTF-8 (it looks like ISO-8859-1"),
-            "{told}"
+            error_text.contains("line 2 is not UTF-8 (it looks like ISO-8859-1"),
+            "{error_text}"
         );
     }
 }

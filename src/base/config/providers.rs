@@ -89,7 +89,10 @@ pub(super) fn fetch(settings: &mut Settings) -> Vec<ConfigError> {
         return Vec::new();
     }
     let (mut fetched, mut faults) = (Vec::new(), Vec::new());
-    for setting in settings.iter().filter(|setting| !is_about_them(setting)) {
+    for setting in settings
+        .iter()
+        .filter(|setting| !is_provider_setting(setting))
+    {
         let key = setting.name.clone();
         match filled_in(&setting.value, &providers) {
             Ok(value) => fetched.push((key, value, setting.origin)),
@@ -104,12 +107,12 @@ pub(super) fn fetch(settings: &mut Settings) -> Vec<ConfigError> {
     }
     let is_foreign = |provider: &Provider| matches!(provider, Provider::Foreign(_));
     if !providers.values().any(is_foreign) {
-        settings.retain(|setting| !is_about_them(setting));
+        settings.retain(|setting| !is_provider_setting(setting));
     }
     faults
 }
 
-fn is_about_them(setting: &Setting) -> bool {
+fn is_provider_setting(setting: &Setting) -> bool {
     let rest = setting.name.strip_prefix(PROVIDERS);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
@@ -218,17 +221,17 @@ mod tests {
             ),
             ("${none:a:b}".to_owned(), "has no class"),
         ] {
-            let told = value(&written).unwrap_err();
+            let error_text = value(&written).unwrap_err();
             let begins = format!("broker.rack: {written}: ");
             assert!(
-                told.starts_with(&begins) && told.contains(expected),
-                "{told}"
+                error_text.starts_with(&begins) && error_text.contains(expected),
+                "{error_text}"
             );
         }
     }
 
     #[test]
-    fn only_a_provider_that_cannot_be_had_is_still_to_be_told_of() {
+    fn only_unavailable_providers_are_reported() {
         let known = format!("{KAFKAS}.EnvVarConfigProvider");
         let set = |class| {
             let pairs = [

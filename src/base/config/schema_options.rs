@@ -46,7 +46,7 @@ impl OptionValue for SubjectStrategy {
         let class = trim(text).strip_prefix(PACKAGE).unwrap_or(trim(text));
         let found = [Self::Topic, Self::Record, Self::TopicRecord]
             .into_iter()
-            .find(|one| one.class() == class);
+            .find(|strategy| strategy.class() == class);
         found.ok_or_else(|| Refusal::Text("String must be one of: TopicNameStrategy, RecordNameStrategy, TopicRecordNameStrategy".to_owned()))
     }
 

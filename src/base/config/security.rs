@@ -216,12 +216,12 @@ pub(super) fn for_listener<'a>(
 impl BrokerConfig {
     /// The name under which the effective value of an option is set for a listener and mechanism. It is the plain name if the global value applies.
     pub fn name_where_set(&self, listener: &str, mechanism: Option<&str>, option: &str) -> String {
-        let is_asked =
+        let is_requested =
             |of: &str| mechanism.is_some_and(|requested| requested.to_ascii_lowercase() == of);
         let is_wanted = |own: &OwnOption<'_>| {
             own.listener == listener.to_ascii_lowercase()
                 && own.spec.name == option
-                && own.mechanism.is_none_or(is_asked)
+                && own.mechanism.is_none_or(is_requested)
         };
         let own = self.of_listeners().filter_map(|(name, ..)| {
             let own = own_option(name).filter(is_wanted)?;
@@ -246,19 +246,19 @@ mod tests {
 
     #[test]
     fn an_option_of_a_listener_is_taken_apart() {
-        let told = |name| {
+        let rendered = |name| {
             own_option(name).map(|own| (own.listener.to_owned(), own.mechanism, own.spec.name))
         };
         assert_eq!(
-            told("listener.name.in.ssl.keystore.location"),
+            rendered("listener.name.in.ssl.keystore.location"),
             Some(("in".to_owned(), None, "ssl.keystore.location"))
         );
         assert_eq!(
-            told("listener.name.in.plain.sasl.jaas.config"),
+            rendered("listener.name.in.plain.sasl.jaas.config"),
             Some(("in".to_owned(), Some("plain"), "sasl.jaas.config"))
         );
         assert_eq!(
-            told("listener.name.in.max.connections"),
+            rendered("listener.name.in.max.connections"),
             Some(("in".to_owned(), None, "max.connections"))
         );
         for other in [
@@ -268,7 +268,7 @@ mod tests {
             "listener.name.in.plain.ssl.client.auth",
             "listener.name.in.x.y",
         ] {
-            assert_eq!(told(other), None, "{other}");
+            assert_eq!(rendered(other), None, "{other}");
         }
     }
 

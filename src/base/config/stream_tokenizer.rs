@@ -64,9 +64,9 @@ impl<'a> StreamTokenizer<'a> {
         Some(match c {
             '0'..='7' => {
                 // Three octal digits, if the value fits in a byte.
-                let most = if c <= '3' { 2 } else { 1 };
+                let max = if c <= '3' { 2 } else { 1 };
                 let mut code = c.to_digit(8)?;
-                for _ in 0..most {
+                for _ in 0..max {
                     let Some(digit) = self.0.next_if(|c| c.is_digit(8)) else {
                         break;
                     };

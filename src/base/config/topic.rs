@@ -26,7 +26,7 @@ pub fn validate(overrides: &ConfigOverrides) -> Result<(), InvalidConfig> {
             set?;
         }
     }
-    together(&config)
+    check_combinations(&config)
 }
 
 /// Checks the constraints that depend on the broker's options and defaults, including those of tiered storage.
@@ -41,11 +41,11 @@ pub fn validate_beside(
     if !BOUND.iter().any(|name| overrides.contains_key(name)) {
         return Ok(());
     }
-    together(&resolve(broker, overrides))
+    check_combinations(&resolve(broker, overrides))
 }
 
 /// The checks of Kafka's `LogConfig` that involve several options.
-fn together(config: &TopicConfig) -> Result<(), InvalidConfig> {
+fn check_combinations(config: &TopicConfig) -> Result<(), InvalidConfig> {
     if config.min_compaction_lag_ms > config.max_compaction_lag_ms {
         return Err(InvalidConfig::Other(format!(
             "conflict topic config setting min.compaction.lag.ms ({}) > max.compaction.lag.ms ({})",

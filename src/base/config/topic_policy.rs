@@ -197,7 +197,7 @@ impl EffectiveConfigs {
     }
 
     /// The value that takes effect, where one config overrides or refers to another. `None` if the config has no effect.
-    fn in_force(&self, name: &str) -> Option<String> {
+    fn effective_value(&self, name: &str) -> Option<String> {
         match name.strip_prefix("local.") {
             Some(_) if !self.core.remote_storage_enable => None,
             Some(total) => self
@@ -257,10 +257,10 @@ impl TopicRules<'_> {
     ) -> Result<(), Violation> {
         let rules = self.0.topic_policy_configs.iter();
         for rule in rules.flat_map(|rules| &rules.0) {
-            let Some(value) = after.in_force(rule.name) else {
+            let Some(value) = after.effective_value(rule.name) else {
                 continue;
             };
-            let previous = before.and_then(|before| before.in_force(rule.name));
+            let previous = before.and_then(|before| before.effective_value(rule.name));
             if previous.as_ref() != Some(&value) && !rule.allows(&value) {
                 return Err(Violation {
                     setting: format!("{}={value}", rule.name),

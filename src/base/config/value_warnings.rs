@@ -179,14 +179,14 @@ mod tests {
             ),
             ("ssl.principal.mapping.rules", "RULE:CN=(?<n>.*)/${n}/", ""),
         ];
-        for (name, value, told) in table {
+        for (name, value, expected) in table {
             let mut config = BrokerConfig::default();
             config.set_static(name, value, Origin::File).unwrap();
             let lines = doubts(&config);
-            assert_eq!(lines.len(), usize::from(!told.is_empty()), "{lines:?}");
-            let told = format!("{name}: {told}");
+            assert_eq!(lines.len(), usize::from(!expected.is_empty()), "{lines:?}");
+            let expected = format!("{name}: {expected}");
             assert!(
-                lines.iter().all(|line| line.starts_with(&told)),
+                lines.iter().all(|line| line.starts_with(&expected)),
                 "{lines:?}"
             );
             assert!(!lines.concat().to_lowercase().contains("hush"), "{lines:?}");
@@ -211,9 +211,9 @@ mod tests {
     }
 
     #[test]
-    fn super_users_that_nobody_can_be_are_named() {
+    fn super_users_that_cannot_match_a_principal_are_reported() {
         assert_eq!(super_users("Group:a;User:b", true).count(), 0);
-        for (value, told) in [
+        for (value, message) in [
             ("User:a; User:CN=b,O=c ;;User:d:e", &[][..]),
             ("User:a,User:b", &["semicolons"]),
             ("User:a, user:b;User:c", &["semicolons"]),
@@ -225,9 +225,9 @@ mod tests {
             ),
         ] {
             let lines: Vec<String> = super_users(value, false).collect();
-            assert_eq!(lines.len(), told.len(), "{lines:?}");
-            for (line, told) in lines.iter().zip(told) {
-                assert!(line.contains(told), "{line}");
+            assert_eq!(lines.len(), message.len(), "{lines:?}");
+            for (line, expected) in lines.iter().zip(message) {
+                assert!(line.contains(expected), "{line}");
             }
         }
     }

@@ -25,11 +25,11 @@ pub struct BlockWriter {
 }
 
 impl BlockWriter {
-    /// Resumes writing after `so_far`, the file's valid contents.
-    pub fn behind(file: Arc<dyn File>, so_far: &[u8]) -> Self {
-        let base = so_far.len() - so_far.len() % BLOCK_BYTES;
+    /// Resumes writing after `prefix`, the file's valid contents.
+    pub fn behind(file: Arc<dyn File>, prefix: &[u8]) -> Self {
+        let base = prefix.len() - prefix.len() % BLOCK_BYTES;
         let mut buffer = BlockBuffer::default();
-        buffer.extend(so_far.get(base..).unwrap_or_default());
+        buffer.extend(prefix.get(base..).unwrap_or_default());
         Self {
             file,
             base: base as u64,

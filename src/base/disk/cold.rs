@@ -114,7 +114,7 @@ impl ColdStorage {
     }
 
     /// Waits until `threads` threads are blocked on the stalled disk.
-    pub fn wait_for_waiting(&self, threads: usize) {
+    pub fn wait_for_blocked(&self, threads: usize) {
         let mut state = self.disk.state.lock();
         while state.waiting < threads {
             self.disk.changed.wait(&mut state);
@@ -122,7 +122,7 @@ impl ColdStorage {
     }
 
     /// The number of disk accesses per thread since the last call.
-    pub fn take_asked(&self) -> BTreeMap<String, usize> {
+    pub fn take_access_counts(&self) -> BTreeMap<String, usize> {
         std::mem::take(&mut self.disk.state.lock().asked)
     }
 }

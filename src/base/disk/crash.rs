@@ -536,7 +536,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_on_one_disk_says_nothing_of_another() {
+    fn a_sync_on_one_disk_does_not_affect_another() {
         let disk = CrashStorage::default();
         for dir in ["/a", "/b"] {
             disk.create_dir_all(Path::new(dir)).unwrap();

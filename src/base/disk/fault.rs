@@ -147,7 +147,7 @@ impl FaultStorage {
     }
 
     /// Returns how many of `bytes` fit on the disk.
-    fn take_room(&self, bytes: usize) -> usize {
+    fn reserve_space(&self, bytes: usize) -> usize {
         let mut faults = self.faults.lock();
         let room = faults.room.unwrap_or(u64::MAX);
         let fits = bytes.min(usize::try_from(room).unwrap_or(usize::MAX));
@@ -245,7 +245,7 @@ impl File for FaultFile {
         self.storage.check(Op::Write, &self.path)?;
         let mut bytes: Vec<u8> = slices.iter().flat_map(|slice| slice.to_vec()).collect();
         let wanted = bytes.len();
-        bytes.truncate(self.storage.take_room(wanted));
+        bytes.truncate(self.storage.reserve_space(wanted));
         self.inner.write_at(&mut [IoSlice::new(&bytes)], position)?;
         if bytes.len() < wanted {
             return Err(io::Error::from_raw_os_error(ENOSPC));

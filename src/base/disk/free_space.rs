@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_floor_nobody_is_refused() {
+    fn without_a_free_space_minimum_no_write_is_refused() {
         let space = FreeSpace::default();
         let min_free = MinFree {
             bytes: 0,

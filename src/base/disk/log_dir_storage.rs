@@ -140,7 +140,7 @@ impl LogDirStorage {
     fn with_room<T>(&self, act: impl Fn() -> io::Result<T>) -> io::Result<T> {
         loop {
             match act() {
-                Err(error) if is_process_limit(&error) && self.open_files.make_room() => {}
+                Err(error) if is_process_limit(&error) && self.open_files.close_half() => {}
                 done => return done,
             }
         }

@@ -35,7 +35,7 @@ pub fn process_limit() -> usize {
 }
 
 /// The maximum number of files that one response or one round of flushes may hold. Those files stay open even if this cache closes them.
-pub fn held_at_most() -> usize {
+pub fn max_held_files() -> usize {
     (process_limit() / 8).max(32)
 }
 
@@ -102,15 +102,15 @@ impl OpenFiles {
     }
 
     /// Closes half of the files, after an open has failed. Returns whether any was closed.
-    pub fn make_room(&self) -> bool {
+    pub fn close_half(&self) -> bool {
         self.close_down_to(self.len() / 2)
     }
 
-    fn close_down_to(&self, most: usize) -> bool {
+    fn close_down_to(&self, max: usize) -> bool {
         let mut ring = self.ring.lock();
         let (before, mut closed) = (ring.len(), Vec::new());
         for _ in 0..before {
-            if ring.len() <= most {
+            if ring.len() <= max {
                 break;
             }
             let Some(oldest) = ring.pop_front() else {

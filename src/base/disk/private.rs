@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_else_reads_what_is_made_or_met() {
+    fn new_and_existing_files_are_private_to_the_owner() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("above/secrets");
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;

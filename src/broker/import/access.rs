@@ -197,7 +197,10 @@ mod tests {
         for (line, expected) in access.skipped.iter().zip(expected) {
             assert!(line.contains(expected), "{line}");
         }
-        let errors = access.commands.iter().map(|(_, one)| rejection(one));
+        let errors = access
+            .commands
+            .iter()
+            .map(|(_, command)| rejection(command));
         assert_eq!(errors.collect::<Vec<_>>(), [None, None]);
     }
 

@@ -90,7 +90,7 @@ pub(super) fn is_compacted(image: &KraftImage, topic: &str) -> bool {
 pub(super) fn of_cluster(image: &KraftImage) -> ConfigOverrides {
     let brokers: Vec<String> = image.brokers.keys().map(i32::to_string).collect();
     let has = |broker: &String, option: (&str, &str)| {
-        stored(image, Broker, broker).any(|its| its == option)
+        stored(image, Broker, broker).any(|setting| setting == option)
     };
     let shared = brokers.iter().take(1);
     let shared = shared.flat_map(|first| stored(image, Broker, first));

@@ -18,7 +18,7 @@ use super::kafka_log::{CHECKPOINTS, KafkaLog, damaged, read_lines};
 use super::kafka_tier::{self, KafkaTier};
 use super::kraft_image::KraftImage;
 use super::kraft_log::{self, KraftLog};
-use super::{Result, at, entries, name_of, side_by_side};
+use super::{Result, at, entries, name_of, run_in_parallel};
 use dohle_base::types::TopicId;
 
 pub(super) const METADATA: &str = "__cluster_metadata-0";
@@ -103,7 +103,7 @@ pub(super) fn read(dirs: &[PathBuf]) -> Result<KafkaDirs> {
     check_known(&found.image, &replicas)?;
     found.choose(replicas, &nodes)?;
     let image = &found.image;
-    side_by_side(found.logs.iter_mut().collect(), |log: &mut KafkaLog| {
+    run_in_parallel(found.logs.iter_mut().collect(), |log: &mut KafkaLog| {
         let is_compacted = is_compacted(image, &log.topic);
         let is_tiered = is_tiered(image, &log.topic);
         log.check(is_compacted, is_tiered)

@@ -70,7 +70,7 @@ impl Indexes {
     }
 
     /// Checks the next batch. For a transaction marker, `marker` is whether it commits.
-    pub(super) fn see(
+    pub(super) fn check_next_batch(
         &mut self,
         (header, position): (&BatchHeader, u64),
         marker: Option<bool>,
@@ -143,7 +143,7 @@ mod tests {
             batch.append(TimestampMs(time), None, None, &[]);
             let header = BatchHeader::parse(&batch.build()).unwrap();
             let marker = (number == 2).then_some(false);
-            indexes.see((&header, number as u64 * 100), marker, &mut open);
+            indexes.check_next_batch((&header, number as u64 * 100), marker, &mut open);
         }
         indexes.fit()
     }

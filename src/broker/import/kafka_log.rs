@@ -184,7 +184,7 @@ fn check_segment(path: &Path, transactions: &mut Transactions) -> Result<Segment
             true => EndTxnMarker::of_batch(batch).map_err(|error| error.to_string())?,
             false => None,
         };
-        indexes.see(
+        indexes.check_next_batch(
             (header, position),
             marker.map(|marker| marker.committed),
             transactions,

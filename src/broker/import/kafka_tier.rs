@@ -83,7 +83,7 @@ fn select(log: &mut KafkaLog, key: TierKey, mut stored: Vec<KafkaSegment>) -> Re
         start: Offset(start),
         local: Offset(local_start)..Offset(log.segments.last().map_or(start, |last| last.end)),
         epochs: epochs
-            .map(|one| (LeaderEpoch(one.0), Offset(one.1)))
+            .map(|epoch| (LeaderEpoch(epoch.0), Offset(epoch.1)))
             .collect(),
     };
     let selected = replica.select(&stored).map_err(|gap| {
@@ -99,7 +99,7 @@ fn select(log: &mut KafkaLog, key: TierKey, mut stored: Vec<KafkaSegment>) -> Re
     // dohle's checkpoint stores the local log start offset. Kafka's log start offset goes into the tier's head.
     let [_, _, checkpointed_start, _] = &mut log.offsets;
     *checkpointed_start = Some(start.max(local_start));
-    stored.retain(|one| one.state != SegmentState::DeleteFinished);
+    stored.retain(|segment| segment.state != SegmentState::DeleteFinished);
     let tiered_end = selected.last().map(|last| last.offsets.end);
     Ok(KafkaTier {
         topic: log.topic.clone(),
@@ -113,7 +113,11 @@ fn select(log: &mut KafkaLog, key: TierKey, mut stored: Vec<KafkaSegment>) -> Re
 /// The aborted transactions that begin before `tiered_end`, from the local transaction indexes.
 fn local_aborted(log: &KafkaLog, tiered_end: Offset) -> Result<Vec<Aborted>> {
     let mut all = Vec::new();
-    for segment in log.segments.iter().filter(|one| one.end > tiered_end.0) {
+    for segment in log
+        .segments
+        .iter()
+        .filter(|stored| stored.end > tiered_end.0)
+    {
         let path = log.dir.join(format!("{}.txnindex", segment.stem));
         let index = match fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
@@ -129,7 +133,9 @@ fn local_aborted(log: &KafkaLog, tiered_end: Offset) -> Result<Vec<Aborted>> {
         };
         let aborted = parse_aborted(&index).ok_or_else(damaged)?;
         if segment.is_doubted {
-            let indexed = aborted.iter().map(|one| (one.last_offset, one.producer_id));
+            let indexed = aborted
+                .iter()
+                .map(|transaction| (transaction.last_offset, transaction.producer_id));
             let (indexed, mut markers) = (BTreeSet::from_iter(indexed), BTreeSet::new());
             each_batch(&path.with_extension("log"), |header, batch| {
                 let marker = header.is_control().then(|| EndTxnMarker::of_batch(batch));
@@ -145,7 +151,7 @@ fn local_aborted(log: &KafkaLog, tiered_end: Offset) -> Result<Vec<Aborted>> {
         all.extend(
             aborted
                 .into_iter()
-                .filter(|one| one.first_offset < tiered_end),
+                .filter(|transaction| transaction.first_offset < tiered_end),
         );
     }
     Ok(all)
@@ -158,7 +164,7 @@ pub(super) fn summary(tiers: &[KafkaTier]) -> Option<String> {
         .filter(|tier| !tier.selected.is_empty())
         .count();
     let segments = || tiers.iter().flat_map(|tier| &tier.selected);
-    let bytes: u64 = segments().map(|one| one.segment.bytes).sum();
+    let bytes: u64 = segments().map(|segment| segment.segment.bytes).sum();
     (partitions > 0).then(|| {
         format!(
             "remote tier: {} segments of {partitions} partitions, {:.1} MiB, are adopted without copying; keep Kafka's objects in the bucket",

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::kafka_log::{CHECKPOINTS, KafkaLog};
-use super::{Result, at, entries, name_of, side_by_side};
+use super::{Result, at, entries, name_of, run_in_parallel};
 
 /// The bytes that were hard-linked and copied.
 #[derive(Debug, Default)]
@@ -54,7 +54,7 @@ pub(super) fn take(dirs: &[PathBuf], logs: &[KafkaLog], links: bool) -> Result<T
         }
     }
     let taken = Taken::default();
-    side_by_side(placed, |(dir, log)| {
+    run_in_parallel(placed, |(dir, log)| {
         take_log(log, &dir.join(name_of(&log.dir)), links, &taken)
     })?;
     Ok(taken)

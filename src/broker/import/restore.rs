@@ -29,7 +29,7 @@ use self::placement::Disks;
 use self::progress_file::ProgressFile;
 pub use self::progress_file::complete_staged;
 use super::metadata::{MAX_IN_FLIGHT, submit};
-use super::{Result, alone, at, begin, check_target};
+use super::{Result, at, begin, check_target, temporary_node_config};
 use dohle_base::config::{self, BrokerConfig, ConfigOverrides, Origin, TopicConfig};
 use dohle_base::disk::log_dir::{IMPORTING, META_PROPERTIES};
 use dohle_base::logging::LogLevels;
@@ -206,7 +206,8 @@ impl<'a> Restore<'a> {
     }
 
     fn temporary_config(&self, cluster_id: &str) -> Result<BrokerConfig> {
-        let mut temporary = alone(self.config, &staging_dirs(self.config), cluster_id)?;
+        let mut temporary =
+            temporary_node_config(self.config, &staging_dirs(self.config), cluster_id)?;
         let journal = self.config.log_durable_journal_bytes.to_string();
         let set = temporary.set_static("log.durable.journal.bytes", &journal, Origin::CommandLine);
         set.map_err(|error| error.to_string())?;
@@ -229,7 +230,7 @@ impl<'a> Restore<'a> {
         let mut file = ProgressFile::open(config)?;
         let cluster_id = match &config.cluster_id {
             Some(id) => id.clone(),
-            None if plan.is_whole => plan.metadata.saved.cluster_id.clone(),
+            None if plan.is_full_restore => plan.metadata.saved.cluster_id.clone(),
             // Kafka's tools would take an id that starts with a dash for a flag.
             None => TopicId(uuid::Uuid::from_u128(rand::random::<u128>() >> 1)).to_string(),
         };
@@ -309,8 +310,8 @@ the restore is incomplete; run the same command again to resume it. To abandon i
         let config = self
             .config
             .with_dynamic(&cluster_wide, &ConfigOverrides::new());
-        let resolve = |one: &TopicPlan| {
-            config::topic::resolve(&config, &topic_config(configs, &one.topic.name))
+        let resolve = |plan: &TopicPlan| {
+            config::topic::resolve(&config, &topic_config(configs, &plan.topic.name))
         };
         self.plan.topics.iter().map(resolve).collect()
     }
@@ -353,7 +354,7 @@ fn summarize(
             .plan
             .warnings
             .iter()
-            .filter(|one| !planned.warnings.contains(one));
+            .filter(|warning| !planned.warnings.contains(warning));
         restored.notes.extend(warnings.cloned());
         let start = progress
             .tiers

@@ -233,7 +233,7 @@ fn what_is_damaged_or_half_there_is_refused_by_name() {
 }
 
 #[test]
-fn only_what_nobody_writes_again_is_shared_with_kafka() {
+fn only_immutable_files_are_shared_with_kafka() {
     let dir = kafka(1, 3, &[]);
     // The last segment's transaction index lists an abort that the segment does not contain.
     write(dir.path(), &segment(4).replace("log", "txnindex"), [0; 34]);
@@ -261,7 +261,7 @@ fn only_what_nobody_writes_again_is_shared_with_kafka() {
 }
 
 #[test]
-fn what_a_server_would_do_to_kafkas_records_and_directory_is_said_first() {
+fn effects_on_kafka_records_and_directories_are_reported_first() {
     let (old, new) = (kafka(1, 1, &[]), tempfile::tempdir().unwrap());
     write(old.path(), &format!("{METADATA}/{:020}.snapshot", 4), "");
     let found = examine(&paths(&[&old])).unwrap();
@@ -313,7 +313,7 @@ async fn a_server_names_an_import_that_has_not_ended() {
     write(dir.path(), "importing/b-0/file", "");
     write(dir.path(), "a-0/file", "");
     let id = "MkU3OEVBNTcwNTJENDM2Qg";
-    let config = alone(&BrokerConfig::default(), &paths(&[&dir]), id).unwrap();
+    let config = temporary_node_config(&BrokerConfig::default(), &paths(&[&dir]), id).unwrap();
     let levels = LogLevels::detached("error").unwrap();
     let started = crate::start(config, levels.into()).await;
     let refused = started.err().unwrap().to_string();
@@ -323,7 +323,7 @@ async fn a_server_names_an_import_that_has_not_ended() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_opens_nothing_to_other_users_of_the_machine() {
     let id = "MkU3OEVBNTcwNTJENDM2Qg";
-    let quiet = alone(&BrokerConfig::default(), &["a".into()], id).unwrap();
+    let quiet = temporary_node_config(&BrokerConfig::default(), &["a".into()], id).unwrap();
     assert!(quiet.listeners.is_empty() && quiet.http_listen.is_empty());
 
     let (old, new) = (kafka(1, 1, &[]), tempfile::tempdir().unwrap());
@@ -429,7 +429,7 @@ async fn the_import_follows_the_configuration_of_the_new_node() {
     let imported = import(config.clone(), (found, true), Arc::clone(&levels));
     imported.await.unwrap();
 
-    let config = alone(&config, &paths(&[&new]), id).unwrap();
+    let config = temporary_node_config(&config, &paths(&[&new]), id).unwrap();
     let broker = crate::start(config, levels).await.unwrap();
     let image = Arc::clone(&broker.node.metadata());
     broker.stop().await;

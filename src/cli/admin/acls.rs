@@ -97,7 +97,7 @@ fn parse_operation(text: &str) -> Result<Operation, String> {
     all.find(|operation| operation.name().eq_ignore_ascii_case(&wanted))
         .ok_or_else(|| {
             let all = (0..=i8::MAX).filter_map(Operation::from_code);
-            let names: Vec<String> = all.map(|one| one.name().to_lowercase()).collect();
+            let names: Vec<String> = all.map(|variant| variant.name().to_lowercase()).collect();
             format!("unknown operation; expected one of: {}", names.join(", "))
         })
 }
@@ -194,7 +194,7 @@ async fn list(
         rows.push(vec![
             json!(acl.principal),
             json!(permission),
-            json!(operation.map_or("?".to_owned(), |one| one.name().to_lowercase())),
+            json!(operation.map_or("?".to_owned(), |variant| variant.name().to_lowercase())),
             json!(shown(resource.kind, &resource.name, resource.pattern)),
             json!(acl.host),
         ]);

@@ -54,7 +54,7 @@ pub(crate) fn drain(
     let (mut last_reported, mut stays, mut has_started) = (None, 0, false);
     loop {
         let shown = fetch(config)?;
-        let next_step = how_to_make_room(&shown);
+        let next_step = capacity_advice(&shown);
         let broker = find(shown);
         let left = broker.as_ref().map_or(0, |broker| broker.replicas);
         if left == 0 {
@@ -90,7 +90,7 @@ pub(crate) fn drain(
     }
 }
 
-fn how_to_make_room(shown: &Spread) -> String {
+fn capacity_advice(shown: &Spread) -> String {
     let brokers = shown.brokers.iter();
     let fenced = brokers.filter(|broker| broker.fenced && !broker.draining && !broker.observes);
     let ids: Vec<String> = fenced.map(|broker| broker.id.to_string()).collect();
@@ -250,9 +250,9 @@ mod tests {
         let expected = "  node  rack          replicas   leaders  state\n     1  a                   12         4  active\n     2  -                    3         0  draining\n     3  b                    0         0  observer\npartitions moving: 2, pending: 4, replicas to copy: 5; paused\n";
         let mut shown: Spread = serde_json::from_value(shown).unwrap();
         assert_eq!(text(&shown), expected);
-        assert_eq!(how_to_make_room(&shown), "Add another node first");
+        assert_eq!(capacity_advice(&shown), "Add another node first");
         shown.brokers[0].fenced = true;
-        assert!(how_to_make_room(&shown).starts_with("Broker 1 is fenced: start it"));
+        assert!(capacity_advice(&shown).starts_with("Broker 1 is fenced: start it"));
         shown.brokers[1].replicas = 0;
         assert_eq!(state(&shown.brokers[1]), "drained");
         shown.leaderless = true;

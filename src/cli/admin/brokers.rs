@@ -44,8 +44,8 @@ async fn list(client: &Client, output: OutputArgs) -> Result<(), Failure> {
     for broker in &cluster.brokers {
         let id = broker.broker_id;
         let partitions = || topics.iter().flat_map(|topic| &topic.partitions);
-        let replicas = partitions().filter(|one| one.replica_nodes.contains(&id));
-        let leaders = partitions().filter(|one| one.leader_id == id);
+        let replicas = partitions().filter(|partition| partition.replica_nodes.contains(&id));
+        let leaders = partitions().filter(|partition| partition.leader_id == id);
         let (replicas, leaders) = (replicas.count(), leaders.count());
         let state = if broker.is_fenced { "down" } else { "up" };
         rows.push(vec![

@@ -90,7 +90,7 @@ pub fn run(groups: Groups, cluster: &Cluster) -> Result<(), String> {
             yes,
             output,
         } => {
-            let what = What {
+            let what = ResetScope {
                 topics: topic,
                 partitions: partition,
                 to,
@@ -260,7 +260,7 @@ fn rows(group: &Group, lags: &PartitionLags) -> Rows {
     rows
 }
 
-struct What {
+struct ResetScope {
     topics: Vec<String>,
     partitions: Vec<i32>,
     to: Moment,
@@ -269,7 +269,7 @@ struct What {
 async fn reset(
     client: &Client,
     name: &str,
-    what: &What,
+    what: &ResetScope,
     yes: bool,
     output: OutputArgs,
 ) -> Result<(), Failure> {

@@ -122,7 +122,7 @@ pub(crate) struct Promotion {
 }
 
 impl Promotion {
-    fn means(&self, topic: &String) -> bool {
+    fn selects_topic(&self, topic: &String) -> bool {
         self.topic.is_empty() && self.group.is_empty() || self.topic.contains(topic)
     }
 }
@@ -404,7 +404,7 @@ fn promote(
         // A new link may not have created its mirror topics yet.
         wait(config, name, |link| {
             let mut coming = link.coming.iter().flatten();
-            let topic = coming.find(|topic| what.means(topic) || !what.group.is_empty());
+            let topic = coming.find(|topic| what.selects_topic(topic) || !what.group.is_empty());
             let topic = topic.filter(|_| link.errors.is_empty());
             Ok(topic.map(|topic| format!("{topic} is not mirrored yet")))
         })?
@@ -432,13 +432,16 @@ fn promote(
 /// The message for `promote --cancel`. `before` is the link's previous status; its name is empty if the status could not be fetched.
 fn canceled(before: &LinkStatus, what: &Promotion) -> &'static str {
     let is_everything = what.topic.is_empty() && what.group.is_empty();
-    let mut topics = before.topics.iter().filter(|it| what.means(&it.name));
+    let mut topics = before
+        .topics
+        .iter()
+        .filter(|topic| what.selects_topic(&topic.name));
     let mut groups = before
         .groups
         .iter()
-        .filter(|it| is_everything || what.group.contains(&it.name));
-    let was_pending =
-        topics.any(|it| it.state == "promoting") || groups.any(|it| it.state == "promoting");
+        .filter(|group| is_everything || what.group.contains(&group.name));
+    let was_pending = topics.any(|topic| topic.state == "promoting")
+        || groups.any(|group| group.state == "promoting");
     match was_pending || before.name.is_empty() {
         true => {
             "promotion canceled; topics and groups that were not yet promoted are still mirrored"
@@ -466,7 +469,10 @@ fn blockers(link: &LinkStatus) -> Option<String> {
 
 /// Describes the remaining work of a promotion in one line. Fails if the promotion cannot complete.
 fn waiting(link: &LinkStatus, what: &Promotion) -> Result<Option<String>, String> {
-    let meant = link.topics.iter().filter(|topic| what.means(&topic.name));
+    let meant = link
+        .topics
+        .iter()
+        .filter(|topic| what.selects_topic(&topic.name));
     // Topics added after the promotion was requested are not part of it.
     let left: Vec<&TopicStatus> = meant.filter(|topic| topic.state == "promoting").collect();
     if let Some(reason) = left.iter().find_map(|topic| topic.stopped.clone()) {
@@ -503,7 +509,10 @@ fn is_complete(link: &LinkStatus, what: &Promotion) -> Result<(), String> {
             link.name
         ));
     }
-    let mut topics = link.topics.iter().filter(|topic| what.means(&topic.name));
+    let mut topics = link
+        .topics
+        .iter()
+        .filter(|topic| what.selects_topic(&topic.name));
     let topic = topics.find(|topic| topic.state != "own");
     let is_own = |name: &&String| link.groups.iter().any(|group| group.name == **name);
     let group = what.group.iter().find(|name| !is_own(name));
@@ -517,7 +526,11 @@ fn is_complete(link: &LinkStatus, what: &Promotion) -> Result<(), String> {
 
 fn promoted(before: &LinkStatus, link: &LinkStatus, what: &Promotion) -> String {
     let mut text = String::new();
-    for topic in link.topics.iter().filter(|topic| what.means(&topic.name)) {
+    for topic in link
+        .topics
+        .iter()
+        .filter(|topic| what.selects_topic(&topic.name))
+    {
         // The topics are sorted by name.
         let at = before
             .topics

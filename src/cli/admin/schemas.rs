@@ -371,10 +371,10 @@ fn reasons(registry: &RegistryClient, subject: &str, mut schema: StoredSchema) -
     };
     let found = find().unwrap_or_default().into_iter();
     found
-        .map(|one| {
+        .map(|incompatibility| {
             format!(
                 "version {}, at {}: {}",
-                one.version, one.path, one.explanation
+                incompatibility.version, incompatibility.path, incompatibility.explanation
             )
         })
         .collect()
@@ -429,7 +429,8 @@ fn delete(
         // A registry also reports "not found" for a repeated soft deletion, and for a permanent deletion that no soft deletion preceded.
         let exists = || {
             let numbers = snapshot::versions(registry, subject, !permanent).unwrap_or_default();
-            let is_selected = |one: &i32| version.is_none_or(|own| own == one.unsigned_abs());
+            let is_selected =
+                |candidate: &i32| version.is_none_or(|own| own == candidate.unsigned_abs());
             numbers.iter().any(is_selected)
         };
         if !matches!(error, RegistryError::NotFound(_)) || !exists() {

@@ -73,7 +73,7 @@ fn fetch(names: Names, cluster_flags: &[String]) -> Option<Vec<String>> {
     let found = cluster.run(async |client| {
         let mut found: Vec<String> = Vec::new();
         if names == Names::Groups {
-            found.extend(client.groups().await?.into_iter().map(|one| one.group));
+            found.extend(client.groups().await?.into_iter().map(|group| group.group));
         } else {
             let topics = client.metadata(None, false).await?.topics.into_iter();
             found.extend(topics.filter_map(|topic| topic.name.map(|name| name.to_string())));

@@ -103,8 +103,8 @@ fn ask_node(
 /// Reads the owner's token, which a local node stores in a file that only the owner of its data can read. The token is safe to send: it becomes
 /// invalid when the node exits, and until then no other process can bind the node's port.
 fn owners_token(config: &BrokerConfig) -> Result<Option<String>, String> {
-    let is_here = is_here(&config.http_listen)?;
-    let dir = config.log_dirs.first().filter(|_| is_here);
+    let is_local = is_local_address(&config.http_listen)?;
+    let dir = config.log_dirs.first().filter(|_| is_local);
     Ok(dir.and_then(|dir| std::fs::read_to_string(path_of_owners_token(dir)).ok()))
 }
 
@@ -187,23 +187,23 @@ pub(crate) fn successful(config: &BrokerConfig, response: HttpResponse) -> Resul
 }
 
 /// Whether the HTTP address is on this machine, so that requests cannot be intercepted on the network.
-fn is_here(address: &str) -> Result<bool, String> {
+fn is_local_address(address: &str) -> Result<bool, String> {
     let stream = connect(address)?;
     let ends = stream
         .local_addr()
-        .and_then(|ours| Ok((ours, stream.peer_addr()?)));
-    let (ours, theirs) = ends.map_err(|error| failed(address, &error))?;
-    Ok(is_own(theirs.ip(), ours.ip()))
+        .and_then(|local_ip| Ok((local_ip, stream.peer_addr()?)));
+    let (local_ip, remote_ip) = ends.map_err(|error| failed(address, &error))?;
+    Ok(is_own(remote_ip.ip(), local_ip.ip()))
 }
 
 /// A connection to a local address uses that address as its source.
-fn is_own(theirs: IpAddr, ours: IpAddr) -> bool {
-    theirs.is_loopback() || theirs == ours
+fn is_own(remote_ip: IpAddr, local_ip: IpAddr) -> bool {
+    remote_ip.is_loopback() || remote_ip == local_ip
 }
 
 /// Reads the password of `user`, to send to the node.
 fn password(config: &BrokerConfig, user: &str) -> Result<String, String> {
-    if !config.http_tls && !is_here(&config.http_listen)? {
+    if !config.http_tls && !is_local_address(&config.http_listen)? {
         return Err(format!(
             "http.listen: {}: refusing to send a password to another machine without TLS; set http.tls=true",
             config.http_listen

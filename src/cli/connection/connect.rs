@@ -36,8 +36,8 @@ pub fn client(
     }
     let tls = match options.protocol.has_tls() {
         true => {
-            let made = server_certificates::client_config(&options.tls, options.checks_host);
-            Some(made.map_err(|error| format!("{prefix}{error}"))?)
+            let tls_config = server_certificates::client_config(&options.tls, options.checks_host);
+            Some(tls_config.map_err(|error| format!("{prefix}{error}"))?)
         }
         false => None,
     };

@@ -16,7 +16,7 @@ use crate::println_line;
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),
     ("bootstrap-controller", Arity::Value),
-    ("command-config", Arity::Perhaps),
+    ("command-config", Arity::OptionalValue),
     ("add", Arity::Nothing),
     ("remove", Arity::Nothing),
     ("list", Arity::Nothing),
@@ -32,7 +32,7 @@ pub const FLAGS: &[(&str, Arity)] = &[
     ("deny-principal", Arity::Value),
     ("allow-host", Arity::Value),
     ("deny-host", Arity::Value),
-    ("principal", Arity::Perhaps),
+    ("principal", Arity::OptionalValue),
     ("producer", Arity::Nothing),
     ("consumer", Arity::Nothing),
     ("idempotent", Arity::Nothing),
@@ -122,10 +122,10 @@ fn check(args: &ToolArgs) -> Result<(), ToolExit> {
         return Err(ToolExit::usage(*message));
     }
     let of_entries = ["producer", "consumer", "allow-host", "allow-principal"];
-    args.apart("list", &of_entries)?;
-    args.apart("list", &["deny-host", "deny-principal"])?;
+    args.check_exclusive("list", &of_entries)?;
+    args.check_exclusive("list", &["deny-host", "deny-principal"])?;
     for role in ["producer", "consumer"] {
-        args.apart(role, &["operation", "deny-principal", "deny-host"])?;
+        args.check_exclusive(role, &["operation", "deny-principal", "deny-host"])?;
     }
     Ok(())
 }
@@ -203,7 +203,7 @@ fn entries(args: &ToolArgs, operations: &[Operation]) -> Result<BTreeSet<Entry>,
 fn operation(word: &str) -> Option<Operation> {
     let word = word.trim();
     let mut all = (0..=i8::MAX).filter_map(Operation::from_code);
-    all.find(|one| one.name().replace('_', "").eq_ignore_ascii_case(word))
+    all.find(|variant| variant.name().replace('_', "").eq_ignore_ascii_case(word))
 }
 
 fn wanted(args: &ToolArgs) -> Result<AclsByResource, ToolExit> {
@@ -249,7 +249,7 @@ fn wanted(args: &ToolArgs) -> Result<AclsByResource, ToolExit> {
         let can = kind.map_or(&[][..], ResourceType::operations);
         let fits = |operation: &Operation| *operation == All || can.contains(operation);
         if named.contains(&None) || !known.iter().all(fits) {
-            let can = joined(can.iter().chain(&[All]).map(|one| one.name()), ", ");
+            let can = joined(can.iter().chain(&[All]).map(|variant| variant.name()), ", ");
             return Err(ToolExit::usage(format!(
                 "ResourceType {} only supports operations [{can}]",
                 kind.map_or("UNKNOWN", ResourceType::name)
@@ -308,15 +308,16 @@ async fn add(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
         ));
     }
     for (resource, entries) in wanted {
-        let there = acl_bindings::described(client, &Filter::of_resource(resource.clone())).await?;
-        let there: BTreeSet<Entry> = there.into_iter().map(|(_, entry)| entry).collect();
-        for entry in entries.intersection(&there) {
+        let existing =
+            acl_bindings::described(client, &Filter::of_resource(resource.clone())).await?;
+        let existing: BTreeSet<Entry> = existing.into_iter().map(|(_, entry)| entry).collect();
+        for entry in entries.intersection(&existing) {
             let (resource, entry) = (shown(&resource), shown_entry(entry));
             println_line(&format!(
                 "Acl (pattern={resource}, entry={entry}) already exists."
             ));
         }
-        let new: Vec<&Entry> = entries.difference(&there).collect();
+        let new: Vec<&Entry> = entries.difference(&existing).collect();
         if new.is_empty() {
             continue;
         }

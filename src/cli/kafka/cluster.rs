@@ -31,7 +31,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
         ("i", "id"),
     ]);
     args.either("config", "command-config")?;
-    args.apart("bootstrap-server", &["bootstrap-controller"])?;
+    args.check_exclusive("bootstrap-server", &["bootstrap-controller"])?;
     args.once(&["id"])?;
     if args.has("config") {
         println_line(

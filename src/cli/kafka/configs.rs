@@ -114,7 +114,7 @@ impl Entities {
 
 pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     let action = args.action(&["describe", "alter"])?;
-    args.apart("describe", &["add-config", "delete-config"])?;
+    args.check_exclusive("describe", &["add-config", "delete-config"])?;
     let entities = Entities::of(args);
     check(args, &entities)?;
     if action == "alter" {
@@ -387,7 +387,11 @@ async fn alter(client: &Client, entities: &Entities, change: &Change) -> Result<
     let resource = resource(entities.kind(), name);
     if resource.kind == LOGGER {
         let known = describe(client, &resource).await?;
-        let is_known = |logger: &&String| known.iter().any(|one| one.name.as_str() == **logger);
+        let is_known = |logger: &&String| {
+            known
+                .iter()
+                .any(|known_logger| known_logger.name.as_str() == **logger)
+        };
         let named = change.deleted.iter().chain(change.added.keys());
         let unknown: Vec<&String> = named.filter(|logger| !is_known(logger)).collect();
         if !unknown.is_empty() {
@@ -415,7 +419,7 @@ async fn names_of(client: &Client, kind: &str) -> Result<Vec<String>, ToolExit> 
             None => {
                 let names = response.config_resources.into_iter();
                 Ok(names
-                    .map(|one| one.resource_name.to_string())
+                    .map(|name| name.resource_name.to_string())
                     .collect::<Vec<_>>())
             }
         }
@@ -453,8 +457,8 @@ async fn describe_all(
     let names = match entities.names.first() {
         None => names_of(client, kind).await?,
         Some(name) => {
-            let is_there = is_all || names_of(client, kind).await?.contains(name);
-            if !is_there {
+            let exists = is_all || names_of(client, kind).await?.contains(name);
+            if !exists {
                 println_line(&format!(
                     "The {} '{name}' doesn't exist and doesn't have dynamic config.",
                     singular(kind)

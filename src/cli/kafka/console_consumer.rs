@@ -193,7 +193,7 @@ impl ReadOptions {
         let group = group(args, &properties)?;
         let partition = partition(args, group.as_ref())?;
         args.needs(&["bootstrap-server"])?;
-        let most = args.number::<i64>("max-messages")?;
+        let max = args.number::<i64>("max-messages")?;
         let silence = args.number::<i64>("timeout-ms")?;
         Ok(Self {
             topic: args.text("topic").map(str::to_owned),
@@ -206,8 +206,8 @@ impl ReadOptions {
             group,
             commits: commits(&properties),
             // A negative value means unlimited.
-            most: most
-                .and_then(|most| u64::try_from(most).ok())
+            most: max
+                .and_then(|max| u64::try_from(max).ok())
                 .unwrap_or(u64::MAX),
             silence: match silence.and_then(|ms| u64::try_from(ms).ok()) {
                 Some(ms) => Duration::from_millis(ms),
@@ -550,8 +550,8 @@ mod tests {
             let words = format!("{words} --bootstrap-server a");
             let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
             let args = ToolArgs::parse(FLAGS, &words).unwrap();
-            let told = ReadOptions::of(&args).err().unwrap().told;
-            assert!(told.contains(part), "{told}");
+            let error_text = ReadOptions::of(&args).err().unwrap().told;
+            assert!(error_text.contains(part), "{error_text}");
         }
     }
 }

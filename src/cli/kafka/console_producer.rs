@@ -22,7 +22,7 @@ pub const FLAGS: &[(&str, Arity)] = &[
     ("producer-property", Arity::Value),
     ("topic", Arity::Value),
     ("sync", Arity::Nothing),
-    ("compression-codec", Arity::Perhaps),
+    ("compression-codec", Arity::OptionalValue),
     ("reader-property", Arity::Value),
     ("reader-config", Arity::Value),
     ("property", Arity::Value),
@@ -197,8 +197,8 @@ impl LineReader {
     fn record(&self, number: u64, line: &[u8]) -> Result<Option<OwnedRecord>, String> {
         let mut rest = line;
         // Returns `None` if the part was not requested, or is missing and errors are ignored.
-        let mut part = |is_asked: bool, separator: &str, name: &str| {
-            if !is_asked {
+        let mut part = |is_requested: bool, separator: &str, name: &str| {
+            if !is_requested {
                 return Ok(None);
             }
             match split(rest, separator.as_bytes()) {
@@ -311,7 +311,7 @@ mod tests {
         for (properties, line, expected) in table {
             assert_eq!(read(properties, line), Ok(expected), "{line}");
         }
-        for (properties, line, told) in [
+        for (properties, line, message) in [
             (
                 &["parse.key=true"][..],
                 "bad",
@@ -323,7 +323,7 @@ mod tests {
                 "headers.delimiter and headers.separator may not be equal",
             ),
         ] {
-            assert_eq!(read(properties, line), Err(told.to_owned()));
+            assert_eq!(read(properties, line), Err(message.to_owned()));
         }
     }
 }

@@ -193,7 +193,9 @@ impl Printer<'_> {
         let next = each_record(&fetched, |batch, record| {
             let offset = record.offset.0;
             let mut ranges = acquired.iter();
-            let range = ranges.find(|one| (one.first_offset..=one.last_offset).contains(&offset));
+            let range = ranges.find(|acquired_range| {
+                (acquired_range.first_offset..=acquired_range.last_offset).contains(&offset)
+            });
             if let Some(range) = range {
                 written = self.format.write_delivery(
                     &mut out,

@@ -32,8 +32,8 @@ pub const FLAGS: &[(&str, Arity)] = &[
     ("all-topics", Arity::Nothing),
     ("members", Arity::Nothing),
     ("offsets", Arity::Nothing),
-    ("state", Arity::Perhaps),
-    ("type", Arity::Perhaps),
+    ("state", Arity::OptionalValue),
+    ("type", Arity::OptionalValue),
     ("dry-run", Arity::Nothing),
     ("execute", Arity::Nothing),
     ("export", Arity::Nothing),
@@ -159,18 +159,18 @@ fn check(args: &ToolArgs) -> Result<(), ToolExit> {
     if let Some((_, message)) = faults.into_iter().find(|(is_fault, _)| *is_fault) {
         return Err(ToolExit::usage(message));
     }
-    args.apart("group", &["all-groups", "list"])?;
-    args.apart("topic", &["list", "describe"])?;
+    args.check_exclusive("group", &["all-groups", "list"])?;
+    args.check_exclusive("topic", &["list", "describe"])?;
     let lists: [(&str, &str, &[&str]); 2] = [
         ("type", "types", &["Consumer", "Classic"]),
         ("state", "state", &STATES),
     ];
     for (option, called, valid) in lists {
         let list = args.text(option).unwrap_or_default();
-        let is_valid = |one: &str| {
+        let is_valid = |name: &str| {
             valid
                 .iter()
-                .any(|valid| valid.eq_ignore_ascii_case(one.trim()))
+                .any(|valid| valid.eq_ignore_ascii_case(name.trim()))
         };
         if !list.is_empty() && !list.split(',').all(is_valid) {
             let valid = valid.join(", ");
@@ -541,7 +541,7 @@ pub async fn delete_offsets(client: &Client, args: &ToolArgs) -> Result<(), Tool
         let keys = topic
             .partitions
             .iter()
-            .map(|one| (topic.name.to_string(), Some(one.partition_index)));
+            .map(|entry| (topic.name.to_string(), Some(entry.partition_index)));
         deleted.extend(keys.map(|key| (key, refusal.clone())));
     }
     let mut is_whole = true;

@@ -24,7 +24,7 @@ pub const FLAGS: &[(&str, Arity)] = &[
     ("num-records", Arity::Value),
     ("messages", Arity::Value),
     ("from-latest", Arity::Nothing),
-    ("timeout", Arity::Perhaps),
+    ("timeout", Arity::OptionalValue),
     ("fetch-size", Arity::Value),
     ("socket-buffer-size", Arity::Value),
     ("reporting-interval", Arity::Value),
@@ -61,7 +61,7 @@ impl Test {
         args.needs(&["bootstrap-server"])?;
         one_of(args, &["topic", "include"])?;
         one_of(args, &["messages", "num-records"])?;
-        args.apart("consumer.config", &["command-config"])?;
+        args.check_exclusive("consumer.config", &["command-config"])?;
         let count = match args.number::<u64>("num-records")? {
             Some(count) => count,
             None => args.number("messages")?.unwrap_or(0),

@@ -46,10 +46,10 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     let action = args.action(&["create", "renew", "expire", "describe"])?;
     args.needs(&["bootstrap-server", "command-config"])?;
     args.once(&[HMAC, LIFETIME, RENEW_PERIOD, EXPIRY_PERIOD])?;
-    args.apart("create", &[HMAC, RENEW_PERIOD, EXPIRY_PERIOD])?;
-    args.apart("renew", &[RENEWER, LIFETIME, EXPIRY_PERIOD, OWNER])?;
-    args.apart("expire", &[LIFETIME, RENEW_PERIOD, OWNER])?;
-    args.apart("describe", &[RENEW_PERIOD, LIFETIME, HMAC, EXPIRY_PERIOD])?;
+    args.check_exclusive("create", &[HMAC, RENEW_PERIOD, EXPIRY_PERIOD])?;
+    args.check_exclusive("renew", &[RENEWER, LIFETIME, EXPIRY_PERIOD, OWNER])?;
+    args.check_exclusive("expire", &[LIFETIME, RENEW_PERIOD, OWNER])?;
+    args.check_exclusive("describe", &[RENEW_PERIOD, LIFETIME, HMAC, EXPIRY_PERIOD])?;
     let client = client(args)?;
     ask(async {
         match action {
@@ -231,7 +231,12 @@ async fn describe(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
     print_header();
     for token in &response.tokens {
         let renewers = token.renewers.iter();
-        let renewers = renewers.map(|one| (one.principal_type.clone(), one.principal_name.clone()));
+        let renewers = renewers.map(|renewer| {
+            (
+                renewer.principal_type.clone(),
+                renewer.principal_name.clone(),
+            )
+        });
         let renewers: Vec<Principal> = renewers.collect();
         print_row([
             token.token_id.as_str(),

@@ -45,7 +45,7 @@ fn offsets(path: &str) -> Result<BTreeMap<TopicPartition, i64>, ToolExit> {
         Ok((partition, json_file::integer(entry, "offset")?))
     });
     let entries: Vec<(TopicPartition, i64)> = entries.collect::<Result<_, ToolExit>>()?;
-    let twice = json_file::twice(entries.iter().map(|(partition, _)| partition));
+    let twice = json_file::duplicate_partitions(entries.iter().map(|(partition, _)| partition));
     match twice.is_empty() {
         true => Ok(entries.into_iter().collect()),
         false => Err(ToolExit::failed(format!(

@@ -27,8 +27,8 @@ pub const FLAGS: &[(&str, Arity)] = &[
     ("index-sanity-check", Arity::Nothing),
     ("max-message-size", Arity::Value),
     ("max-bytes", Arity::Value),
-    ("key-decoder-class", Arity::Perhaps),
-    ("value-decoder-class", Arity::Perhaps),
+    ("key-decoder-class", Arity::OptionalValue),
+    ("value-decoder-class", Arity::OptionalValue),
     ("offsets-decoder", Arity::Nothing),
     ("transaction-log-decoder", Arity::Nothing),
     ("cluster-metadata-decoder", Arity::Nothing),
@@ -69,7 +69,8 @@ impl DumpOptions {
             }
         }
         let plain = |name: &str| Type::of(args.text(name).unwrap_or_default());
-        let decoder = match ["offsets-decoder", "transaction-log-decoder"].map(|one| args.has(one))
+        let decoder = match ["offsets-decoder", "transaction-log-decoder"]
+            .map(|candidate| args.has(candidate))
         {
             [true, _] => Decoder::Offsets,
             [_, true] => Decoder::Transactions,

@@ -68,7 +68,7 @@ fn text(text: &str) -> String {
     json!(text).to_string()
 }
 
-fn perhaps(text: Option<&str>) -> String {
+fn optional_text(text: Option<&str>) -> String {
     json!(text).to_string()
 }
 
@@ -116,7 +116,7 @@ fn offsets(record: &Record<'_>) -> Result<KeyAndValue, String> {
             ];
             (
                 key(1, &names),
-                value(record, committed.map(|one| offset(&one))),
+                value(record, committed.map(|commit| offset(&commit))),
             )
         }
         GroupRecord::GroupMetadata {
@@ -168,7 +168,7 @@ fn metadata(group: &GroupMetadataValue) -> Vec<(&'static str, String)> {
             ("memberId", text(&member.member_id)),
             (
                 "groupInstanceId",
-                perhaps(member.group_instance_id.as_deref()),
+                optional_text(member.group_instance_id.as_deref()),
             ),
             ("clientId", text(&member.client_id)),
             ("clientHost", text(&member.client_host)),
@@ -182,8 +182,8 @@ fn metadata(group: &GroupMetadataValue) -> Vec<(&'static str, String)> {
     vec![
         ("protocolType", text(&group.protocol_type)),
         ("generation", group.generation.to_string()),
-        ("protocol", perhaps(group.protocol.as_deref())),
-        ("leader", perhaps(group.leader.as_deref())),
+        ("protocol", optional_text(group.protocol.as_deref())),
+        ("leader", optional_text(group.leader.as_deref())),
         ("currentStateTimestamp", since.to_string()),
         ("members", list(members)),
     ]
@@ -208,7 +208,9 @@ fn named_partitions(reader: &mut Reader<'_>) -> Result<String, Malformed> {
 
 fn user_data(reader: &mut Reader<'_>) -> Result<String, Malformed> {
     let data = reader.nullable_byte_string()?;
-    Ok(perhaps(data.map(|data| BASE64.encode(&data)).as_deref()))
+    Ok(optional_text(
+        data.map(|data| BASE64.encode(&data)).as_deref(),
+    ))
 }
 
 fn read_subscription(bytes: &[u8]) -> Result<String, Malformed> {
@@ -229,7 +231,10 @@ fn read_subscription(bytes: &[u8]) -> Result<String, Malformed> {
         fields.push(("generationId", reader.int32()?.to_string()));
     }
     if version >= 3 {
-        fields.push(("rackId", perhaps(reader.nullable_string()?.as_deref())));
+        fields.push((
+            "rackId",
+            optional_text(reader.nullable_string()?.as_deref()),
+        ));
     }
     Ok(object(&fields))
 }
@@ -300,20 +305,23 @@ fn consumer(record: &Record<'_>, group: &str, stored: ConsumerRecord) -> KeyAndV
                     ])
                 });
                 vec![
-                    ("instanceId", perhaps(member.instance_id.as_deref())),
-                    ("rackId", perhaps(member.rack_id.as_deref())),
+                    ("instanceId", optional_text(member.instance_id.as_deref())),
+                    ("rackId", optional_text(member.rack_id.as_deref())),
                     ("clientId", text(&member.client_id)),
                     ("clientHost", text(&member.client_host)),
                     ("subscribedTopicNames", list(topics)),
                     (
                         "subscribedTopicRegex",
-                        perhaps(member.subscribed_topic_regex.as_deref()),
+                        optional_text(member.subscribed_topic_regex.as_deref()),
                     ),
                     (
                         "rebalanceTimeoutMs",
                         member.rebalance_timeout_ms.to_string(),
                     ),
-                    ("serverAssignor", perhaps(member.server_assignor.as_deref())),
+                    (
+                        "serverAssignor",
+                        optional_text(member.server_assignor.as_deref()),
+                    ),
                     (
                         "classicMemberMetadata",
                         classic.unwrap_or_else(|| "null".to_owned()),
@@ -379,7 +387,7 @@ fn share(record: &Record<'_>, group: &str, stored: ShareRecord) -> KeyAndValue {
             let data = stored.map(|member| {
                 let topics = member.subscribed_topic_names.iter().map(|name| text(name));
                 vec![
-                    ("rackId", perhaps(member.rack_id.as_deref())),
+                    ("rackId", optional_text(member.rack_id.as_deref())),
                     ("clientId", text(&member.client_id)),
                     ("clientHost", text(&member.client_host)),
                     ("subscribedTopicNames", list(topics)),

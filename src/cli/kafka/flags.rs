@@ -11,7 +11,7 @@ pub enum Arity {
     Nothing,
     Value,
     /// The value is optional: the next argument is the value unless it is an option.
-    Perhaps,
+    OptionalValue,
     /// All arguments up to the next option.
     Many,
 }
@@ -67,7 +67,7 @@ impl ToolArgs {
                 (Arity::Value | Arity::Many, None) => words.next().cloned().ok_or_else(|| {
                     ToolExit::usage(format!("Option {name} requires an argument"))
                 })?,
-                (Arity::Perhaps, None) => words
+                (Arity::OptionalValue, None) => words
                     .next_if(|next| !next.starts_with('-'))
                     .cloned()
                     .unwrap_or_default(),
@@ -135,7 +135,7 @@ impl ToolArgs {
     }
 
     /// Fails if `used` is combined with any of `others`.
-    pub fn apart(&self, used: &str, others: &[&str]) -> Result<(), ToolExit> {
+    pub fn check_exclusive(&self, used: &str, others: &[&str]) -> Result<(), ToolExit> {
         let mut others = others.iter().filter(|_| self.has(used));
         match others.find(|other| self.has(other)) {
             Some(other) => Err(ToolExit::usage(format!(
@@ -156,10 +156,10 @@ impl ToolArgs {
     }
 
     /// Fails if an option is used together with the option that replaces it.
-    pub fn either(&self, one: &str, other: &str) -> Result<(), ToolExit> {
-        match self.has(one) && self.has(other) {
+    pub fn either(&self, first: &str, other: &str) -> Result<(), ToolExit> {
+        match self.has(first) && self.has(other) {
             true => Err(ToolExit::usage(format!(
-                "Options --{one} and --{other} cannot be specified together."
+                "Options --{first} and --{other} cannot be specified together."
             ))),
             false => Ok(()),
         }
@@ -196,7 +196,7 @@ mod tests {
     const KNOWN: [(&str, Arity); 5] = [
         ("list", Arity::Nothing),
         ("topic", Arity::Value),
-        ("state", Arity::Perhaps),
+        ("state", Arity::OptionalValue),
         ("props", Arity::Many),
         ("i", Arity::Value),
     ];
@@ -236,8 +236,8 @@ mod tests {
         let missing = list.needs(&["list", "topic"]);
         assert!(missing.unwrap_err().told.contains("[topic]"));
         let both = parse("--list --topic a").unwrap();
-        assert!(both.apart("list", &["topic"]).is_err());
-        assert_eq!(list.apart("list", &["topic"]), Ok(()));
+        assert!(both.check_exclusive("list", &["topic"]).is_err());
+        assert_eq!(list.check_exclusive("list", &["topic"]), Ok(()));
         assert_eq!(list.action(&["list", "topic"]), Ok("list"));
         assert!(both.action(&["list", "topic"]).is_err());
     }

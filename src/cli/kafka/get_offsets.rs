@@ -124,8 +124,8 @@ fn range(text: &str) -> Option<(i32, i32)> {
         Some((from, to)) => Some((number(from, 0)?, number(to, i32::MAX)?)),
         None if text.is_empty() => Some((0, i32::MAX)),
         None => {
-            let one: i32 = text.parse().ok()?;
-            Some((one, one.checked_add(1)?))
+            let partition: i32 = text.parse().ok()?;
+            Some((partition, partition.checked_add(1)?))
         }
     }
 }

@@ -48,8 +48,10 @@ pub fn partition(entry: &Value) -> Result<TopicPartition, ToolExit> {
 }
 
 /// The partitions that appear more than once, each listed once.
-pub fn twice<'a>(all: impl Iterator<Item = &'a TopicPartition>) -> Vec<String> {
+pub fn duplicate_partitions<'a>(all: impl Iterator<Item = &'a TopicPartition>) -> Vec<String> {
     let mut seen = BTreeSet::new();
-    let twice: BTreeSet<&TopicPartition> = all.filter(|one| !seen.insert(*one)).collect();
+    let twice: BTreeSet<&TopicPartition> = all
+        .filter(|topic_partition| !seen.insert(*topic_partition))
+        .collect();
     twice.into_iter().map(ToString::to_string).collect()
 }

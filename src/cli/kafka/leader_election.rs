@@ -37,7 +37,7 @@ fn check(args: &ToolArgs) -> Result<(), ToolExit> {
             "Missing required option(s): {missing}"
         )));
     }
-    args.apart("admin.config", &["command-config"])?;
+    args.check_exclusive("admin.config", &["command-config"])?;
     let scopes = ["topic", "all-topic-partitions", "path-to-json-file"];
     if scopes.iter().filter(|name| has(name)).count() != 1 {
         let scopes = scopes.join(", ");
@@ -68,7 +68,7 @@ fn partitions(args: &ToolArgs) -> Result<Option<Vec<TopicPartition>>, ToolExit> 
     let list = file.get("partitions").and_then(|list| list.as_array());
     let list = list.ok_or_else(missing)?.iter().map(json_file::partition);
     let list: Vec<TopicPartition> = list.collect::<Result<_, _>>()?;
-    let twice = json_file::twice(list.iter());
+    let twice = json_file::duplicate_partitions(list.iter());
     match twice.is_empty() {
         true => Ok(Some(list)),
         false => Err(ToolExit::failed(format!(

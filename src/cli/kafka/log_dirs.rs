@@ -20,7 +20,7 @@ pub const FLAGS: &[(&str, Arity)] = &[
 
 /// The fields are in the same order as in Kafka's tool.
 #[derive(Debug, Serialize)]
-struct Shown {
+struct LogDirsOutput {
     brokers: Vec<Broker>,
     version: i32,
 }
@@ -89,7 +89,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
         println_line(&format!(
             "Received log directory information from brokers {requested}"
         ));
-        let shown = Shown {
+        let shown = LogDirsOutput {
             brokers,
             version: 1,
         };

@@ -133,7 +133,12 @@ fn replication(state: &PartitionData, now: Option<i64>) -> String {
         .into_iter()
         .map(|leader| row(leader, "Leader"));
     let rows = rows.chain(followers.map(|voter| row(voter, "Follower")));
-    let rows = rows.chain(state.observers.iter().map(|one| row(one, "Observer")));
+    let rows = rows.chain(
+        state
+            .observers
+            .iter()
+            .map(|observer| row(observer, "Observer")),
+    );
     let head = [
         "NodeId",
         "DirectoryId",

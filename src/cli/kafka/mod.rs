@@ -212,7 +212,7 @@ pub fn run(mut words: impl Iterator<Item = OsString>) -> Option<ExitCode> {
         let options = tool.flags.iter().map(|(name, takes)| match takes {
             Arity::Nothing => format!("--{name}"),
             Arity::Value => format!("--{name} VALUE"),
-            Arity::Perhaps => format!("--{name} [VALUE]"),
+            Arity::OptionalValue => format!("--{name} [VALUE]"),
             Arity::Many => format!("--{name} VALUE …"),
         });
         let options: Vec<String> = options.collect();

@@ -122,11 +122,11 @@ fn is_scram(key: &str) -> bool {
     ScramMechanism::named(key).is_some()
 }
 
-fn is_of_ips(key: &str) -> bool {
+fn is_ip_quota_key(key: &str) -> bool {
     QuotaKey::named(key).is_some_and(QuotaKey::is_of_ips)
 }
 
-fn is_of_clients(key: &str) -> bool {
+fn is_client_quota_key(key: &str) -> bool {
     QuotaKey::named(key).is_some_and(|key| !key.is_of_ips())
 }
 
@@ -137,9 +137,9 @@ fn check(entities: &Entities, change: &Change) -> Result<(), ToolExit> {
     let is_user = entities.kinds == ["users"];
     let of_ip = entities.kinds == ["ips"];
     let fits = |key: &str| match (of_ip, is_user) {
-        (true, _) => is_of_ips(key),
-        (_, true) => is_of_clients(key) || is_scram(key),
-        _ => is_of_clients(key),
+        (true, _) => is_ip_quota_key(key),
+        (_, true) => is_client_quota_key(key) || is_scram(key),
+        _ => is_client_quota_key(key),
     };
     for (keys, done, kind_of_set) in [(&added, "added", "Set"), (&deleted, "deleted", "List")] {
         let odd: Vec<&&String> = keys.iter().filter(|key| !fits(key)).collect();
@@ -167,7 +167,7 @@ fn check(entities: &Entities, change: &Change) -> Result<(), ToolExit> {
         () if entities.names.iter().any(String::is_empty) => {
             "The use of --entity-default or --user-defaults is not allowed with User SCRAM Credentials using --bootstrap-server."
         }
-        () if all().any(|key| is_of_clients(key)) => {
+        () if all().any(|key| is_client_quota_key(key)) => {
             "Cannot alter both quota and SCRAM credential configs simultaneously for 'users' using --bootstrap-server."
         }
         () => return Ok(()),
@@ -320,10 +320,10 @@ mod tests {
                 added: added.collect(),
                 deleted: Vec::new(),
             };
-            let told = check(&entities(kinds, name), &change).map_err(|ended| ended.told);
+            let rendered = check(&entities(kinds, name), &change).map_err(|ended| ended.told);
             match expected {
-                None => assert_eq!(told, Ok(()), "{keys:?}"),
-                Some(part) => assert!(told.unwrap_err().contains(part), "{keys:?}"),
+                None => assert_eq!(rendered, Ok(()), "{keys:?}"),
+                Some(part) => assert!(rendered.unwrap_err().contains(part), "{keys:?}"),
             }
         }
     }

@@ -21,8 +21,8 @@ use crate::{print_text, println_line};
 use dohle_client::configs::BROKER;
 
 pub const FLAGS: &[(&str, Arity)] = &[
-    ("bootstrap-server", Arity::Perhaps),
-    ("bootstrap-controller", Arity::Perhaps),
+    ("bootstrap-server", Arity::OptionalValue),
+    ("bootstrap-controller", Arity::OptionalValue),
     ("command-config", Arity::Value),
     ("generate", Arity::Nothing),
     ("execute", Arity::Nothing),
@@ -148,7 +148,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
 }
 
 /// Prints an error to standard output, without a prefix.
-fn tersely(message: &str) -> ToolExit {
+fn exit_without_prefix(message: &str) -> ToolExit {
     println_line(message);
     ToolExit::quietly(1)
 }
@@ -160,7 +160,7 @@ async fn list(client: &Client) -> Result<(), ToolExit> {
         return Ok(());
     }
     println_line("Current partition reassignments:");
-    for one in moving {
+    for reassignment in moving {
         let ids =
             |ids: &[dohle_protocol::messages::BrokerId]| joined(ids.iter().map(|id| id.0), ",");
         let part = |word: &str, ids: String| match ids.is_empty() {
@@ -169,11 +169,11 @@ async fn list(client: &Client) -> Result<(), ToolExit> {
         };
         println_line(&format!(
             "{}-{}: replicas: {}.{}{}",
-            one.topic,
-            one.partition,
-            ids(&one.replicas),
-            part("adding", ids(&one.adding)),
-            part("removing", ids(&one.removing))
+            reassignment.topic,
+            reassignment.partition,
+            ids(&reassignment.replicas),
+            part("adding", ids(&reassignment.adding)),
+            part("removing", ids(&reassignment.removing))
         ));
     }
     Ok(())
@@ -208,9 +208,9 @@ type Dirs = BTreeMap<Replica, [Option<String>; 2]>;
 async fn dirs(client: &Client, replicas: &BTreeSet<Replica>) -> Result<Dirs, ClientError> {
     let alive = client.live_brokers().await?;
     let alive: BTreeSet<i32> = alive.iter().map(|broker| broker.node_id.0).collect();
-    let asked: BTreeSet<i32> = replicas.iter().map(|replica| replica.broker).collect();
+    let requested: BTreeSet<i32> = replicas.iter().map(|replica| replica.broker).collect();
     let mut found = Dirs::new();
-    for broker in asked.intersection(&alive) {
+    for broker in requested.intersection(&alive) {
         for dir in client.log_dirs(*broker).await? {
             for topic in &dir.topics {
                 for partition in &topic.partitions {
@@ -328,7 +328,7 @@ async fn generate(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
 async fn execute(client: &Client, args: &ToolArgs, plan: &Plan) -> Result<(), ToolExit> {
     let moving = moving(client).await?;
     if !args.has("additional") && !moving.is_empty() {
-        return Err(tersely(
+        return Err(exit_without_prefix(
             "Cannot execute because there is an existing partition assignment.  Use --additional to override this and create a new partition assignment in addition to the existing one. The --additional flag can also be used to change the throttle by resubmitting the current reassignment.",
         ));
     }
@@ -374,7 +374,7 @@ async fn execute(client: &Client, args: &ToolArgs, plan: &Plan) -> Result<(), To
         let lines =
             refused.map(|(partition, refusal)| format!("{partition}: {}", java::message(refusal)));
         let lines = joined(lines, "\n");
-        return Err(tersely(&format!(
+        return Err(exit_without_prefix(&format!(
             "Error reassigning partition(s):\n{lines}"
         )));
     }
@@ -508,9 +508,9 @@ async fn verify_dirs(client: &Client, plan: &Plan) -> Result<bool, ToolExit> {
 
 async fn verify(client: &Client, args: &ToolArgs, plan: &Plan) -> Result<(), ToolExit> {
     let moving = moving(client).await?;
-    let active = moving
-        .iter()
-        .map(|one| TopicPartition::new(one.topic.as_str(), one.partition));
+    let active = moving.iter().map(|reassignment| {
+        TopicPartition::new(reassignment.topic.as_str(), reassignment.partition)
+    });
     let active: BTreeSet<TopicPartition> = active.collect();
     let mut current = BTreeMap::new();
     for topic in plan.topics() {
@@ -545,7 +545,8 @@ async fn verify(client: &Client, args: &ToolArgs, plan: &Plan) -> Result<(), Too
 
 async fn cancel(client: &Client, args: &ToolArgs, plan: &Plan) -> Result<(), ToolExit> {
     let moving = moving(client).await?.into_iter();
-    let active = moving.map(|one| TopicPartition::new(one.topic, one.partition));
+    let active =
+        moving.map(|reassignment| TopicPartition::new(reassignment.topic, reassignment.partition));
     let active = active.filter(|partition| plan.places.contains_key(partition));
     let active: Assignments = active.map(|partition| (partition, None)).collect();
     let plural = if active.len() == 1 { "" } else { "s" };
@@ -558,7 +559,7 @@ async fn cancel(client: &Client, args: &ToolArgs, plan: &Plan) -> Result<(), Too
                 .iter()
                 .map(|(partition, refusal)| format!("{partition}: {}", java::message(refusal)));
             let lines = joined(lines, "\n");
-            return Err(tersely(&format!(
+            return Err(exit_without_prefix(&format!(
                 "Error cancelling partition reassignment{plural} for:\n{lines}"
             )));
         }
@@ -594,7 +595,7 @@ async fn move_dirs(
     while !waiting.is_empty() {
         for (replica, dir) in waiting.clone() {
             let Replica { broker, partition } = &replica;
-            if begins(client, &replica, &dir).await? {
+            if start_dir_move(client, &replica, &dir).await? {
                 println_line(&format!(
                     "Successfully started moving log directory to {dir} for replica {partition} with broker {broker} "
                 ));
@@ -604,7 +605,7 @@ async fn move_dirs(
         if !waiting.is_empty() && Instant::now() >= deadline {
             let plural = if waiting.len() == 1 { "" } else { "s" };
             let waiting = joined(waiting.keys(), ",");
-            return Err(tersely(&format!(
+            return Err(exit_without_prefix(&format!(
                 "Timed out before log directory move{plural} could be started for: {waiting}"
             )));
         }
@@ -616,7 +617,7 @@ async fn move_dirs(
 }
 
 /// Returns false if the broker does not have the replica yet.
-async fn begins(client: &Client, replica: &Replica, dir: &str) -> Result<bool, ToolExit> {
+async fn start_dir_move(client: &Client, replica: &Replica, dir: &str) -> Result<bool, ToolExit> {
     let text = |text: &str| StrBytes::from_string(text.to_owned());
     let Replica { broker, partition } = replica;
     let topic = AlterReplicaLogDirTopic::default()

@@ -65,7 +65,7 @@ pub fn topics(path: &str) -> Result<Vec<String>, ToolExit> {
     }
 }
 
-fn twice_in(ids: &[i32]) -> BTreeSet<i32> {
+fn duplicate_ids(ids: &[i32]) -> BTreeSet<i32> {
     let mut seen = BTreeSet::new();
     ids.iter().copied().filter(|id| !seen.insert(*id)).collect()
 }
@@ -126,7 +126,7 @@ impl Plan {
         if self.places.values().any(Vec::is_empty) {
             return Err(ToolExit::failed("Partition replica list cannot be empty"));
         }
-        let twice = json_file::twice(all.iter());
+        let twice = json_file::duplicate_partitions(all.iter());
         if !twice.is_empty() {
             return Err(ToolExit::failed(format!(
                 "Partition reassignment contains duplicate topic partitions: {}",
@@ -134,7 +134,7 @@ impl Plan {
             )));
         }
         let places = self.places.iter();
-        let twice = places.map(|(partition, ids)| (partition, twice_in(ids)));
+        let twice = places.map(|(partition, ids)| (partition, duplicate_ids(ids)));
         let twice = twice
             .filter(|(_, ids)| !ids.is_empty())
             .map(|(partition, ids)| {
@@ -212,10 +212,11 @@ impl Throttles {
         current: &BTreeMap<TopicPartition, Vec<i32>>,
     ) -> Self {
         let mut moves: BTreeMap<TopicPartition, (BTreeSet<i32>, BTreeSet<i32>)> = BTreeMap::new();
-        for one in moving {
-            let adding: BTreeSet<i32> = one.adding.iter().map(|id| id.0).collect();
-            let all: BTreeSet<i32> = one.replicas.iter().map(|id| id.0).collect();
-            let partition = TopicPartition::new(one.topic.as_str(), one.partition);
+        for reassignment in moving {
+            let adding: BTreeSet<i32> = reassignment.adding.iter().map(|id| id.0).collect();
+            let all: BTreeSet<i32> = reassignment.replicas.iter().map(|id| id.0).collect();
+            let partition =
+                TopicPartition::new(reassignment.topic.as_str(), reassignment.partition);
             moves.insert(partition, (&all - &adding, adding));
         }
         for (partition, replicas) in proposed {
@@ -288,8 +289,8 @@ mod tests {
             ("no", "not a valid JSON"),
         ];
         for (text, part) in table {
-            let told = read(text, true).unwrap_err();
-            assert!(told.contains(part), "{text}: {told}");
+            let error_text = read(text, true).unwrap_err();
+            assert!(error_text.contains(part), "{text}: {error_text}");
         }
         assert!(read(r#"{"partitions":[]}"#, false).is_ok());
     }

@@ -130,7 +130,7 @@ pub async fn apply<'a>(
         );
     }
     for (at, scenario) in SCENARIOS.iter().enumerate() {
-        args.apart(scenario, SCENARIOS.get(at + 1..).unwrap_or_default())?;
+        args.check_exclusive(scenario, SCENARIOS.get(at + 1..).unwrap_or_default())?;
     }
     if !args.has("topic") && !args.has("all-topics") && !is_planned {
         return Err(ToolExit::usage(

@@ -33,7 +33,7 @@ pub const FLAGS: &[(&str, Arity)] = &[
     ("all-topics", Arity::Nothing),
     ("members", Arity::Nothing),
     ("offsets", Arity::Nothing),
-    ("state", Arity::Perhaps),
+    ("state", Arity::OptionalValue),
     ("verbose", Arity::Nothing),
     ("dry-run", Arity::Nothing),
     ("execute", Arity::Nothing),
@@ -49,7 +49,7 @@ const SHARE: GroupType = GroupType {
 
 pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     let action = typed_groups::action(args, &["topic", "all-topics"])?;
-    args.apart("delete-offsets", &["all-topics"])?;
+    args.check_exclusive("delete-offsets", &["all-topics"])?;
     let client = client(args)?;
     let outcome = ask(async {
         let ids = SHARE.selected(&client, args).await?;
@@ -180,7 +180,11 @@ async fn print_offsets(client: &Client, group: &Group, hidden: &[&str]) -> Resul
         check_response(described.error_code, described.error_message.as_deref())?;
         for topic in &described.topics {
             let name = topic.topic_name.as_str();
-            for partition in topic.partitions.iter().filter(|one| one.error_code == 0) {
+            for partition in topic
+                .partitions
+                .iter()
+                .filter(|entry| entry.error_code == 0)
+            {
                 let row = vec![
                     id.clone(),
                     name.to_owned(),
@@ -212,8 +216,8 @@ async fn print_offsets(client: &Client, group: &Group, hidden: &[&str]) -> Resul
 }
 
 async fn reset(client: &Client, id: &str, args: &ToolArgs) -> Result<(), ToolExit> {
-    args.apart("to-datetime", &["to-earliest", "to-latest"])?;
-    args.apart("to-earliest", &["to-latest"])?;
+    args.check_exclusive("to-datetime", &["to-earliest", "to-latest"])?;
+    args.check_exclusive("to-earliest", &["to-latest"])?;
     if args.has("topic") == args.has("all-topics") {
         return Err(ToolExit::usage(
             "Option [reset-offsets] takes the option: [topic] or [all-topics]",

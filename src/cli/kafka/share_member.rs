@@ -206,7 +206,10 @@ impl<'a> ShareMember<'a> {
         self.check(response.error_code, response.error_message.as_deref())?;
         session.epoch = next_epoch(session.epoch);
         self.sessions.insert(leader, session);
-        let mut results = response.responses.iter().flat_map(|one| &one.partitions);
+        let mut results = response
+            .responses
+            .iter()
+            .flat_map(|outcome| &outcome.partitions);
         Ok(results.all(|result| result.error_code == 0))
     }
 

@@ -42,7 +42,7 @@ pub const FLAGS: &[(&str, Arity)] = &[
     (DELETE_ALL_INTERNAL, Arity::Nothing),
     ("members", Arity::Nothing),
     ("offsets", Arity::Nothing),
-    ("state", Arity::Perhaps),
+    ("state", Arity::OptionalValue),
     ("verbose", Arity::Nothing),
     ("dry-run", Arity::Nothing),
     ("execute", Arity::Nothing),
@@ -72,9 +72,9 @@ const STREAMS: GroupType = GroupType {
 pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     let action = typed_groups::action(args, &["input-topic", ALL_INPUTS])?;
     for option in [DELETE_INTERNAL, DELETE_ALL_INTERNAL] {
-        args.apart(option, &["list", "describe", "delete-offsets", "dry-run"])?;
+        args.check_exclusive(option, &["list", "describe", "delete-offsets", "dry-run"])?;
     }
-    args.apart(DELETE_INTERNAL, &["delete", DELETE_ALL_INTERNAL])?;
+    args.check_exclusive(DELETE_INTERNAL, &["delete", DELETE_ALL_INTERNAL])?;
     let client = client(args)?;
     let outcome = ask(async {
         let ids = STREAMS.selected(&client, args).await?;
@@ -359,7 +359,10 @@ fn members(group: &DescribedGroup, is_verbose: bool) -> String {
         ("CLIENT-ID", 15),
         ("ASSIGNMENTS", 0),
     ];
-    let topology_epoch = group.topology.as_ref().map(|one| i64::from(one.epoch));
+    let topology_epoch = group
+        .topology
+        .as_ref()
+        .map(|topology| i64::from(topology.epoch));
     let rows = group.members.iter().map(|member| {
         let mut assignments = tasks("", &member.assignment);
         if is_verbose {
@@ -399,7 +402,9 @@ async fn offsets(client: &Client, group: &Group, is_verbose: bool) -> Result<Str
     let leaders = client.leaders_of(ends.keys()).await?;
     let starts = client.offsets(&leaders, When::Start, false).await?;
     let rows = progress(group, &ends).into_iter().map(|row| {
-        let start = starts.get(&row.partition).and_then(|one| one.as_ref().ok());
+        let start = starts
+            .get(&row.partition)
+            .and_then(|result| result.as_ref().ok());
         // Kafka Streams reads a partition without a committed offset from its start.
         let position = row.committed.or(start.map(|start| start.offset));
         let epoch = group.leader_epochs.get(&row.partition).copied();

@@ -146,14 +146,14 @@ fn check(args: &ToolArgs, action: &str) -> Result<(), ToolExit> {
         .iter()
         .filter(|(_, actions)| !actions.contains(&action));
     for option in foreign.flat_map(|(options, _)| *options) {
-        args.apart(option, &[action])?;
+        args.check_exclusive(option, &[action])?;
     }
     if action == "create" {
-        args.apart("replica-assignment", &["partitions", "replication-factor"])?;
+        args.check_exclusive("replica-assignment", &["partitions", "replication-factor"])?;
     }
     REPORTS
         .iter()
-        .try_for_each(|report| args.apart(report, &["topics-with-overrides"]))
+        .try_for_each(|report| args.check_exclusive(report, &["topics-with-overrides"]))
 }
 
 fn text(text: &str) -> StrBytes {
@@ -276,8 +276,8 @@ async fn create(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
     match refusal {
         None => println_line(&format!("Created topic {name}.")),
         Some(refusal) => {
-            let is_there = refusal.code == ErrorCode::TopicAlreadyExists;
-            if !(is_there && args.has("if-not-exists")) {
+            let exists = refusal.code == ErrorCode::TopicAlreadyExists;
+            if !(exists && args.has("if-not-exists")) {
                 return Err(refused(refusal));
             }
         }
@@ -342,9 +342,9 @@ struct PartitionFilter<'a> {
 impl PartitionFilter<'_> {
     fn moves(&self, topic: &str, state: &Partition) -> Option<&Moving> {
         let key = (topic, state.partition_index);
-        let at = self
-            .moving
-            .binary_search_by_key(&key, |one| (one.topic.as_str(), one.partition));
+        let at = self.moving.binary_search_by_key(&key, |reassignment| {
+            (reassignment.topic.as_str(), reassignment.partition)
+        });
         self.moving.get(at.ok()?)
     }
 
@@ -541,7 +541,7 @@ mod tests {
 
     #[test]
     fn a_replica_that_is_being_added_is_not_missing() {
-        let told = |words: &str| {
+        let rendered = |words: &str| {
             let moves = Moving {
                 topic: "a".to_owned(),
                 partition: 1,
@@ -557,9 +557,9 @@ mod tests {
             let (topic, configs) = described();
             shown(&topic, &configs, &wanted)
         };
-        assert_eq!(told("--describe --under-replicated-partitions"), "");
+        assert_eq!(rendered("--describe --under-replicated-partitions"), "");
         assert!(
-            told("--describe").contains("Isr: 2\tAdding Replicas: 1\tRemoving Replicas: \tElr")
+            rendered("--describe").contains("Isr: 2\tAdding Replicas: 1\tRemoving Replicas: \tElr")
         );
     }
 

@@ -24,12 +24,12 @@ pub struct GroupType {
 pub fn action(args: &ToolArgs, topic_options: &[&str]) -> Result<&'static str, ToolExit> {
     let action = args.action(&ACTIONS)?;
     args.needs(&["bootstrap-server"])?;
-    args.apart("group", &["all-groups", "list"])?;
+    args.check_exclusive("group", &["all-groups", "list"])?;
     for without_topics in ["list", "describe", "delete"] {
-        args.apart(without_topics, topic_options)?;
+        args.check_exclusive(without_topics, topic_options)?;
     }
     // Reject `--dry-run` for deletions, which have no preview.
-    args.apart("dry-run", &["delete", "delete-offsets"])?;
+    args.check_exclusive("dry-run", &["delete", "delete-offsets"])?;
     let views = ["members", "offsets", "state"].into_iter();
     let views = views.filter(|view| args.has(view)).count();
     let has_state = args.text("state").is_some_and(|state| !state.is_empty());
@@ -60,9 +60,9 @@ pub fn action(args: &ToolArgs, topic_options: &[&str]) -> Result<&'static str, T
 /// The `host:port` of a coordinator.
 pub async fn address(client: &Client, broker: i32) -> Result<String, ToolExit> {
     let brokers = client.metadata(Some(&[]), false).await?.brokers;
-    let found = brokers.iter().find(|one| one.node_id.0 == broker);
-    Ok(found.map_or(String::new(), |one| {
-        format!("{}:{}", one.host.as_str(), one.port)
+    let found = brokers.iter().find(|node| node.node_id.0 == broker);
+    Ok(found.map_or(String::new(), |node| {
+        format!("{}:{}", node.host.as_str(), node.port)
     }))
 }
 
@@ -103,7 +103,9 @@ impl GroupType {
         let mut groups = self.groups(client).await?;
         groups.retain(|group| states.is_empty() || is_among(&states, &group.state));
         if args.has("state") {
-            let rows = groups.into_iter().map(|one| vec![one.group, one.state]);
+            let rows = groups
+                .into_iter()
+                .map(|listed_group| vec![listed_group.group, listed_group.state]);
             let rows: Vec<Vec<String>> = rows.collect();
             print_text(&table::spaces(&[("GROUP", 15), ("STATE", 0)], &rows));
         } else {
@@ -167,7 +169,7 @@ impl GroupType {
 }
 
 fn is_among(states: &[&str], state: &str) -> bool {
-    states.iter().any(|one| one.eq_ignore_ascii_case(state))
+    states.iter().any(|name| name.eq_ignore_ascii_case(state))
 }
 
 #[cfg(test)]

@@ -319,8 +319,13 @@ fn wait_until_ready(
     mut is_interrupted: impl FnMut() -> bool,
 ) -> Result<(), String> {
     let until = Instant::now() + READY_WITHIN;
-    let failed =
-        |node: &Node, reason| Err(format!("node {} {reason}:\n{}", node.id, node.last_words()));
+    let failed = |node: &Node, reason| {
+        Err(format!(
+            "node {} {reason}:\n{}",
+            node.id,
+            node.last_log_lines()
+        ))
+    };
     for waited_for in nodes {
         while !waited_for.is_ready() {
             for (node, child) in nodes.iter().zip(children.iter_mut()) {
@@ -427,7 +432,7 @@ impl Node {
             .arg(self.config())
             // Each node takes its options from its own file. Do not pass on options in the environment, which would be the same for every node.
             .env_clear()
-            .envs(std::env::vars_os().filter(|(name, _)| !is_kafkas(name)))
+            .envs(std::env::vars_os().filter(|(name, _)| !is_kafka_variable(name)))
             .stdin(Stdio::null())
             .stdout(log)
             .stderr(both)
@@ -483,7 +488,7 @@ impl Node {
         admin_http::get(&self.http, "/health/ready").is_ok_and(|response| response.status == 200)
     }
 
-    fn last_words(&self) -> String {
+    fn last_log_lines(&self) -> String {
         const LINES: usize = 8;
         let log = fs::read(self.log()).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
@@ -677,7 +682,7 @@ fn show(dir: &Path) -> Result<(), String> {
     Ok(())
 }
 
-fn is_kafkas(variable: &std::ffi::OsStr) -> bool {
+fn is_kafka_variable(variable: &std::ffi::OsStr) -> bool {
     variable.to_string_lossy().starts_with("KAFKA_")
 }
 
@@ -737,8 +742,11 @@ mod tests {
     fn a_cluster_does_not_begin_with_options_that_no_node_takes() {
         let dir = tempfile::tempdir().unwrap();
         let wrong = start(dir.path(), &args(Some(1), None), &["nonsense=1".into()]);
-        let told = wrong.unwrap_err();
-        assert!(told.starts_with("nonsense: unknown option"), "{told}");
+        let error_text = wrong.unwrap_err();
+        assert!(
+            error_text.starts_with("nonsense: unknown option"),
+            "{error_text}"
+        );
         assert_eq!(
             read_layout(dir.path()),
             Ok(None),
@@ -784,7 +792,7 @@ mod tests {
     }
 
     #[test]
-    fn controllers_on_servers_of_their_own_alone_vote_and_serve_nobody() {
+    fn only_dedicated_controllers_vote_and_they_serve_no_clients() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout {
             nodes: 2,
@@ -821,8 +829,11 @@ mod tests {
         let taken = other.local_addr().unwrap().port();
         // Choose the first port so that the second node's ensemble port is the one already in use.
         let first = taken - ENSEMBLE_OFFSET - 1;
-        let told = start(dir.path(), &args(Some(2), Some(first)), &[]).unwrap_err();
-        assert!(told.contains("is in use by another program"), "{told}");
+        let error_text = start(dir.path(), &args(Some(2), Some(first)), &[]).unwrap_err();
+        assert!(
+            error_text.contains("is in use by another program"),
+            "{error_text}"
+        );
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 

@@ -22,7 +22,7 @@ const TOPICS: usize = 100;
 #[derive(Debug, Args)]
 pub struct Explain {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<ExplainTarget>,
     /// A topic or partition (orders-0) to check for a missing leader or out-of-sync replicas. If omitted, the whole cluster is checked
     #[arg(value_name = "TOPIC[-PARTITION]")]
     partition: Option<String>,
@@ -38,7 +38,7 @@ struct ExplainContext<'a> {
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum ExplainTarget {
     /// Explain why a consumer group is lagging
     Group {
         /// The group id
@@ -91,9 +91,9 @@ pub fn run(explain: Explain, cluster: &Cluster) -> Result<(), String> {
     }
 }
 
-fn run_one(what: What, context: &ExplainContext<'_>) -> Result<(), String> {
+fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), String> {
     match what {
-        What::Group { group } => report(context, async |client| {
+        ExplainTarget::Group { group } => report(context, async |client| {
             let waits = || {
                 if stderr_is_terminal() {
                     print_error(&format!(
@@ -115,8 +115,8 @@ fn run_one(what: What, context: &ExplainContext<'_>) -> Result<(), String> {
             };
             Ok(behind_quorum(client, findings, group::well(&found)).await)
         }),
-        What::Partition { partition } => partitions(&partition, context),
-        What::Broker { id } => report(context, async |client| {
+        ExplainTarget::Partition { partition } => partitions(&partition, context),
+        ExplainTarget::Broker { id } => report(context, async |client| {
             let found = facts::broker(client, id).await?;
             let damaged = facts::damage_on_brokers(client, std::slice::from_ref(&found)).await;
             let findings = damage::explain(damaged, broker::explain(&found));
@@ -126,8 +126,8 @@ fn run_one(what: What, context: &ExplainContext<'_>) -> Result<(), String> {
             let findings = tiers::explain(facts::tier_problems_on(client, id).await, findings);
             Ok(Answer::of(findings, broker::well(id)))
         }),
-        What::Disk => disks(context),
-        What::Retention { topic } => report(context, async |client| {
+        ExplainTarget::Disk => disks(context),
+        ExplainTarget::Retention { topic } => report(context, async |client| {
             let found = facts::retention(client, &topic).await?;
             let mut findings = facts::with_retention_hold(client, Vec::new()).await;
             if findings.is_empty() {
@@ -135,8 +135,8 @@ fn run_one(what: What, context: &ExplainContext<'_>) -> Result<(), String> {
             }
             Ok(Answer::of(findings, retention::well(&topic)))
         }),
-        What::Client { client } => one_client(&client, context),
-        What::Clients { topic, all } => context.cluster.run(async |client| {
+        ExplainTarget::Client { client } => one_client(&client, context),
+        ExplainTarget::Clients { topic, all } => context.cluster.run(async |client| {
             let mut found = clients(client).await?;
             for one in &mut found {
                 let is_throttled = one.throttled_percent > 0;
@@ -146,7 +146,8 @@ fn run_one(what: What, context: &ExplainContext<'_>) -> Result<(), String> {
                         && topic.iter().all(|topic| known.topic == *topic)
                 });
             }
-            let is_shown = |one: &ClientActivity| all && topic.is_none() || !one.topics.is_empty();
+            let is_shown =
+                |activity: &ClientActivity| all && topic.is_none() || !activity.topics.is_empty();
             found.retain(is_shown);
             rows(&found).print(context.output);
             Ok(())
@@ -260,7 +261,7 @@ async fn clients(client: &Client) -> Result<Vec<ClientActivity>, Failure> {
 fn one_client(name: &str, context: &ExplainContext<'_>) -> Result<(), String> {
     context.cluster.run(async |client| {
         let mut found = clients(client).await?;
-        found.retain(|one| one.client_id == name);
+        found.retain(|activity| activity.client_id == name);
         let answer = Answer::of(client::explain(name, &found), client::well(name));
         print(&answer, context.output);
         if !context.output.json && !found.is_empty() {
@@ -283,20 +284,20 @@ fn rows(clients: &[ClientActivity]) -> Rows {
         "reads_bytes_per_second",
         "throttled_percent",
     ]);
-    for one in clients {
-        let topics = one.topics.iter().map(Some);
-        let none = one.topics.is_empty().then_some(None);
+    for client in clients {
+        let topics = client.topics.iter().map(Some);
+        let none = client.topics.is_empty().then_some(None);
         for topic in topics.chain(none) {
             rows.push(vec![
-                json!(one.client_id),
-                json!(one.user),
-                json!(one.address),
-                json!(one.software),
-                json!(one.connections),
+                json!(client.client_id),
+                json!(client.user),
+                json!(client.address),
+                json!(client.software),
+                json!(client.connections),
                 json!(topic.map(|topic| &topic.topic)),
                 json!(topic.map(|topic| topic.written_bytes_per_second)),
                 json!(topic.map(|topic| topic.read_bytes_per_second)),
-                json!(one.throttled_percent),
+                json!(client.throttled_percent),
             ]);
         }
     }
@@ -326,11 +327,11 @@ mod tests {
         );
         assert!(matches!(
             parse("x group a").unwrap().what,
-            Some(What::Group { .. })
+            Some(ExplainTarget::Group { .. })
         ));
         assert!(parse("x").unwrap().partition.is_none());
         let before = parse("x --json topic a").unwrap();
-        assert!(before.json && matches!(before.what, Some(What::Partition { .. })));
+        assert!(before.json && matches!(before.what, Some(ExplainTarget::Partition { .. })));
     }
 
     #[test]

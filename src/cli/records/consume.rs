@@ -142,7 +142,7 @@ impl Session<'_> {
                 }
                 scanned += next - fetched.from;
                 if renderer.plan.range.to.is_some() {
-                    progress.tell(|elapsed| {
+                    progress.update_if_due(|elapsed| {
                         let total = scanned.saturating_add(self.subscription.remaining());
                         let percent = scanned.saturating_mul(100) / total.max(1);
                         format!("{percent} %: {}", records(scanned.unsigned_abs(), elapsed))

@@ -58,7 +58,7 @@ pub struct Produce {
     keep_partitions: bool,
     /// The replicas that must acknowledge a write
     #[arg(long, value_enum, default_value = "all")]
-    acks: WantedAcks,
+    acks: AcksArg,
     /// The compression codec
     #[arg(long, short = 'z', value_enum, default_value = "none")]
     compression: Codec,
@@ -70,7 +70,7 @@ pub struct Produce {
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum WantedAcks {
+enum AcksArg {
     All,
     Leader,
     None,
@@ -104,9 +104,9 @@ impl Produce {
     fn options(&self) -> ProducerOptions {
         ProducerOptions {
             acks: match self.acks {
-                WantedAcks::All => Acks::All,
-                WantedAcks::Leader => Acks::Leader,
-                WantedAcks::None => Acks::None,
+                AcksArg::All => Acks::All,
+                AcksArg::Leader => Acks::Leader,
+                AcksArg::None => Acks::None,
             },
             compression: match self.compression {
                 Codec::None => Compression::None,
@@ -258,7 +258,7 @@ async fn write(client: &Client, produce: &Produce, encoding: &Encoding) -> Resul
     let on_written = |placed| {
         summary.add(placed);
         if !is_typed && summary.count() >= MIN_RECORDS_FOR_PROGRESS {
-            progress.tell(|elapsed| records(summary.count(), elapsed));
+            progress.update_if_due(|elapsed| records(summary.count(), elapsed));
         }
     };
     let outcome = write_lines(&mut producer, &produce.values, parse, on_written).await;

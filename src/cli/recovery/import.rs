@@ -80,11 +80,11 @@ mod tests {
     #[test]
     fn one_server_of_a_cluster_imports() {
         assert_eq!(check_first(7, [].into_iter()), Ok(()));
-        let told = [1, 2, 3].map(|node| check_first(node, [3, 1, 2].into_iter()));
-        let [first, others @ ..] = told;
+        let outcome = [1, 2, 3].map(|node| check_first(node, [3, 1, 2].into_iter()));
+        let [first, others @ ..] = outcome;
         assert_eq!(first, Ok(()));
-        for told in others {
-            assert!(told.unwrap_err().contains("run this on node 1"));
+        for result in others {
+            assert!(result.unwrap_err().contains("run this on node 1"));
         }
     }
 }

@@ -68,14 +68,14 @@ fn print_plan(plan: &RestorePlan, output: OutputArgs) {
         "oldest_backup",
         "oldest_partition",
     ]);
-    for one in plan.recency() {
-        let partitions = (one.partitions > 0).then_some(one.partitions);
+    for recency in plan.recency() {
+        let partitions = (recency.partitions > 0).then_some(recency.partitions);
         rows.push(vec![
-            json!(one.data),
+            json!(recency.data),
             json!(partitions),
-            time(one.newest),
-            time(one.oldest.0),
-            json!(one.oldest.1),
+            time(recency.newest),
+            time(recency.oldest.0),
+            json!(recency.oldest.1),
         ]);
     }
     rows.print(output);

@@ -52,7 +52,7 @@ pub(crate) fn showing<T>(status: &Status, work: impl FnOnce() -> T) -> T {
             let (mut printed, mut interval) = (started, LINE_INTERVALS.0);
             while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let report = status.report();
-                progress.tell(|elapsed| line(&report, elapsed));
+                progress.update_if_due(|elapsed| line(&report, elapsed));
                 if printed.elapsed() < interval {
                     continue;
                 }

@@ -51,7 +51,7 @@ pub(super) fn misspelling(properties: &Properties) -> Option<String> {
 
 /// An error for the first key that was probably meant to be `bootstrap.servers`.
 pub(super) fn misspelled_address(properties: &Properties) -> Option<String> {
-    let is_meant = |key: &&String| {
+    let is_intended = |key: &&String| {
         let normalized = normalized(key);
         let mut words = normalized.split('.');
         let resembles = normalized.contains("bootstrap")
@@ -61,7 +61,7 @@ pub(super) fn misspelled_address(properties: &Properties) -> Option<String> {
             || resembles && !normalized.ends_with(".ms")
             || ["broker", "brokers", "broker.list", "server", "servers"].contains(&&*normalized)
     };
-    let key = properties.iter().map(|(key, _)| key).find(is_meant)?;
+    let key = properties.iter().map(|(key, _)| key).find(is_intended)?;
     Some(unknown(key, "bootstrap.servers"))
 }
 

@@ -153,7 +153,7 @@ pub fn decide(invocation: &Invocation, inputs: &dyn Inputs) -> Result<Target, St
             "`dohle {command}` does not use {option}: {next_step}"
         ));
     }
-    let file = only("the configuration file", &invocation.files)?;
+    let file = single_value("the configuration file", &invocation.files)?;
     let set = invocation.set.clone();
     Ok(match invocation.kind {
         Kind::Client => Target::Cluster(cluster(invocation, inputs)?),
@@ -195,7 +195,7 @@ fn ignored_option(invocation: &Invocation) -> Option<(String, &'static str)> {
 }
 
 /// The value of an option that may be repeated only with the same value.
-fn only<'a, T: PartialEq>(option: &str, values: &'a [T]) -> Result<Option<&'a T>, String> {
+fn single_value<'a, T: PartialEq>(option: &str, values: &'a [T]) -> Result<Option<&'a T>, String> {
     match values.iter().all(|value| Some(value) == values.first()) {
         true => Ok(values.first()),
         false => Err(format!(
@@ -287,9 +287,9 @@ fn is_loopback_alias(host: &str) -> bool {
 }
 
 fn cluster(invocation: &Invocation, inputs: &dyn Inputs) -> Result<Cluster, String> {
-    let server = only("--bootstrap-server", &invocation.bootstrap_servers)?;
-    let command_config = only("--command-config", &invocation.command_configs)?;
-    let context = only("--context", &invocation.contexts)?;
+    let server = single_value("--bootstrap-server", &invocation.bootstrap_servers)?;
+    let command_config = single_value("--command-config", &invocation.command_configs)?;
+    let context = single_value("--context", &invocation.contexts)?;
     // The default context's credentials are not sent to an address from the command line.
     let default_context = inputs
         .variable(CONTEXT_VARIABLE)

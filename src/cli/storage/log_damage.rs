@@ -116,7 +116,7 @@ fn mebibytes(bytes: u64) -> String {
 }
 
 fn show_progress(progress: &mut Progress, report: &JobReport) {
-    progress.tell(|_| {
+    progress.update_if_due(|_| {
         let (done, total) = (
             mebibytes(report.bytes),
             mebibytes(report.total_bytes.max(report.bytes)),
@@ -152,15 +152,15 @@ fn remaining_damage(session: &Session<'_>, scope: &Scope) -> Result<Vec<DamagedR
             session.json(&format!("GET /logs/damage?{}", query(scope)))?;
         let repairing = replicas
             .iter()
-            .filter(|one| one.state == RepairState::Repairing);
-        let ranges: usize = repairing.map(|one| one.files.len().max(1)).sum();
+            .filter(|replica| replica.state == RepairState::Repairing);
+        let ranges: usize = repairing.map(|damaged| damaged.files.len().max(1)).sum();
         if ranges < fewest {
             (fewest, since) = (ranges, Instant::now());
         }
         if ranges == 0 || since.elapsed() > REPAIRED_WITHIN {
             return Ok(replicas);
         }
-        progress.tell(|_| format!("waiting for repairs; damaged ranges: {ranges}"));
+        progress.update_if_due(|_| format!("waiting for repairs; damaged ranges: {ranges}"));
         std::thread::sleep(POLL_EVERY);
     }
 }
@@ -190,13 +190,13 @@ pub(crate) fn verify(args: Verify, config: &BrokerConfig) -> Result<(), String> 
     }
     let mut problems = report.errors.clone();
     match &remaining {
-        Some(replicas) => problems.extend(replicas.iter().map(|one| {
+        Some(replicas) => problems.extend(replicas.iter().map(|replica| {
             format!(
                 "{}-{} is damaged, and {}: {}",
-                one.topic,
-                one.partition,
-                one.state,
-                one.next_step()
+                replica.topic,
+                replica.partition,
+                replica.state,
+                replica.next_step()
             )
         })),
         None if rows.is_empty() => {}
@@ -277,9 +277,13 @@ fn rows(report: &JobReport, remaining: Option<&[DamagedReplica]>) -> Rows {
     for found in &report.found {
         let remains = |file: &DamagedFile| {
             let both = file.offsets.zip(found.file.offsets);
-            file.path == found.file.path && both.is_none_or(|(one, other)| one.overlaps(other))
+            file.path == found.file.path && both.is_none_or(|(first, other)| first.overlaps(other))
         };
-        if !replicas.iter().flat_map(|one| &one.files).any(remains) {
+        if !replicas
+            .iter()
+            .flat_map(|damaged| &damaged.files)
+            .any(remains)
+        {
             let status = if remaining.is_some() {
                 "repaired"
             } else {
@@ -315,7 +319,7 @@ pub(crate) fn skip(args: Skip, config: &BrokerConfig) -> Result<(), String> {
     for (offsets, path) in &ranges {
         println_line(&format!("  {offsets}  in {path}"));
     }
-    if let Some(state @ RepairState::Waiting(_)) = replica.as_ref().map(|one| &one.state) {
+    if let Some(state @ RepairState::Waiting(_)) = replica.as_ref().map(|damaged| &damaged.state) {
         println_line(&format!(
             "Warning: {state}. The records are repaired automatically once a good copy is reachable. Skip them only if that copy is permanently lost."
         ));

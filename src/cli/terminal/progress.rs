@@ -29,7 +29,7 @@ impl Progress {
     }
 
     /// Updates the line if an update is due. `line` receives the elapsed time.
-    pub fn tell(&mut self, line: impl FnOnce(Duration) -> String) {
+    pub fn update_if_due(&mut self, line: impl FnOnce(Duration) -> String) {
         if self.is_enabled && self.updated.elapsed() >= UPDATE_INTERVAL {
             self.updated = Instant::now();
             self.is_drawn = self.replace(&line(self.started.elapsed()));

@@ -65,8 +65,10 @@ async fn topic_state(client: &Client, topic: &str, group: &GroupFacts) -> Option
     // The dead-letter partition is the source partition number modulo the dead-letter topic's partition count.
     let count = i32::try_from(partitions.len()).ok()?.max(1);
     let sources = group.partitions.iter();
-    let used: BTreeSet<i32> = sources.map(|it| it.partition.partition.0 % count).collect();
-    partitions.retain(|it| used.contains(&it.partition.partition.0));
+    let used: BTreeSet<i32> = sources
+        .map(|source| source.partition.partition.0 % count)
+        .collect();
+    partitions.retain(|partition| used.contains(&partition.partition.partition.0));
     let policy = of_topic.get("cleanup.policy");
     Some(TopicState::Exists {
         is_enabled: flag(&of_topic, GROUP_ENABLE),

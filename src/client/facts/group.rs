@@ -20,7 +20,7 @@ pub const LOOK_FOR: Duration = Duration::from_secs(6);
 /// A record timestamp this far in the future is not trusted as the time at which the record arrived.
 const CLOCKS_MS: i64 = 60_000;
 
-type Ends = BTreeMap<TopicPartition, i64>;
+type EndOffsets = BTreeMap<TopicPartition, i64>;
 
 /// Omits partitions that have no leader or no matching record.
 async fn offsets(
@@ -28,7 +28,7 @@ async fn offsets(
     leaders: &BTreeMap<TopicPartition, i32>,
     when: When,
     committed: bool,
-) -> Result<Ends, ClientError> {
+) -> Result<EndOffsets, ClientError> {
     let latest = before_now(0) + CLOCKS_MS;
     let found = client.offsets(leaders, when, committed).await?.into_iter();
     let found = found.filter_map(|(partition, found)| {
@@ -54,14 +54,14 @@ pub async fn any_group(
     waits: impl FnOnce(),
 ) -> Result<(GroupFacts, Reads), ClientError> {
     let started = Instant::now();
-    let (before, reads) = look(client, name).await?;
+    let (before, reads) = sample_offsets(client, name).await?;
     if !before.needs_second_look() {
         return Ok((before, reads));
     }
     waits();
     sleep(LOOK_FOR).await;
     let elapsed_ms = i64::try_from(started.elapsed().as_millis()).unwrap_or(i64::MAX);
-    let (mut now, reads) = look(client, name).await?;
+    let (mut now, reads) = sample_offsets(client, name).await?;
     now.elapsed_ms = elapsed_ms;
     let earlier = before
         .partitions
@@ -77,7 +77,7 @@ pub async fn any_group(
     Ok((now, reads))
 }
 
-fn look<'a>(
+fn sample_offsets<'a>(
     client: &'a Client,
     name: &'a str,
 ) -> BoxFuture<'a, Result<(GroupFacts, Reads), ClientError>> {
@@ -162,8 +162,8 @@ async fn with_empty_partitions(
     client: &Client,
     group: &Group,
     leaders: &BTreeMap<TopicPartition, i32>,
-    ends: &Ends,
-) -> Result<Ends, ClientError> {
+    ends: &EndOffsets,
+) -> Result<EndOffsets, ClientError> {
     let mut uncommitted = leaders.clone();
     uncommitted.retain(|partition, _| !group.committed.contains_key(partition));
     let mut positions = offsets(client, &uncommitted, When::Start, false).await?;
@@ -176,7 +176,8 @@ async fn with_empty_partitions(
 fn facts_of(member: &GroupMember, known: Option<&[ClientActivity]>) -> MemberFacts {
     let host = member.host.trim_start_matches('/');
     let own = known.into_iter().flatten();
-    let own = own.filter(|one| one.client_id == member.client_id && one.address == host);
+    let own =
+        own.filter(|activity| activity.client_id == member.client_id && activity.address == host);
     let own: Vec<&ClientActivity> = own.collect();
     let owns = |topic: &str| {
         member
@@ -184,7 +185,7 @@ fn facts_of(member: &GroupMember, known: Option<&[ClientActivity]>) -> MemberFac
             .iter()
             .any(|partition| &*partition.topic == topic)
     };
-    let topics = own.iter().flat_map(|one| &one.topics);
+    let topics = own.iter().flat_map(|topic_activity| &topic_activity.topics);
     let read = topics
         .filter(|topic| owns(&topic.topic))
         .map(|topic| topic.read_bytes_per_second);
@@ -195,7 +196,7 @@ fn facts_of(member: &GroupMember, known: Option<&[ClientActivity]>) -> MemberFac
         reads_bytes: (!own.is_empty()).then(|| read.sum()),
         throttled_percent: own
             .iter()
-            .map(|one| one.throttled_percent)
+            .map(|activity| activity.throttled_percent)
             .max()
             .unwrap_or(0),
     }

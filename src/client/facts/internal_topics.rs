@@ -18,7 +18,7 @@ pub fn missing_replicas<'a>(
 ) -> BoxFuture<'a, Vec<Finding>> {
     Box::pin(async move {
         let mut missing = ask(client).await.unwrap_or_default();
-        missing.retain(|one| topic.is_none_or(|topic| one.topic == topic));
+        missing.retain(|topic_activity| topic.is_none_or(|topic| topic_activity.topic == topic));
         missing.iter().map(explain).collect()
     })
 }

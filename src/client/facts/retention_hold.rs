@@ -123,7 +123,7 @@ pub fn expiries(client: &Client) -> BoxFuture<'_, Result<Expiries, ClientError>>
             });
             topics.insert(name.to_owned(), leaders.collect());
         }
-        let brokers: Vec<i32> = metadata.brokers.iter().map(|one| one.node_id.0).collect();
+        let brokers: Vec<i32> = metadata.brokers.iter().map(|node| node.node_id.0).collect();
         let names: Vec<&String> = topics.keys().collect();
         let (mut settings, mut of_brokers) = (BTreeMap::new(), Settings::default());
         let mut unreachable = Vec::new();
@@ -162,7 +162,8 @@ pub fn expiries(client: &Client) -> BoxFuture<'_, Result<Expiries, ClientError>>
         }));
         expiries.sort_by(|a, b| a.topic.cmp(&b.topic));
         let groups = client.groups().await.ok();
-        let empty_groups = groups.map(|all| all.iter().filter(|one| one.state == "Empty").count());
+        let empty_groups =
+            groups.map(|all| all.iter().filter(|group| group.state == "Empty").count());
         let offsets = of_brokers.shortest(OFFSETS);
         expiries.extend(
             offsets

@@ -125,28 +125,32 @@ fn authorize_topic(
     let image = node.metadata();
     let topic = image.topic(name).filter(|_| viewer.may_describe(name));
     let topic = topic.ok_or_else(|| PageError::NotFound(format!("topic {name}")))?;
-    let may = |operation| viewer.may(operation, ResourceType::Topic, name);
+    let is_allowed = |operation| viewer.may(operation, ResourceType::Topic, name);
     match action {
         Action::ConfigureTopic => {
-            require(may(Operation::AlterConfigs), "AlterConfigs on the topic")?;
+            require(
+                is_allowed(Operation::AlterConfigs),
+                "AlterConfigs on the topic",
+            )?;
             // DescribeConfigs is also required, because the form shows the current options.
             return require(
-                may(Operation::DescribeConfigs),
+                is_allowed(Operation::DescribeConfigs),
                 "DescribeConfigs on the topic",
             );
         }
         Action::AddPartitions => {
-            require(may(Operation::Alter), "Alter on the topic")?;
+            require(is_allowed(Operation::Alter), "Alter on the topic")?;
             let reason = "the schema registry requires its topic to have exactly one partition";
             disable_if(name == dohle_registry::TOPIC, reason)?;
         }
         Action::DeleteTopic => {
-            let may_delete = may(Operation::Delete) || may_on_cluster(viewer, Operation::Delete);
+            let may_delete =
+                is_allowed(Operation::Delete) || may_on_cluster(viewer, Operation::Delete);
             require(may_delete, "Delete on the topic")?;
             let reason = "topic deletion is disabled by delete.topic.enable=false";
             disable_if(!node.config().delete_topic_enable, reason)?;
         }
-        _ => require(may(Operation::Delete), "Delete on the topic")?,
+        _ => require(is_allowed(Operation::Delete), "Delete on the topic")?,
     }
     let reason = "the console cannot delete, empty or add partitions to an internal topic";
     disable_if(is_internal(name), reason)?;

@@ -15,7 +15,7 @@ use maud::{DOCTYPE, Markup, html};
 use crate::state::ConsoleState;
 use dohle_net::http::Peer;
 use dohle_net::http_audit;
-use dohle_net::same_site::is_of_own_page;
+use dohle_net::same_site::is_same_origin;
 use dohle_net::single_sign_on::{Redirection, SingleSignOn, browser_request};
 use dohle_security::oidc::{LoginError, Prompt, return_path, with_query};
 
@@ -148,7 +148,7 @@ async fn choose_password(
 /// Logs the user out. Shows a page instead of redirecting, because the identity provider would log the user in again at once.
 async fn log_out(State(state): State<ConsoleState>, headers: HeaderMap) -> Response {
     http_audit::declare_no_change();
-    if !is_of_own_page(&headers) {
+    if !is_same_origin(&headers) {
         return (StatusCode::FORBIDDEN, "cross-site request rejected\n").into_response();
     }
     let Some(sign_on) = SingleSignOn::of(&state.access) else {

@@ -14,7 +14,7 @@ use dohle_client::ClientError;
 use dohle_net::http::Peer;
 use dohle_net::http_access::Visitor;
 use dohle_net::http_caller::{Caller, HIDDEN_DETAILS};
-use dohle_net::same_site::{is_of_own_page, is_own_name};
+use dohle_net::same_site::{is_own_name, is_same_origin};
 use dohle_net::single_sign_on::HasSession;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::http_login::Shown;
@@ -98,8 +98,8 @@ impl Viewer {
     }
 
     pub(crate) fn needs_cluster(&self) -> Result<(), PageError> {
-        let may = self.may_describe_cluster().then_some(());
-        may.ok_or(PageError::Forbidden("Describe on the cluster"))
+        let is_allowed = self.may_describe_cluster().then_some(());
+        is_allowed.ok_or(PageError::Forbidden("Describe on the cluster"))
     }
 
     pub(crate) fn may_describe_configs_of_cluster(&self) -> bool {
@@ -114,7 +114,7 @@ pub(crate) async fn admit(
     mut request: Request,
     next: Next,
 ) -> Response {
-    if !request.method().is_safe() && !is_of_own_page(request.headers()) {
+    if !request.method().is_safe() && !is_same_origin(request.headers()) {
         let message = "cross-site request rejected\n";
         return (StatusCode::FORBIDDEN, message).into_response();
     }
@@ -187,7 +187,7 @@ mod tests {
             for (name, value) in sent {
                 headers.insert(*name, HeaderValue::from_static(value));
             }
-            assert_eq!(is_of_own_page(&headers), expected, "{sent:?}");
+            assert_eq!(is_same_origin(&headers), expected, "{sent:?}");
         }
     }
     use dohle_controller::testing::cluster_of;

@@ -154,9 +154,9 @@ async fn show(
 ) -> Response {
     let words = params.get("find").map_or("", |find| find.trim());
     let is_on = state.node().is_ok_and(|node| node.authorizer.is_on());
-    let made = find(&state, &viewer, &params);
-    let made = made.map(|found| template(&viewer, &found, words, is_on));
-    html_response(&viewer, Section::Access, made)
+    let page = find(&state, &viewer, &params);
+    let page = page.map(|found| template(&viewer, &found, words, is_on));
+    html_response(&viewer, Section::Access, page)
 }
 
 fn template(viewer: &Viewer, found: &Rights, words: &str, is_on: bool) -> Markup {

@@ -67,7 +67,7 @@ fn brokers(image: &MetadataImage) -> Vec<Broker> {
             endpoints: broker
                 .endpoints
                 .iter()
-                .map(|one| format!("{}://{}:{}", one.name, one.host, one.port))
+                .map(|endpoint| format!("{}://{}:{}", endpoint.name, endpoint.host, endpoint.port))
                 .collect(),
             leads: 0,
             replicas: 0,
@@ -129,11 +129,11 @@ async fn all_json(
 }
 
 async fn all(State(state): State<ConsoleState>, Extension(viewer): Extension<Viewer>) -> Response {
-    let made = match find(&state, &viewer).await {
+    let page = match find(&state, &viewer).await {
         Ok(found) => show_all(&state, &viewer, found).await,
         Err(reason) => Err(reason),
     };
-    html_response(&viewer, Section::Brokers, made)
+    html_response(&viewer, Section::Brokers, page)
 }
 
 async fn show_all(
@@ -185,7 +185,7 @@ fn template(viewer: &Viewer, found: &[Broker], ensemble: &Value, spread: &Spread
                 td.number { (trouble(broker.behind)) }
                 td { (broker.rack.as_deref().unwrap_or("–")) }
                 td { @for endpoint in &broker.endpoints { div { code { (endpoint) } } } }
-                td { @for one in &broker.disks { (disk(one)) } }
+                td { @for disk_status in &broker.disks { (disk(disk_status)) } }
             } } }
         } }
         p.quiet { "Click a broker's id to see its options or to drain it." }
@@ -221,26 +221,26 @@ fn quorum(ensemble: &Value) -> Markup {
         return html! {
             div.problem {
                 "No ensemble leader is responding: topics, options and ACLs cannot be changed."
-                ul { @for one in missing.into_iter().flatten() {
-                    li { "Node " (text(&one["id"])) " at " (text(&one["address"])) ": " (text(&one["why"])) }
+                ul { @for voter in missing.into_iter().flatten() {
+                    li { "Node " (text(&voter["id"])) " at " (text(&voter["address"])) ": " (text(&voter["why"])) }
                 } }
             }
         };
     };
     html! { div.wide { table {
         thead { tr { th.number { "Node" } th { "Role" } th { "State" } th { "Last zxid" } th.number { "Last seen" } th { "Address" } } }
-        tbody { @for one in members { tr {
-            td.number { (text(&one["id"])) }
-            td { (match (one["leader"].as_bool(), one["voter"].as_bool()) {
+        tbody { @for member in members { tr {
+            td.number { (text(&member["id"])) }
+            td { (match (member["leader"].as_bool(), member["voter"].as_bool()) {
                 (Some(true), _) => "leader",
                 (_, Some(true)) => "voter",
                 _ => "observer",
             }) }
-            td { @if one["up_to_date"] == true { (badge(Tone::Good, "up to date")) }
-                @else if one["durable"].is_null() { (badge(Tone::Bad, "down")) } @else { (badge(Tone::Warn, "behind")) } }
-            td { (text(&one["durable"])) }
-            td.number { @if one["silent_ms"].is_null() { "–" } @else { (text(&one["silent_ms"])) " ms ago" } }
-            td { code { (text(&one["address"])) } }
+            td { @if member["up_to_date"] == true { (badge(Tone::Good, "up to date")) }
+                @else if member["durable"].is_null() { (badge(Tone::Bad, "down")) } @else { (badge(Tone::Warn, "behind")) } }
+            td { (text(&member["durable"])) }
+            td.number { @if member["silent_ms"].is_null() { "–" } @else { (text(&member["silent_ms"])) " ms ago" } }
+            td { code { (text(&member["address"])) } }
         } } }
     } } }
 }
@@ -250,7 +250,7 @@ async fn options(
     Extension(viewer): Extension<Viewer>,
     Path(id): Path<i32>,
 ) -> Response {
-    let made = match find_options(&state, &viewer, id).await {
+    let response = match find_options(&state, &viewer, id).await {
         Ok(options) => {
             let how = format!("On the command line: dohle configs set broker/{id} OPTION=VALUE");
             let body = match options.is_empty() {
@@ -272,7 +272,7 @@ async fn options(
         }
         Err(reason) => Err(reason),
     };
-    html_response(&viewer, Section::Brokers, made)
+    html_response(&viewer, Section::Brokers, response)
 }
 
 async fn options_json(

@@ -39,15 +39,19 @@ pub(crate) async fn find(
     viewer.needs_cluster()?;
     let reports = facts::client_reports(&*state.client()?).await?;
     let mut found = reports.clients.unwrap_or_default();
-    for one in &mut found {
+    for activity in &mut found {
         let is_wanted = |name: &str| topic.is_empty() || name == topic;
-        one.topics
+        activity
+            .topics
             .retain(|known| is_wanted(&known.topic) && viewer.may_describe(&known.topic));
-        one.topics
+        activity
+            .topics
             .sort_by_key(|known| std::cmp::Reverse(traffic(known)));
     }
-    found.retain(|one| topic.is_empty() || !one.topics.is_empty());
-    found.sort_by_cached_key(|one| std::cmp::Reverse(one.topics.iter().map(traffic).sum::<u64>()));
+    found.retain(|activity| topic.is_empty() || !activity.topics.is_empty());
+    found.sort_by_cached_key(|activity| {
+        std::cmp::Reverse(activity.topics.iter().map(traffic).sum::<u64>())
+    });
     Ok((found, client::incomplete(&reports.silent_brokers)))
 }
 
@@ -70,7 +74,7 @@ async fn show(
     params: Params,
 ) -> Response {
     let found = find(&state, &viewer, topic(&params)).await;
-    let made = found.map(|(found, incomplete)| {
+    let response = found.map(|(found, incomplete)| {
         page(
             &viewer,
             Section::Clients,
@@ -78,7 +82,7 @@ async fn show(
             html! { (findings::shown(incomplete.as_slice())) (template(&found, topic(&params))) },
         )
     });
-    html_response(&viewer, Section::Clients, made)
+    html_response(&viewer, Section::Clients, response)
 }
 
 fn rate(count: u64) -> Markup {
@@ -86,10 +90,12 @@ fn rate(count: u64) -> Markup {
 }
 
 fn template(found: &[ClientActivity], topic: &str) -> Markup {
-    let throttled = found.iter().filter(|one| one.throttled_percent > 0);
+    let throttled = found
+        .iter()
+        .filter(|activity| activity.throttled_percent > 0);
     let held = throttled
         .take(PAGE)
-        .flat_map(|one| client::explain(&one.client_id, std::slice::from_ref(one)));
+        .flat_map(|activity| client::explain(&activity.client_id, std::slice::from_ref(activity)));
     html! {
         (findings::shown(&held.collect::<Vec<_>>()))
         form.finder role="search" {
@@ -101,10 +107,10 @@ fn template(found: &[ClientActivity], topic: &str) -> Markup {
                 th { "Client id" } th { "User" } th { "Address" } th { "Library" } th.number { "Connections" }
                 th { "Topic" } th.number { "Writes" } th.number { "Reads" }
             } }
-            tbody { @for one in found.iter().take(PAGE) {
-                @let topics = || one.topics.iter().take(TOPICS);
+            tbody { @for activity in found.iter().take(PAGE) {
+                @let topics = || activity.topics.iter().take(TOPICS);
                 tr {
-                    td { (one.client_id) } td { (one.user) } td { (one.address) } td { (one.software) } td.number { (grouped(one.connections)) }
+                    td { (activity.client_id) } td { (activity.user) } td { (activity.address) } td { (activity.software) } td.number { (grouped(activity.connections)) }
                     td.lines { @for known in topics() { div { a href={ "/console/topics/" (segment(&known.topic)) } { (known.topic) } } } }
                     td.number { @for known in topics() { div { (rate(known.written_bytes_per_second)) } } }
                     td.number { @for known in topics() { div { (rate(known.read_bytes_per_second)) } } }
@@ -122,18 +128,18 @@ mod tests {
     #[test]
     fn what_a_client_calls_itself_stays_text() {
         let hostile = || "<script>".to_owned();
-        let one = ClientActivity {
+        let activity = ClientActivity {
             client_id: hostile(),
             user: hostile(),
             software: hostile(),
             throttled_percent: 30,
             ..ClientActivity::default()
         };
-        let made = template(&[one], &hostile()).into_string();
-        assert!(!made.contains("<script"), "{made}");
+        let html = template(&[activity], &hostile()).into_string();
+        assert!(!html.contains("<script"), "{html}");
         assert!(
-            made.contains("&lt;script&gt; is ") && made.contains(" by a quota"),
-            "{made}"
+            html.contains("&lt;script&gt; is ") && html.contains(" by a quota"),
+            "{html}"
         );
     }
 }

@@ -132,7 +132,7 @@ pub(crate) async fn of_cluster(state: &ConsoleState, viewer: &Viewer) -> Markup 
     let own = node
         .hooks
         .tier_monitor()
-        .map(|one| one.problems(node, &query));
+        .map(|tier_monitor| tier_monitor.problems(node, &query));
     let known = with_tiers(viewer, own.unwrap_or_default(), known);
     part(&[], "Check the cluster for problems", &known)
 }
@@ -235,7 +235,7 @@ async fn explain(
         }
         ["client", name] => {
             let (mut found, incomplete) = clients::find(state, viewer, "").await?;
-            found.retain(|one| one.client_id == *name);
+            found.retain(|activity| activity.client_id == *name);
             let findings = incomplete.into_iter().chain(client::explain(name, &found));
             Ok(Answer::of(findings.collect(), client::well(name)))
         }
@@ -364,7 +364,7 @@ async fn show(
     Extension(viewer): Extension<Viewer>,
     Path(words): PathSegments,
 ) -> Response {
-    let made = explain(&state, &viewer, &words).await.map(|found| {
+    let response = explain(&state, &viewer, &words).await.map(|found| {
         let body = html! {
             (shown(&found.findings))
             @if let Some(all_clear) = &found.well { p.note.well { (all_clear) } }
@@ -372,7 +372,7 @@ async fn show(
         let title = format!("Explain {}", words.join(" "));
         page(&viewer, Section::Overview, title.trim_end(), body)
     });
-    html_response(&viewer, Section::Overview, made)
+    html_response(&viewer, Section::Overview, response)
 }
 
 #[cfg(test)]
@@ -387,11 +387,11 @@ mod tests {
             evidence: vec![hostile.clone()],
             next: hostile.clone(),
         };
-        let made = part(&["group", &hostile], "Why?", &[finding]).into_string();
-        assert!(!made.contains("<img"), "{made}");
+        let html = part(&["group", &hostile], "Why?", &[finding]).into_string();
+        assert!(!html.contains("<img"), "{html}");
         assert!(
-            made.contains("\"/explain/group/%3Cimg%20src%3Dx%3E%2F..\""),
-            "{made}"
+            html.contains("\"/explain/group/%3Cimg%20src%3Dx%3E%2F..\""),
+            "{html}"
         );
     }
 }

@@ -106,7 +106,7 @@ fn rates(state: &ConsoleState, viewer: &Viewer) -> Result<Past, PageError> {
 }
 
 async fn show(State(state): State<ConsoleState>, Extension(viewer): Extension<Viewer>) -> Response {
-    let made = match find(&state, &viewer).await {
+    let page = match find(&state, &viewer).await {
         Ok(found) => {
             let findings = crate::cluster::findings::of_cluster(&state, &viewer).await;
             let plots = match viewer.may_describe_cluster() {
@@ -121,7 +121,7 @@ async fn show(State(state): State<ConsoleState>, Extension(viewer): Extension<Vi
         }
         Err(reason) => Err(reason),
     };
-    html_response(&viewer, Section::Overview, made)
+    html_response(&viewer, Section::Overview, page)
 }
 
 fn plots(history: Option<&History>) -> Markup {

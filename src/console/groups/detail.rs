@@ -107,7 +107,7 @@ async fn describe(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<D
         members: group
             .members
             .iter()
-            .map(|one| member(one, viewer))
+            .map(|description| member(description, viewer))
             .collect(),
         partitions: partitions(&group, reads, &lags),
         group: group.group,
@@ -144,7 +144,7 @@ fn member(member: &GroupMember, viewer: &Viewer) -> Member {
     for owned in member
         .owns
         .iter()
-        .filter(|one| viewer.may_describe(&one.topic))
+        .filter(|topic| viewer.may_describe(&topic.topic))
     {
         assignment
             .entry(owned.topic.to_string())

@@ -100,12 +100,14 @@ async fn list(
     let (find, from) = (param("find"), param("from"));
     let client = state.client()?;
     let (mut groups, complete) = list_all(state).await?;
-    groups.retain(|one| {
-        one.group.as_str() >= from
-            && one.group.contains(find)
-            && viewer.may_describe_group(&one.group)
+    groups.retain(|listed_group| {
+        listed_group.group.as_str() >= from
+            && listed_group.group.contains(find)
+            && viewer.may_describe_group(&listed_group.group)
     });
-    let next = groups.get(PAGE_SIZE).map(|one| one.group.clone());
+    let next = groups
+        .get(PAGE_SIZE)
+        .map(|listed_group| listed_group.group.clone());
     groups.truncate(PAGE_SIZE);
     let lags = lag::of_groups(&client, &groups).await;
     let rows = groups.into_iter().map(|group| {

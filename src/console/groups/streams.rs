@@ -50,7 +50,10 @@ pub(super) async fn describe(client: &Client, group: &Group, viewer: &Viewer) ->
     let response = soon(client.ask(To::Broker(group.coordinator), &request))
         .await
         .ok()?;
-    let described = response.groups.iter().find(|one| one.error_code == 0)?;
+    let described = response
+        .groups
+        .iter()
+        .find(|listed_group| listed_group.error_code == 0)?;
     Some(convert(described, &|topic: &str| {
         viewer.may_describe(topic)
     }))
@@ -121,11 +124,12 @@ fn add_tasks(tasks: &mut Vec<Task>, member: &Member, role: &'static str, assigne
             // Kafka Streams reports a negative offset or the maximum if it does not know the offset.
             let offset = |offsets: &[TaskOffset]| {
                 let mut offsets = offsets.iter();
-                let found = offsets.find(|one| {
-                    one.subtopology_id == ids.subtopology_id && one.partition == partition
+                let found = offsets.find(|task_offset| {
+                    task_offset.subtopology_id == ids.subtopology_id
+                        && task_offset.partition == partition
                 });
                 found
-                    .map(|one| one.offset)
+                    .map(|task_offset| task_offset.offset)
                     .filter(|offset| (0..i64::MAX).contains(offset))
             };
             let offsets = offset(&member.task_offsets).zip(offset(&member.task_end_offsets));

@@ -279,8 +279,8 @@ mod tests {
                 let mut windows = pager.windows();
                 for (partition, window) in &mut windows {
                     let range = window.range.clone();
-                    let records = log.iter().filter(|one| one.partition == *partition);
-                    for record in records.filter(|one| range.contains(&one.offset)) {
+                    let records = log.iter().filter(|entry| entry.partition == *partition);
+                    for record in records.filter(|log_record| range.contains(&log_record.offset)) {
                         window.observe(record.timestamp);
                         if window.keep(record.clone()).is_break() {
                             break;

@@ -247,13 +247,17 @@ async fn submit_json(
     let result = write_lines(&state, &topic, &lines, &mut progress).await;
     let placed = progress.placed.iter();
     let written: Vec<Value> = placed
-        .map(|one| json!({"partition": one.partition, "offset": one.first_offset, "count": one.count}))
+        .map(|placement| json!({"partition": placement.partition, "offset": placement.first_offset, "count": placement.count}))
         .collect();
     let Err(error) = result else {
         return Json(json!({"written": written})).into_response();
     };
     let (status, cause) = error.status_and_message();
-    let count: i32 = progress.placed.iter().map(|one| one.count).sum();
+    let count: i32 = progress
+        .placed
+        .iter()
+        .map(|placement| placement.count)
+        .sum();
     let line = progress
         .failed
         .and_then(|index| lines.get(index))

@@ -212,7 +212,9 @@ pub(crate) fn tail(topic: &str, params: &Params, page: &Page) -> Markup {
 }
 
 fn table(topic: &str, params: &Params, records: &[ListedRecord]) -> Markup {
-    let mut keys = records.iter().filter_map(|one| one.shown.key.as_ref());
+    let mut keys = records
+        .iter()
+        .filter_map(|log_record| log_record.shown.key.as_ref());
     let has_short_keys = !records.is_empty() && keys.all(|key| key.text.len() <= SHORT_KEY_BYTES);
     html! {
         table.records {

@@ -191,7 +191,11 @@ async fn list_json(
         Ok((_, page)) => page,
         Err(error) => return json_response::<()>(Err(error)),
     };
-    let mut lines: String = page.records.iter().map(|one| one.to_json(&topic)).collect();
+    let mut lines: String = page
+        .records
+        .iter()
+        .map(|record| record.to_json(&topic))
+        .collect();
     if param(&params, "cursors") == "true" {
         let cursors = json!({
             "before": page.older.to_string(), "after": page.newer.to_string(),

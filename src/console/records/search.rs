@@ -62,7 +62,9 @@ impl Search {
             }
             Ok(page) => {
                 let records = page.records.iter();
-                let lines: String = records.map(|one| one.to_json(&self.source.topic)).collect();
+                let lines: String = records
+                    .map(|record| record.to_json(&self.source.topic))
+                    .collect();
                 return format!("{lines}{}\n", self.advance(page));
             }
             Err(error) => error.status_and_message().1,

@@ -189,8 +189,8 @@ pub(crate) fn plot(title: &str, unit: Unit, points: &[Point]) -> Markup {
     });
     let hover = hover.collect::<Vec<_>>().join(";");
     let (exact, partial) = (
-        axes.path(points, |one| one.value),
-        axes.path(points, |one| one.at_least),
+        axes.path(points, |axis| axis.value),
+        axes.path(points, |axis| axis.at_least),
     );
     html! {
         figure.plot data-points=(hover) {

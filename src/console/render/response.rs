@@ -77,7 +77,7 @@ impl From<ClientError> for PageError {
 /// The page, or an error page.
 pub(crate) fn html_response(
     viewer: &Viewer,
-    here: Section,
+    section: Section,
     result: Result<Markup, PageError>,
 ) -> Response {
     match result {
@@ -87,7 +87,7 @@ pub(crate) fn html_response(
             let body = html! { p.problem { (message) } };
             (
                 status,
-                layout::page(viewer, here, "Cannot show this page", body),
+                layout::page(viewer, section, "Cannot show this page", body),
             )
                 .into_response()
         }

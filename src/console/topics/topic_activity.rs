@@ -63,18 +63,21 @@ fn producers(snapshot: &Snapshot, topic: &str) -> Vec<Producer> {
         .topics
         .get(topic)
         .into_iter()
-        .flat_map(|one| &one.producers);
+        .flat_map(|activity| &activity.producers);
     let clients = indexes.filter_map(|index| snapshot.clients.get(*index));
     let is_known = snapshot.has_rates_of(topic);
     let producers = clients.map(|client| {
-        let used = client.topics.iter().find(|one| one.topic == topic);
+        let used = client
+            .topics
+            .iter()
+            .find(|topic_activity| topic_activity.topic == topic);
         Producer {
             client_id: client.client_id.clone(),
             user: client.user.clone(),
             address: client.address.clone(),
             software: client.software.clone(),
             bytes_in: used
-                .map(|one| one.written_bytes_per_second)
+                .map(|topic_activity| topic_activity.written_bytes_per_second)
                 .filter(|_| is_known),
         }
     });
@@ -88,10 +91,12 @@ fn readers(snapshot: &Snapshot, topic: &str, viewer: &Viewer) -> Vec<Group> {
         .topics
         .get(topic)
         .into_iter()
-        .flat_map(|one| &one.groups);
+        .flat_map(|topic_activity| &topic_activity.groups);
     let found = indexes.filter_map(|index| {
         let (group, topics) = snapshot.groups.get(*index)?;
-        let read = topics.iter().find(|one| one.topic == topic)?;
+        let read = topics
+            .iter()
+            .find(|topic_activity| topic_activity.topic == topic)?;
         viewer.may_describe_group(group).then(|| Group {
             group: group.clone(),
             lag: read.lag.into(),
@@ -160,9 +165,9 @@ fn template(activity: &Activity) -> Markup {
             Some(producers) => {
                 @if producers.is_empty() { (empty("No active producers found.", "A producer is listed if it is connected and wrote in the last ten seconds.")) } @else { div.wide { table {
                     thead { tr { th { "Client id" } th { "User" } th { "Address" } th { "Library" } th.number { "Writes" } } }
-                    tbody { @for one in producers.iter().take(MAX_ROWS) { tr {
-                        td { (one.client_id) } td { (one.user) } td { (one.address) } td { (one.software) }
-                        td.number { (rate(Unit::BytesPerSecond, one.bytes_in.map(|count| count as f64))) }
+                    tbody { @for producer in producers.iter().take(MAX_ROWS) { tr {
+                        td { (producer.client_id) } td { (producer.user) } td { (producer.address) } td { (producer.software) }
+                        td.number { (rate(Unit::BytesPerSecond, producer.bytes_in.map(|count| count as f64))) }
                     } } }
                 } } }
                 (row_limit(producers.len()))
@@ -172,10 +177,10 @@ fn template(activity: &Activity) -> Markup {
         @if !activity.groups_complete { p.incomplete { "Groups may be missing: a coordinator did not report its groups." } }
         @if activity.groups.is_empty() { (empty("No groups found.", "A group is listed about ten seconds after it first has an offset in this topic.")) } @else { div.wide { table {
             thead { tr { th { "Group" } th.number { "Lag in this topic" } th.number { "Records consumed" } } }
-            tbody { @for one in activity.groups.iter().take(MAX_ROWS) { tr {
-                td { a href=(groups::path(&one.group)) { (one.group) } }
-                td.number { (groups::lag_text(one.lag)) }
-                td.number { (rate(Unit::PerSecond, one.records_out)) }
+            tbody { @for group in activity.groups.iter().take(MAX_ROWS) { tr {
+                td { a href=(groups::path(&group.group)) { (group.group) } }
+                td.number { (groups::lag_text(group.lag)) }
+                td.number { (rate(Unit::PerSecond, group.records_out)) }
             } } }
         } } }
         (row_limit(activity.groups.len()))

@@ -56,7 +56,7 @@ pub(crate) fn ids(nodes: &[i32]) -> String {
 fn records(partitions: &[Partition]) -> Option<i64> {
     partitions
         .iter()
-        .map(|one| Some(one.end? - one.start?))
+        .map(|partition| Some(partition.end? - partition.start?))
         .sum()
 }
 
@@ -64,10 +64,13 @@ pub(crate) fn partitions(viewer: &Viewer, described: &Topic) -> Markup {
     let all = &described.partitions;
     let behind = all
         .iter()
-        .filter(|one| one.in_sync.len() < one.replicas.len())
+        .filter(|partition| partition.in_sync.len() < partition.replicas.len())
         .count();
-    let leaderless = all.iter().filter(|one| one.leader.is_none()).count();
-    let has_tiers = all.iter().any(|one| one.tiers.is_some());
+    let leaderless = all
+        .iter()
+        .filter(|partition| partition.leader.is_none())
+        .count();
+    let has_tiers = all.iter().any(|partition| partition.tiers.is_some());
     let live = format!("/topics/{}", segment(&described.topic));
     let topic = described.topic.as_str();
     let body = html! {

@@ -28,8 +28,8 @@ pub(crate) fn require_topic(
     viewer: &Viewer,
     topic: &str,
 ) -> Result<(), PageError> {
-    let is_there = state.node()?.metadata().topic(topic).is_some();
-    match is_there && viewer.may_describe(topic) {
+    let exists = state.node()?.metadata().topic(topic).is_some();
+    match exists && viewer.may_describe(topic) {
         true => Ok(()),
         false => Err(PageError::NotFound(format!("topic {topic}"))),
     }
@@ -55,8 +55,8 @@ async fn partitions_page(
     Path(topic): Path<String>,
 ) -> Response {
     let described = describe(&state, &viewer, &topic).await;
-    let made = described.map(|described| topic_pages::partitions(&viewer, &described));
-    html_response(&viewer, Section::Topics, made)
+    let page = described.map(|described| topic_pages::partitions(&viewer, &described));
+    html_response(&viewer, Section::Topics, page)
 }
 
 async fn one_topic_json(
@@ -86,8 +86,8 @@ async fn options_page(
     Path(topic): Path<String>,
 ) -> Response {
     let found = options(&state, &viewer, &topic).await;
-    let made = found.map(|options| topic_pages::options(&viewer, &topic, &options));
-    html_response(&viewer, Section::Topics, made)
+    let page = found.map(|options| topic_pages::options(&viewer, &topic, &options));
+    html_response(&viewer, Section::Topics, page)
 }
 
 async fn options_json(

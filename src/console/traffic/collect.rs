@@ -88,7 +88,10 @@ mod tests {
             (3, Err(Reason::NoResponse)),
         ]);
         assert_eq!(parsed, [7]);
-        let missing: Vec<_> = missing.iter().map(|one| (one.broker, one.reason)).collect();
+        let missing: Vec<_> = missing
+            .iter()
+            .map(|broker| (broker.broker, broker.reason))
+            .collect();
         assert_eq!(missing, [(2, Reason::Unsupported), (3, Reason::NoResponse)]);
     }
 }

@@ -52,19 +52,23 @@ impl History {
     }
 
     fn push(&mut self, at: i64, found: &[&Interval], is_exact: bool) {
-        let sum = |of: fn(&Interval) -> f64| found.iter().copied().map(of).sum::<f64>();
-        let point = |of: fn(&Interval) -> f64| Point::new(at, sum(of), is_exact);
-        self.records_in.push(point(|one| one.throughput.records_in));
-        self.bytes_in.push(point(|one| one.throughput.bytes_in));
+        let sum = |field: fn(&Interval) -> f64| found.iter().copied().map(field).sum::<f64>();
+        let point = |field: fn(&Interval) -> f64| Point::new(at, sum(field), is_exact);
+        self.records_in
+            .push(point(|sample| sample.throughput.records_in));
+        self.bytes_in
+            .push(point(|sample| sample.throughput.bytes_in));
         self.records_out
-            .push(point(|one| one.throughput.records_out));
-        self.bytes_out.push(point(|one| one.throughput.bytes_out));
-        self.replicated.push(point(|one| one.replicated_bytes));
-        self.requests.push(point(|one| one.requests));
+            .push(point(|sample| sample.throughput.records_out));
+        self.bytes_out
+            .push(point(|sample| sample.throughput.bytes_out));
+        self.replicated
+            .push(point(|sample| sample.replicated_bytes));
+        self.requests.push(point(|sample| sample.requests));
         // The mean latency is unknown if a broker is missing, because a partial mean is not a lower bound. It is also undefined without requests.
-        let produces = sum(|one| one.produce_requests);
+        let produces = sum(|sample| sample.produce_requests);
         self.produce_ms.push(match is_exact && produces > 0.0 {
-            true => Point::new(at, sum(|one| one.produce_ms) / produces, true),
+            true => Point::new(at, sum(|sample| sample.produce_ms) / produces, true),
             false => Point::new(at, 0.0, false),
         });
     }

@@ -97,8 +97,8 @@ pub(crate) async fn lag_history(node: &Node, group: &str, coordinator: i32) -> O
         .ok()?;
     let samples: Vec<LagSample> = serde_json::from_slice(&json).ok()?;
     let points = samples.into_iter();
-    let points =
-        points.map(|one| Point::new(now_ms - one.age_ms, one.at_least as f64, one.is_exact));
+    let points = points
+        .map(|point| Point::new(now_ms - point.age_ms, point.at_least as f64, point.is_exact));
     Some(points.collect())
 }
 
@@ -106,9 +106,9 @@ pub(crate) async fn lag_history(node: &Node, group: &str, coordinator: i32) -> O
 pub(crate) fn missing_notice(missing: &[MissingBroker]) -> Markup {
     html! { @if !missing.is_empty() { p.incomplete role="status" {
         "Some figures are incomplete."
-        @for one in missing {
-            " Broker " (one.broker)
-            (match one.reason {
+        @for broker in missing {
+            " Broker " (broker.broker)
+            (match broker.reason {
                 Reason::Down => " is down.",
                 Reason::NoResponse => " did not respond.",
                 Reason::Unsupported => " runs a release that does not report its traffic.",

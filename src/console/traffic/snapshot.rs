@@ -45,8 +45,8 @@ impl Snapshot {
         // A fenced broker has no traffic, so its missing report does not make a rate unknown.
         let silent = missing_brokers
             .iter()
-            .filter(|one| one.reason != Reason::Down);
-        let silent: Vec<NodeId> = silent.map(|one| NodeId(one.broker)).collect();
+            .filter(|broker| broker.reason != Reason::Down);
+        let silent: Vec<NodeId> = silent.map(|node| NodeId(node.broker)).collect();
         let mut topics = BTreeMap::new();
         for topic in image.topics() {
             let mut replicas = topic
@@ -88,7 +88,12 @@ impl Snapshot {
         for report in reports {
             clients.extend(report.clients);
             // Two brokers report a group while its coordinator moves.
-            groups.extend(report.groups.into_iter().map(|one| (one.group, one.topics)));
+            groups.extend(
+                report
+                    .groups
+                    .into_iter()
+                    .map(|group| (group.group, group.topics)),
+            );
             for reported in report.topics {
                 let throughput = reported.throughput.unwrap_or_default();
                 if let Some(total) = &mut self.total {
@@ -130,7 +135,7 @@ impl Snapshot {
     pub(crate) fn has_rates_of(&self, topic: &str) -> bool {
         self.topics
             .get(topic)
-            .is_some_and(|one| one.throughput.is_some())
+            .is_some_and(|topic_activity| topic_activity.throughput.is_some())
     }
 }
 

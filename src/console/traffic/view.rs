@@ -162,7 +162,9 @@ pub(super) fn of(snapshot: &Snapshot, viewer: &Viewer) -> TrafficView {
         missing_brokers: snapshot.missing_brokers.clone(),
         total: snapshot.total.into(),
         topics: topics.collect(),
-        clients: clients.map(|one| client(snapshot, one, viewer)).collect(),
+        clients: clients
+            .map(|activity| client(snapshot, activity, viewer))
+            .collect(),
         groups: groups
             .map(|((name, topics), _)| group(name, topics, viewer))
             .collect(),
@@ -173,18 +175,18 @@ fn client(snapshot: &Snapshot, client: &ClientActivity, viewer: &Viewer) -> Clie
     let topics = client
         .topics
         .iter()
-        .filter(|one| viewer.may_describe(&one.topic));
+        .filter(|topic| viewer.may_describe(&topic.topic));
     let topics: Vec<&TopicActivity> = topics.collect();
-    let total = |of: fn(&TopicActivity) -> u64| {
-        let sum: u64 = topics.iter().copied().map(of).sum();
+    let total = |field: fn(&TopicActivity) -> u64| {
+        let sum: u64 = topics.iter().copied().map(field).sum();
         snapshot.total.is_some().then_some(sum)
     };
-    let by_topic = topics.iter().map(|one| {
-        let is_known = snapshot.has_rates_of(&one.topic);
+    let by_topic = topics.iter().map(|topic| {
+        let is_known = snapshot.has_rates_of(&topic.topic);
         ClientTopicView {
-            topic: one.topic.clone(),
-            bytes_in: is_known.then_some(one.written_bytes_per_second),
-            bytes_out: is_known.then_some(one.read_bytes_per_second),
+            topic: topic.topic.clone(),
+            bytes_in: is_known.then_some(topic.written_bytes_per_second),
+            bytes_out: is_known.then_some(topic.read_bytes_per_second),
         }
     });
     ClientView {
@@ -194,28 +196,33 @@ fn client(snapshot: &Snapshot, client: &ClientActivity, viewer: &Viewer) -> Clie
         software: client.software.clone(),
         connections: client.connections,
         throttled_percent: client.throttled_percent,
-        bytes_in: total(|one| one.written_bytes_per_second),
-        bytes_out: total(|one| one.read_bytes_per_second),
+        bytes_in: total(|topic_activity| topic_activity.written_bytes_per_second),
+        bytes_out: total(|topic_activity| topic_activity.read_bytes_per_second),
         topics: by_topic.collect(),
     }
 }
 
 fn group(name: &str, topics: &[GroupTopic], viewer: &Viewer) -> GroupView {
-    let topics = topics.iter().filter(|one| viewer.may_describe(&one.topic));
+    let topics = topics
+        .iter()
+        .filter(|topic_activity| viewer.may_describe(&topic_activity.topic));
     let topics: Vec<&GroupTopic> = topics.collect();
     let mut lag = Lag::default();
     for topic in &topics {
         lag.merge(topic.lag);
     }
-    let total = |of: fn(&GroupTopic) -> Option<f64>| {
-        let sum: Option<f64> = topics.iter().copied().map(of).sum();
+    let total = |field: fn(&GroupTopic) -> Option<f64>| {
+        let sum: Option<f64> = topics.iter().copied().map(field).sum();
         sum.filter(|_| !topics.is_empty())
     };
     GroupView {
         group: name.to_owned(),
         lag: lag.into(),
-        records_in: total(|one| one.records_in),
-        records_out: total(|one| one.records_out),
-        topics: topics.iter().map(|one| one.topic.clone()).collect(),
+        records_in: total(|topic_activity| topic_activity.records_in),
+        records_out: total(|topic_activity| topic_activity.records_out),
+        topics: topics
+            .iter()
+            .map(|topic_activity| topic_activity.topic.clone())
+            .collect(),
     }
 }

@@ -19,7 +19,7 @@ pub fn assign(
     check_epoch(image, command.broker, command.broker_epoch)?;
     let changes = command.assignments.iter();
     Ok(changes
-        .filter_map(|one| change(image, command.broker, one, settings))
+        .filter_map(|assignment| change(image, command.broker, assignment, settings))
         .collect())
 }
 

@@ -96,7 +96,7 @@ impl DiskHealth {
     }
 
     /// Returns a copy with the slower of the two speeds.
-    pub fn no_faster_than(self, other: Self) -> Self {
+    pub fn with_slower_speed(self, other: Self) -> Self {
         let (speed, level) = (self.speed, self.level).max((other.speed, other.level));
         Self {
             speed,

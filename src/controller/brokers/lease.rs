@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_to_be_asked_is_tried_again_and_a_new_leader_at_once() {
+    fn an_unsent_renewal_is_retried_and_a_new_leader_is_asked_immediately() {
         let mut lease = Lease::new(3_200);
         lease.on_asked(None, Tick(100));
         assert_eq!(lease.due(), Tick(875));

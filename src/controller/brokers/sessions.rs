@@ -43,7 +43,7 @@ pub struct Sessions {
     /// The previous controller, and the deadline for hearing from it. The deadline is set when this node becomes the active controller.
     before: Option<(NodeId, Option<Tick>)>,
     /// The nodes that have sent a message since this node became the active controller.
-    spoke: BTreeSet<NodeId>,
+    heard_from: BTreeSet<NodeId>,
 }
 
 impl Sessions {
@@ -55,12 +55,12 @@ impl Sessions {
     /// Called when a node starts to follow this one, or is heard from again.
     pub fn on_learner(&mut self, node: NodeId, incarnation: Uuid) {
         self.on_connected(node, incarnation);
-        self.spoke.insert(node);
+        self.heard_from.insert(node);
     }
 
     pub fn on_message(&mut self, node: NodeId, now: Tick) {
-        if self.is_patient(now) {
-            self.spoke.insert(node);
+        if self.is_in_grace_period(now) {
+            self.heard_from.insert(node);
         }
     }
 
@@ -81,14 +81,14 @@ impl Sessions {
         let left_ms = timeout_ms.saturating_sub(missed_ms);
         let until = now.plus_ms(left_ms.max(timeout_ms / SHARE_OF_LEADER_BEFORE));
         self.before = self.before.map(|(node, _)| (node, Some(until)));
-        self.spoke.insert(me);
+        self.heard_from.insert(me);
     }
 
     pub fn on_led_by_another(&mut self) {
         self.grace_until = None;
         // Forget the previous controller if this node has been the controller since then, so that it does not get the shorter deadline again.
         self.before = self.before.filter(|(_, until)| until.is_none());
-        self.spoke.clear();
+        self.heard_from.clear();
     }
 
     pub fn on_following(&mut self, leader: NodeId) {
@@ -98,7 +98,7 @@ impl Sessions {
 
     /// The next time at which the result of `due` may change.
     pub fn next_deadline(&self, now: Tick) -> Option<Tick> {
-        let patience = self.grace_until?;
+        let grace_deadline = self.grace_until?;
         let before = self.before.and_then(|(_, until)| until);
         let gathered = self
             .liveness
@@ -107,11 +107,11 @@ impl Sessions {
                 Liveness::Gone(since) => Some(since.plus_ms(GATHER_MS)),
                 Liveness::Alive(_) => None,
             });
-        let deadlines = gathered.chain(before).chain([patience]);
+        let deadlines = gathered.chain(before).chain([grace_deadline]);
         deadlines.filter(|until| *until > now).min()
     }
 
-    fn is_patient(&self, now: Tick) -> bool {
+    fn is_in_grace_period(&self, now: Tick) -> bool {
         self.grace_until.is_some_and(|until| until > now)
     }
 
@@ -125,20 +125,20 @@ impl Sessions {
 
     /// Whether a broker is alive, or `None` if that is not known yet.
     fn is_alive(&self, broker: &BrokerRegistration, now: Tick) -> Option<bool> {
-        let patience = self.grace_deadline(broker.id)?;
+        let grace_deadline = self.grace_deadline(broker.id)?;
         match self.liveness.get(&broker.id) {
             Some(Liveness::Alive(incarnation)) if *incarnation == broker.incarnation => {
-                Some(now < patience || self.spoke.contains(&broker.id))
+                Some(now < grace_deadline || self.heard_from.contains(&broker.id))
             }
             // Another process of this broker is connected. Its registration will end the previous session, so there is nothing to decide here.
             Some(Liveness::Alive(_)) => None,
             Some(Liveness::Gone(since)) => (now >= *since).then_some(false),
-            None => (now >= patience).then_some(false),
+            None => (now >= grace_deadline).then_some(false),
         }
     }
 
     /// Whether the broker failed less than `GATHER_MS` ago, so that fencing should wait for further failures.
-    fn may_have_company(&self, broker: NodeId, now: Tick) -> bool {
+    fn may_fail_with_others(&self, broker: NodeId, now: Tick) -> bool {
         let liveness = self.liveness.get(&broker);
         matches!(liveness, Some(Liveness::Gone(since)) if now < since.plus_ms(GATHER_MS))
     }
@@ -152,7 +152,7 @@ impl Sessions {
         let (back, mut gone): (Vec<_>, Vec<_>) = known.partition(|(_, lives)| *lives);
         if gone
             .iter()
-            .all(|(broker, _)| self.may_have_company(broker.id, now))
+            .all(|(broker, _)| self.may_fail_with_others(broker.id, now))
         {
             gone.clear();
         }
@@ -218,7 +218,7 @@ mod tests {
 
     /// The old controller is frozen, so its connections stay open.
     #[test]
-    fn who_says_nothing_to_a_new_leader_is_gone_whatever_its_link_looks_like() {
+    fn a_broker_that_never_contacts_a_new_leader_is_fenced_despite_its_connection() {
         let image = cluster_of(&[(1, None), (2, None), (3, None), (4, None)]);
         let mut sessions = Sessions::default();
         for id in 1..=4 {
@@ -265,7 +265,7 @@ mod tests {
 
     /// The broker's process may be paused, and may resume.
     #[test]
-    fn who_cannot_be_heard_any_more_has_the_timeout() {
+    fn a_silent_broker_is_fenced_after_the_session_timeout() {
         let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
         let mut sessions = Sessions::default();
         sessions.on_leading(NodeId(1), Tick(0), 2000, 2000);
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn who_goes_within_a_moment_goes_together() {
+    fn brokers_that_fail_at_nearly_the_same_time_are_fenced_together() {
         let image = cluster_of(&[(1, None), (2, None), (3, None), (4, None)]);
         let mut sessions = Sessions::default();
         for id in 1..=4 {

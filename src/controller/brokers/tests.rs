@@ -227,7 +227,7 @@ fn a_directory_that_fails_takes_the_leaders_in_it_until_a_restart_has_it_again()
 }
 
 #[test]
-fn a_broker_that_comes_back_with_an_empty_disk_waits_for_who_has_the_records() {
+fn a_broker_with_an_empty_disk_waits_for_a_replica_with_the_records() {
     let mut image = cluster_of(&[(1, None), (2, None)]);
     let dir = |n: u128| DirectoryId(Uuid::from_u128(n));
     partition_of(&mut image, &[1, 2], &[1, 2], 1);
@@ -251,7 +251,7 @@ fn a_broker_that_comes_back_with_an_empty_disk_waits_for_who_has_the_records() {
 }
 
 #[test]
-fn an_unclean_election_prefers_who_lacks_a_little_to_an_empty_disk() {
+fn an_unclean_election_prefers_a_lagging_replica_to_an_empty_disk() {
     for elr in [true, false] {
         let mut image = cluster_of(&[(1, None), (2, None)]);
         if !elr {

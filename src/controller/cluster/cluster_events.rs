@@ -70,7 +70,7 @@ struct Changes {
     taken_over: BTreeMap<NodeId, usize>,
     /// Partitions that this broker led, and that have no leader now.
     orphaned: BTreeMap<NodeId, Partitions>,
-    led_again: Partitions,
+    regained_leader: Partitions,
     fell_behind: BTreeMap<NodeId, Partitions>,
     caught_up: BTreeSet<NodeId>,
 }
@@ -85,14 +85,14 @@ impl Changes {
             };
             for ((index, was), (_, is)) in old.partitions().zip(topic.partitions()) {
                 if was != is {
-                    changes.see(&topic.name, index, was, is);
+                    changes.record_change(&topic.name, index, was, is);
                 }
             }
         }
         changes
     }
 
-    fn see(
+    fn record_change(
         &mut self,
         topic: &Arc<str>,
         index: PartitionId,
@@ -101,7 +101,7 @@ impl Changes {
     ) {
         match (was.leader, is.leader) {
             (before, now) if before == now => {}
-            (NodeId::NONE, _) => self.led_again.add(topic, index),
+            (NodeId::NONE, _) => self.regained_leader.add(topic, index),
             (before, NodeId::NONE) => {
                 let orphaned = self.orphaned.entry(before).or_default();
                 orphaned.add(topic, index);
@@ -117,7 +117,7 @@ impl Changes {
     }
 
     /// Describes what happened to the partitions that a broker led. The text is appended to the broker's line.
-    fn of_led_by(&mut self, node: NodeId) -> (bool, String) {
+    fn describe_leader_changes(&mut self, node: NodeId) -> (bool, String) {
         let moved = self.taken_over.remove(&node).unwrap_or_default();
         let orphaned = self.orphaned.remove(&node).unwrap_or_default();
         let mut text = match moved {
@@ -142,7 +142,7 @@ fn partition_count(partitions: usize) -> String {
 }
 
 /// Describes the change in a broker's state, and whether that change is a problem in itself.
-fn fate(
+fn describe_state_change(
     before: &BrokerRegistration,
     after: Option<&BrokerRegistration>,
 ) -> Option<(bool, &'static str)> {
@@ -169,11 +169,11 @@ pub fn between(before: &MetadataImage, after: &MetadataImage) -> Vec<Event> {
     let mut reported = BTreeSet::new();
     for broker in before.brokers() {
         let now = after.broker(broker.id).map(Arc::as_ref);
-        let Some((is_trouble, fate)) = fate(broker, now) else {
+        let Some((is_trouble, change)) = describe_state_change(broker, now) else {
             continue;
         };
         reported.insert(broker.id);
-        let (lacks_leaders, mut text) = changes.of_led_by(broker.id);
+        let (lacks_leaders, mut text) = changes.describe_leader_changes(broker.id);
         if now.is_some_and(BrokerRegistration::is_active) {
             text += &match after.partitions_behind(broker.id) {
                 0 => String::new(),
@@ -181,12 +181,12 @@ pub fn between(before: &MetadataImage, after: &MetadataImage) -> Vec<Event> {
                 behind => format!("; it is catching up on {behind} partitions"),
             };
         }
-        let text = format!("broker {} {fate}{text}", broker.id);
+        let text = format!("broker {} {change}{text}", broker.id);
         tell(is_trouble || lacks_leaders, text);
     }
     let new = after
         .brokers()
-        .filter(|one| before.broker(one.id).is_none());
+        .filter(|entry| before.broker(entry.id).is_none());
     for broker in new {
         tell(
             false,
@@ -197,10 +197,10 @@ pub fn between(before: &MetadataImage, after: &MetadataImage) -> Vec<Event> {
         let text = format!("no leader for {partitions}; the previous leader was broker {node}");
         tell(true, text);
     }
-    if !changes.led_again.is_empty() {
+    if !changes.regained_leader.is_empty() {
         let text = format!(
             "leader elected for previously offline partitions: {}",
-            changes.led_again
+            changes.regained_leader
         );
         tell(false, text);
     }
@@ -259,7 +259,7 @@ mod tests {
 
     /// Each step changes the cluster further, and lists the expected log lines.
     #[test]
-    fn the_story_is_told_once() {
+    fn each_event_is_reported_once() {
         type Step = (
             &'static str,
             fn(&mut MetadataImage),
@@ -316,9 +316,10 @@ mod tests {
         for (step, change, expected) in steps {
             let before = image.clone();
             change(&mut image);
-            let told = between(&before, &image);
-            let told: Vec<(bool, &str)> = told.iter().map(|e| (e.is_trouble, &*e.text)).collect();
-            assert_eq!(told, expected, "{step}");
+            let messages = between(&before, &image);
+            let messages: Vec<(bool, &str)> =
+                messages.iter().map(|e| (e.is_trouble, &*e.text)).collect();
+            assert_eq!(messages, expected, "{step}");
         }
     }
 

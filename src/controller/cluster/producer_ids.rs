@@ -19,9 +19,9 @@ const BITS_OF_RANGE: u32 = 40;
 const RANGES: u128 = (1 << 20) - 1;
 
 /// Moves this cluster to a range of its own. `None` if it already has one.
-pub(crate) fn leave_to_others(image: &MetadataImage, chance: uuid::Uuid) -> Option<Record> {
+pub(crate) fn move_to_own_range(image: &MetadataImage, random: uuid::Uuid) -> Option<Record> {
     let is_common = image.next_producer_id().0 >> BITS_OF_RANGE == 0;
-    let range = i64::try_from(chance.as_u128() % RANGES).unwrap_or(0) + 1;
+    let range = i64::try_from(random.as_u128() % RANGES).unwrap_or(0) + 1;
     let next = ProducerId(range << BITS_OF_RANGE);
     is_common.then(|| advance_to(image, next)).flatten()
 }
@@ -35,8 +35,8 @@ const BITS_OF_SKIP: u32 = 36;
 ///
 /// The metadata may have been restored from a backup, which cannot be detected, and producers may still use ids that were issued after the backup.
 /// The distance is random, because the controllers that ran after the backup also skipped ahead from the same id.
-pub fn skip_ahead(image: &MetadataImage, chance: u64) -> Option<Record> {
-    let blocks = (chance % (1 << BITS_OF_SKIP)) as i64 / i64::from(BLOCK_SIZE);
+pub fn skip_ahead(image: &MetadataImage, random: u64) -> Option<Record> {
+    let blocks = (random % (1 << BITS_OF_SKIP)) as i64 / i64::from(BLOCK_SIZE);
     let skipped = (MIN_SKIPPED / i64::from(BLOCK_SIZE) + blocks) * i64::from(BLOCK_SIZE);
     let next = image.next_producer_id().0.checked_add(skipped)?;
     advance_to(image, ProducerId(next))

@@ -50,7 +50,8 @@ impl Command {
             Self::CreateTopics(create) => {
                 let several = create.topics.iter().any(|topic| {
                     let mut assigned = topic.assignments.iter();
-                    topic.replication_factor > 1 || assigned.any(|one| one.brokers.len() > 1)
+                    topic.replication_factor > 1
+                        || assigned.any(|assignment| assignment.brokers.len() > 1)
                 });
                 if several { REPLICAS } else { 1 }
             }
@@ -85,19 +86,22 @@ impl Command {
         };
         let newest = match self {
             Self::CreateTopics(create) => {
-                let entries = create.topics.iter().flat_map(|one| &one.configs);
+                let entries = create.topics.iter().flat_map(|topic| &topic.configs);
                 entries
                     .map(|entry| kind_of(&entry.name, entry.value.as_deref()))
                     .max()
             }
             Self::ReplaceConfigs(replace) => {
-                let entries = replace.resources.iter().flat_map(|one| &one.configs);
+                let entries = replace
+                    .resources
+                    .iter()
+                    .flat_map(|resource| &resource.configs);
                 entries
                     .map(|entry| kind_of(&entry.name, entry.value.as_deref()))
                     .max()
             }
             Self::IncrementalAlterConfigs(alter) => {
-                let ops = alter.resources.iter().flat_map(|one| &one.ops);
+                let ops = alter.resources.iter().flat_map(|resource| &resource.ops);
                 let sets = ops.filter(|op| op.op != OpType::Delete);
                 sets.map(|op| kind_of(&op.name, op.value.as_deref())).max()
             }
@@ -186,8 +190,8 @@ mod tests {
             ..registration(2, None)
         };
         run(&mut image, Command::RegisterBroker(older));
-        let again = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
-        for image in [image, again] {
+        let decoded = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
+        for image in [image, decoded] {
             assert_eq!(image.too_old_for(&rebalance), Some(NodeId(2)));
             assert_eq!(image.too_old_for(&create(2)), Some(NodeId(2)));
             assert_eq!(image.too_old_for(&create(1)), None);

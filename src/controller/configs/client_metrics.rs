@@ -123,11 +123,11 @@ mod tests {
         ];
         for (key, value, expected) in table {
             let overrides = [(key.to_owned(), value.to_owned())].into();
-            let told = match validate(&overrides) {
+            let rendered = match validate(&overrides) {
                 Ok(()) => "ok".to_owned(),
                 Err(error) => error.to_string(),
             };
-            assert_eq!(told, expected, "{key}={value}");
+            assert_eq!(rendered, expected, "{key}={value}");
         }
     }
 }

@@ -57,7 +57,7 @@ mod tests {
     #[test]
     fn each_kind_has_its_table() {
         use ConfigResourceType::{Broker, ClientMetrics, Group, Topic};
-        let told = |kind, key: &str, value: &str| {
+        let rendered = |kind, key: &str, value: &str| {
             let overrides = [(key.to_owned(), value.to_owned())].into();
             let resource = ConfigResource::new(kind, "x");
             match OptionsTables.validate(&resource, &overrides) {
@@ -65,17 +65,17 @@ mod tests {
                 Err(error) => error.to_string(),
             }
         };
-        assert_eq!(told(Topic, "retention.ms", "5"), "ok");
+        assert_eq!(rendered(Topic, "retention.ms", "5"), "ok");
         assert_eq!(
-            told(Topic, "nonsense", "5"),
+            rendered(Topic, "nonsense", "5"),
             "INVALID_CONFIG: Unknown topic config name: nonsense"
         );
         assert_eq!(
-            told(Group, "nonsense", "5"),
+            rendered(Group, "nonsense", "5"),
             "INVALID_CONFIG: Unknown group config name: nonsense"
         );
-        assert_eq!(told(ClientMetrics, "interval.ms", "500"), "ok");
-        assert_eq!(told(Broker, "anything", "5"), "ok");
+        assert_eq!(rendered(ClientMetrics, "interval.ms", "500"), "ok");
+        assert_eq!(rendered(Broker, "anything", "5"), "ok");
 
         let is_list = |kind, key| OptionsTables.is_list(kind, key);
         // Kafka's controller does not know the types of client metrics configs.

@@ -277,7 +277,9 @@ impl MetadataImage {
     /// Whether replicas are spread over racks, which requires that all brokers except draining and observing ones have a rack. Racks are configured
     /// one broker at a time, and the first broker with a rack must not be given a replica of every partition.
     pub fn has_racks(&self) -> bool {
-        let mut members = self.brokers().filter(|one| !one.draining && !one.observes);
+        let mut members = self
+            .brokers()
+            .filter(|node| !node.draining && !node.observes);
         members.all(|broker| broker.rack.is_some())
     }
 

@@ -317,11 +317,11 @@ impl PartitionState {
         rare.mirrored = mirrored.unwrap_or(rare.mirrored);
         rare.throttled = is_reassigned && throttled.unwrap_or(rare.throttled);
         if let Some(leader) = leader {
-            let goes_on = *reign_goes_on == Some(true) && self.leader == *leader;
+            let continues = *reign_goes_on == Some(true) && self.leader == *leader;
             let next = LeaderEpoch(self.leader_epoch.0 + 1).max(epoch_at_least.unwrap_or_default());
             // If the count overflows, a new leadership term begins.
             let past_epochs = u16::try_from(next.0 - self.reign().0).ok();
-            self.past_epochs = past_epochs.filter(|_| goes_on).unwrap_or(0);
+            self.past_epochs = past_epochs.filter(|_| continues).unwrap_or(0);
             self.leader = *leader;
             self.leader_epoch = next;
         }

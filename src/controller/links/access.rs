@@ -131,21 +131,21 @@ pub fn records(
     Ok(records.into_iter().map(Record::Security).collect())
 }
 
-pub(super) fn sync_grants(image: &MetadataImage, bring: &Bring) -> Result<Vec<Record>, ApiError> {
-    known(image, &bring.link)?;
+pub(super) fn sync_grants(image: &MetadataImage, sync: &Bring) -> Result<Vec<Record>, ApiError> {
+    known(image, &sync.link)?;
     let here = here(image);
     let mut scratch = image.clone();
     let mut all = Vec::new();
     // A quota whose limit changed is removed and then added again.
-    let removed = bring.gone.iter().map(|grant| (grant, false));
-    for (grant, is_there) in removed.chain(bring.new.iter().map(|grant| (grant, true))) {
+    let removed = sync.gone.iter().map(|grant| (grant, false));
+    for (grant, is_there) in removed.chain(sync.new.iter().map(|grant| (grant, true))) {
         if is_there != here.contains(grant) {
             let changed = records(&scratch, grant, is_there)?;
             replay_on_scratch(&mut scratch, &changed);
             all.extend(changed);
         }
         all.push(Record::Link(LinkRecord::Brought(Brought {
-            link: bring.link.clone(),
+            link: sync.link.clone(),
             grant: grant.clone(),
             is_there,
         })));

@@ -125,10 +125,10 @@ fn group(image: &MetadataImage, link: &str, name: &str) -> LinkedGroup {
 
 pub(super) fn group_is_read(
     image: &MetadataImage,
-    news: &GroupNews,
+    change: &GroupNews,
 ) -> Result<Vec<Record>, ApiError> {
-    known(image, &news.link)?;
-    let mut group = group(image, &news.link, &news.group);
+    known(image, &change.link)?;
+    let mut group = group(image, &change.link, &change.group);
     match std::mem::replace(&mut group.is_read, true) {
         true => Ok(Vec::new()),
         false => Ok(vec![Record::Link(LinkRecord::Group(group))]),
@@ -137,11 +137,11 @@ pub(super) fn group_is_read(
 
 pub(super) fn end_of_group(
     image: &MetadataImage,
-    news: &GroupNews,
+    change: &GroupNews,
 ) -> Result<Vec<Record>, ApiError> {
-    let mut group = group(image, &news.link, &news.group);
+    let mut group = group(image, &change.link, &change.group);
     if group.state != MirrorState::Promoting {
-        return refuse(format!("Group {} is not being promoted", news.group));
+        return refuse(format!("Group {} is not being promoted", change.group));
     }
     group.state = MirrorState::Own;
     Ok(vec![Record::Link(LinkRecord::Group(group))])

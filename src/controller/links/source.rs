@@ -40,7 +40,7 @@ pub fn news(image: &MetadataImage, link: &Link, source: &[SourceTopic]) -> Vec<L
     let Ok(pattern) = TopicPattern::new(&link.topics) else {
         return Vec::new();
     };
-    let news = source.iter().filter_map(|topic| {
+    let change = source.iter().filter_map(|topic| {
         let Some(here) = image.topic(&topic.name) else {
             return is_wanted(image, link, &pattern, &topic.name).then(|| {
                 LinkCommand::MirrorTopic(MirrorTopic {
@@ -79,7 +79,7 @@ pub fn news(image: &MetadataImage, link: &Link, source: &[SourceTopic]) -> Vec<L
             })
         })
     });
-    news.collect()
+    change.collect()
 }
 
 /// Topics that the link should mirror but does not yet.
@@ -96,8 +96,8 @@ pub fn absent(image: &MetadataImage, link: &Link, source: &[SourceTopic]) -> Abs
     let Ok(pattern) = TopicPattern::new(&link.topics) else {
         return absent;
     };
-    let is_meant = |topic: &&SourceTopic| is_wanted(image, link, &pattern, &topic.name);
-    for topic in source.iter().filter(is_meant) {
+    let is_intended = |topic: &&SourceTopic| is_wanted(image, link, &pattern, &topic.name);
+    for topic in source.iter().filter(is_intended) {
         let linked = image.links().topic(&topic.name);
         match image.topic(&topic.name) {
             None => absent.coming.push(topic.name.clone()),
@@ -187,17 +187,17 @@ mod tests {
         assert_eq!(absent(&image, &link, &source), expected);
         let mut look = |source: &[SourceTopic]| {
             let news = news(&image, &link, source);
-            let told = news.iter().map(|news| match news {
+            let messages = news.iter().map(|change| match change {
                 LinkCommand::MirrorTopic(topic) => format!("make {}", topic.name),
                 LinkCommand::AddPartitions(add) => format!("{} has {}", add.name, add.epochs.len()),
                 LinkCommand::Report(report) => format!("{:?}", report.trouble.trouble),
                 other => panic!("{other:?}"),
             });
-            let told: Vec<String> = told.collect();
+            let messages: Vec<String> = messages.collect();
             for command in news {
                 run(&mut image, Command::Link(command));
             }
-            told
+            messages
         };
         // Topics that do not match, or whose name is taken, are not mirrored.
         let first = [has("orders", 7, 1), has("other", 8, 1), has("own", 9, 1)];

@@ -188,7 +188,7 @@ fn a_link_is_made_once_and_of_what_can_be_read() {
 }
 
 #[test]
-fn nobody_adds_partitions_to_what_another_cluster_writes_and_who_deletes_it_gets_it_anew() {
+fn a_mirror_topic_rejects_new_partitions_and_is_recreated_after_deletion() {
     let mut image = linked(&[0]);
     let add = CreatePartitions {
         topics: vec![CreatePartitionsTopic {
@@ -238,7 +238,7 @@ fn a_promoted_topic_that_is_deleted_does_not_come_back() {
 /// A topic that is mirrored again gets a new id. Otherwise a node that was down in the meantime would mistake its old log and offsets for those of
 /// the new topic.
 #[test]
-fn a_topic_that_comes_anew_has_another_id() {
+fn a_recreated_topic_has_another_id() {
     let mut image = linked(&[0]);
     run(&mut image, Command::DeleteTopics(vec![ID]));
     ask(&mut image, LinkCommand::Delete("old".to_owned())).unwrap();
@@ -270,7 +270,7 @@ fn what_goes_wrong_during_a_promotion_stops_it() {
 /// A source producer has the id that this cluster would allocate next. If a local producer got that id, its batches would be mistaken for the source
 /// producer's.
 #[test]
-fn producers_of_both_clusters_are_told_apart() {
+fn producers_of_both_clusters_have_distinct_ids() {
     let mut image = cluster_of(&[(1, None)]);
     let block = |image: &mut MetadataImage| {
         let epoch = image.broker(NodeId(1)).unwrap().epoch;
@@ -352,7 +352,7 @@ fn a_promotion_can_be_called_off() {
 }
 
 #[test]
-fn leaders_say_where_a_topic_ended_that_was_promoted_as_it_was() {
+fn leaders_report_end_offsets_after_a_forced_promotion() {
     let mut image = linked(&[4, 0]);
     ask(&mut image, promote(&[], true)).unwrap();
     let own_from = |image: &MetadataImage| {

@@ -57,7 +57,7 @@ pub fn plan(
     if scope == Scope::Everything {
         spread.use_all_racks();
         while spread.even_replicas() {}
-        spread.even_leaders(|placed| !placed.rests());
+        spread.even_leaders(|placed| !placed.is_cooling_down());
     } else {
         spread.even_leaders(|placed| placed.loses_leader);
     }
@@ -76,7 +76,7 @@ struct Member<'a> {
     /// The broker is not being drained.
     stays: bool,
     /// The broker accepts new replicas.
-    takes: bool,
+    accepts_replicas: bool,
     replicas: u32,
     leaders: u32,
 }
@@ -92,7 +92,7 @@ struct PlacedPartition {
     moving: bool,
     /// The partition has no leader to copy from.
     leaderless: bool,
-    must_go: bool,
+    must_move: bool,
     /// The plan removes its preferred leader.
     loses_leader: bool,
     changed: bool,
@@ -100,7 +100,7 @@ struct PlacedPartition {
 
 impl PlacedPartition {
     /// Whether the plan must leave the partition in place, except to drain one of its brokers.
-    fn rests(&self) -> bool {
+    fn is_cooling_down(&self) -> bool {
         self.moving || self.leaderless
     }
 }
@@ -131,7 +131,7 @@ impl<'a> Spread<'a> {
                 id: *id,
                 rack: broker.and_then(|broker| broker.rack.as_deref().filter(|_| has_racks)),
                 stays,
-                takes: stays && takes,
+                accepts_replicas: stays && takes,
                 replicas: 0,
                 leaders: 0,
             }
@@ -155,7 +155,7 @@ impl<'a> Spread<'a> {
                     bytes: bytes(image.id, partition),
                     moving: state.is_reassigned(),
                     leaderless: state.leader == NodeId::NONE,
-                    must_go: false,
+                    must_move: false,
                     loses_leader: false,
                     changed: false,
                 };
@@ -204,7 +204,7 @@ impl<'a> Spread<'a> {
     ) -> Option<(usize, BrokerIndex)> {
         let members = self.members.iter().enumerate();
         let free = members.filter(|(at, member)| {
-            member.takes && !placed.replicas.contains(at) && allowed(*at, member)
+            member.accepts_replicas && !placed.replicas.contains(at) && allowed(*at, member)
         });
         let rated = free.map(|(at, member)| {
             let neighbours = self.neighbours(placed, position, member.rack);
@@ -274,7 +274,7 @@ impl<'a> Spread<'a> {
                 Some((_, to)) => {
                     self.replace(index, position, to);
                     if let Some(placed) = self.partitions.get_mut(index) {
-                        placed.must_go = true;
+                        placed.must_move = true;
                         placed.loses_leader |= position == 0;
                     }
                 }
@@ -290,7 +290,7 @@ impl<'a> Spread<'a> {
                 continue;
             };
             let neighbours = self.neighbours(placed, position, member.rack);
-            if neighbours == 0 || placed.rests() {
+            if neighbours == 0 || placed.is_cooling_down() {
                 continue;
             }
             if let Some((fewer, to)) = self.best(placed, position, |_, _| true)
@@ -312,7 +312,7 @@ impl<'a> Spread<'a> {
                 let Some((placed, from, member)) = self.slot(index, position) else {
                     continue;
                 };
-                if placed.rests() || !member.stays || member.replicas <= share(from) {
+                if placed.is_cooling_down() || !member.stays || member.replicas <= share(from) {
                     continue;
                 }
                 let here = self.of_topic(placed.topic, from);
@@ -368,11 +368,14 @@ impl<'a> Spread<'a> {
                     replicas,
                     copies,
                 });
-                Some((!placed.must_go, there?))
+                Some((!placed.must_move, there?))
             })
             .collect();
         moves.sort_by_key(|(can_wait, _)| *can_wait);
-        moves.into_iter().map(|(_, one)| one).collect()
+        moves
+            .into_iter()
+            .map(|(_, planned_move)| planned_move)
+            .collect()
     }
 }
 

@@ -41,7 +41,7 @@ impl PreviousIncarnation {
     }
 
     /// Whether every record of the topic that this incarnation acknowledged is on disk. This does not cover partitions marked as volatile.
-    pub fn kept_its_word(
+    pub fn has_acknowledged_records(
         self,
         image: &MetadataImage,
         settings: &Settings,
@@ -90,7 +90,7 @@ pub(crate) fn on_configs(
             continue;
         }
         for (index, state) in topic.partitions() {
-            if may_lead_in_turn(state).any(|node| switched.contains(&node)) {
+            if isr_and_elr(state).any(|node| switched.contains(&node)) {
                 let mut change = PartitionChangeRecord::new(topic.id, index);
                 change.volatile = Some(true);
                 if state.leader != NodeId::NONE {
@@ -104,7 +104,7 @@ pub(crate) fn on_configs(
 }
 
 /// The ISR and ELR members. Empty if the partition has only one replica.
-fn may_lead_in_turn(state: &PartitionState) -> impl Iterator<Item = NodeId> {
+fn isr_and_elr(state: &PartitionState) -> impl Iterator<Item = NodeId> {
     let have_everything = state.isr.iter().chain(state.elr().iter()).copied();
     have_everything.filter(|_| state.replicas.len() > 1)
 }

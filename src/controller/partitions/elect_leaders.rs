@@ -43,7 +43,7 @@ pub fn elect(
             let mut results = Vec::new();
             for topic in image.topics() {
                 for (partition, state) in topic.partitions() {
-                    let elected = elections.one(topic, partition, state);
+                    let elected = elections.elect_partition(topic, partition, state);
                     if !matches!(&elected, Err(error) if error.error == ErrorCode::ElectionNotNeeded)
                     {
                         results.push(result(&topic.name, partition, elected));
@@ -75,10 +75,10 @@ impl Elections<'_> {
         let state = topic.partition(partition);
         let state =
             state.ok_or_else(|| unknown(format!("No such partition as {name}-{partition}")))?;
-        self.one(topic, partition, state)
+        self.elect_partition(topic, partition, state)
     }
 
-    fn one(
+    fn elect_partition(
         &mut self,
         topic: &TopicImage,
         partition: PartitionId,
@@ -179,18 +179,18 @@ pub fn without_candidates(image: &MetadataImage) -> BTreeMap<TopicId, Vec<Partit
     stuck
 }
 
-/// Elects leaders for leaderless partitions where possible, uncleanly if allowed. Then moves up to `most` other partitions back to their preferred
-/// leaders. If `most` is 0, moves leaderships and ISR memberships away from impaired disks instead.
-pub fn rebalance(image: &MetadataImage, settings: &Settings, most: usize) -> Vec<Record> {
+/// Elects leaders for leaderless partitions where possible, uncleanly if allowed. Then moves up to `max` other partitions back to their preferred
+/// leaders. If `max` is 0, moves leaderships and ISR memberships away from impaired disks instead.
+pub fn rebalance(image: &MetadataImage, settings: &Settings, max: usize) -> Vec<Record> {
     let mut records = elect_uncleanly(image, settings);
-    if most == 0 {
+    if max == 0 {
         records.extend(disk_health::reroute(image, settings));
         return records;
     }
     let is_led =
         |state: &PartitionState| state.leader != NodeId::NONE && !state.is_preferred_leader();
     let changes = elections(image, settings, &is_led, |_| Election::Preferred);
-    records.extend(changes.take(most));
+    records.extend(changes.take(max));
     records
 }
 

@@ -57,7 +57,7 @@ pub(crate) fn on_event(
 struct TopicContext {
     rules: Rules,
     /// Whether everything that the broker's previous process acknowledged is on disk.
-    kept_its_word: bool,
+    has_acknowledged_records: bool,
 }
 
 impl TopicContext {
@@ -69,9 +69,9 @@ impl TopicContext {
     ) -> Self {
         Self {
             rules: Rules::of(image, settings, topic),
-            kept_its_word: match event {
+            has_acknowledged_records: match event {
                 Event::Restarted(broker, past) => {
-                    past.kept_its_word(image, settings, topic, broker)
+                    past.has_acknowledged_records(image, settings, topic, broker)
                 }
                 _ => false,
             },
@@ -205,7 +205,8 @@ fn decide(
             change.restarted = Some(broker);
             let is_lost = is_lost(image, state, broker, past);
             change.emptied = is_lost.then_some(broker);
-            let is_whole = past.ended_cleanly || of_topic.kept_its_word && !state.volatile;
+            let is_whole =
+                past.ended_cleanly || of_topic.has_acknowledged_records && !state.volatile;
             change.lossy = (!is_whole).then_some(broker);
             // A replica that has all its records stays in the ISR. The other members may be down too, as after a cluster-wide power failure.
             (is_lost || !is_whole).then_some(broker)
@@ -213,9 +214,9 @@ fn decide(
         Event::Emptied(broker) => {
             change.restarted = Some(broker);
             let directory = state.directory(broker);
-            let is_there = !directory.is_reserved() && image.is_in_online_dir(state, broker);
+            let exists = !directory.is_reserved() && image.is_in_online_dir(state, broker);
             // Do not mark a partition's only replica as emptied. Its records are gone either way, so it may lead with an empty log.
-            change.emptied = (state.replicas.len() > 1 && !is_there).then_some(broker);
+            change.emptied = (state.replicas.len() > 1 && !exists).then_some(broker);
             Some(broker)
         }
         Event::Returned(_) => None,

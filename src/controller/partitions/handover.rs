@@ -59,19 +59,19 @@ pub fn check_drained(
     records: &mut Vec<Record>,
     drained: &BTreeSet<LeadershipTerm>,
 ) -> Result<(), TermsByLeader> {
-    let ending = |record: &Record| ending_reign(image, command, record);
+    let ending = |record: &Record| ending_term(image, command, record);
     let (mut undrained, mut ends_drained) = (TermsByLeader::new(), false);
-    for (leader, reign) in records.iter().filter_map(ending) {
-        if drained.contains(&reign) {
+    for (leader, term) in records.iter().filter_map(ending) {
+        if drained.contains(&term) {
             ends_drained = true;
         } else {
-            undrained.entry(leader).or_default().insert(reign);
+            undrained.entry(leader).or_default().insert(term);
         }
     }
     if undrained.is_empty() {
         Ok(())
     } else if ends_drained && matches!(command, Command::RebalanceLeaders(_)) {
-        records.retain(|record| ending(record).is_none_or(|(_, reign)| drained.contains(&reign)));
+        records.retain(|record| ending(record).is_none_or(|(_, term)| drained.contains(&term)));
         Ok(())
     } else {
         Err(undrained)
@@ -79,7 +79,7 @@ pub fn check_drained(
 }
 
 /// The leadership term that a record ends. Returns `None` if the leader cannot be drained, because it cannot complete its pending produce requests.
-fn ending_reign(
+fn ending_term(
     image: &MetadataImage,
     command: &Command,
     record: &Record,
@@ -100,12 +100,12 @@ fn ending_reign(
         && image.may_lead(state, state.leader)
         && !disk_health::is_stalled(image, state, state.leader)
         && !yields();
-    let reign = LeadershipTerm {
+    let term = LeadershipTerm {
         topic,
         partition,
         since: state.reign(),
     };
-    can_drain.then_some((state.leader, reign))
+    can_drain.then_some((state.leader, term))
 }
 
 #[cfg(test)]
@@ -151,11 +151,11 @@ mod tests {
             let leaders: Vec<i32> = undrained.keys().map(|id| id.0).collect();
             assert_eq!(leaders, expected, "{command:?}");
 
-            let reigns = || undrained.values().flatten().copied();
-            assert!(check(&reigns().collect()).is_empty(), "{command:?}");
-            let earlier = reigns().map(|reign| LeadershipTerm {
-                since: LeaderEpoch(reign.since.0 - 1),
-                ..reign
+            let terms = || undrained.values().flatten().copied();
+            assert!(check(&terms().collect()).is_empty(), "{command:?}");
+            let earlier = terms().map(|term| LeadershipTerm {
+                since: LeaderEpoch(term.since.0 - 1),
+                ..term
             });
             assert_eq!(check(&earlier.collect()), undrained, "{command:?}");
         }

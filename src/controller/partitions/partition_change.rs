@@ -251,7 +251,10 @@ impl<'a> PartitionChange<'a> {
                 .min_by_key(|node| self.adding.contains(node) || emptied.contains(node))
                 .copied()
         };
-        let lacking = self.led_last().filter(|node| serves(*node)).or_else(any);
+        let lacking = self
+            .last_resort_leader()
+            .filter(|node| serves(*node))
+            .or_else(any);
         Elected {
             leader: lacking.unwrap_or(NodeId::NONE),
             unclean: lacking.is_some(),
@@ -269,7 +272,7 @@ impl<'a> PartitionChange<'a> {
     }
 
     /// The last known leader, if no remaining replica is known to have all records.
-    fn led_last(&self) -> Option<NodeId> {
+    fn last_resort_leader(&self) -> Option<NodeId> {
         if !self.rules.elr || !self.elr.is_empty() || !self.isr.is_empty() {
             return None;
         }

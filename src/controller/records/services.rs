@@ -183,7 +183,7 @@ impl<'a> ServiceCommand<'a> {
             return None;
         };
         let first = command.resources.first();
-        let first = first.filter(|one| one.resource.kind == CARRIER)?;
+        let first = first.filter(|record| record.resource.kind == CARRIER)?;
         let (set, resource_name) = (first.ops.first()?, first.resource.name.as_str());
         let value = set.value.as_deref()?;
         match set.name.as_str() {
@@ -321,8 +321,9 @@ impl MetadataDelta {
     /// The keys of the records that have been set or removed. `MetadataDelta::whole` lists only opaque records, and no delta lists `Ownership`.
     pub fn service_records<R: ServiceRecord>(&self) -> impl Iterator<Item = R::Key> {
         let (resources, prefix) = (self.configs.iter(), prefix::<R>());
-        let resources = resources.filter(|one| one.kind == CARRIER);
-        resources.filter_map(move |one| R::Key::from_text(one.name.strip_prefix(&prefix)?))
+        let resources = resources.filter(|resource| resource.kind == CARRIER);
+        resources
+            .filter_map(move |resource| R::Key::from_text(resource.name.strip_prefix(&prefix)?))
     }
 }
 

@@ -193,7 +193,7 @@ impl<'a> Fields<'a> {
     }
 
     fn partition(&mut self, version: u32) -> Result<KraftPartition, Unreadable> {
-        let mut made = KraftPartition {
+        let mut metadata_partition = KraftPartition {
             partition: self.i32()?,
             topic: self.uuid()?,
             replicas: self.nodes()?,
@@ -202,20 +202,20 @@ impl<'a> Fields<'a> {
         };
         // Replicas that are being removed and added, and the leader.
         let _ = (self.nodes()?, self.nodes()?, self.i32()?);
-        made.epoch = Some(self.i32()?);
+        metadata_partition.epoch = Some(self.i32()?);
         self.i32()?;
         if version >= 1 {
             self.list(Self::uuid)?;
         }
         self.tags(|tag, mut field| {
             match tag {
-                1 => made.elr = field.nodes()?,
-                2 => made.last_known_elr = field.nodes()?,
+                1 => metadata_partition.elr = field.nodes()?,
+                2 => metadata_partition.last_known_elr = field.nodes()?,
                 _ => {}
             }
             Ok(())
         })?;
-        Ok(made)
+        Ok(metadata_partition)
     }
 
     fn partition_change(&mut self) -> Result<KraftPartition, Unreadable> {

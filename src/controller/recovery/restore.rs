@@ -12,10 +12,10 @@ use dohle_base::types::LeaderEpoch;
 /// Exceeds the number of leader changes that a partition has between two backups.
 const SKIPPED_LEADER_EPOCHS: i32 = 1 << 16;
 
-/// Advances each partition's leader epoch far beyond the one in the backup. The random `chance` gives two restores of the same backup different
+/// Advances each partition's leader epoch far beyond the one in the backup. The value of `random` gives two restores of the same backup different
 /// epochs. Mirrored partitions keep the epochs of their source.
-pub fn skip_leader_epochs(image: &MetadataImage, chance: u16) -> Vec<Record> {
-    let skipped = SKIPPED_LEADER_EPOCHS + i32::from(chance);
+pub fn skip_leader_epochs(image: &MetadataImage, random: u16) -> Vec<Record> {
+    let skipped = SKIPPED_LEADER_EPOCHS + i32::from(random);
     let mut records = Vec::new();
     for topic in image.topics() {
         for (index, state) in topic.partitions().filter(|(_, state)| !state.is_mirrored()) {

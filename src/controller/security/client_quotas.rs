@@ -142,10 +142,10 @@ fn check(key: QuotaKey, value: f64) -> Result<(), ApiError> {
     if value <= 0.0 || value.is_nan() {
         return invalid(format!("Quota {name} must be greater than 0"));
     }
-    let Some(most) = key.most() else {
+    let Some(max) = key.most() else {
         return Ok(());
     };
-    if value > most {
+    if value > max {
         let kind = if key.is_of_ips() { "an INT" } else { "a LONG" };
         return invalid(format!(
             "Proposed value for {name} is too large for {kind}."

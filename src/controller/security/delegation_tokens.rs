@@ -99,8 +99,8 @@ mod tests {
             })
         };
         change(&mut image, longer("b")).unwrap();
-        let again = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
-        assert_eq!(again, image);
+        let decoded = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
+        assert_eq!(decoded, image);
         // The next command removes the expired token.
         change(&mut image, TokenCommand::Create(token("c", 80))).unwrap();
         assert_eq!(ids(&image), ["b", "c"]);

@@ -234,21 +234,22 @@ mod tests {
     #[test]
     fn entries_come_and_go_and_are_in_a_snapshot() {
         let mut image = cluster_of(&[]);
-        let made = vec![
+        let created = vec![
             acl("a", "User:x"),
             acl("a", "User:x"),
             acl("", "User:x"),
             acl("b", "x"),
         ];
-        let SecurityReply::CreateAcls(told) = change(&mut image, SecurityCommand::CreateAcls(made))
+        let SecurityReply::CreateAcls(told) =
+            change(&mut image, SecurityCommand::CreateAcls(created))
         else {
             panic!()
         };
         let told: Vec<bool> = told.iter().map(Result::is_ok).collect();
         assert_eq!(told, [true, true, false, false]);
         assert_eq!(image.security().acls().iter().count(), 1);
-        let again = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
-        assert_eq!(again, image);
+        let decoded = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
+        assert_eq!(decoded, image);
         let filter = AclFilter {
             resource: None,
             pattern: PatternFilter::Any,
@@ -285,18 +286,19 @@ mod tests {
             mechanism,
             credential: None,
         };
-        let mut told = |changes| match change(&mut image, SecurityCommand::AlterScram(changes)) {
+        let mut rendered = |changes| match change(&mut image, SecurityCommand::AlterScram(changes))
+        {
             SecurityReply::AlterScram(results) => {
-                let told = results.into_iter().map(|(user, result)| match result {
+                let rendered = results.into_iter().map(|(user, result)| match result {
                     Ok(()) => format!("{user} ok"),
                     Err(error) => format!("{user} {error}"),
                 });
-                told.collect::<Vec<_>>()
+                rendered.collect::<Vec<_>>()
             }
             other => panic!("{other:?}"),
         };
         assert_eq!(
-            told(vec![
+            rendered(vec![
                 set("a", 4096),
                 set("b", 4095),
                 set("c", 16385),
@@ -315,10 +317,10 @@ mod tests {
         );
         let twice = "A user credential cannot be altered twice in the same request";
         assert_eq!(
-            told(vec![set("a", 4096), gone("a", 1)]),
+            rendered(vec![set("a", 4096), gone("a", 1)]),
             [format!("a DUPLICATE_RESOURCE: {twice}")]
         );
-        assert_eq!(told(vec![gone("a", 1)]), ["a ok"]);
+        assert_eq!(rendered(vec![gone("a", 1)]), ["a ok"]);
         assert_eq!(image.security().scram_users().count(), 0);
     }
 

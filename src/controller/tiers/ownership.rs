@@ -114,10 +114,10 @@ impl OwnershipCommand {
         let mut records = Vec::from_iter(is_changed.then(|| self.new.record()));
         // Retire the producer ids after a takeover or a read-only run. The cluster may be a copy whose original has issued later producer epochs, and
         // a takeover adopts those epochs with the remote tiers.
-        let state = |one: &Ownership| {
+        let state = |ownership: &Ownership| {
             (
-                one.claim.map_or(0, |claim| claim.era),
-                one.has_run_read_only,
+                ownership.claim.map_or(0, |claim| claim.era),
+                ownership.has_run_read_only,
             )
         };
         if state(&self.new) > state(&self.expected) {

@@ -174,7 +174,7 @@ pub(crate) fn create_one(
     let placed = if topic.assignments.is_empty() {
         place_new(image, topic, id, env)?
     } else {
-        place_by_hand(image, topic)?
+        place_manually(image, topic)?
     };
     let factor = placed.first().map_or(0, |(replicas, _)| replicas.len());
     policy.check_new_topic(name, placed.len(), factor, &overrides)?;
@@ -260,7 +260,7 @@ fn place_new(
     })
 }
 
-fn place_by_hand(
+fn place_manually(
     image: &MetadataImage,
     topic: &CreatableTopic,
 ) -> Result<Vec<ReplicasAndIsr>, ApiError> {

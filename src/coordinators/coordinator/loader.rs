@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_nobody_can_read_fails_the_load() {
+    fn an_unreadable_value_fails_the_load() {
         let (key, _) = commit(0, None).encode();
         let mut builder = BatchBuilder::new(Offset(3), Compression::None);
         builder.append(TimestampMs(1), Some(&key), Some(&[0, 9]), &[]);

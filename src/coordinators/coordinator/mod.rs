@@ -46,8 +46,8 @@ pub trait ShardMachine:
     /// The topic whose partitions hold the state.
     const TOPIC: &'static str;
 
-    /// The initial soft (in-memory only) state, before loading, for the leadership term that began in epoch `reign`.
-    fn begin(config: &BrokerConfig, reign: LeaderEpoch) -> Self::Soft;
+    /// The initial soft (in-memory only) state, before loading, for the leadership term that began in epoch `term_epoch`.
+    fn begin(config: &BrokerConfig, term_epoch: LeaderEpoch) -> Self::Soft;
     fn options(config: &BrokerConfig) -> ShardOptions;
     /// The partition count for mapping keys while the topic does not exist.
     fn default_partitions(config: &BrokerConfig) -> i32;

@@ -21,16 +21,16 @@ pub(super) struct Reachability {
     /// Whether the replicas confirmed the leadership, and when.
     answer: Option<(bool, Tick)>,
     /// Deadlines are not checked before this time, because a confirmation is pending.
-    rests_until: Tick,
+    paused_until: Tick,
 }
 
 impl Reachability {
-    pub(super) fn rests_until(&self) -> Tick {
-        self.rests_until
+    pub(super) fn paused_until(&self) -> Tick {
+        self.paused_until
     }
 
     /// Whether to request a confirmation from the replicas. After a failed one, allows one request per `ANSWER_COUNTS_MS`.
-    pub(super) fn may_ask(&mut self, now: Tick) -> bool {
+    pub(super) fn may_request_confirmation(&mut self, now: Tick) -> bool {
         match &mut self.answer {
             Some((false, at)) => {
                 let is_over = at.plus_ms(ANSWER_COUNTS_MS) <= now;
@@ -46,7 +46,7 @@ impl Reachability {
     /// A write was committed, so the in-sync replicas know of no other leader.
     pub(super) fn on_confirmed(&mut self, now: Tick) {
         self.answer = Some((true, now));
-        self.rests_until = Tick(0);
+        self.paused_until = Tick(0);
     }
 
     /// A write was not committed, so no client got a valid response.
@@ -72,7 +72,7 @@ impl Reachability {
             (Some(sole), _) => self.since = self.since.max(sole),
             (None, Some((true, at))) if at.plus_ms(ANSWER_COUNTS_MS) > now => {}
             (None, _) => {
-                self.rests_until = now.plus_ms(PROBE_INTERVAL_MS);
+                self.paused_until = now.plus_ms(PROBE_INTERVAL_MS);
                 return None;
             }
         }
@@ -86,7 +86,7 @@ mod tests {
 
     #[derive(Debug)]
     enum Step {
-        /// The expected result of `may_ask`.
+        /// The expected result of `may_request_confirmation`.
         Asks(bool),
         Confirmed,
         Unconfirmed,
@@ -96,7 +96,7 @@ mod tests {
     use Step::*;
 
     #[test]
-    fn a_deadline_counts_from_when_everybody_is_heard() {
+    fn a_deadline_counts_from_when_the_coordinator_is_reachable() {
         let table: [(&str, &[(u64, Step)]); 6] = [
             (
                 "with a lease all the time",
@@ -150,7 +150,11 @@ mod tests {
             for (now, step) in steps {
                 let at = Tick(*now);
                 match step {
-                    Asks(expected) => assert_eq!(hearing.may_ask(at), *expected, "{case} at {now}"),
+                    Asks(expected) => assert_eq!(
+                        hearing.may_request_confirmation(at),
+                        *expected,
+                        "{case} at {now}"
+                    ),
                     Confirmed => hearing.on_confirmed(at),
                     Unconfirmed => hearing.on_unconfirmed(at),
                     Due(due, sole_since, expected) => {
@@ -158,7 +162,7 @@ mod tests {
                         assert_eq!(heard, expected.map(Tick), "{case} at {now}");
                         let rests = expected.is_none().then(|| at.plus_ms(PROBE_INTERVAL_MS));
                         let rests = rests.unwrap_or(Tick(0));
-                        assert!(hearing.rests_until() == rests, "{case} at {now}");
+                        assert!(hearing.paused_until() == rests, "{case} at {now}");
                     }
                 }
             }

@@ -100,7 +100,7 @@ struct State<M: ShardMachine> {
     held: VecDeque<AwaitingCommit<M>>,
     waiting: HashMap<ReplyToken, oneshot::Sender<M::Reply>>,
     next_token: u64,
-    hearing: Reachability,
+    reachability: Reachability,
     unloaded: bool,
 }
 
@@ -133,7 +133,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
                 held: VecDeque::new(),
                 waiting: HashMap::new(),
                 next_token: 0,
-                hearing: Reachability::default(),
+                reachability: Reachability::default(),
                 unloaded: false,
             }),
             options,
@@ -228,7 +228,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         let now = self.now();
         let (head, deadline) = state.next_events();
         let decision = M::decide(&state.hard, &mut state.soft, command, now);
-        self.carry_out(state, decision, now);
+        self.execute_decision(state, decision, now);
         // The task sleeps until the previous deadline, so wake it only for an earlier event.
         let (head_now, deadline_now) = state.next_events();
         let sooner = deadline_now.is_some_and(|at| deadline.is_none_or(|before| at < before));
@@ -238,7 +238,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
     }
 
     /// Executes a decision, and any decisions that follow from it.
-    fn carry_out(&self, state: &mut State<M>, decision: DecisionOf<M>, now: Now) {
+    fn execute_decision(&self, state: &mut State<M>, decision: DecisionOf<M>, now: Now) {
         let mut work = VecDeque::from([decision]);
         while let Some(decision) = work.pop_front() {
             let mut appended = self.append(state, &decision, now);
@@ -274,7 +274,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
 
     /// Appends a no-op record, whose commit confirms that this node is still the coordinator.
     fn ask_replicas(&self, state: &mut State<M>, now: Now) -> Result<(), ErrorCode> {
-        if !state.hearing.may_ask(now.tick) {
+        if !state.reachability.may_request_confirmation(now.tick) {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
         let question = Decision {
@@ -282,7 +282,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
             ..DecisionOf::<M>::default()
         };
         let asked = self.append(state, &question, now);
-        let commit = asked.inspect_err(|_| state.hearing.on_unconfirmed(now.tick))?;
+        let commit = asked.inspect_err(|_| state.reachability.on_unconfirmed(now.tick))?;
         state.held.push_back(AwaitingCommit {
             commit: commit.unwrap_or(Commit::Done),
             until: now.tick.plus_ms(CONFIRMED_WITHIN_MS),
@@ -433,7 +433,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
                     watched = state.watch_head();
                 }
                 let deadline = M::next_deadline(&state.soft);
-                let rests_until = state.hearing.rests_until();
+                let rests_until = state.reachability.paused_until();
                 let deadline = deadline.map(|due| due.max(rests_until));
                 deadline.filter(|_| !state.unloaded)
             };
@@ -442,7 +442,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
                     watched = None;
                     self.head_ended(outcome);
                 }
-                () = self.sleep_until(deadline) => self.fire_in_its_place().await,
+                () = self.sleep_until(deadline) => self.fire_due_timers().await,
                 () = self.changed.notified() => {}
             }
         }
@@ -515,12 +515,12 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         let now = self.now();
         // Continue even if there is no follow-up work, because later appends may have committed together with this one.
         let decision = state.release_head(outcome, now).unwrap_or_default();
-        self.carry_out(&mut state, decision, now);
+        self.execute_decision(&mut state, decision, now);
     }
 
     /// Fires the due timers. If an expiry scan is due, uses `long_work`, because each scan can be large and shards that were loaded together scan at
     /// the same time.
-    async fn fire_in_its_place(self: &Arc<Self>) {
+    async fn fire_due_timers(self: &Arc<Self>) {
         let expiry = self.look(|_, soft| M::next_expiry(soft));
         if expiry.is_none_or(|due| due > self.now().tick) {
             return self.fire();
@@ -532,7 +532,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
     fn fire(&self) {
         let mut state = long_work::lock(&self.state);
         let now = self.now();
-        if now.tick < state.hearing.rests_until() {
+        if now.tick < state.reachability.paused_until() {
             return;
         }
         let sole_for = self.log.sole_for();
@@ -540,7 +540,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         while !state.unloaded
             && let Some(due) = M::next_deadline(&state.soft).filter(|due| *due <= now.tick)
         {
-            let decision = match state.hearing.on_due(due, now.tick, sole_since) {
+            let decision = match state.reachability.on_due(due, now.tick, sole_since) {
                 Some(heard_since) => {
                     let State { hard, soft, .. } = &mut *state;
                     M::on_deadline(hard, soft, now, heard_since)
@@ -551,8 +551,8 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
                     DecisionOf::<M>::default()
                 }
             };
-            self.carry_out(&mut state, decision, now);
-            if now.tick < state.hearing.rests_until() {
+            self.execute_decision(&mut state, decision, now);
+            if now.tick < state.reachability.paused_until() {
                 return;
             }
         }
@@ -613,8 +613,8 @@ impl<M: ShardMachine> State<M> {
     /// Handles the outcome of the first queued append: sends its replies, and resumes its follow-up work.
     fn release_head(&mut self, outcome: Outcome, now: Now) -> Option<DecisionOf<M>> {
         match outcome {
-            Outcome::Committed => self.hearing.on_confirmed(now.tick),
-            Outcome::NotCommitted(_) => self.hearing.on_unconfirmed(now.tick),
+            Outcome::Committed => self.reachability.on_confirmed(now.tick),
+            Outcome::NotCommitted(_) => self.reachability.on_unconfirmed(now.tick),
             Outcome::NotAppended(_) => {}
         }
         let pending = self.answer_head(outcome)?;

@@ -37,8 +37,11 @@ pub struct LedPartition {
 }
 
 impl LedPartition {
-    pub fn new(partition: Arc<Partition>, reign: LeaderEpoch) -> Self {
-        Self { partition, reign }
+    pub fn new(partition: Arc<Partition>, term_epoch: LeaderEpoch) -> Self {
+        Self {
+            partition,
+            reign: term_epoch,
+        }
     }
 }
 
@@ -178,20 +181,20 @@ impl<M: ShardMachine> LedShards<M> {
         *self.partition_count.write() = i32::try_from(topic.partition_count()).unwrap_or(i32::MAX);
         let mut begins = false;
         for (index, state) in topic.partitions() {
-            let reign = state.reign();
+            let term_epoch = state.reign();
             let mut leads = state.leader == self.me;
             let before = {
                 let mut slots = self.slots.write();
                 leads &= !self.retired.load(Ordering::Relaxed);
                 match slots.get(&index) {
-                    Some(slot) if leads && slot.reign == reign => continue,
+                    Some(slot) if leads && slot.reign == term_epoch => continue,
                     None if !leads => continue,
                     _ => {}
                 }
                 let before = slots.remove(&index);
                 if leads {
                     let loading = Slot {
-                        reign,
+                        reign: term_epoch,
                         state: State::Loading(Vec::new()),
                     };
                     slots.insert(index, loading);
@@ -203,7 +206,7 @@ impl<M: ShardMachine> LedShards<M> {
             }
             if leads {
                 let this = Arc::clone(self);
-                self.run_blocking(&self.loads, move || this.load(index, reign));
+                self.run_blocking(&self.loads, move || this.load(index, term_epoch));
                 begins = true;
             }
         }
@@ -224,32 +227,32 @@ impl<M: ShardMachine> LedShards<M> {
     }
 
     /// Rebuilds a partition's state, and activates it unless the leadership term has ended meanwhile.
-    fn load(self: Arc<Self>, index: PartitionId, reign: LeaderEpoch) {
+    fn load(self: Arc<Self>, index: PartitionId, term_epoch: LeaderEpoch) {
         let partition = match self.partitions.by_name(M::TOPIC, index) {
             Ok(partition) => partition,
-            Err(code) => return self.fail(index, reign, &LoadError::Read(code.to_string())),
+            Err(code) => return self.fail(index, term_epoch, &LoadError::Read(code.to_string())),
         };
         let had_damage = partition.damage_report().is_some();
         let state = match read_state::<M>(&partition) {
             Ok(state) => state,
             Err(_) if had_damage || partition.collect_damage() => {
-                return self.load_after_repair(partition, reign);
+                return self.load_after_repair(partition, term_epoch);
             }
-            Err(error) => return self.fail(index, reign, &error),
+            Err(error) => return self.fail(index, term_epoch, &error),
         };
         // Start the shard without the `slots` lock. Every request needs that lock, and the work grows with the size of the state.
-        let Some(mut queued) = self.take_queued(index, reign, None) else {
+        let Some(mut queued) = self.take_queued(index, term_epoch, None) else {
             return;
         };
-        let log = LedPartition::new(partition, reign);
+        let log = LedPartition::new(partition, term_epoch);
         let config = self.config.load();
-        let (options, soft) = (M::options(&config), M::begin(&config, reign));
+        let (options, soft) = (M::options(&config), M::begin(&config, term_epoch));
         let shard = RunningShard::start(log, options, state, soft);
         loop {
             queued
                 .into_iter()
                 .for_each(|command| shard.command(command));
-            queued = match self.take_queued(index, reign, Some(&shard)) {
+            queued = match self.take_queued(index, term_epoch, Some(&shard)) {
                 Some(more) if more.is_empty() => return,
                 Some(more) => more,
                 None => return shard.unload(),
@@ -258,7 +261,7 @@ impl<M: ShardMachine> LedShards<M> {
     }
 
     /// Clients get COORDINATOR_LOAD_IN_PROGRESS until the partition is repaired, or another broker leads it.
-    fn load_after_repair(self: Arc<Self>, partition: Arc<Partition>, reign: LeaderEpoch) {
+    fn load_after_repair(self: Arc<Self>, partition: Arc<Partition>, term_epoch: LeaderEpoch) {
         const POLL_INTERVAL: Duration = Duration::from_millis(50);
         self.runtime.clone().spawn(async move {
             let index = partition.index;
@@ -266,11 +269,11 @@ impl<M: ShardMachine> LedShards<M> {
                 .slots
                 .read()
                 .get(&index)
-                .is_some_and(|slot| slot.reign == reign)
+                .is_some_and(|slot| slot.reign == term_epoch)
             {
                 if partition.damage_report().is_none() {
                     let this = Arc::clone(&self);
-                    return self.run_blocking(&self.loads, move || this.load(index, reign));
+                    return self.run_blocking(&self.loads, move || this.load(index, term_epoch));
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -281,11 +284,13 @@ impl<M: ShardMachine> LedShards<M> {
     fn take_queued(
         &self,
         index: PartitionId,
-        reign: LeaderEpoch,
+        term_epoch: LeaderEpoch,
         ready: Option<&Arc<Shard<M>>>,
     ) -> Option<Vec<M::Command>> {
         let mut slots = self.slots.write();
-        let slot = slots.get_mut(&index).filter(|slot| slot.reign == reign)?;
+        let slot = slots
+            .get_mut(&index)
+            .filter(|slot| slot.reign == term_epoch)?;
         let State::Loading(queued) = &mut slot.state else {
             return None;
         };
@@ -300,9 +305,12 @@ impl<M: ShardMachine> LedShards<M> {
         Some(queued)
     }
 
-    fn fail(&self, index: PartitionId, reign: LeaderEpoch, error: &LoadError) {
+    fn fail(&self, index: PartitionId, term_epoch: LeaderEpoch, error: &LoadError) {
         let mut slots = self.slots.write();
-        if let Some(slot) = slots.get_mut(&index).filter(|slot| slot.reign == reign) {
+        if let Some(slot) = slots
+            .get_mut(&index)
+            .filter(|slot| slot.reign == term_epoch)
+        {
             dohle_base::error!(
                 topic = M::TOPIC,
                 partition = %index.0,

@@ -47,7 +47,7 @@ enum DeadLetterError {
     #[error("cannot create dead letter queue {0}: {1}")]
     CreateFailed(String, ApiError),
     #[error("cannot connect to the other brokers: {0}")]
-    NoWay(String),
+    PermanentFailure(String),
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error("cannot read the original records: {0}")]
@@ -58,10 +58,10 @@ enum DeadLetterError {
 
 impl DeadLetterError {
     /// Whether a retry can succeed without operator action.
-    fn is_passing(&self) -> bool {
+    fn is_retriable(&self) -> bool {
         match self {
             Self::Internal(_) | Self::Prefix(..) | Self::Missing(_) | Self::NoQueue(_) => false,
-            Self::NoWay(_) => false,
+            Self::PermanentFailure(_) => false,
             Self::CreateFailed(_, refusal) => refusal.error.is_retriable(),
             // A login can fail temporarily, because a broker that has just restarted has a new process key.
             Self::Client(ClientError::Connection { .. } | ClientError::Login { .. }) => true,
@@ -182,8 +182,12 @@ impl LedShare {
         let group = &*self.key.group;
         match written.await.unwrap_or(Err(DeadLetterError::TooLong)) {
             Ok(()) => {}
-            Err(error) if error.is_passing() => {
-                if let Some(unlogged) = context.shares.unburied.admit(std::time::Instant::now()) {
+            Err(error) if error.is_retriable() => {
+                if let Some(unlogged) = context
+                    .shares
+                    .dead_letter_log_limit
+                    .admit(std::time::Instant::now())
+                {
                     dohle_base::warn!(group, partition = %self.partition, %error, unlogged, "cannot write undeliverable records to the share \
                      group's dead letter queue; retrying");
                 }
@@ -196,7 +200,7 @@ impl LedShare {
                 dohle_base::warn!(group, partition = %self.partition, %error, "archiving undeliverable records without writing them to the \
                  share group's dead letter queue");
                 for (first, last, _) in dead {
-                    self.buried(context, (first, last), DeadLetterOutcome::Lost);
+                    self.on_dead_letters_written(context, (first, last), DeadLetterOutcome::Lost);
                 }
             }
         }
@@ -215,9 +219,14 @@ impl LedShare {
         count.ok().flatten().unwrap_or(0)
     }
 
-    fn buried(&self, context: &ShareContext, (first, last): (i64, i64), how: DeadLetterOutcome) {
+    fn on_dead_letters_written(
+        &self,
+        context: &ShareContext,
+        (first, last): (i64, i64),
+        outcome: DeadLetterOutcome,
+    ) {
         let count = self.archive(first, last);
-        *context.shares.letters.lock().entry(how).or_default() += count;
+        *context.shares.letters.lock().entry(outcome).or_default() += count;
     }
 
     async fn write_letters(
@@ -228,7 +237,9 @@ impl LedShare {
     ) -> Result<(), DeadLetterError> {
         let name = queue(context, &options.config.errors_deadletterqueue_topic_name).await?;
         let image = context.cluster.metadata();
-        let partitions = image.topic(&name).map_or(1, |one| one.partition_count());
+        let partitions = image
+            .topic(&name)
+            .map_or(1, |topic| topic.partition_count());
         let own = image.configs(ConfigResourceType::Topic, &name);
         let max_bytes = topic::resolve(&context.cluster.config(), own).max_message_bytes;
         let client = carrier(context)?;
@@ -288,23 +299,23 @@ impl LedShare {
         let (mut parts, mut lost) = (Vec::new(), 0);
         parts.extend(Some(letters).filter(|letters| !letters.is_empty()));
         while let Some(part) = parts.pop() {
-            let Some(how) = queue.take(part).await? else {
+            let Some(outcome) = queue.take(part).await? else {
                 let (front, back) = part.split_at(part.len() / 2);
                 parts.extend([back, front]);
                 continue;
             };
-            lost += usize::from(how == DeadLetterOutcome::Lost);
+            lost += usize::from(outcome == DeadLetterOutcome::Lost);
             for row in
                 part.chunk_by(|a, b| a.offset + 1 == b.offset && a.lacks_copy == b.lacks_copy)
             {
                 if let (Some(first), Some(last)) = (row.first(), row.last()) {
-                    let how = match how {
+                    let outcome = match outcome {
                         DeadLetterOutcome::Written if first.lacks_copy => {
                             DeadLetterOutcome::WithoutRecord
                         }
-                        how => how,
+                        outcome => outcome,
                     };
-                    self.buried(context, (first.offset, last.offset), how);
+                    self.on_dead_letters_written(context, (first.offset, last.offset), outcome);
                 }
             }
         }
@@ -334,7 +345,7 @@ fn carrier(context: &ShareContext) -> Result<Arc<Client>, DeadLetterError> {
         return Ok(Arc::clone(client));
     }
     let client = context.cluster.client();
-    let client = client.map_err(|error| DeadLetterError::NoWay(error.to_string()))?;
+    let client = client.map_err(|error| DeadLetterError::PermanentFailure(error.to_string()))?;
     Ok(Arc::clone(kept.insert(Arc::new(client))))
 }
 
@@ -365,8 +376,8 @@ async fn queue(context: &ShareContext, name: &str) -> Result<String, DeadLetterE
         name: IS_QUEUE.into(),
         value: Some("true".into()),
     });
-    let made = make_topic(&context.replicas, topic).await;
-    made.map_err(|error| DeadLetterError::CreateFailed(name.clone(), error))?;
+    let created = make_topic(&context.replicas, topic).await;
+    created.map_err(|error| DeadLetterError::CreateFailed(name.clone(), error))?;
     Ok(name)
 }
 
@@ -375,7 +386,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_queue_is_waited_for_unless_somebody_has_to_set_it_right() {
+    fn queue_errors_are_retried_unless_they_need_an_operator() {
         let not_made =
             |code| DeadLetterError::CreateFailed("dlq.t".into(), ApiError::new(code, ""));
         let restarted = ClientError::Connection {
@@ -392,7 +403,7 @@ mod tests {
             (DeadLetterError::NoQueue("dlq.t".into()), false),
         ];
         for (error, is_passing) in table {
-            assert_eq!(error.is_passing(), is_passing, "{error}");
+            assert_eq!(error.is_retriable(), is_passing, "{error}");
         }
     }
 }

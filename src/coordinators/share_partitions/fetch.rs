@@ -144,7 +144,10 @@ impl Reader<'_> {
                 Ok(share) => self.take(share, &request, left).await,
             };
             if let Ok(fetched) = &taken {
-                let count = fetched.acquired.iter().map(|one| one.last - one.first + 1);
+                let count = fetched
+                    .acquired
+                    .iter()
+                    .map(|range| range.last - range.first + 1);
                 request.records -= count.sum::<i64>();
                 left = left.saturating_sub(fetched.records.len());
             }
@@ -161,7 +164,7 @@ impl Reader<'_> {
     ) -> Result<Fetched, ErrorCode> {
         let mut record_bytes = share.turn.lock().await;
         for _ in 0..READS {
-            let taken = self.take_some(share, request, left, &mut record_bytes);
+            let taken = self.try_acquire(share, request, left, &mut record_bytes);
             let taken = taken.await?;
             // Wake the share partition's task, which must schedule the expiry of the new locks and store the offsets that were skipped.
             if !matches!(taken, Some(AcquireOutcome::Nothing(_))) {
@@ -184,7 +187,7 @@ impl Reader<'_> {
     }
 
     /// Returns `None` if the state has changed and the caller should retry.
-    async fn take_some(
+    async fn try_acquire(
         &self,
         share: &LedShare,
         request: &Wanted,
@@ -203,7 +206,10 @@ impl Reader<'_> {
             return Ok(Some(AcquireOutcome::Nothing(None)));
         };
         // Read the whole range, because the records to redeliver are interleaved with records that other members hold.
-        let max_bytes = left.min(worth_reading(end - from + request.records, *record_bytes));
+        let max_bytes = left.min(estimate_read_bytes(
+            end - from + request.records,
+            *record_bytes,
+        ));
         let outcome = match self.read(&share.partition, from, max_bytes).await {
             Ok(outcome) => outcome,
             Err(ErrorCode::OffsetOutOfRange) => return self.find_log(share, from).await,
@@ -321,7 +327,7 @@ impl Reader<'_> {
 }
 
 /// Estimates the bytes needed for `records` records. Any excess has to be read again for the next member.
-fn worth_reading(records: i64, record_bytes: Option<usize>) -> usize {
+fn estimate_read_bytes(records: i64, record_bytes: Option<usize>) -> usize {
     let records = usize::try_from(records).unwrap_or(0);
     let likely = record_bytes.map_or(usize::MAX, |bytes| bytes.saturating_mul(records));
     likely.saturating_mul(2).clamp(LEAST_BYTES, PARTITION_BYTES)
@@ -428,7 +434,7 @@ mod tests {
             (i64::MAX, Some(usize::MAX), PARTITION_BYTES),
         ];
         for (records, record_bytes, expected) in table {
-            assert_eq!(worth_reading(records, record_bytes), expected);
+            assert_eq!(estimate_read_bytes(records, record_bytes), expected);
         }
     }
 }

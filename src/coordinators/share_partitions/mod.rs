@@ -58,7 +58,7 @@ pub struct SharePartitions {
     unloaded: LogLimit,
     /// The client that writes dead letters. Dropped when it fails or the brokers change.
     carrier: Mutex<Option<Arc<Client>>>,
-    unburied: LogLimit,
+    dead_letter_log_limit: LogLimit,
 }
 
 impl SharePartitions {
@@ -69,10 +69,10 @@ impl SharePartitions {
             sessions: Mutex::default(),
             led: Mutex::default(),
             tally: Mutex::default(),
-            letters: Mutex::new(DeadLetterOutcome::ALL.map(|buried| (buried, 0)).into()),
+            letters: Mutex::new(DeadLetterOutcome::ALL.map(|outcome| (outcome, 0)).into()),
             unloaded: LogLimit::default(),
             carrier: Mutex::default(),
-            unburied: LogLimit::default(),
+            dead_letter_log_limit: LogLimit::default(),
         })
     }
 
@@ -88,12 +88,16 @@ impl SharePartitions {
         key: &ShareKey,
         partition: &Arc<Partition>,
     ) -> Result<Arc<LedShare>, ErrorCode> {
-        let reign = partition.reign()?;
+        let term_epoch = partition.reign()?;
         let mut led = self.led.lock();
-        if let Some(known) = led.get(key).filter(|known| known.serves(reign)) {
+        if let Some(known) = led.get(key).filter(|known| known.serves(term_epoch)) {
             return Ok(Arc::clone(known));
         }
-        let begun = Arc::new(LedShare::new(key.clone(), Arc::clone(partition), reign));
+        let begun = Arc::new(LedShare::new(
+            key.clone(),
+            Arc::clone(partition),
+            term_epoch,
+        ));
         if let Some(before) = led.insert(key.clone(), Arc::clone(&begun)) {
             before.fence(ErrorCode::NotLeaderOrFollower);
         }

@@ -48,7 +48,7 @@ struct State {
     /// Acknowledgements that wait for the next write.
     write_waiters: Vec<oneshot::Sender<Stored>>,
     /// Dead letters are being written.
-    buries: bool,
+    is_writing_dead_letters: bool,
     waiters: Vec<Arc<FetchWaiter>>,
 }
 
@@ -65,17 +65,17 @@ pub struct LedShare {
 }
 
 impl LedShare {
-    pub(super) fn new(key: ShareKey, partition: Arc<Partition>, reign: LeaderEpoch) -> Self {
+    pub(super) fn new(key: ShareKey, partition: Arc<Partition>, term_epoch: LeaderEpoch) -> Self {
         Self {
             key,
             partition,
-            reign,
+            reign: term_epoch,
             state: Mutex::new(State {
                 phase: Phase::Loading,
                 state_epoch: 0,
                 stored: -1,
                 write_waiters: Vec::new(),
-                buries: false,
+                is_writing_dead_letters: false,
                 waiters: Vec::new(),
             }),
             changed: Notify::new(),
@@ -83,8 +83,8 @@ impl LedShare {
         }
     }
 
-    pub(super) fn serves(&self, reign: LeaderEpoch) -> bool {
-        self.reign == reign && !matches!(self.state.lock().phase, Phase::Over(_))
+    pub(super) fn serves(&self, term_epoch: LeaderEpoch) -> bool {
+        self.reign == term_epoch && !matches!(self.state.lock().phase, Phase::Over(_))
     }
 
     /// Stops serving, and fails waiting requests with `code`.
@@ -141,7 +141,7 @@ impl LedShare {
     pub(super) fn end_if_idle(&self) -> bool {
         let mut state = self.state.lock();
         let is_busy = matches!(&state.phase, Phase::Active(machine) if !machine.is_idle());
-        if is_busy || state.buries {
+        if is_busy || state.is_writing_dead_letters {
             return false;
         }
         state.phase = Phase::Over(ErrorCode::NotLeaderOrFollower);
@@ -244,7 +244,7 @@ impl LedShare {
                     let (share, context) = (Arc::clone(&self), Arc::clone(&context));
                     tokio::spawn(async move {
                         share.write_dead_letters(&context, dead).await;
-                        share.state.lock().buries = false;
+                        share.state.lock().is_writing_dead_letters = false;
                         share.look_again();
                     });
                 }
@@ -270,7 +270,7 @@ impl LedShare {
         let State {
             phase,
             write_waiters: said,
-            buries,
+            is_writing_dead_letters,
             ..
         } = &mut *state;
         let Phase::Active(machine) = phase else {
@@ -280,8 +280,8 @@ impl LedShare {
         shares.tally.lock().add(machine.take_tally());
         let step = match machine.take_write() {
             Some(write) => Step::Store(write, std::mem::take(said)),
-            None if !*buries && machine.to_bury().next().is_some() => {
-                *buries = true;
+            None if !*is_writing_dead_letters && machine.to_bury().next().is_some() => {
+                *is_writing_dead_letters = true;
                 Step::WriteDeadLetters(machine.to_bury().collect())
             }
             None => {

@@ -157,10 +157,10 @@ impl Enter for Server {
         (host, port): &'a (String, u16),
     ) -> Entering<'a> {
         Box::pin(async move {
-            let is_there =
+            let exists =
                 |endpoint: &BrokerEndpoint| endpoint.host == *host && endpoint.port == *port;
             let mut brokers = self.image.brokers();
-            let found = brokers.find(|broker| broker.endpoints.iter().any(is_there));
+            let found = brokers.find(|broker| broker.endpoints.iter().any(exists));
             let found = found.ok_or_else(|| {
                 LoginError::Refused(
                     "no broker of this cluster is registered at this address".to_owned(),

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_is_waited_for_as_long_as_there_is_somebody_to_give_it() {
+    async fn a_response_is_awaited_while_the_broker_is_live() {
         let started = Instant::now();
         let slow = async {
             sleep(Duration::from_secs(20)).await;

@@ -134,7 +134,11 @@ mod tests {
     async fn many_questions_take_few_requests_and_each_gets_its_own_answer() {
         let doubler = Doubler::default();
         let answers = join_all((0..1_200).map(|number| doubler.ask(1, 0, number))).await;
-        assert!(answers.into_iter().eq((0..1_200).map(|one| Some(2 * one))));
+        assert!(
+            answers
+                .into_iter()
+                .eq((0..1_200).map(|entry| Some(2 * entry)))
+        );
         let requests = doubler.requests.lock();
         assert!(requests.len() <= 2 * IDLE, "{requests:?}");
         assert!(requests.iter().all(|size| *size <= MOST_QUESTIONS));
@@ -154,7 +158,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_gives_up_leaves_nobody_waiting() {
+    async fn a_cancelled_caller_does_not_block_other_callers() {
         let doubler = Doubler::default();
         let impatient = timeout(TAKES / 2, doubler.ask(1, 0, 1));
         let (gave_up, answer) = tokio::join!(biased; impatient, doubler.ask(1, 0, 2));

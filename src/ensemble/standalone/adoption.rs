@@ -217,11 +217,11 @@ impl RecoveredNode {
         }
         let epochs = folders
             .iter()
-            .map(|one| (one.name.partition, one.last_epoch));
+            .map(|entry| (entry.name.partition, entry.last_epoch));
         Evidence {
             epochs: epochs.collect(),
-            has_strays: folders.iter().any(|one| one.is_stray),
-            was_compacted: folders.iter().any(|one| one.was_compacted),
+            has_strays: folders.iter().any(|entry| entry.is_stray),
+            was_compacted: folders.iter().any(|entry| entry.was_compacted),
             placements,
         }
     }
@@ -231,7 +231,7 @@ impl RecoveredNode {
         let logs = || {
             self.folders
                 .iter()
-                .filter(|one| !one.is_stray && !one.topic_id.is_zero())
+                .filter(|entry| !entry.is_stray && !entry.topic_id.is_zero())
         };
         let mut report = Vec::new();
         for folders in by_topic(logs()) {
@@ -286,16 +286,19 @@ impl RecoveredNode {
         };
         let image = &self.history.draft.image;
         // A directory that is not in use is either a stray already, or would become one at the next start.
-        let is_in_use = |one: &LogFolder| {
-            let TopicPartition { topic, partition } = &one.name;
-            !one.is_stray
-                && image.topic_id(topic) == Some(one.topic_id)
+        let is_in_use = |folder: &LogFolder| {
+            let TopicPartition { topic, partition } = &folder.name;
+            !folder.is_stray
+                && image.topic_id(topic) == Some(folder.topic_id)
                 && image.partition(topic, *partition).is_some()
         };
-        let topics = by_topic(self.folders.iter().filter(|one| {
-            !is_in_use(one)
-                && selection.topic.iter().all(|name| **name == *one.name.topic)
-                && selection.topic_id.iter().all(|id| *id == one.topic_id)
+        let topics = by_topic(self.folders.iter().filter(|folder| {
+            !is_in_use(folder)
+                && selection
+                    .topic
+                    .iter()
+                    .all(|name| **name == *folder.name.topic)
+                && selection.topic_id.iter().all(|id| *id == folder.topic_id)
         }));
         if selection.new_name.is_some() && topics.len() > 1 {
             return Err(AdoptError::Ambiguous(topics.len()));

@@ -89,7 +89,7 @@ impl History {
         };
         for proposal in proposals
             .iter()
-            .filter(|one| one.zxid > base && one.kind == ProposalKind::Data)
+            .filter(|entry| entry.zxid > base && entry.kind == ProposalKind::Data)
         {
             if !history
                 .draft

@@ -32,7 +32,7 @@ impl RecoveredNode {
     pub fn describe(&self) -> String {
         let findings = self.inspection.findings.iter();
         let mut lines: Vec<String> = findings
-            .map(|one| format!("{} is damaged: {}.", one.path.display(), one.why))
+            .map(|finding| format!("{} is damaged: {}.", finding.path.display(), finding.why))
             .collect();
         let corrected = self.history.corrected.iter();
         lines.extend(
@@ -108,7 +108,11 @@ impl RecoveredNode {
     /// A disk that is not mounted, or that was not restored, looks like an empty directory.
     fn describe_empty_directories(&self) -> Option<String> {
         let paths = self.logs.dirs().iter().map(|dir| dir.path());
-        let empty = paths.filter(|path| self.folders.iter().all(|one| !one.path.starts_with(path)));
+        let empty = paths.filter(|path| {
+            self.folders
+                .iter()
+                .all(|folder| !folder.path.starts_with(path))
+        });
         let empty: Vec<String> = empty.map(|path| path.display().to_string()).collect();
         (!empty.is_empty()).then(|| {
             format!("Log directories without partitions: {}. If a disk is not mounted or not restored yet, correct that first.", empty.join(", "))
@@ -120,8 +124,8 @@ impl RecoveredNode {
         let folders = self
             .folders
             .iter()
-            .filter(|one| !one.is_stray && !one.starts_at_zero);
-        let topics: BTreeSet<&str> = folders.map(|one| &*one.name.topic).collect();
+            .filter(|folder| !folder.is_stray && !folder.starts_at_zero);
+        let topics: BTreeSet<&str> = folders.map(|folder| &*folder.name.topic).collect();
         match topics.is_empty() {
             true => "none".to_owned(),
             false => Vec::from_iter(topics).join(", "),

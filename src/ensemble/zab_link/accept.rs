@@ -174,7 +174,7 @@ async fn welcome<E: From<LinkEvent> + Send + 'static>(
             return Err(refuse(shared.own_id(), refusal, &mut stream).await);
         }
         match handshake(shared, &mut stream, shown, &mut node).await {
-            Ok(welcomed) => Ok(welcomed.map(|(claim, theirs)| (claim, theirs, stream))),
+            Ok(welcomed) => Ok(welcomed.map(|(claim, peer)| (claim, peer, stream))),
             Err(Failure::Refused(refusal)) => {
                 Err(refuse(shared.own_id(), refusal, &mut stream).await)
             }
@@ -208,17 +208,15 @@ async fn handshake<E: From<LinkEvent> + Send + 'static>(
         Err(Closed::ByOther) if shown.is_some() => return Ok(None),
         read => read?,
     };
-    let theirs = Acceptor::peek(&frame, &shared.terms(NodeId::NONE))?;
-    let other = theirs.hello.node;
+    let peer = Acceptor::peek(&frame, &shared.terms(NodeId::NONE))?;
+    let other = peer.hello.node;
     *node = Some(other);
     if let Some((shown, from)) = shown {
-        shared
-            .check_certificate(&shown, &theirs.hello, from)
-            .await?;
+        shared.check_certificate(&shown, &peer.hello, from).await?;
     }
-    let asks = theirs.to == NodeId::NONE;
+    let asks = peer.to == NodeId::NONE;
     if !asks {
-        shared.links.admit(&theirs)?;
+        shared.links.admit(&peer)?;
     }
     let (acceptor, answer) = Acceptor::new(&frame, &shared.terms(other));
     write_short(stream, &answer).await?;
@@ -233,11 +231,11 @@ async fn handshake<E: From<LinkEvent> + Send + 'static>(
     }
     match (pairs::decides(shared.own_id(), other), link) {
         (true, None) => {
-            let claim = shared.links.decide(&theirs)?;
+            let claim = shared.links.decide(&peer)?;
             write_short(stream, &welcome_frame(claim.outbound.link())).await?;
-            Ok(Some((claim, theirs)))
+            Ok(Some((claim, peer)))
         }
-        (false, Some(link)) => Ok(Some((shared.links.obey(link, &theirs)?, theirs))),
+        (false, Some(link)) => Ok(Some((shared.links.obey(link, &peer)?, peer))),
         _ => Err(Refusal::Malformed("the wrong side assigned the connection number").into()),
     }
 }
@@ -247,20 +245,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_is_told_once_a_minute() {
+    fn a_rejection_reason_is_logged_once_a_minute() {
         let (mut told, started) = (LoggedRejections::default(), Instant::now());
         let mut is_new = |from: &str, reason: &str, after: u64| {
             let now = started + Duration::from_secs(after);
             told.is_new(from.parse().unwrap(), reason.to_owned(), now)
         };
-        let (one, other) = ("10.0.0.1", "10.0.0.2");
-        assert!(is_new(one, "a", 0) && is_new(one, "b", 1) && is_new(other, "a", 2));
-        assert!(!is_new(one, "a", 59) && is_new(one, "a", 60) && !is_new(one, "b", 60));
-        let told = (0..2000).filter(|at| is_new(one, &at.to_string(), 61));
+        let (first, other) = ("10.0.0.1", "10.0.0.2");
+        assert!(is_new(first, "a", 0) && is_new(first, "b", 1) && is_new(other, "a", 2));
+        assert!(!is_new(first, "a", 59) && is_new(first, "a", 60) && !is_new(first, "b", 60));
+        let told = (0..2000).filter(|at| is_new(first, &at.to_string(), 61));
         assert!(
             told.count() < MAX_LOGGED_REJECTIONS,
             "what is kept has an end"
         );
-        assert!(is_new(one, "a", 200));
+        assert!(is_new(first, "a", 200));
     }
 }

@@ -239,19 +239,19 @@ async fn attempt<E: From<LinkEvent> + Send + 'static>(
         introduced = introduced => introduced?,
         () = shared.links.wait(node, true) => return Ok(None),
     };
-    let (theirs, proven, mut stream) = introduced;
-    if let Err(refusal) = shared.links.admit(&theirs) {
+    let (peer, proven, mut stream) = introduced;
+    if let Err(refusal) = shared.links.admit(&peer) {
         return Err(refuse(shared.own_id(), refusal, &mut stream).await);
     }
     if decides {
-        let claim = match shared.links.decide(&theirs) {
+        let claim = match shared.links.decide(&peer) {
             Ok(claim) => claim,
             Err(refusal) => return Err(refuse(shared.own_id(), refusal, &mut stream).await),
         };
         // Do not cancel from here on: the peer may already consider the connection established.
         let frame = proven.frame(claim.outbound.link());
         in_time(async { Ok(write_short(&mut stream, &frame).await?) }).await?;
-        return Ok(Some((claim, theirs, stream)));
+        return Ok(Some((claim, peer, stream)));
     }
     let welcome = in_time(async {
         write_short(&mut stream, &proven.frame(LinkId::default())).await?;
@@ -261,7 +261,7 @@ async fn attempt<E: From<LinkEvent> + Send + 'static>(
         link = welcome => link?,
         () = shared.links.wait(node, true) => return Ok(None),
     };
-    Ok(Some((shared.links.obey(link, &theirs)?, theirs, stream)))
+    Ok(Some((shared.links.obey(link, &peer)?, peer, stream)))
 }
 
 pub(super) async fn in_time<T>(

@@ -78,13 +78,13 @@ mod tests {
         let mut frames = BytesMut::new();
         let message = Message::Commit(Zxid::new(1, 2));
         put_message(&message, &mut frames, 1000).unwrap();
-        let one = frames.len();
+        let frame_len = frames.len();
         let len = check_len(frames[..LENGTH_LEN].try_into().unwrap(), 1000).unwrap();
-        assert_eq!(len + LENGTH_LEN, one);
+        assert_eq!(len + LENGTH_LEN, frame_len);
         let refused = put_message(&message, &mut frames, len - 1);
         let limit = len - 1;
         assert_eq!(refused, Err(FrameError::TooLong { len, limit }));
-        assert_eq!(frames.len(), one);
+        assert_eq!(frames.len(), frame_len);
         let mut body = frames.split_off(LENGTH_LEN).freeze();
         assert_eq!(codec::decode(&mut body).unwrap(), message);
     }

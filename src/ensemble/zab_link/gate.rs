@@ -149,7 +149,7 @@ impl Gate {
     }
 
     fn right(&self, user: Option<&str>, from: IpAddr, image: &MetadataImage) -> Right {
-        let asked = (ResourceType::Cluster, CLUSTER);
+        let requested = (ResourceType::Cluster, CLUSTER);
         let may = |authorizer: &Authorizer, principal: &Principal| {
             let host = from.to_canonical();
             let requester = Requester { principal, host };
@@ -157,7 +157,7 @@ impl Gate {
                 image.security().acls(),
                 requester,
                 Operation::ClusterAction,
-                asked,
+                requested,
             )
         };
         let user = user.map(Principal::user);
@@ -252,7 +252,7 @@ mod tests {
 
     /// Whether a peer with this certificate is admitted as node 9.
     fn lets_in(set: &[&str], image: &MetadataImage, (subject, host): (&str, &str)) -> bool {
-        let set: Vec<String> = set.iter().map(|one| (*one).to_owned()).collect();
+        let set: Vec<String> = set.iter().map(|option| (*option).to_owned()).collect();
         let gate = Gate::of(&config::load(None, &set).unwrap()).unwrap();
         let hello = Hello {
             version: PROTOCOL_VERSION,

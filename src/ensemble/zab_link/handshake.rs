@@ -210,21 +210,21 @@ impl Dialer {
 
     /// Verifies that the peer is authentic, and is the node that was dialed.
     pub fn on_answer(mut self, frame: &[u8]) -> Result<Introduced<Proven>, Refusal> {
-        let (theirs, said, proof) = read_opening(ANSWER, frame, &self.terms)?;
+        let (peer, signed_bytes, proof) = read_opening(ANSWER, frame, &self.terms)?;
         let wanted = self.terms.own.to;
-        if ![NodeId::NONE, theirs.hello.node].contains(&wanted) {
+        if ![NodeId::NONE, peer.hello.node].contains(&wanted) {
             return Err(Refusal::WrongNode {
                 wanted,
-                found: theirs.hello.node,
+                found: peer.hello.node,
             });
         }
-        self.transcript.extend_from_slice(said);
+        self.transcript.extend_from_slice(signed_bytes);
         verify(&self.terms.secret, "acceptor", &self.transcript, proof)?;
-        admit(&theirs, &self.terms)?;
+        admit(&peer, &self.terms)?;
         self.transcript.extend_from_slice(proof);
         let proof = prove(&self.terms.secret, "dialer", &self.transcript);
         Ok(Introduced {
-            theirs,
+            theirs: peer,
             next: Proven { proof },
         })
     }
@@ -258,14 +258,14 @@ pub struct Acceptor {
 impl Acceptor {
     /// Parses the identity that the dialer claims. It is not authenticated yet.
     pub fn peek(frame: &[u8], terms: &Terms) -> Result<Opening, Refusal> {
-        let (theirs, ..) = read_opening(OPENING, frame, terms)?;
-        if ![NodeId::NONE, terms.own.hello.node].contains(&theirs.to) {
+        let (peer, ..) = read_opening(OPENING, frame, terms)?;
+        if ![NodeId::NONE, terms.own.hello.node].contains(&peer.to) {
             return Err(Refusal::WrongNode {
-                wanted: theirs.to,
+                wanted: peer.to,
                 found: terms.own.hello.node,
             });
         }
-        Ok(theirs)
+        Ok(peer)
     }
 
     /// Takes the frame that `peek` has checked, and returns the ANSWER frame.
@@ -276,11 +276,11 @@ impl Acceptor {
         let proof = prove(&terms.secret, "acceptor", &transcript);
         transcript.extend_from_slice(&proof);
         answer.extend_from_slice(&proof);
-        let theirs = read_opening(OPENING, frame, terms).ok();
+        let peer = read_opening(OPENING, frame, terms).ok();
         let acceptor = Self {
             secret: terms.secret.clone(),
             transcript,
-            refusal: theirs.and_then(|(theirs, ..)| admit(&theirs, terms).err()),
+            refusal: peer.and_then(|(peer, ..)| admit(&peer, terms).err()),
         };
         (acceptor, answer)
     }
@@ -391,7 +391,7 @@ fn read_opening<'a>(
     let cluster_id = take(&mut rest, usize::from(cluster_id_len))?;
     let cluster_id = std::str::from_utf8(cluster_id)
         .map_err(|_| Refusal::Malformed("the cluster id is not valid UTF-8"))?;
-    let theirs = Opening {
+    let peer = Opening {
         hello: Hello {
             version,
             cluster_id: (!cluster_id.is_empty()).then(|| cluster_id.to_owned()),
@@ -406,24 +406,24 @@ fn read_opening<'a>(
         ended,
         nonce,
     };
-    judge(&theirs, flags & HAS_SECRET != 0, terms)?;
-    let (said, proof) = frame
+    judge(&peer, flags & HAS_SECRET != 0, terms)?;
+    let (signed_bytes, proof) = frame
         .split_at_checked(frame.len() - rest.len())
         .unwrap_or_default();
-    Ok((theirs, said, proof))
+    Ok((peer, signed_bytes, proof))
 }
 
-fn admit(theirs: &Opening, terms: &Terms) -> Result<(), admission::Refusal> {
+fn admit(peer: &Opening, terms: &Terms) -> Result<(), admission::Refusal> {
     let own = &terms.own.hello;
     let cluster_id = own.cluster_id.as_deref();
-    admission::admit(&theirs.hello, own.node, cluster_id, &terms.voters)?;
-    admission::is_of_same_founding(&theirs.hello, own)
+    admission::admit(&peer.hello, own.node, cluster_id, &terms.voters)?;
+    admission::is_of_same_founding(&peer.hello, own)
 }
 
 /// Runs the checks that need no authentication. A cluster id mismatch is reported only after the peer is authenticated, because a starting node acts
 /// on that report.
-fn judge(theirs: &Opening, secret: bool, terms: &Terms) -> Result<(), Refusal> {
-    match admit(theirs, terms) {
+fn judge(peer: &Opening, secret: bool, terms: &Terms) -> Result<(), Refusal> {
+    match admit(peer, terms) {
         Ok(()) | Err(admission::Refusal::Cluster { .. }) => {}
         Err(refusal) => return Err(refusal.into()),
     }
@@ -488,8 +488,8 @@ fn verify(
     let Some(Secret(key)) = secret else {
         return Ok(());
     };
-    let said = [side.as_bytes(), transcript].concat();
-    hmac::verify(key, &said, proof).map_err(|_| Refusal::Secret)
+    let signed_bytes = [side.as_bytes(), transcript].concat();
+    hmac::verify(key, &signed_bytes, proof).map_err(|_| Refusal::Secret)
 }
 
 #[cfg(test)]

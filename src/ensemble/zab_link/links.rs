@@ -49,13 +49,13 @@ pub(super) struct Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        self.take_down();
+        self.mark_down();
     }
 }
 
 impl Claim {
     /// Marks the connection as down, so that dialing resumes.
-    pub(super) fn take_down(&self) {
+    pub(super) fn mark_down(&self) {
         let (node, link) = (self.outbound.node(), self.outbound.link());
         let mut slots = self.links.slots.lock();
         let slot = slots.entry(node).or_default();
@@ -73,9 +73,9 @@ impl Claim {
 
 impl Slot {
     /// Rejects a process whose connection was replaced. If it reconnects, two processes are running with the same node id.
-    fn refuse_replaced(&self, theirs: &Opening) -> Result<(), Refusal> {
-        if self.replaced == Some(theirs.hello.incarnation) {
-            return Err(Refusal::Twice(theirs.hello.node));
+    fn refuse_replaced(&self, peer: &Opening) -> Result<(), Refusal> {
+        if self.replaced == Some(peer.hello.incarnation) {
+            return Err(Refusal::Twice(peer.hello.node));
         }
         Ok(())
     }
@@ -117,39 +117,39 @@ impl Links {
 
     /// Rejects a replaced process during the handshake, while the peer can still receive the reason. After the handshake, the peer expects only ZAB
     /// messages.
-    pub(super) fn admit(&self, theirs: &Opening) -> Result<(), Refusal> {
+    pub(super) fn admit(&self, peer: &Opening) -> Result<(), Refusal> {
         let slots = self.slots.lock();
-        let slot = slots.get(&theirs.hello.node);
-        slot.map_or(Ok(()), |slot| slot.refuse_replaced(theirs))
+        let slot = slots.get(&peer.hello.node);
+        slot.map_or(Ok(()), |slot| slot.refuse_replaced(peer))
     }
 
     /// Called on the node that chooses which connection to keep.
-    pub(super) fn decide(self: &Arc<Self>, theirs: &Opening) -> Result<Claim, Refusal> {
+    pub(super) fn decide(self: &Arc<Self>, peer: &Opening) -> Result<Claim, Refusal> {
         let newcomer = ConnectingPeer {
-            incarnation: theirs.hello.incarnation,
-            ended: theirs.ended,
+            incarnation: peer.hello.incarnation,
+            ended: peer.ended,
         };
         let mut slots = self.slots.lock();
-        let slot = slots.entry(theirs.hello.node).or_default();
-        slot.refuse_replaced(theirs)?;
+        let slot = slots.entry(peer.hello.node).or_default();
+        slot.refuse_replaced(peer)?;
         let standing = slot.up.as_ref().map(|up| up.standing);
         if !pairs::replaces(standing, newcomer) {
             return Err(Refusal::Duplicate);
         }
         let link = LinkId(rand::random_range(1..=u64::MAX));
-        Ok(self.put_up(slot, link, theirs))
+        Ok(self.establish_link(slot, link, peer))
     }
 
     /// Called on the node that accepts its peer's choice.
-    pub(super) fn obey(self: &Arc<Self>, link: LinkId, theirs: &Opening) -> Result<Claim, Refusal> {
+    pub(super) fn obey(self: &Arc<Self>, link: LinkId, peer: &Opening) -> Result<Claim, Refusal> {
         let mut slots = self.slots.lock();
-        let slot = slots.entry(theirs.hello.node).or_default();
-        slot.refuse_replaced(theirs)?;
-        Ok(self.put_up(slot, link, theirs))
+        let slot = slots.entry(peer.hello.node).or_default();
+        slot.refuse_replaced(peer)?;
+        Ok(self.establish_link(slot, link, peer))
     }
 
-    fn put_up(self: &Arc<Self>, slot: &mut Slot, link: LinkId, theirs: &Opening) -> Claim {
-        let hello = &theirs.hello;
+    fn establish_link(self: &Arc<Self>, slot: &mut Slot, link: LinkId, peer: &Opening) -> Claim {
+        let hello = &peer.hello;
         if let Some(before) = slot.up.take() {
             slot.ended = before.standing.link;
             let incarnation = before.standing.incarnation;

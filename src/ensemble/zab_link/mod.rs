@@ -341,11 +341,11 @@ impl<E: From<LinkEvent> + Send + 'static> Shared<E> {
             closed = connection.run(stream) => closed,
             () = self.stopped() => Closed::Stopping,
         };
-        claim.take_down();
+        claim.mark_down();
         self.metrics.zab_link_closed(closed.label());
         dohle_base::info!(node = node.0, reason = %closed, "peer connection closed");
         // The driver may already be gone during shutdown.
-        let by_other = closed.is_by_other();
+        let by_other = closed.is_closed_by_peer();
         let _ = self
             .send_event(LinkEvent::Disconnected { node, by_other })
             .await;

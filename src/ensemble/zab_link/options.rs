@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_listens_where_the_others_look_for_it_unless_told_otherwise() {
+    fn a_voter_listens_on_its_voter_address_by_default() {
         let listens = |set: &[(&str, &str)]| {
             let listener = options(set).unwrap().listener;
             listener.map(|address| address.to_string())
@@ -266,10 +266,10 @@ mod tests {
                 .is_secured()
         );
         let inline = ("ensemble.secret", "swordfish");
-        let told = format!("{:?}", options(&[inline]).unwrap());
+        let description = format!("{:?}", options(&[inline]).unwrap());
         assert!(
-            told.contains("Secret") && !told.contains("swordfish"),
-            "{told}"
+            description.contains("Secret") && !description.contains("swordfish"),
+            "{description}"
         );
         assert!(options(&[inline, ("ensemble.secret.file", file)]).is_err());
         assert!(!options(&[]).unwrap().is_secured());

@@ -41,7 +41,7 @@ pub enum Closed {
 
 impl Closed {
     /// Whether the peer closed the connection, rather than this node or a network failure.
-    pub(super) fn is_by_other(&self) -> bool {
+    pub(super) fn is_closed_by_peer(&self) -> bool {
         match self {
             Closed::ByOther => true,
             Closed::Io(error) => matches!(

@@ -97,19 +97,19 @@ mod tests {
     fn the_account_stands_in_the_line_of_the_connection() {
         const V4: &str = "   1: 0100007F:2390 0100007F:BEEF 01 00000000:00000000 00:00000000 00000000  1000        0 4711 1 0000 20 4 30 10 -1";
         const V6: &str = "   2: 0000000000000000FFFF00000100007F:2390 0000000000000000FFFF00000100007F:BEEF 01 00000000:00000000 00:00000000 00000000 65534 0 1";
-        let (one, other) = (
+        let (first, other) = (
             "127.0.0.1:9104".parse().unwrap(),
             "127.0.0.1:48879".parse().unwrap(),
         );
-        assert_eq!(owner_of(V4, (one, other)), Some(1000));
-        assert_eq!(owner_of(V6, (one, other)), Some(65534));
-        assert_eq!(owner_of(V4, (other, one)), None, "the other end");
+        assert_eq!(owner_of(V4, (first, other)), Some(1000));
+        assert_eq!(owner_of(V6, (first, other)), Some(65534));
+        assert_eq!(owner_of(V4, (other, first)), None, "the other end");
         for bad in [
             "",
             "  sl  local_address rem_address   st",
             "1: x:1 y:2 01 0 0 0 1000",
         ] {
-            assert_eq!(owner_of(bad, (one, other)), None, "{bad}");
+            assert_eq!(owner_of(bad, (first, other)), None, "{bad}");
         }
     }
 

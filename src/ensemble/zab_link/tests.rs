@@ -177,7 +177,7 @@ async fn linked(a: &mut Server, b: &mut Server) -> (Outbound, Outbound) {
 }
 
 #[tokio::test]
-async fn whoever_dials_messages_go_both_ways_in_order() {
+async fn messages_flow_in_order_both_ways_regardless_of_the_dialer() {
     for (from, to) in [(1, 2), (2, 1)] {
         let (mut dialer, mut acceptor) = (Server::start(from).await, Server::start(to).await);
         dialer.dial(&[&acceptor]);
@@ -349,7 +349,7 @@ async fn a_link_of_which_one_side_knows_that_it_is_dead_is_replaced() {
 }
 
 #[tokio::test]
-async fn who_does_not_belong_is_refused_on_both_sides_with_the_reason() {
+async fn a_foreign_node_is_refused_on_both_sides_with_the_reason() {
     let secret = |text: Option<&str>| LinkOptions {
         secret: text.map(|text| Secret::new(text.as_bytes())),
         ..options()
@@ -387,7 +387,7 @@ async fn who_does_not_belong_is_refused_on_both_sides_with_the_reason() {
 }
 
 #[tokio::test]
-async fn who_comes_with_the_disk_of_a_voter_is_refused_while_that_one_has_it() {
+async fn a_node_with_the_disk_id_of_a_connected_voter_is_refused() {
     let mut one = Server::start(1).await;
     let voter = |directory| Voter::at("nine", 1).with_directory(Uuid::from_u128(directory));
     let recorded = Voters::new([(NodeId(9), voter(1))]);
@@ -671,7 +671,7 @@ impl Authority {
 }
 
 #[tokio::test]
-async fn tls_links_who_has_a_certificate_of_the_authority_for_its_host() {
+async fn tls_requires_a_trusted_certificate_for_the_peers_host() {
     let authority = Authority::new();
     let mut one = Server::with(hello(1, 1), authority.options("localhost")).await;
     let mut two = Server::with(hello(2, 1), authority.options("localhost")).await;
@@ -766,7 +766,7 @@ async fn a_user_with_a_certificate_of_the_authority_is_no_server_and_both_sides_
 }
 
 #[tokio::test]
-async fn a_renewed_certificate_is_shown_to_whoever_comes_next() {
+async fn new_connections_use_a_renewed_certificate() {
     let authority = Authority::new();
     let files = authority.files("localhost");
     let write = |from: &TlsFiles| {
@@ -817,7 +817,7 @@ async fn a_renewed_certificate_is_shown_to_whoever_comes_next() {
 }
 
 #[tokio::test]
-async fn who_belongs_here_is_told_who_votes_and_leaves_no_link() {
+async fn a_voter_query_is_answered_without_establishing_a_link() {
     let voters = Voters::new([
         (NodeId(1), Voter::at("elsewhere", 9)),
         (NodeId(2), Voter::at("two", 9093)),
@@ -862,7 +862,7 @@ fn showing(files: &TlsFiles) -> LinkOptions {
 }
 
 #[tokio::test]
-async fn a_voter_is_who_shows_the_same_subject_at_the_voters_address() {
+async fn a_voter_must_present_the_same_subject_at_its_address() {
     let authority = Authority::new();
     let set = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
     let config = dohle_base::config::load(None, &[set.to_owned()]).unwrap();

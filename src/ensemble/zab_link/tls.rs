@@ -123,7 +123,7 @@ impl Tls {
 
     /// The peer's certificate must be valid for `host`.
     pub(super) async fn connect(&self, host: &str, tcp: TcpStream) -> io::Result<Stream> {
-        Ok(stream(self.shake_hands(host, tcp).await?))
+        Ok(stream(self.tls_handshake(host, tcp).await?))
     }
 
     /// Returns the certificate that the peer presents, without sending it any data.
@@ -132,7 +132,7 @@ impl Tls {
         host: &str,
         tcp: TcpStream,
     ) -> io::Result<CertificateDer<'static>> {
-        let mut session = self.shake_hands(host, tcp).await?;
+        let mut session = self.tls_handshake(host, tcp).await?;
         let shown = session.get_ref().1.peer_certificates();
         let shown = shown.and_then(|chain| chain.first()).cloned();
         session.shutdown().await?;
@@ -141,7 +141,7 @@ impl Tls {
         shown.ok_or_else(|| io::Error::other("the peer presented no certificate"))
     }
 
-    async fn shake_hands(&self, host: &str, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    async fn tls_handshake(&self, host: &str, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         self.sides().await.connector.connect(name, tcp).await
     }
@@ -158,7 +158,7 @@ impl LoadedTls {
             let next = Sides::load(&self.files).map_err(|error| error.to_string());
             let next = next.and_then(|next| match &next.doubt {
                 Some(reason) if now.1.doubt.is_none() => Err(reason.clone()),
-                None if is_of_server(&now.1.own) && !is_of_server(&next.own) => {
+                None if is_node_certificate(&now.1.own) && !is_node_certificate(&next.own) => {
                     Err("the certificate is not valid for server authentication, or contains no host name".to_owned())
                 }
                 _ => Ok(next),
@@ -219,7 +219,7 @@ impl Sides {
     }
 }
 
-fn is_of_server(own: &CertificateDer<'_>) -> bool {
+fn is_node_certificate(own: &CertificateDer<'_>) -> bool {
     let own = certificate::parse(own);
     own.is_some_and(|own| certificate::is_for_servers(&own) && !names::hosts(&own).is_empty())
 }

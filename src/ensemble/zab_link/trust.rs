@@ -16,7 +16,7 @@ impl Trust {
     /// Returns `None` if any certificate cannot be parsed.
     pub(super) fn new(authorities: &[CertificateDer<'static>]) -> Option<Self> {
         let mut all = authorities.iter();
-        let are_read = all.all(|one| certificate::parse(one).is_some());
+        let are_read = all.all(|certificate| certificate::parse(certificate).is_some());
         are_read.then(|| Self(Trusted::new(authorities, false)))
     }
 
@@ -29,9 +29,8 @@ impl Trust {
         }
         let host = host?;
         match self.0.check_server(own, above, now) {
-            Ok(()) => {
-                (!is_of(own, host)).then(|| format!("the certificate is not valid for {host}"))
-            }
+            Ok(()) => (!matches_host(own, host))
+                .then(|| format!("the certificate is not valid for {host}")),
             Err(reason) => Some(words(reason)),
         }
     }
@@ -41,7 +40,7 @@ fn seconds(now: UnixTime) -> i64 {
     i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
 }
 
-fn is_of(shown: &CertificateDer<'_>, host: &str) -> bool {
+fn matches_host(shown: &CertificateDer<'_>, host: &str) -> bool {
     certificate::parse(shown).is_some_and(|shown| names::is_of_host(&shown, host))
 }
 
@@ -113,7 +112,7 @@ impl ServerCertVerifier for Trust {
     ) -> Result<ServerCertVerified, Error> {
         let checked = self.0.check_server(shown, above, seconds(now));
         checked.map_err(refusal)?;
-        if is_of(shown, &dialled.to_str()) {
+        if matches_host(shown, &dialled.to_str()) {
             return Ok(ServerCertVerified::assertion());
         }
         let presented = certificate::parse(shown).map(|shown| names::hosts(&shown));

@@ -24,12 +24,12 @@ pub async fn ask(options: &LinkOptions, hello: Hello, address: &Address) -> Resu
     };
     let asked = async {
         let tcp = connect(address, options.silence).await?;
-        let (theirs, proven, mut stream) = introduce(options, terms, address, tcp).await?;
+        let (peer, proven, mut stream) = introduce(options, terms, address, tcp).await?;
         let voters = in_time(async {
             write_short(&mut stream, &proven.frame(LinkId::default())).await?;
             Ok(read_voters(&read_short(&mut stream).await?)?)
         });
-        Ok((theirs.hello.node, voters.await?))
+        Ok((peer.hello.node, voters.await?))
     };
     let (asked, voters) = asked
         .await

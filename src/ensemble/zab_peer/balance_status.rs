@@ -111,7 +111,12 @@ fn shown(image: &MetadataImage, leader: Option<NodeId>, by_file: bool) -> Spread
         paused: !enabled,
         leaderless: leader.is_none(),
         moving: steps::moving(image),
-        copies_to_come: steps.plan.moves.iter().map(|one| one.copies).sum(),
+        copies_to_come: steps
+            .plan
+            .moves
+            .iter()
+            .map(|planned_move| planned_move.copies)
+            .sum(),
         partitions_to_come: steps.plan.moves.len(),
         brokers: brokers.collect(),
     }
@@ -199,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_paused_as_the_leader_has_it_and_goes_on_whatever_the_file_says() {
+    fn the_pause_state_follows_the_leader_instead_of_the_local_file() {
         let mut image = cluster_of(&[(1, None), (2, None)]);
         let paused = |image: &MetadataImage, by_file| shown(image, Some(NodeId(1)), by_file).paused;
         assert!(!paused(&image, true) && paused(&image, false));

@@ -79,7 +79,7 @@ pub(super) struct Driver {
     /// The identities of the connected processes. A command is valid only for the process that sent it.
     pub(super) hellos: BTreeMap<NodeId, Hello>,
     /// Whether the connections have been checked since this node learned its cluster id.
-    pub(super) are_links_judged: bool,
+    pub(super) are_links_checked: bool,
     pub(super) leader: Option<NodeId>,
     pub(super) published: Arc<ArcSwap<MetadataImage>>,
     pub(super) shown: watch::Sender<Shown>,
@@ -139,7 +139,7 @@ pub(super) enum Response {
 }
 
 impl Response {
-    pub(super) fn tell(self) {
+    pub(super) fn send_reply(self) {
         // The caller may have stopped waiting.
         match self {
             Response::Answer(waiter, answer) => drop(waiter.send(answer)),
@@ -231,7 +231,7 @@ impl Driver {
 
     fn next_deadline(&self) -> Tick {
         let deadlines = [
-            self.next_question(),
+            self.next_lease_renewal(),
             self.requests.next_deadline(),
             self.sessions.next_deadline(self.now()),
             self.syncs.waiting.values().map(|(.., by)| *by).min(),
@@ -244,7 +244,7 @@ impl Driver {
     }
 
     /// When to renew the lease. A node without peer connections needs no lease.
-    fn next_question(&self) -> Option<Tick> {
+    fn next_lease_renewal(&self) -> Option<Tick> {
         self.links.as_ref()?;
         let left = self.lease.due().0.saturating_sub(clock_with_sleep().0);
         Some(Tick(self.now().0.saturating_add(left)))
@@ -617,7 +617,9 @@ impl Driver {
     fn show_waiting(&mut self) {
         let waiting = Waiting::of(&self.peer, &self.refusals);
         let (now, patience_ms) = (self.now(), self.session_timeout_ms());
-        let waiting = self.outage.see(waiting, (now, patience_ms), self.leader);
+        let waiting = self
+            .outage
+            .track_outage(waiting, (now, patience_ms), self.leader);
         self.waiting.store(waiting.map(Arc::new));
     }
 }

@@ -22,7 +22,7 @@ pub(super) const QUEUED_HANDOVERS: usize = 256;
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct HandoverRequest {
     #[n(0)]
-    pub reigns: Vec<LeadershipTerm>,
+    pub terms: Vec<LeadershipTerm>,
     /// How long to wait for pending produce requests. `None` cancels the handover.
     #[n(1)]
     pub drain_ms: Option<u32>,

@@ -276,7 +276,7 @@ impl MetadataHandle {
     }
 
     #[cfg(any(test, feature = "test-hooks"))]
-    pub fn lose_for_a_moment(&self, node: NodeId) {
+    pub fn drop_connection(&self, node: NodeId) {
         self.lost.lose(node, monotonic_clock());
         self.lost.find(node);
     }
@@ -492,11 +492,11 @@ fn founding_in(proposals: &[zab::Proposal]) -> Option<u64> {
     const SHORT_BYTES: usize = 128;
     let changes = proposals
         .iter()
-        .filter(|one| one.kind == zab::ProposalKind::Data);
+        .filter(|proposal| proposal.kind == zab::ProposalKind::Data);
     let mut records = changes
         .enumerate()
-        .filter(|(index, one)| *index < FIRST || one.payload.len() <= SHORT_BYTES)
-        .flat_map(|(_, one)| decode_records(&one.payload).unwrap_or_default());
+        .filter(|(index, entry)| *index < FIRST || entry.payload.len() <= SHORT_BYTES)
+        .flat_map(|(_, entry)| decode_records(&entry.payload).unwrap_or_default());
     records.find_map(|record| match record {
         Record::Cluster(cluster) => cluster.founding,
         _ => None,
@@ -574,7 +574,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         links: None,
         outbound: BTreeMap::new(),
         hellos: BTreeMap::new(),
-        are_links_judged: false,
+        are_links_checked: false,
         violations: dohle_host::log_limit::LogLimit::seldom(),
         started: Instant::now(),
         speculative: MetadataImage::default(),
@@ -610,7 +610,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         has_ever_joined: false,
         scratch: Default::default(),
         unsent_responses: Vec::new(),
-        relay: WakeupRelay::start(Response::tell).map_err(ZabPeerError::Thread)?,
+        relay: WakeupRelay::start(Response::send_reply).map_err(ZabPeerError::Thread)?,
         closing: None,
         options,
     };

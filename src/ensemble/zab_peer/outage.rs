@@ -23,7 +23,7 @@ enum Change {
 impl Outage {
     /// `is_led` means that this node is up to date with a leader. After `patience_ms` without a leader, other brokers may have taken over this node's
     /// partitions.
-    fn look(&mut self, is_led: bool, now: Tick, patience_ms: i64) -> Option<Change> {
+    fn detect_change(&mut self, is_led: bool, now: Tick, patience_ms: i64) -> Option<Change> {
         if is_led {
             self.has_joined = true;
             let since = self.since.take().unwrap_or(now);
@@ -39,13 +39,13 @@ impl Outage {
     }
 
     /// Logs changes, and adds the outage's duration and severity to `waiting`.
-    pub(super) fn see(
+    pub(super) fn track_outage(
         &mut self,
         mut waiting: Option<Waiting>,
         (now, patience_ms): (Tick, i64),
         leader: Option<NodeId>,
     ) -> Option<Waiting> {
-        let change = self.look(waiting.is_none(), now, patience_ms);
+        let change = self.detect_change(waiting.is_none(), now, patience_ms);
         if let Some(waiting) = &mut waiting {
             waiting.seconds = self.seconds(now);
             waiting.is_cut_off = self.lasts();
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_outage_is_told_once_when_it_lasts_and_once_when_it_is_over() {
+    fn a_lasting_outage_is_logged_at_its_start_and_end() {
         let mut outage = Outage::default();
         let table = [
             (false, 0, None, "it starts"),
@@ -113,7 +113,11 @@ mod tests {
             (true, 65_000, None, "and all is well"),
         ];
         for (is_led, now, expected, step) in table {
-            assert_eq!(outage.look(is_led, Tick(now), 2_000), expected, "{step}");
+            assert_eq!(
+                outage.detect_change(is_led, Tick(now), 2_000),
+                expected,
+                "{step}"
+            );
             assert_eq!(outage.lasts(), (32_000..64_000).contains(&now), "{step}");
         }
     }

@@ -149,7 +149,7 @@ impl Driver {
         links.dial(servers);
     }
 
-    fn disconnect_reason(&self, theirs: &Hello) -> Option<&'static str> {
+    fn disconnect_reason(&self, peer_hello: &Hello) -> Option<&'static str> {
         let applied = Some(self.committed.cluster_id()).filter(|id| !id.is_empty());
         let own = LocalMembership {
             cluster_id: applied.or(self.options.cluster_id.as_deref()),
@@ -157,13 +157,13 @@ impl Driver {
             leads: self.peer.is_elected(),
             voters: self.peer.voters(),
         };
-        disconnect_reason(theirs, own)
+        disconnect_reason(peer_hello, own)
     }
 
     /// Closes the peer connections that are no longer acceptable. Call it before sending anything. It checks on every call until this node has learned its
     /// cluster id, and once more after that.
     pub(super) fn recheck_connections(&mut self) {
-        if std::mem::replace(&mut self.are_links_judged, self.cluster_known) {
+        if std::mem::replace(&mut self.are_links_checked, self.cluster_known) {
             return;
         }
         let hellos = self.hellos.values();

@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_too_long_or_is_overtaken_by_a_snapshot_hears_so() {
+    fn requests_fail_on_timeout_or_when_a_snapshot_overtakes_them() {
         let mut requests = requests(&["a", "b", "c"]);
         assert_eq!(requests.next_deadline(), Some(Tick(10)));
         assert_eq!(requests.expired(Tick(10)), ["a"]);

@@ -260,7 +260,7 @@ async fn nothing_is_answered_or_seen_before_it_is_on_disk_and_all_that_waited_sh
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_asks_beyond_the_limit_waits_and_what_is_too_long_is_refused() {
+async fn excess_requests_wait_and_oversized_requests_are_refused() {
     let temp = tempfile::tempdir().unwrap();
     let flushes = Arc::new(Flushes::default());
     let mut options = options(temp.path(), Arc::new(WatchedStorage(flushes.clone())));

@@ -75,11 +75,11 @@ impl Waiting {
             }
         };
         let missing = peer.missing().into_iter().map(|(node, missing)| {
-            let said = refusals.get(&node).filter(|_| missing == Missing::Away);
+            let refusal = refusals.get(&node).filter(|_| missing == Missing::Away);
             MissingVoter {
                 node,
                 address: peer.address(node).map(address),
-                why: said.cloned().unwrap_or_else(|| missing.to_string()),
+                why: refusal.cloned().unwrap_or_else(|| missing.to_string()),
             }
         });
         Some(Self {
@@ -148,7 +148,7 @@ mod tests {
     use dohle_zab::{PeerOptions, Recovered, Voters};
 
     #[test]
-    fn it_says_for_whom_and_why() {
+    fn the_message_names_the_missing_voters_and_the_reason() {
         let voters =
             Voters::new([1, 2].map(|node| (NodeId(node), Voter::at("host", 9000 + node as u16))));
         let options = PeerOptions {
@@ -160,8 +160,8 @@ mod tests {
         peer.miss(NodeId(2), None);
         let refusals = BTreeMap::from([(NodeId(2), "it sleeps".to_owned())]);
         let waiting = Waiting::of(&peer, &refusals).unwrap();
-        let told = "; node 2 (host:9002): it sleeps";
-        assert!(waiting.to_string().ends_with(told), "{waiting}");
+        let description = "; node 2 (host:9002): it sleeps";
+        assert!(waiting.to_string().ends_with(description), "{waiting}");
         assert_eq!(waiting.to_json()["missing"][0]["address"], "host:9002");
     }
 }

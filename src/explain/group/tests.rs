@@ -41,7 +41,7 @@ fn causes(facts: &GroupFacts) -> Vec<String> {
 }
 
 #[test]
-fn who_keeps_up_needs_no_explanation() {
+fn a_group_that_keeps_up_has_no_findings() {
     let busy = group(1, vec![partition(0, [100, 200], [105, 205], 0)]);
     assert_eq!(causes(&busy), [""; 0]);
     // The group lags, but is catching up.
@@ -64,7 +64,7 @@ fn a_share_group_lags_as_a_whole() {
 }
 
 #[test]
-fn a_streams_group_without_its_topics_says_which() {
+fn a_streams_group_reports_its_missing_topics() {
     let mut facts = group(1, Vec::new());
     facts.state = NOT_READY.to_owned();
     assert!(causes(&facts)[0].starts_with("g has no tasks: a topic in its topology"));
@@ -77,7 +77,7 @@ fn a_streams_group_without_its_topics_says_which() {
 }
 
 #[test]
-fn who_commits_every_five_seconds_is_well() {
+fn commits_every_five_seconds_cause_no_finding() {
     let mut between = partition(0, [1000, 1000], [1400, 1400], 0);
     between.recent = Some(500);
     // Neither a new transaction nor idle members are a problem.

@@ -61,7 +61,7 @@ impl Assignor {
             Some("RangeAssignor") => "range",
             _ => name,
         };
-        Self::ALL.into_iter().find(|one| one.name() == name)
+        Self::ALL.into_iter().find(|variant| variant.name() == name)
     }
 
     pub fn assign(self, group: &GroupSpec) -> Assignment {

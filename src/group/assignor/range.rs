@@ -38,7 +38,11 @@ pub(super) fn assign(group: &GroupSpec) -> Assignment {
         })
     });
     let mut topics: BTreeMap<TopicId, Ranges> = BTreeMap::new();
-    for topic in group.members.iter().flat_map(|one| one.subscribed.iter()) {
+    for topic in group
+        .members
+        .iter()
+        .flat_map(|other_member| other_member.subscribed.iter())
+    {
         let partitions = group.partition_counts.get(topic).copied().unwrap_or(0);
         let ranges = topics.entry(*topic).or_insert(Ranges {
             partitions,

@@ -36,7 +36,7 @@ pub fn assign(members: &[MemberSpec], partitions: &TopicPartitions) -> Assignmen
         };
         let wanting = members.iter().enumerate();
         let wanting = wanting.filter(|(_, member)| member.subscribed.contains(topic));
-        for (member, places) in share_out(&portion, &wanting.collect::<Vec<_>>()) {
+        for (member, places) in distribute(&portion, &wanting.collect::<Vec<_>>()) {
             if let Some(assigned) = assignment.get_mut(member) {
                 for (topic, partition) in places {
                     assigned.entry(topic).or_default().insert(partition);
@@ -54,7 +54,7 @@ struct Share {
     has: BTreeSet<TopicIdPartition>,
 }
 
-fn share_out(
+fn distribute(
     places: &[TopicIdPartition],
     members: &[(usize, &MemberSpec)],
 ) -> Vec<(usize, BTreeSet<TopicIdPartition>)> {
@@ -71,7 +71,8 @@ fn share_out(
         let count = up_to(at + 1) - up_to(at);
         let mut has = BTreeSet::new();
         let before = spec.assigned.iter();
-        let before = before.flat_map(|(topic, all)| all.iter().map(|one| (*topic, *one)));
+        let before =
+            before.flat_map(|(topic, all)| all.iter().map(|partition| (*topic, *partition)));
         for place in before {
             if let Some(held) = holders.get_mut(&place)
                 && *held < sharing
@@ -124,7 +125,7 @@ mod tests {
         MemberSpec {
             member_id: "m".into(),
             instance_id: None,
-            subscribed: Arc::new(topics.iter().map(|one| topic(*one)).collect()),
+            subscribed: Arc::new(topics.iter().map(|index| topic(*index)).collect()),
             assigned: Arc::new(assigned),
         }
     }
@@ -137,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn everybody_has_something_and_every_partition_somebody() {
+    fn every_member_and_every_partition_is_assigned() {
         for members in 1..9 {
             for count in 1..9 {
                 let partitions = TopicPartitions::from([(topic(1), (0..count).collect())]);
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_goes_to_who_is_subscribed_to_it() {
+    fn a_topic_is_assigned_only_to_its_subscribers() {
         let partitions = TopicPartitions::from([
             (topic(1), BTreeSet::from([0, 1])),
             (topic(2), BTreeSet::from([0])),

@@ -32,7 +32,7 @@ pub(super) fn assign(group: &GroupSpec) -> Assignment {
     }
     let quotas = quotas(&assignment, share, odd);
     for (assigned, quota) in assignment.iter_mut().zip(&quotas) {
-        give_back(assigned, *quota, &mut free);
+        release_excess(assigned, *quota, &mut free);
     }
     let mut free = free.into_iter();
     for (assigned, quota) in assignment.iter_mut().zip(&quotas) {
@@ -60,7 +60,11 @@ fn quotas(assignment: &Assignment, share: usize, odd: usize) -> Vec<usize> {
     quotas
 }
 
-fn give_back(assigned: &mut TopicPartitions, quota: usize, free: &mut BTreeSet<(TopicId, i32)>) {
+fn release_excess(
+    assigned: &mut TopicPartitions,
+    quota: usize,
+    free: &mut BTreeSet<(TopicId, i32)>,
+) {
     let mut surplus = size(assigned).saturating_sub(quota);
     while surplus > 0 {
         let Some(mut topic) = assigned.last_entry() else {

@@ -42,7 +42,7 @@ pub(super) fn assign(group: &GroupSpec) -> Assignment {
         .collect();
     free.sort_unstable();
     for (_, topic, partition) in free {
-        balancer.give(topic, partition);
+        balancer.assign_partition(topic, partition);
     }
     while balancer.improve() {}
     balancer.assignment
@@ -81,7 +81,7 @@ impl Balancer {
         }
     }
 
-    fn give(&mut self, topic: TopicId, partition: i32) {
+    fn assign_partition(&mut self, topic: TopicId, partition: i32) {
         let lightest = self.loads.get(&topic).and_then(BTreeSet::first).copied();
         let Some((size, member)) = lightest else {
             return;
@@ -107,7 +107,7 @@ impl Balancer {
                 }
                 let size = self.sizes.get(member).copied().unwrap_or(0);
                 self.resize(member, size.saturating_sub(1));
-                self.give(topic, partition);
+                self.assign_partition(topic, partition);
                 moved = true;
             }
         }

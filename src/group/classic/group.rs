@@ -39,13 +39,13 @@ impl ClassicGroupState {
     }
 }
 
-/// The state of the initial rebalance delay. `remaining_ms` is the rest of the maximum wait, and `waited_on_ms` is the extra time already spent waiting for
+/// The state of the initial rebalance delay. `remaining_ms` is the rest of the maximum wait, and `extended_by_ms` is the extra time already spent waiting for
 /// pending members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct InitialRebalance {
     pub delay_ms: i32,
     pub remaining_ms: i32,
-    pub waited_on_ms: i32,
+    pub extended_by_ms: i32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -366,10 +366,10 @@ impl ClassicGroup {
         {
             *votes.entry(vote).or_default() += 1;
         }
-        let most = votes.values().max().copied()?;
+        let max = votes.values().max().copied()?;
         votes
             .into_iter()
-            .find(|(_, count)| *count == most)
+            .find(|(_, count)| *count == max)
             .map(|(name, _)| name.clone())
     }
 
@@ -405,7 +405,9 @@ impl ClassicGroup {
     /// The group's own generation is always valid. After a downgrade, the member's former consumer group epoch is also valid until the first rebalance
     /// completes, because its partitions cannot have another owner before then.
     pub fn is_generation_of(&self, member_id: &str, generation: i32) -> bool {
-        let before = self.member(member_id).and_then(|one| one.epoch_before);
+        let before = self
+            .member(member_id)
+            .and_then(|member| member.epoch_before);
         generation == self.generation
             || self.is(ClassicGroupState::PreparingRebalance)
                 && before == Some((self.generation, generation))

@@ -2,11 +2,15 @@
 
 use super::group::{ClassicGroup, ClassicGroupState as State};
 use super::rebalance::schedule_session;
-use crate::Turn;
+use crate::DecisionContext;
 use crate::command::Heartbeat;
 use dohle_base::error::ErrorCode;
 
-pub fn heartbeat(group: &ClassicGroup, turn: &mut Turn<'_>, request: &Heartbeat) -> ErrorCode {
+pub fn heartbeat(
+    group: &ClassicGroup,
+    turn: &mut DecisionContext<'_>,
+    request: &Heartbeat,
+) -> ErrorCode {
     let instance_id = request.group_instance_id.as_deref();
     if let Err(error) = group.validate_member(&request.member_id, instance_id) {
         return error;

@@ -13,13 +13,13 @@ use super::rebalance::{
 use super::static_member::static_member_rejoins;
 use crate::command::{JoinGroup, JoinGroupReply};
 use crate::coordinator::ReplyToken;
-use crate::{TimerKey, Turn};
+use crate::{DecisionContext, TimerKey};
 use dohle_base::error::ErrorCode;
 
 /// Handles a join. The group must already exist.
 pub(crate) fn join(
     group: &mut ClassicGroup,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     token: ReplyToken,
     request: JoinGroup,
 ) {
@@ -42,7 +42,7 @@ pub(crate) fn join(
 }
 
 /// Whether `group.max.size` allows another member. During PreparingRebalance only members that have rejoined count, and otherwise all do.
-fn accepts(group: &ClassicGroup, turn: &Turn<'_>, member_id: &str) -> bool {
+fn accepts(group: &ClassicGroup, turn: &DecisionContext<'_>, member_id: &str) -> bool {
     let max_size = turn.config.max_size;
     match group.state {
         State::Empty => true,
@@ -60,7 +60,7 @@ fn accepts(group: &ClassicGroup, turn: &Turn<'_>, member_id: &str) -> bool {
 
 fn join_new_member(
     group: &mut ClassicGroup,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     token: ReplyToken,
     request: JoinGroup,
 ) {
@@ -80,8 +80,8 @@ fn join_new_member(
         group.pending_join.insert(member_id.clone());
         let timeout_ms = i64::from(request.session_timeout_ms);
         turn.schedule(TimerKey::session(group, &member_id), timeout_ms);
-        let again = JoinGroupReply::failed(member_id, ErrorCode::MemberIdRequired);
-        reply_join(turn, Some(token), again);
+        let retry = JoinGroupReply::failed(member_id, ErrorCode::MemberIdRequired);
+        reply_join(turn, Some(token), retry);
     } else {
         add_member(group, turn, token, request, member_id);
     }
@@ -89,7 +89,7 @@ fn join_new_member(
 
 fn join_existing_member(
     group: &mut ClassicGroup,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     token: ReplyToken,
     request: JoinGroup,
 ) {
@@ -125,13 +125,16 @@ fn join_existing_member(
             reply_join(turn, Some(token), reply);
         }
         State::PreparingRebalance | State::CompletingRebalance | State::Stable => {
-            let who = group.member(&member_id).map(ClassicGroupMember::shown);
+            let member_name = group.member(&member_id).map(ClassicGroupMember::shown);
             let what = if unchanged {
                 "rejoined"
             } else {
                 "changed its subscription"
             };
-            group.note_change(turn.now.wall, format!("{} {what}", who.unwrap_or_default()));
+            group.note_change(
+                turn.now.wall,
+                format!("{} {what}", member_name.unwrap_or_default()),
+            );
             group.update_member(
                 &member_id,
                 request.protocols,
@@ -150,7 +153,7 @@ fn join_existing_member(
 
 fn add_member(
     group: &mut ClassicGroup,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     token: ReplyToken,
     request: JoinGroup,
     member_id: Arc<str>,

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use super::group::{ClassicGroup, ClassicGroupState as State};
 use super::rebalance::{maybe_complete_join_phase, prepare_rebalance, remove_member};
-use crate::Turn;
+use crate::DecisionContext;
 use crate::command::{LeaveGroup, LeavingMember, LeftMember};
 use dohle_base::error::ErrorCode;
 
 pub(crate) fn leave(
     group: &mut ClassicGroup,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     request: &LeaveGroup,
 ) -> Vec<LeftMember> {
     let members: Vec<LeftMember> = request
@@ -36,7 +36,7 @@ pub(crate) fn leave(
 
 fn leave_one(
     group: &mut ClassicGroup,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     leaving: &LeavingMember,
 ) -> Result<(), ErrorCode> {
     let member_id: Arc<str> = if leaving.member_id.is_empty() {

@@ -10,7 +10,7 @@ use super::group::{ClassicGroup, ClassicGroupState as State, InitialRebalance};
 use super::member::ClassicGroupMember;
 use crate::command::{JoinGroupReply, Reply, SyncGroupReply};
 use crate::coordinator::{Release, ReplyToken};
-use crate::{TimerKey, Turn};
+use crate::{DecisionContext, TimerKey};
 use dohle_base::error::ErrorCode;
 
 /// How long a new member may wait for its first rebalance to complete before it is considered dead.
@@ -20,14 +20,22 @@ pub const NEW_MEMBER_JOIN_TIMEOUT_MS: i64 = 5 * 60 * 1000;
 const PENDING_JOIN_STEP_MS: i32 = 10;
 const PENDING_JOIN_MS: i32 = 200;
 
-pub(super) fn reply_join(turn: &mut Turn<'_>, token: Option<ReplyToken>, reply: JoinGroupReply) {
+pub(super) fn reply_join(
+    turn: &mut DecisionContext<'_>,
+    token: Option<ReplyToken>,
+    reply: JoinGroupReply,
+) {
     if let Some(token) = token {
         turn.out
             .reply(token, Reply::JoinGroup(reply), Release::AtOnce);
     }
 }
 
-pub(super) fn reply_sync(turn: &mut Turn<'_>, token: Option<ReplyToken>, reply: SyncGroupReply) {
+pub(super) fn reply_sync(
+    turn: &mut DecisionContext<'_>,
+    token: Option<ReplyToken>,
+    reply: SyncGroupReply,
+) {
     if let Some(token) = token {
         turn.out
             .reply(token, Reply::SyncGroup(reply), Release::AtOnce);
@@ -37,17 +45,21 @@ pub(super) fn reply_sync(turn: &mut Turn<'_>, token: Option<ReplyToken>, reply: 
 /// Holds a join. An earlier waiting join of the same member gets a retriable error.
 pub(super) fn park_join(
     group: &mut ClassicGroup,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     member_id: &Arc<str>,
     token: ReplyToken,
 ) {
     let superseded = group.park_join(member_id, token);
-    let again = JoinGroupReply::failed(member_id.clone(), ErrorCode::RebalanceInProgress);
-    reply_join(turn, superseded, again);
+    let retry = JoinGroupReply::failed(member_id.clone(), ErrorCode::RebalanceInProgress);
+    reply_join(turn, superseded, retry);
 }
 
 /// Restarts the member's session timer.
-pub(crate) fn schedule_session(group: &ClassicGroup, turn: &mut Turn<'_>, member_id: &Arc<str>) {
+pub(crate) fn schedule_session(
+    group: &ClassicGroup,
+    turn: &mut DecisionContext<'_>,
+    member_id: &Arc<str>,
+) {
     if let Some(member) = group.member(member_id) {
         let timeout_ms = i64::from(member.session_timeout_ms);
         turn.schedule(TimerKey::session(group, member_id), timeout_ms);
@@ -55,7 +67,11 @@ pub(crate) fn schedule_session(group: &ClassicGroup, turn: &mut Turn<'_>, member
 }
 
 /// Removes a member and completes its waiting requests.
-pub(super) fn remove_member(group: &mut ClassicGroup, turn: &mut Turn<'_>, member_id: &Arc<str>) {
+pub(super) fn remove_member(
+    group: &mut ClassicGroup,
+    turn: &mut DecisionContext<'_>,
+    member_id: &Arc<str>,
+) {
     turn.timers.cancel(&TimerKey::session(group, member_id));
     let Some(member) = group.remove(member_id) else {
         return;
@@ -69,7 +85,7 @@ pub(super) fn remove_member(group: &mut ClassicGroup, turn: &mut Turn<'_>, membe
 
 pub(super) fn maybe_prepare_rebalance_or_complete_join(
     group: &mut ClassicGroup,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
 ) {
     match group.state {
         State::PreparingRebalance => maybe_complete_join_phase(group, turn),
@@ -80,7 +96,7 @@ pub(super) fn maybe_prepare_rebalance_or_complete_join(
 }
 
 /// Starts a rebalance, in which all members must rejoin. An empty group first waits briefly for more members.
-pub(crate) fn prepare_rebalance(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
+pub(crate) fn prepare_rebalance(group: &mut ClassicGroup, turn: &mut DecisionContext<'_>) {
     if group.is(State::CompletingRebalance) {
         reset_and_propagate_error(group, turn, ErrorCode::RebalanceInProgress);
     }
@@ -92,7 +108,7 @@ pub(crate) fn prepare_rebalance(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
         group.initial_rebalance = Some(InitialRebalance {
             delay_ms,
             remaining_ms: group.rebalance_timeout_ms().saturating_sub(delay_ms).max(0),
-            waited_on_ms: 0,
+            extended_by_ms: 0,
         });
         turn.schedule(TimerKey::Join(group.group_id.clone()), i64::from(delay_ms));
     }
@@ -107,14 +123,14 @@ pub(crate) fn prepare_rebalance(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
     }
 }
 
-fn schedule_join_timeout(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
+fn schedule_join_timeout(group: &mut ClassicGroup, turn: &mut DecisionContext<'_>) {
     group.initial_rebalance = None;
     let timeout_ms = i64::from(group.rebalance_timeout_ms());
     turn.schedule(TimerKey::Join(group.group_id.clone()), timeout_ms);
 }
 
 /// Completes the join phase once all members have rejoined. An initial rebalance always waits for its delay instead.
-pub(super) fn maybe_complete_join_phase(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
+pub(super) fn maybe_complete_join_phase(group: &mut ClassicGroup, turn: &mut DecisionContext<'_>) {
     if group.is(State::PreparingRebalance)
         && group.previous_state != Some(State::Empty)
         && group.has_all_members_joined()
@@ -124,7 +140,7 @@ pub(super) fn maybe_complete_join_phase(group: &mut ClassicGroup, turn: &mut Tur
 }
 
 /// Completes the join phase. Dynamic members that have not rejoined are removed. Static members stay until their session expires (KIP-345).
-pub(super) fn complete_join(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
+pub(super) fn complete_join(group: &mut ClassicGroup, turn: &mut DecisionContext<'_>) {
     turn.timers.cancel(&TimerKey::Join(group.group_id.clone()));
     group.initial_rebalance = None;
     let missing: Vec<Arc<str>> = group
@@ -163,7 +179,7 @@ pub(super) fn complete_join(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
 /// Clears all assignments, and fails the waiting syncs with `error`.
 pub(super) fn reset_and_propagate_error(
     group: &mut ClassicGroup,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     error: ErrorCode,
 ) {
     for member_id in group.member_ids() {
@@ -178,7 +194,7 @@ pub(super) fn reset_and_propagate_error(
 }
 
 /// Called when the join timer expires.
-pub(crate) fn expire_join(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
+pub(crate) fn expire_join(group: &mut ClassicGroup, turn: &mut DecisionContext<'_>) {
     if !group.is(State::PreparingRebalance) {
         return;
     }
@@ -202,7 +218,7 @@ pub(crate) fn expire_join(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
     group.initial_rebalance = Some(InitialRebalance {
         delay_ms,
         remaining_ms: (waited.remaining_ms - waited.delay_ms).max(0),
-        waited_on_ms: 0,
+        extended_by_ms: 0,
     });
     turn.schedule(TimerKey::Join(group.group_id.clone()), i64::from(delay_ms));
 }
@@ -210,15 +226,15 @@ pub(crate) fn expire_join(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
 /// Whether to keep waiting for a pending member. A member that has just received its id rejoins immediately, so waiting for it puts members that
 /// start together into the same generation. Otherwise the others would learn of the new member only at their next heartbeats.
 fn has_pending_join(group: &ClassicGroup, waited: InitialRebalance) -> bool {
-    let has_just_come = waited.waited_on_ms > 0 && group.new_member_added;
-    waited.waited_on_ms < PENDING_JOIN_MS && (has_just_come || !group.pending_join.is_empty())
+    let has_just_come = waited.extended_by_ms > 0 && group.new_member_added;
+    waited.extended_by_ms < PENDING_JOIN_MS && (has_just_come || !group.pending_join.is_empty())
 }
 
-fn wait_on(group: &mut ClassicGroup, turn: &mut Turn<'_>, waited: InitialRebalance) {
+fn wait_on(group: &mut ClassicGroup, turn: &mut DecisionContext<'_>, waited: InitialRebalance) {
     group.new_member_added = false;
     group.initial_rebalance = Some(InitialRebalance {
         remaining_ms: 0,
-        waited_on_ms: waited.waited_on_ms + PENDING_JOIN_STEP_MS,
+        extended_by_ms: waited.extended_by_ms + PENDING_JOIN_STEP_MS,
         ..waited
     });
     let step_ms = i64::from(PENDING_JOIN_STEP_MS);
@@ -226,7 +242,7 @@ fn wait_on(group: &mut ClassicGroup, turn: &mut Turn<'_>, waited: InitialRebalan
 }
 
 /// Removes members that never sent SyncGroup.
-pub(crate) fn expire_sync(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
+pub(crate) fn expire_sync(group: &mut ClassicGroup, turn: &mut DecisionContext<'_>) {
     let settled = matches!(group.state, State::CompletingRebalance | State::Stable);
     if !settled || group.pending_sync.is_empty() {
         return;
@@ -238,7 +254,11 @@ pub(crate) fn expire_sync(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
 }
 
 /// Called when a member's session expires, or when a pending member never used its id.
-pub(crate) fn expire_session(group: &mut ClassicGroup, turn: &mut Turn<'_>, member_id: &Arc<str>) {
+pub(crate) fn expire_session(
+    group: &mut ClassicGroup,
+    turn: &mut DecisionContext<'_>,
+    member_id: &Arc<str>,
+) {
     if group.pending_join.contains(member_id) {
         group.remove(member_id);
         if group.is(State::PreparingRebalance) && group.has_all_members_joined() {
@@ -252,12 +272,12 @@ pub(crate) fn expire_session(group: &mut ClassicGroup, turn: &mut Turn<'_>, memb
     if !gone {
         return;
     }
-    let who = group.member(member_id).map(ClassicGroupMember::shown);
+    let member_name = group.member(member_id).map(ClassicGroupMember::shown);
     remove_member(group, turn, member_id);
     let silent = "sent no heartbeat within its session.timeout.ms";
     group.note_change(
         turn.now.wall,
-        format!("{} {silent}", who.unwrap_or_default()),
+        format!("{} {silent}", member_name.unwrap_or_default()),
     );
     match group.state {
         State::Stable | State::CompletingRebalance => prepare_rebalance(group, turn),
@@ -267,7 +287,11 @@ pub(crate) fn expire_session(group: &mut ClassicGroup, turn: &mut Turn<'_>, memb
 }
 
 /// Fails all waiting requests, because the group is moving to another coordinator or was never stored.
-pub(crate) fn fail_all_waiters(group: &mut ClassicGroup, turn: &mut Turn<'_>, error: ErrorCode) {
+pub(crate) fn fail_all_waiters(
+    group: &mut ClassicGroup,
+    turn: &mut DecisionContext<'_>,
+    error: ErrorCode,
+) {
     for member_id in group.member_ids() {
         let token = group.take_join(&member_id);
         reply_join(

@@ -16,7 +16,7 @@ use crate::command::{
     JoinGroup, JoinGroupReply, Protocol, SyncGroupReply, append_error_for_clients,
 };
 use crate::coordinator::{Outcome, ReplyToken};
-use crate::{Pending, TimerKey, Turn};
+use crate::{DecisionContext, Pending, TimerKey};
 use dohle_base::error::ErrorCode;
 
 /// A static member has rejoined, and the record with its new id is not yet committed.
@@ -37,7 +37,7 @@ pub struct StaticRejoin {
 /// `ids` are the member's old id and its new one.
 pub(super) fn static_member_rejoins(
     group: &mut ClassicGroup,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     token: ReplyToken,
     request: JoinGroup,
     ids: (Arc<str>, Arc<str>),
@@ -87,7 +87,7 @@ pub(super) fn static_member_rejoins(
 /// Replaces the member id, and fences any client that still uses the old one.
 fn replace(
     group: &mut ClassicGroup,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     instance_id: &Arc<str>,
     ids: (&Arc<str>, &Arc<str>),
 ) {
@@ -103,7 +103,7 @@ fn replace(
 /// Completes the rejoin if the record with the new id was committed, and otherwise restores the old id.
 pub(crate) fn settle_static_rejoin(
     group: &mut ClassicGroup,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     rejoin: StaticRejoin,
     outcome: Outcome,
 ) {
@@ -139,7 +139,7 @@ pub(crate) fn settle_static_rejoin(
     }
 }
 
-fn revert(group: &mut ClassicGroup, turn: &mut Turn<'_>, rejoin: StaticRejoin) {
+fn revert(group: &mut ClassicGroup, turn: &mut DecisionContext<'_>, rejoin: StaticRejoin) {
     group.update_member(
         &rejoin.new_member_id,
         rejoin.old_protocols,

@@ -14,7 +14,7 @@ use super::rebalance::{
 };
 use crate::command::{Reply, SyncGroup, SyncGroupReply, append_error_for_clients};
 use crate::coordinator::{Outcome, Release, ReplyToken};
-use crate::{Pending, TimerKey, Turn};
+use crate::{DecisionContext, Pending, TimerKey};
 use dohle_base::error::ErrorCode;
 
 /// A generation's assignment that is not yet committed.
@@ -25,7 +25,12 @@ pub struct AwaitedAssignment {
     assignments: BTreeMap<Arc<str>, Bytes>,
 }
 
-pub fn sync(group: &mut ClassicGroup, turn: &mut Turn<'_>, token: ReplyToken, request: SyncGroup) {
+pub fn sync(
+    group: &mut ClassicGroup,
+    turn: &mut DecisionContext<'_>,
+    token: ReplyToken,
+    request: SyncGroup,
+) {
     if let Err(error) = validate(group, &request) {
         reply_sync(turn, Some(token), SyncGroupReply::failed(error));
         return;
@@ -33,13 +38,13 @@ pub fn sync(group: &mut ClassicGroup, turn: &mut Turn<'_>, token: ReplyToken, re
     let member_id = &request.member_id;
     match group.state {
         State::PreparingRebalance => {
-            let again = SyncGroupReply::failed(ErrorCode::RebalanceInProgress);
-            reply_sync(turn, Some(token), again);
+            let retry = SyncGroupReply::failed(ErrorCode::RebalanceInProgress);
+            reply_sync(turn, Some(token), retry);
         }
         State::CompletingRebalance => {
             let superseded = group.park_sync(member_id, token);
-            let again = SyncGroupReply::failed(ErrorCode::RebalanceInProgress);
-            reply_sync(turn, superseded, again);
+            let retry = SyncGroupReply::failed(ErrorCode::RebalanceInProgress);
+            reply_sync(turn, superseded, retry);
             remove_pending_sync(group, turn, member_id);
             if group.is_leader(member_id) {
                 let assignments = request.assignments.into_iter().collect();
@@ -85,7 +90,11 @@ fn validate(group: &ClassicGroup, request: &SyncGroup) -> Result<(), ErrorCode> 
     Ok(())
 }
 
-fn remove_pending_sync(group: &mut ClassicGroup, turn: &mut Turn<'_>, member_id: &Arc<str>) {
+fn remove_pending_sync(
+    group: &mut ClassicGroup,
+    turn: &mut DecisionContext<'_>,
+    member_id: &Arc<str>,
+) {
     group.pending_sync.remove(member_id);
     if group.pending_sync.is_empty() {
         turn.timers.cancel(&TimerKey::Sync(group.group_id.clone()));
@@ -95,7 +104,7 @@ fn remove_pending_sync(group: &mut ClassicGroup, turn: &mut Turn<'_>, member_id:
 /// Distributes the assignment if it was committed. Otherwise fails the waiting syncs and starts a new rebalance.
 pub(crate) fn settle_sync(
     group: &mut ClassicGroup,
-    turn: &mut Turn<'_>,
+    turn: &mut DecisionContext<'_>,
     awaited: AwaitedAssignment,
     outcome: Outcome,
 ) {

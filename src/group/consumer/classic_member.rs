@@ -72,8 +72,8 @@ pub(super) fn join(draft: &mut Draft, request: &JoinGroup) -> Result<JoinGroupRe
         return Err(refused(ErrorCode::InconsistentGroupProtocol));
     }
     if is_new && request.requires_known_member_id && request.group_instance_id.is_none() {
-        let again = JoinGroupReply::failed(member_id, ErrorCode::MemberIdRequired);
-        return Ok(again);
+        let retry = JoinGroupReply::failed(member_id, ErrorCode::MemberIdRequired);
+        return Ok(retry);
     }
     let (protocol, bytes) = request.protocols.first().cloned().unwrap_or_default();
     let malformed = |_| refused(ErrorCode::UnknownServerError);

@@ -27,7 +27,7 @@ pub(crate) fn nonempty_consumer_group<'a>(
 
 impl GroupCoordinatorShard {
     /// Downgrades the consumer group if this join allows it. Returns whether the member will join a classic group.
-    pub(crate) fn make_way(
+    pub(crate) fn downgrade_for_join(
         &mut self,
         hard: &GroupCoordinatorState,
         request: &JoinGroup,
@@ -40,7 +40,7 @@ impl GroupCoordinatorShard {
         };
         // If there are no other members, the join simply creates a new group.
         if draft.group.size() > 1 {
-            self.put_out(draft, &[before], out);
+            self.remove_members(draft, &[before], out);
         }
         true
     }
@@ -120,17 +120,20 @@ impl GroupCoordinatorShard {
                     .err()
                     .map_or(ErrorCode::None, |refusal| refusal.error),
             });
-            let is_new = |member: &Arc<Member>| gone.iter().all(|one| !Arc::ptr_eq(one, member));
+            let is_new = |member: &Arc<Member>| {
+                gone.iter()
+                    .all(|other_member| !Arc::ptr_eq(other_member, member))
+            };
             if let Some(member) = member.ok().filter(is_new) {
                 gone.push(member);
             }
         }
-        self.put_out(draft, &gone, out);
+        self.remove_members(draft, &gone, out);
         answers
     }
 
     /// Removes these members, and downgrades the group if only classic members remain.
-    pub(crate) fn put_out(
+    pub(crate) fn remove_members(
         &mut self,
         mut draft: Draft,
         members: &[Arc<Member>],

@@ -29,7 +29,7 @@ pub fn describe(
         assignor: preferred_assignor(group, offered).name(),
         members: group
             .members()
-            .map(|one| describe_member(one, group, cluster))
+            .map(|member| describe_member(member, group, cluster))
             .collect(),
     }
 }

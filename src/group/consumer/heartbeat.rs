@@ -113,7 +113,11 @@ fn check_epoch(member: &Member, request: &ConsumerGroupHeartbeat) -> Result<(), 
 fn is_assigned(member: &Member, owned: &TopicPartitions) -> bool {
     owned.iter().all(|(topic, partitions)| {
         let assigned = member.current.assigned.get(topic);
-        assigned.is_some_and(|assigned| partitions.iter().all(|one| assigned.contains_key(one)))
+        assigned.is_some_and(|assigned| {
+            partitions
+                .iter()
+                .all(|partition| assigned.contains_key(partition))
+        })
     })
 }
 

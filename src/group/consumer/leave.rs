@@ -22,7 +22,7 @@ pub(super) fn leave(
         Some(instance_id) => draft.static_member(instance_id, &request.member_id)?,
     };
     if request.instance_id.is_some() && request.member_epoch == LEAVE_STATIC_EPOCH {
-        leave_for_a_while(draft, &member);
+        leave_temporarily(draft, &member);
         return Ok(None);
     }
     Ok(Some(member))
@@ -30,7 +30,7 @@ pub(super) fn leave(
 
 /// A static member keeps its partitions until its session expires. Their assignment epochs are reset to 0, so that it can commit under its next
 /// member id.
-fn leave_for_a_while(draft: &mut Draft, member: &Member) {
+fn leave_temporarily(draft: &mut Draft, member: &Member) {
     let mut assigned = member.current.assigned.clone();
     for epoch in assigned
         .values_mut()

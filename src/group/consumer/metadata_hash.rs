@@ -88,9 +88,9 @@ fn combine(
 }
 
 fn topic_hash(topic: &TopicImage, image: &MetadataImage) -> u64 {
-    let (most, least) = topic.id.0.as_u64_pair();
+    let (high, least) = topic.id.0.as_u64_pair();
     let mut bytes = vec![0];
-    bytes.extend_from_slice(&most.to_le_bytes());
+    bytes.extend_from_slice(&high.to_le_bytes());
     bytes.extend_from_slice(&least.to_le_bytes());
     put_string(&mut bytes, &topic.name);
     put_length(&mut bytes, topic.partition_count());

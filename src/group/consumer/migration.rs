@@ -87,7 +87,7 @@ pub(super) fn upgrade(draft: &mut Draft, classic: &ClassicGroup) -> Result<(), R
                 topic,
                 partitions
                     .into_iter()
-                    .map(|one| (one, generation))
+                    .map(|partition| (partition, generation))
                     .collect(),
             )
         };
@@ -175,7 +175,10 @@ pub(super) fn downgraded(
         })
         .collect();
     let classic = |member: &Arc<Member>| member.metadata.classic.clone();
-    let protocols: Vec<ClassicMetadata> = stay.iter().filter_map(|one| classic(one)).collect();
+    let protocols: Vec<ClassicMetadata> = stay
+        .iter()
+        .filter_map(|other_member| classic(other_member))
+        .collect();
     let is_common = |name: &Arc<str>| {
         protocols
             .iter()

@@ -84,8 +84,8 @@ fn check_owner(
         lost.any(|(_, partitions)| partitions.contains_key(&partition))
     };
     let is_anothers = request.topics.iter().any(|topic| {
-        let mut partitions = topic.partitions.iter().map(|one| one.partition);
-        partitions.any(|one| !is_own(&topic.topic_id, one) && had_before(one))
+        let mut partitions = topic.partitions.iter().map(|entry| entry.partition);
+        partitions.any(|entry| !is_own(&topic.topic_id, entry) && had_before(entry))
     });
     match is_anothers {
         true => Err(ErrorCode::IllegalGeneration),
@@ -104,8 +104,8 @@ fn check_epoch(member: &Member, request: &OffsetCommit) -> Result<(), ErrorCode>
     };
     let had_all = request.topics.iter().all(|topic| {
         let mut partitions = topic.partitions.iter();
-        partitions.all(|one| {
-            since(&topic.topic_id, one.partition).is_some_and(|since| request.generation >= since)
+        partitions.all(|entry| {
+            since(&topic.topic_id, entry.partition).is_some_and(|since| request.generation >= since)
         })
     });
     match request.generation < current.epoch && had_all {

@@ -79,7 +79,9 @@ impl GroupCoordinatorShard {
     /// Evicts cached patterns. `pending` is the pattern of a heartbeat whose records are not in `hard` yet.
     pub(crate) fn trim_patterns(&self, hard: &GroupCoordinatorState, pending: Option<&Arc<str>>) {
         let groups = hard.consumer_groups().values();
-        let mut used: BTreeSet<_> = groups.flat_map(|one| one.subscribed_regexes()).collect();
+        let mut used: BTreeSet<_> = groups
+            .flat_map(|group| group.subscribed_regexes())
+            .collect();
         used.extend(pending.cloned());
         self.patterns.trim(|pattern| used.contains(pattern));
     }

@@ -50,7 +50,7 @@ pub(super) fn translate(pattern: &str) -> Result<String, Re2Error> {
         ..Parser::default()
     };
     while let Some(next) = parser.rest.chars().next() {
-        let was_repeated = std::mem::take(&mut parser.has_just_repeated);
+        let was_repeated = std::mem::take(&mut parser.follows_repetition);
         parser.read(next, was_repeated)?;
     }
     match parser.groups.is_empty() {
@@ -84,21 +84,25 @@ impl Set {
         Set(self.0 | other.0)
     }
 
-    fn but_not(self, is_negated: bool) -> Set {
+    fn negate_if(self, is_negated: bool) -> Set {
         Set(if is_negated { !self.0 } else { self.0 })
     }
 
     /// The characters in a range. With `folds`, both cases are included.
     fn of(range: &RangeInclusive<u32>, folds: bool) -> Set {
-        let ascii = (0..=127).filter(|one| range.contains(&u32::from(*one)));
-        let plain = ascii.fold(Set::NONE, |all, one| all.or(Set::range(one, one)));
+        let ascii = (0..=127).filter(|code_point| range.contains(&u32::from(*code_point)));
+        let plain = ascii.fold(Set::NONE, |all, code_point| {
+            all.or(Set::range(code_point, code_point))
+        });
         if !folds {
             return plain;
         }
         let alike = [(LONG_S, b's'), (KELVIN, b'k')];
         let alike = alike.iter().filter(|(other, _)| range.contains(other));
         alike
-            .fold(plain, |all, (_, one)| all.or(Set::range(*one, *one)))
+            .fold(plain, |all, (_, code_point)| {
+                all.or(Set::range(*code_point, *code_point))
+            })
             .folded(true)
     }
 
@@ -138,7 +142,7 @@ struct Parser<'a> {
     names: BTreeSet<&'a str>,
     /// The start in `out` of the last repeatable item, and whether it already has a repetition.
     last: Option<(usize, bool)>,
-    has_just_repeated: bool,
+    follows_repetition: bool,
 }
 
 impl<'a> Parser<'a> {
@@ -195,8 +199,8 @@ impl<'a> Parser<'a> {
         set.write(&mut self.out);
     }
 
-    fn literal(&mut self, one: u32) {
-        self.set(Set::of(&(one..=one), self.folds));
+    fn literal(&mut self, code_point: u32) {
+        self.set(Set::of(&(code_point..=code_point), self.folds));
     }
 
     fn open(&mut self) {
@@ -228,7 +232,7 @@ impl<'a> Parser<'a> {
         }
         self.out.push_str(how);
         self.last = Some((begin, true));
-        self.has_just_repeated = true;
+        self.follows_repetition = true;
         Ok(())
     }
 
@@ -237,7 +241,7 @@ impl<'a> Parser<'a> {
         for prefix in ["(?P<", "(?<"] {
             if let Some(named) = self.rest.strip_prefix(prefix) {
                 let (name, _) = named.split_once('>').ok_or(Re2Error::CaptureName)?;
-                let is_word = |one: char| one == '_' || one.is_ascii_alphanumeric();
+                let is_word = |c: char| c == '_' || c.is_ascii_alphanumeric();
                 if name.is_empty() || !name.chars().all(is_word) {
                     return Err(Re2Error::CaptureName);
                 }
@@ -280,15 +284,15 @@ impl<'a> Parser<'a> {
                 self.take(2);
                 let (quoted, rest) = self.rest.split_once(r"\E").unwrap_or((self.rest, ""));
                 self.rest = rest;
-                quoted.chars().for_each(|one| self.literal(one as u32));
+                quoted.chars().for_each(|c| self.literal(c as u32));
                 return Ok(());
             }
             _ => {
                 let set = match self.class_escape()? {
                     Some(set) => set,
                     None => {
-                        let one = self.character_escape()?;
-                        Set::of(&(one..=one), self.folds)
+                        let code_point = self.character_escape()?;
+                        Set::of(&(code_point..=code_point), self.folds)
                     }
                 };
                 self.set(set);
@@ -320,7 +324,7 @@ impl<'a> Parser<'a> {
         };
         self.take(2);
         let set = set.folded(self.folds);
-        Ok(Some(set.but_not(kind.is_ascii_uppercase())))
+        Ok(Some(set.negate_if(kind.is_ascii_uppercase())))
     }
 
     fn unicode_class(&mut self, is_negated: bool) -> Result<Set, Re2Error> {
@@ -339,20 +343,20 @@ impl<'a> Parser<'a> {
             None => (name, false),
         };
         let set = in_unicode(name).ok_or(Re2Error::ClassRange)?;
-        Ok(set.folded(self.folds).but_not(is_negated != is_other))
+        Ok(set.folded(self.folds).negate_if(is_negated != is_other))
     }
 
     /// The character that an escape stands for.
     fn character_escape(&mut self) -> Result<u32, Re2Error> {
         self.take(1);
         let next = self.take_char().ok_or(Re2Error::TrailingBackslash)?;
-        let is_octal = |one: &char| ('0'..='7').contains(one);
+        let is_octal = |digit: &char| ('0'..='7').contains(digit);
         match next {
-            '0'..='7' if next == '0' || self.rest.starts_with(|one| is_octal(&one)) => {
+            '0'..='7' if next == '0' || self.rest.starts_with(|digit| is_octal(&digit)) => {
                 let more = self.rest.chars().take(2).take_while(is_octal).count();
                 let digits = self.take(more).chars();
                 let digits = std::iter::once(next).chain(digits);
-                Ok(digits.fold(0, |all, one| all * 8 + one.to_digit(8).unwrap_or(0)))
+                Ok(digits.fold(0, |all, digit| all * 8 + digit.to_digit(8).unwrap_or(0)))
             }
             'x' => {
                 let digits = match self.rest.strip_prefix('{') {
@@ -371,7 +375,7 @@ impl<'a> Parser<'a> {
                 };
                 let has_sign = digits.starts_with('+');
                 let one = u32::from_str_radix(digits, 16).ok();
-                let one = one.filter(|one| !has_sign && *one <= char::MAX as u32);
+                let one = one.filter(|code_point| !has_sign && *code_point <= char::MAX as u32);
                 one.ok_or(Re2Error::Escape)
             }
             'a' => Ok(7),
@@ -395,7 +399,7 @@ impl<'a> Parser<'a> {
             set = set.or(self.class_item()?);
         }
         self.take(1);
-        self.set(set.but_not(is_negated));
+        self.set(set.negate_if(is_negated));
         Ok(())
     }
 
@@ -410,7 +414,7 @@ impl<'a> Parser<'a> {
                 None => (name, false),
             };
             let set = in_posix(name).ok_or(Re2Error::ClassRange)?;
-            return Ok(set.folded(self.folds).but_not(is_other));
+            return Ok(set.folded(self.folds).negate_if(is_other));
         }
         if let Some(set) = self.class_escape()? {
             return Ok(set);
@@ -431,8 +435,8 @@ impl<'a> Parser<'a> {
         if self.rest.starts_with('\\') {
             return self.character_escape();
         }
-        let one = self.take_char().ok_or(Re2Error::MissingBracket)?;
-        Ok(one as u32)
+        let code_point = self.take_char().ok_or(Re2Error::MissingBracket)?;
+        Ok(code_point as u32)
     }
 }
 
@@ -441,21 +445,21 @@ fn count(text: &str) -> Result<Option<(String, usize)>, Re2Error> {
     let Some((inside, _)) = text.strip_prefix('{').and_then(|text| text.split_once('}')) else {
         return Ok(None);
     };
-    let (least, most) = match inside.split_once(',') {
-        Some((least, most)) => (least, Some(most)),
+    let (least, limit) = match inside.split_once(',') {
+        Some((least, limit)) => (least, Some(limit)),
         None => (inside, None),
     };
     let is_number = |text: &str| {
         let has_zeros = text.len() > 1 && text.starts_with('0');
-        !text.is_empty() && !has_zeros && text.bytes().all(|one| one.is_ascii_digit())
+        !text.is_empty() && !has_zeros && text.bytes().all(|byte| byte.is_ascii_digit())
     };
-    if !is_number(least) || most.is_some_and(|most| !most.is_empty() && !is_number(most)) {
+    if !is_number(least) || limit.is_some_and(|max| !max.is_empty() && !is_number(max)) {
         return Ok(None);
     }
     // A number that overflows `u32` is treated as too large.
     let number = |text: &str| text.parse().unwrap_or(u32::MAX);
     let least = number(least);
-    let bound = most.filter(|most| !most.is_empty()).map(number);
+    let bound = limit.filter(|limit| !limit.is_empty()).map(number);
     if least > MAX_REPEAT || bound.is_some_and(|bound| bound > MAX_REPEAT || bound < least) {
         return Err(Re2Error::RepeatCount);
     }
@@ -505,7 +509,7 @@ fn in_unicode(name: &str) -> Option<Set> {
             let is_name = script.starts_with(|first: char| first.is_ascii_uppercase())
                 && script
                     .bytes()
-                    .all(|one| one == b'_' || one.is_ascii_alphabetic());
+                    .all(|byte| byte == b'_' || byte.is_ascii_alphabetic());
             let is_known = is_name && Regex::new(&format!(r"\p{{sc={script}}}")).is_ok();
             return is_known.then_some(Set::NONE);
         }

@@ -145,13 +145,21 @@ impl ConsumerRecord {
         let has_value = match self {
             Self::Group(group) => group.map(|group| encode_group(group, &mut value)),
             Self::PartitionMetadata(exists) => exists.then(|| value.array_length(0)),
-            Self::Member(_, member) => member.as_ref().map(|one| encode_member(one, &mut value)),
-            Self::TargetMetadata(target) => target.map(|one| encode_metadata(one, &mut value)),
-            Self::Target(_, target) => target.as_ref().map(|one| encode_target(one, &mut value)),
-            Self::Current(_, current) => {
-                current.as_ref().map(|one| encode_current(one, &mut value))
+            Self::Member(_, member) => member
+                .as_ref()
+                .map(|fields| encode_member(fields, &mut value)),
+            Self::TargetMetadata(target) => {
+                target.map(|fields| encode_metadata(fields, &mut value))
             }
-            Self::Regex(_, regex) => regex.as_ref().map(|one| encode_regex(one, &mut value)),
+            Self::Target(_, target) => target
+                .as_ref()
+                .map(|fields| encode_target(fields, &mut value)),
+            Self::Current(_, current) => current
+                .as_ref()
+                .map(|fields| encode_current(fields, &mut value)),
+            Self::Regex(_, regex) => regex
+                .as_ref()
+                .map(|fields| encode_regex(fields, &mut value)),
         };
         if let Self::PartitionMetadata(true) = self {
             value.no_tagged_fields();

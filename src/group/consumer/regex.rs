@@ -19,7 +19,9 @@ const MIN_REFRESH_INTERVAL_MS: i64 = 1_000;
 pub(super) fn forget_unused(draft: &mut Draft) {
     let subscribed = draft.group.subscribed_regexes();
     let regexes = draft.group.regexes().map(|(regex, _)| regex.clone());
-    let unused: Vec<Arc<str>> = regexes.filter(|one| !subscribed.contains(one)).collect();
+    let unused: Vec<Arc<str>> = regexes
+        .filter(|expression| !subscribed.contains(expression))
+        .collect();
     for regex in unused {
         draft.emit(ConsumerRecord::Regex(regex, None));
     }

@@ -97,7 +97,7 @@ impl GroupCoordinatorShard {
         if request.member_epoch < 0 {
             let leaves = leave::leave(&mut draft, request)?;
             match leaves {
-                Some(member) => self.put_out(draft, &[member], out),
+                Some(member) => self.remove_members(draft, &[member], out),
                 None => self.adopt(draft, out),
             }
             return Ok(ConsumerGroupHeartbeatReply {
@@ -154,7 +154,7 @@ impl GroupCoordinatorShard {
             MemberTimer::Revocation => member.current.state == MemberState::UnrevokedPartitions,
         };
         if is_over {
-            self.put_out(draft, &[member], out);
+            self.remove_members(draft, &[member], out);
         }
     }
 

@@ -84,11 +84,10 @@ pub(super) fn preferred_assignor(group: &ConsumerGroup, offered: &[Assignor]) ->
     }
     let votes = |assignor: &Assignor| votes.get(assignor.name()).copied().unwrap_or(0);
     let first = offered.first().copied().unwrap_or(Assignor::Uniform);
-    offered
-        .iter()
-        .copied()
-        .fold(first, |best, one| match votes(&one) > votes(&best) {
-            true => one,
+    offered.iter().copied().fold(first, |best, candidate| {
+        match votes(&candidate) > votes(&best) {
+            true => candidate,
             false => best,
-        })
+        }
+    })
 }

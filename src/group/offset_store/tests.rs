@@ -23,8 +23,13 @@ fn value(metadata: &str, topic_id: u128) -> OffsetCommitValue {
 
 /// All heap memory of the store, with the header and rounding of glibc's allocator.
 fn heap_bytes(store: &OffsetStore) -> usize {
-    let details = store.entries.iter().filter_map(|one| one.details.as_ref());
-    let distinct: BTreeMap<_, _> = details.map(|one| (Arc::as_ptr(one), one)).collect();
+    let details = store
+        .entries
+        .iter()
+        .filter_map(|entry| entry.details.as_ref());
+    let distinct: BTreeMap<_, _> = details
+        .map(|detail| (Arc::as_ptr(detail), detail))
+        .collect();
     let details = distinct
         .values()
         .flat_map(|one| [size_of::<Details>(), one.metadata.len()]);

@@ -218,7 +218,7 @@ fn leaves_other_kinds_of_groups_alone() {
 }
 
 #[test]
-fn says_no_to_what_it_cannot_read() {
+fn unreadable_records_are_rejected() {
     let value = hex("0003000000000000ffffffff0000018bcfe5680000000000");
     assert_eq!(Record::decode(None, None), Err(RecordError::NoKey));
     for end in 0..value.len() {

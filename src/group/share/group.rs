@@ -78,7 +78,7 @@ impl ShareGroup {
     pub fn subscribed_topics(&self) -> BTreeSet<Arc<str>> {
         let names = self
             .members()
-            .map(|one| &one.metadata.subscribed_topic_names);
+            .map(|member| &member.metadata.subscribed_topic_names);
         names.flatten().cloned().collect()
     }
 

@@ -119,7 +119,8 @@ impl Draft {
         for member in self.group.members() {
             let target = self.group.target(&member.member_id);
             let places = target.iter();
-            assigned.extend(places.flat_map(|(topic, all)| all.iter().map(|one| (*topic, *one))));
+            assigned
+                .extend(places.flat_map(|(topic, all)| all.iter().map(|entry| (*topic, *entry))));
         }
         let image = &self.cluster.image;
         let ready = self.group.state_topics.initialized.iter();
@@ -128,7 +129,7 @@ impl Draft {
         });
         ready.any(|(topic, named)| {
             let mut partitions = named.partitions.iter();
-            partitions.any(|one| !assigned.contains(&(*topic, *one)))
+            partitions.any(|partition| !assigned.contains(&(*topic, *partition)))
         })
     }
 
@@ -196,8 +197,9 @@ impl Draft {
             };
             let count = i32::try_from(topic.partition_count()).unwrap_or(i32::MAX);
             let ready = state.initialized.get(&topic.id);
-            let is_ready = |one: &i32| ready.is_some_and(|named| named.partitions.contains(one));
-            let partitions: BTreeSet<i32> = (0..count).filter(|one| !is_ready(one)).collect();
+            let is_ready =
+                |entry: &i32| ready.is_some_and(|named| named.partitions.contains(entry));
+            let partitions: BTreeSet<i32> = (0..count).filter(|entry| !is_ready(entry)).collect();
             if !partitions.is_empty() {
                 missing.insert(topic.id, NamedPartitions { name, partitions });
             }
@@ -208,8 +210,8 @@ impl Draft {
         // since the first.
         if waits_until.is_some_and(|until| self.now.tick < until) {
             missing.retain(|topic, named| {
-                if let Some(asked) = state.initializing.get(topic) {
-                    named.partitions = &named.partitions - &asked.partitions;
+                if let Some(requested) = state.initializing.get(topic) {
+                    named.partitions = &named.partitions - &requested.partitions;
                 }
                 !named.partitions.is_empty()
             });
@@ -224,7 +226,10 @@ impl Draft {
                 true => 0,
                 false => -1,
             };
-            let offsets = named.partitions.iter().map(|one| (*one, start_offset));
+            let offsets = named
+                .partitions
+                .iter()
+                .map(|partition| (*partition, start_offset));
             (*topic, offsets.collect())
         });
         let partitions = partitions.collect();
@@ -260,7 +265,9 @@ impl Draft {
             let Some(asked) = state.initializing.get_mut(topic) else {
                 continue;
             };
-            asked.partitions.retain(|one| !partitions.contains(one));
+            asked
+                .partitions
+                .retain(|partition| !partitions.contains(partition));
             if is_done {
                 let ready = state.initialized.entry(*topic).or_default();
                 ready.name = asked.name.clone();

@@ -27,7 +27,7 @@ impl Draft {
     /// The caller has already rejected unknown topics and partitions.
     pub fn alter_offsets(&mut self, request: &AlterOffsets) -> Result<InitializeState, Refusal> {
         self.check_empty()?;
-        let mut asked = InitializeState {
+        let mut requested = InitializeState {
             state_epoch: self.group.epoch,
             partitions: BTreeMap::new(),
         };
@@ -41,10 +41,10 @@ impl Draft {
                 partitions: offsets.keys().copied().collect(),
             };
             initializing.insert(topic, named);
-            asked.partitions.insert(topic, offsets.clone());
+            requested.partitions.insert(topic, offsets.clone());
         }
         self.begin_initializing(initializing);
-        Ok(asked)
+        Ok(requested)
     }
 
     /// Returns the partitions that the share coordinator should delete. `None` selects all topics for which it may have state.
@@ -56,20 +56,20 @@ impl Draft {
         let mut state = StateTopics::clone(&self.group.state_topics);
         let mut deleted = TopicPartitions::new();
         let image = self.cluster.image.clone();
-        let is_asked = |name: &Arc<str>| topics.is_none_or(|topics| topics.contains(name));
+        let is_requested = |name: &Arc<str>| topics.is_none_or(|topics| topics.contains(name));
         let mut known = BTreeMap::new();
         for (topic, named) in state.initialized.iter().chain(&state.initializing) {
-            if is_asked(&named.name) {
+            if is_requested(&named.name) {
                 known.insert(*topic, named.name.clone());
                 let partitions = deleted.entry(*topic).or_default();
                 partitions.extend(&named.partitions);
             }
         }
         // Include deletions that were interrupted when the broker stopped.
-        for (topic, name) in state.deleting.iter().filter(|(_, name)| is_asked(name)) {
+        for (topic, name) in state.deleting.iter().filter(|(_, name)| is_requested(name)) {
             let count = image
                 .topic_by_id(*topic)
-                .map_or(0, |one| one.partition_count());
+                .map_or(0, |topic_activity| topic_activity.partition_count());
             let count = i32::try_from(count).unwrap_or(i32::MAX);
             known.insert(*topic, name.clone());
             deleted.entry(*topic).or_default().extend(0..count);

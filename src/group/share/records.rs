@@ -105,7 +105,7 @@ impl ShareRecord {
         let out = &mut value;
         match self {
             _ if self.is_tombstone() => return (key.bytes, None),
-            Self::Member(_, member) => member.iter().for_each(|one| encode_member(one, out)),
+            Self::Member(_, member) => member.iter().for_each(|fields| encode_member(fields, out)),
             Self::Group(group) => group.iter().for_each(|group| {
                 out.int32(group.epoch);
                 out.int64(group.metadata_hash);
@@ -114,10 +114,12 @@ impl ShareRecord {
             Self::TargetMetadata(target) => {
                 target
                     .iter()
-                    .for_each(|one| parts::encode_metadata(*one, out));
+                    .for_each(|fields| parts::encode_metadata(*fields, out));
             }
             Self::Target(_, target) => {
-                target.iter().for_each(|one| parts::encode_target(one, out));
+                target
+                    .iter()
+                    .for_each(|fields| parts::encode_target(fields, out));
             }
             Self::Current(_, current) => current.iter().for_each(|current| {
                 out.int32(current.epoch);

@@ -69,7 +69,7 @@ impl<T: Clone + PartialEq> Runs<T> {
     }
 
     /// Splits the run that contains `at`, if any, so that a run starts there.
-    fn cut(&mut self, at: i64) {
+    fn split_run_at(&mut self, at: i64) {
         let Some((_, run)) = self.0.range_mut(..at).next_back() else {
             return;
         };
@@ -85,8 +85,8 @@ impl<T: Clone + PartialEq> Runs<T> {
         if first > last {
             return;
         }
-        self.cut(first);
-        self.cut(last.saturating_add(1));
+        self.split_run_at(first);
+        self.split_run_at(last.saturating_add(1));
         for (start, run) in self.0.range_mut(first..=last) {
             change(*start, run.last, &mut run.value);
         }
@@ -137,13 +137,13 @@ impl<T: Clone + PartialEq> Runs<T> {
 
     /// Removes everything below `offset`.
     pub fn forget_below(&mut self, offset: i64) {
-        self.cut(offset);
+        self.split_run_at(offset);
         self.0 = self.0.split_off(&offset);
     }
 
     /// Removes everything from `offset` on.
     pub fn forget_from(&mut self, offset: i64) {
-        self.cut(offset);
+        self.split_run_at(offset);
         self.0.split_off(&offset);
     }
 }

@@ -134,11 +134,11 @@ impl ShareSessions {
     /// Closes a session that has accumulated far more partitions than the cluster has. The member then opens a new one with the partitions that
     /// it actually reads.
     pub fn limit(&mut self, key: &SessionKey, partitions: usize) -> Result<(), ErrorCode> {
-        let most = partitions.saturating_add(UNKNOWN_PARTITIONS);
+        let max = partitions.saturating_add(UNKNOWN_PARTITIONS);
         if self
             .0
             .get(key)
-            .is_some_and(|own| own.places.len() + own.doubted.len() > most)
+            .is_some_and(|own| own.places.len() + own.doubted.len() > max)
         {
             self.0.remove(key);
             return Err(ErrorCode::ShareSessionLimitReached);
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_says_what_is_new() {
+    fn a_response_includes_only_changes() {
         let mut sessions = ShareSessions::default();
         let me = key("g", "a");
         sessions
@@ -350,8 +350,8 @@ mod tests {
             (false, false, false),
         ];
         for (step, (has_records, has_error, expected)) in table.into_iter().enumerate() {
-            let told = sessions.tell(&me, place(0), has_records, has_error);
-            assert_eq!(told, expected, "step {step}");
+            let result = sessions.tell(&me, place(0), has_records, has_error);
+            assert_eq!(result, expected, "step {step}");
         }
     }
 

@@ -19,7 +19,7 @@ pub struct MemberSpec {
     pub tags: Vec<Option<Arc<str>>>,
     /// The member's previous target assignment.
     pub before: Arc<Duties>,
-    pub tells_progress: bool,
+    pub reports_progress: bool,
     /// The tasks for which the member has some local state, and those for which it has caught up.
     pub stored: BTreeSet<Task>,
     pub warm: BTreeSet<Task>,
@@ -28,7 +28,7 @@ pub struct MemberSpec {
 }
 
 impl MemberSpec {
-    pub fn had(&self, role: Role, task: &Task) -> bool {
+    pub fn previously_had(&self, role: Role, task: &Task) -> bool {
         self.before.contains(&(role, task.clone()))
     }
 }
@@ -62,15 +62,15 @@ struct Slot<'a> {
 }
 
 impl Slot<'_> {
-    fn is_beside(&self, seat: RankedMember<'_>) -> bool {
+    fn is_on_same_process(&self, member: RankedMember<'_>) -> bool {
         let mut given = self.given.iter();
-        given.any(|(_, other)| other.spec.process_id == seat.spec.process_id)
+        given.any(|(_, other)| other.spec.process_id == member.spec.process_id)
     }
 
     /// The number of tag values that this member shares with the members that already have the task, excluding warm-up copies.
-    fn likeness(&self, seat: RankedMember<'_>) -> usize {
+    fn shared_tag_count(&self, member: RankedMember<'_>) -> usize {
         let others = self.given.iter().filter(|(role, _)| *role != Role::Warmup);
-        let pairs = others.flat_map(|(_, other)| other.spec.tags.iter().zip(&seat.spec.tags));
+        let pairs = others.flat_map(|(_, other)| other.spec.tags.iter().zip(&member.spec.tags));
         pairs.filter(|(a, b)| a.is_some() && a == b).count()
     }
 }
@@ -82,27 +82,30 @@ struct Loads<'a> {
 }
 
 impl<'a> Loads<'a> {
-    fn new(seats: &[RankedMember<'a>]) -> Self {
+    fn new(ranked: &[RankedMember<'a>]) -> Self {
         Self {
-            by_turn: vec![0; seats.len()],
-            by_load: seats.iter().map(|seat| ((0, seat.turn), *seat)).collect(),
+            by_turn: vec![0; ranked.len()],
+            by_load: ranked
+                .iter()
+                .map(|member| ((0, member.turn), *member))
+                .collect(),
         }
     }
 
-    fn of(&self, seat: RankedMember<'_>) -> usize {
-        self.by_turn.get(seat.turn).copied().unwrap_or(0)
+    fn of(&self, member: RankedMember<'_>) -> usize {
+        self.by_turn.get(member.turn).copied().unwrap_or(0)
     }
 
-    fn give(&mut self, slot: &mut Slot<'a>, role: Role, seat: RankedMember<'a>) {
-        if let Some(load) = self.by_turn.get_mut(seat.turn) {
-            self.by_load.remove(&(*load, seat.turn));
+    fn assign_task(&mut self, slot: &mut Slot<'a>, role: Role, member: RankedMember<'a>) {
+        if let Some(load) = self.by_turn.get_mut(member.turn) {
+            self.by_load.remove(&(*load, member.turn));
             *load += 1;
-            self.by_load.insert((*load, seat.turn), seat);
+            self.by_load.insert((*load, member.turn), member);
         }
-        slot.given.push((role, seat));
+        slot.given.push((role, member));
     }
 
-    fn least_first(&self) -> impl Iterator<Item = RankedMember<'a>> {
+    fn by_ascending_load(&self) -> impl Iterator<Item = RankedMember<'a>> {
         self.by_load.values().copied()
     }
 }
@@ -111,23 +114,23 @@ impl<'a> Loads<'a> {
 pub fn assign(
     members: &[MemberSpec],
     tasks: &BTreeMap<Task, bool>,
-    wishes: AssignorOptions,
+    options: AssignorOptions,
 ) -> Vec<Duties> {
     let mut assignment = vec![Duties::new(); members.len()];
     if members.is_empty() {
         return assignment;
     }
-    let seats = seats(members);
-    let mut slots = slots(&seats, tasks);
-    let mut loads = Loads::new(&seats);
+    let ranked = ranked_members(members);
+    let mut slots = slots(&ranked, tasks);
+    let mut loads = Loads::new(&ranked);
     assign_active(&mut slots, &mut loads);
-    hold_back(&mut slots, wishes.warmup_replicas);
-    let processes: BTreeSet<_> = members.iter().map(|one| &one.process_id).collect();
-    let replicas = wishes.standby_replicas.min(processes.len() - 1);
+    hold_back(&mut slots, options.warmup_replicas);
+    let processes: BTreeSet<_> = members.iter().map(|member| &member.process_id).collect();
+    let replicas = options.standby_replicas.min(processes.len() - 1);
     assign_standby(&mut slots, &mut loads, replicas);
     for slot in slots {
-        for (role, seat) in slot.given {
-            if let Some(duties) = assignment.get_mut(seat.at) {
+        for (role, candidate) in slot.given {
+            if let Some(duties) = assignment.get_mut(candidate.at) {
                 duties.insert((role, slot.task.clone()));
             }
         }
@@ -135,7 +138,7 @@ pub fn assign(
     assignment
 }
 
-fn seats(members: &[MemberSpec]) -> Vec<RankedMember<'_>> {
+fn ranked_members(members: &[MemberSpec]) -> Vec<RankedMember<'_>> {
     let mut threads: BTreeMap<&str, usize> = BTreeMap::new();
     let mut order = BTreeMap::new();
     for (at, spec) in members.iter().enumerate() {
@@ -143,13 +146,13 @@ fn seats(members: &[MemberSpec]) -> Vec<RankedMember<'_>> {
         order.insert((*thread, at), spec);
         *thread += 1;
     }
-    let seats = order.into_iter().enumerate();
-    let seats = seats.map(|(turn, ((_, at), spec))| RankedMember { turn, at, spec });
-    seats.collect()
+    let ranked = order.into_iter().enumerate();
+    let ranked = ranked.map(|(turn, ((_, at), spec))| RankedMember { turn, at, spec });
+    ranked.collect()
 }
 
 /// Sorted by subtopology and partition.
-fn slots<'a>(seats: &[RankedMember<'a>], tasks: &'a BTreeMap<Task, bool>) -> Vec<Slot<'a>> {
+fn slots<'a>(ranked: &[RankedMember<'a>], tasks: &'a BTreeMap<Task, bool>) -> Vec<Slot<'a>> {
     let slots = tasks.iter().map(|(task, has_state)| {
         let slot = Slot {
             task,
@@ -162,20 +165,20 @@ fn slots<'a>(seats: &[RankedMember<'a>], tasks: &'a BTreeMap<Task, bool>) -> Vec
         (task, slot)
     });
     let mut slots: BTreeMap<&Task, Slot<'a>> = slots.collect();
-    for seat in seats {
-        for (role, task) in seat.spec.before.iter() {
+    for member in ranked {
+        for (role, task) in member.spec.before.iter() {
             match (role, slots.get_mut(task)) {
-                (Role::Active, Some(slot)) => slot.owner = Some(*seat),
-                (Role::Standby, Some(slot)) => slot.copies.push(*seat),
-                (Role::Warmup, Some(slot)) => slot.warming = Some(*seat),
+                (Role::Active, Some(slot)) => slot.owner = Some(*member),
+                (Role::Standby, Some(slot)) => slot.copies.push(*member),
+                (Role::Warmup, Some(slot)) => slot.warming = Some(*member),
                 (_, None) => {}
             }
         }
     }
-    for seat in seats {
-        for task in &seat.spec.stored {
+    for member in ranked {
+        for task in &member.spec.stored {
             if let Some(slot) = slots.get_mut(task) {
-                slot.copies.push(*seat);
+                slot.copies.push(*member);
             }
         }
     }
@@ -192,10 +195,10 @@ fn assign_active<'a>(slots: &mut [Slot<'a>], loads: &mut Loads<'a>) {
     let mut offer = |pick: &dyn Fn(&Slot<'a>) -> Vec<RankedMember<'a>>, takes_spare: bool| {
         for slot in open.iter_mut().filter(|slot| slot.given.is_empty()) {
             let most = share + usize::from(takes_spare && spare > 0);
-            let mut seats = pick(slot).into_iter();
-            if let Some(seat) = seats.find(|seat| loads.of(*seat) < most) {
-                spare -= usize::from(loads.of(seat) == share);
-                loads.give(slot, Role::Active, seat);
+            let mut ranked = pick(slot).into_iter();
+            if let Some(candidate) = ranked.find(|member| loads.of(*member) < most) {
+                spare -= usize::from(loads.of(candidate) == share);
+                loads.assign_task(slot, Role::Active, candidate);
             }
         }
     };
@@ -204,9 +207,9 @@ fn assign_active<'a>(slots: &mut [Slot<'a>], loads: &mut Loads<'a>) {
     offer(&|slot| Vec::from_iter(slot.owner), true);
     offer(&|slot| slot.copies.clone(), true);
     for slot in slots.iter_mut().filter(|slot| slot.given.is_empty()) {
-        let least = loads.least_first().next();
-        if let Some(seat) = least {
-            loads.give(slot, Role::Active, seat);
+        let least = loads.by_ascending_load().next();
+        if let Some(candidate) = least {
+            loads.assign_task(slot, Role::Active, candidate);
         }
     }
 }
@@ -222,11 +225,11 @@ fn hold_back(slots: &mut [Slot<'_>], mut warmups: usize) {
         let (Some(owner), Some(&(_, next))) = (slot.owner, slot.given.first()) else {
             continue;
         };
-        let is_ready = !next.spec.tells_progress
+        let is_ready = !next.spec.reports_progress
             || next.spec.process_id == owner.spec.process_id
             || next.spec.warm.contains(slot.task)
             || next.spec.skips_warmup.contains(&slot.task.subtopology)
-            || next.spec.had(Role::Standby, slot.task);
+            || next.spec.previously_had(Role::Standby, slot.task);
         if is_ready {
             continue;
         }
@@ -250,35 +253,35 @@ fn assign_standby<'a>(slots: &mut [Slot<'a>], loads: &mut Loads<'a>, replicas: u
         copies.chain(slot.owner).chain(slot.warming).collect()
     };
     for slot in slots.iter_mut() {
-        for seat in with_copies(slot) {
-            let fits = !slot.is_beside(seat) && slot.likeness(seat) == 0;
-            if lacks(slot) && fits && loads.of(seat) < share {
-                loads.give(slot, Role::Standby, seat);
+        for member in with_copies(slot) {
+            let fits = !slot.is_on_same_process(member) && slot.shared_tag_count(member) == 0;
+            if lacks(slot) && fits && loads.of(member) < share {
+                loads.assign_task(slot, Role::Standby, member);
             }
         }
     }
     for slot in slots {
         while lacks(slot) {
             let kept = with_copies(slot).into_iter();
-            let kept = kept.filter(|seat| loads.of(*seat) < share);
-            let seats = kept.chain(loads.least_first());
+            let kept = kept.filter(|member| loads.of(*member) < share);
+            let ranked = kept.chain(loads.by_ascending_load());
             let mut best: Option<(usize, RankedMember<'a>)> = None;
-            for seat in seats
-                .filter(|seat| !slot.is_beside(*seat))
+            for member in ranked
+                .filter(|member| !slot.is_on_same_process(*member))
                 .take(MAX_CANDIDATES)
             {
-                let likeness = slot.likeness(seat);
+                let likeness = slot.shared_tag_count(member);
                 if best.is_none_or(|(least, _)| likeness < least) {
-                    best = Some((likeness, seat));
+                    best = Some((likeness, member));
                 }
                 if likeness == 0 {
                     break;
                 }
             }
-            let Some((_, seat)) = best else {
+            let Some((_, candidate)) = best else {
                 break;
             };
-            loads.give(slot, Role::Standby, seat);
+            loads.assign_task(slot, Role::Standby, candidate);
         }
     }
 }

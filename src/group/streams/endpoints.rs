@@ -23,7 +23,7 @@ pub(super) fn served(draft: &Draft, topology: &Topology) -> BTreeMap<Endpoint, S
                 Role::Standby | Role::Warmup => &mut served.standby,
             };
             let subtopology = topology.subtopology(&task.subtopology);
-            for name in subtopology.into_iter().flat_map(|one| one.inputs()) {
+            for name in subtopology.into_iter().flat_map(|entry| entry.inputs()) {
                 // A topic may have fewer partitions than its subtopology has tasks.
                 let count = draft.cluster.image.topic(name).map(|t| t.partition_count());
                 if usize::try_from(task.partition).is_ok_and(|at| Some(at) < count) {

@@ -26,7 +26,8 @@ pub(crate) fn check_commit(
         return Err(ErrorCode::UnsupportedVersion);
     }
     let epoch = member.current.epoch;
-    if request.generation == epoch || request.generation < epoch && had_all(group, member, request)
+    if request.generation == epoch
+        || request.generation < epoch && owned_all_since_epoch(group, member, request)
     {
         Ok(())
     } else if knows_stale_epochs {
@@ -37,17 +38,17 @@ pub(crate) fn check_commit(
 }
 
 /// Whether the member has owned all of the request's partitions since the request's epoch.
-fn had_all(group: &StreamsGroup, member: &Member, request: &OffsetCommit) -> bool {
+fn owned_all_since_epoch(group: &StreamsGroup, member: &Member, request: &OffsetCommit) -> bool {
     let held = [&member.current.assigned, &member.current.pending_revocation];
     request.topics.iter().all(|topic| {
         let topology = group.topology.as_ref();
         let Some(reader) = topology.and_then(|topology| topology.reader_of(&topic.name)) else {
             return false;
         };
-        topic.partitions.iter().all(|one| {
+        topic.partitions.iter().all(|partition| {
             let task = Task {
                 subtopology: reader.id.clone(),
-                partition: one.partition,
+                partition: partition.partition,
             };
             let duty = (Role::Active, task);
             let since = held.iter().find_map(|held| held.get(&duty));

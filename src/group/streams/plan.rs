@@ -76,13 +76,13 @@ impl Plan {
     /// Every task, and whether it is stateful.
     pub fn all_tasks(&self, topology: &Topology) -> BTreeMap<Task, bool> {
         let mut all = BTreeMap::new();
-        for one in &topology.subtopologies {
-            for partition in 0..self.tasks.get(&one.id).copied().unwrap_or(0) {
+        for subtopology in &topology.subtopologies {
+            for partition in 0..self.tasks.get(&subtopology.id).copied().unwrap_or(0) {
                 let task = Task {
-                    subtopology: one.id.clone(),
+                    subtopology: subtopology.id.clone(),
                     partition,
                 };
-                all.insert(task, !one.changelog_topics.is_empty());
+                all.insert(task, !subtopology.changelog_topics.is_empty());
             }
         }
         all
@@ -91,9 +91,9 @@ impl Plan {
     /// The topology with the partition counts of its internal topics filled in.
     pub fn applied_to(&self, topology: &Topology) -> Topology {
         let mut topology = topology.clone();
-        for one in &mut topology.subtopologies {
-            let internal = one.changelog_topics.iter_mut();
-            for topic in internal.chain(&mut one.repartition_source_topics) {
+        for subtopology in &mut topology.subtopologies {
+            let internal = subtopology.changelog_topics.iter_mut();
+            for topic in internal.chain(&mut subtopology.repartition_source_topics) {
                 let planned = self.partitions.get(&topic.name).copied();
                 topic.partitions = planned.unwrap_or(topic.partitions);
             }
@@ -111,7 +111,9 @@ struct Planner<'a> {
 impl Planner<'_> {
     fn plan(&mut self) -> Result<Plan, Fault> {
         let all = &self.topology.subtopologies;
-        let sources = all.iter().flat_map(|one| &one.source_topics);
+        let sources = all
+            .iter()
+            .flat_map(|subtopology| &subtopology.source_topics);
         let absent: BTreeSet<&Arc<str>> = sources.filter(|t| self.existing(t).is_none()).collect();
         if !absent.is_empty() {
             let detail = format!("Source topics {} are missing.", summary(absent.into_iter()));
@@ -120,12 +122,14 @@ impl Planner<'_> {
         }
         let counts = repartition::partition_counts(self.topology, |name| self.existing(name));
         self.decided = counts.map_err(Fault::Topology)?;
-        let repartitioned = all.iter().flat_map(|one| &one.repartition_source_topics);
+        let repartitioned = all
+            .iter()
+            .flat_map(|subtopology| &subtopology.repartition_source_topics);
         let is_fixed = repartitioned.map(|topic| (&topic.name, topic.partitions != 0));
         let is_fixed: BTreeMap<&Arc<str>, bool> = is_fixed.collect();
-        for one in all {
-            let groups = one.copartition_groups.iter();
-            for topics in groups.filter_map(|group| one.topics_of(group)) {
+        for subtopology in all {
+            let groups = subtopology.copartition_groups.iter();
+            for topics in groups.filter_map(|group| subtopology.topics_of(group)) {
                 self.copartition(&topics, &is_fixed)?;
             }
         }
@@ -182,14 +186,22 @@ impl Planner<'_> {
         let Some(count) = leading.first().map(|(_, count)| *count).or(largest) else {
             return Ok(());
         };
-        if leading.iter().any(|(_, its)| *its != count) {
-            let shown = shown.iter().map(|(topic, its)| format!("{topic}={its}"));
+        if leading
+            .iter()
+            .any(|(_, partition_count)| *partition_count != count)
+        {
+            let shown = shown
+                .iter()
+                .map(|(topic, partition_count)| format!("{topic}={partition_count}"));
             return Err(badly_partitioned(format!(
                 "Following topics do not have the same number of partitions: [{{{}}}]",
                 shown.collect::<Vec<_>>().join(", ")
             )));
         }
-        if let Some((topic, its)) = fixed.iter().find(|(_, its)| *its != count) {
+        if let Some((topic, its)) = fixed
+            .iter()
+            .find(|(_, partition_count)| *partition_count != count)
+        {
             return Err(badly_partitioned(format!(
                 "Number of partitions [{its}] of repartition topic [{topic}] doesn't match number of partitions [{count}] of the source topic."
             )));
@@ -203,14 +215,18 @@ impl Planner<'_> {
     /// Returns the number of tasks of each subtopology.
     fn decide_changelogs(&mut self) -> Result<BTreeMap<Arc<str>, i32>, Fault> {
         let mut tasks = BTreeMap::new();
-        for one in &self.topology.subtopologies {
-            let Some(most) = one.inputs().filter_map(|t| self.partitions(t)).max() else {
-                let reason = format!("No source topics found for subtopology {}", one.id);
+        for subtopology in &self.topology.subtopologies {
+            let Some(max) = subtopology
+                .inputs()
+                .filter_map(|t| self.partitions(t))
+                .max()
+            else {
+                let reason = format!("No source topics found for subtopology {}", subtopology.id);
                 return Err(Fault::Topology(invalid(reason)));
             };
-            tasks.insert(one.id.clone(), most);
-            for topic in &one.changelog_topics {
-                self.decided.insert(topic.name.clone(), most);
+            tasks.insert(subtopology.id.clone(), max);
+            for topic in &subtopology.changelog_topics {
+                self.decided.insert(topic.name.clone(), max);
             }
         }
         let count: u64 = tasks.values().map(|n| u64::from(n.unsigned_abs())).sum();

@@ -165,8 +165,8 @@ fn shared<T>(
 
 fn write_array<T>(out: &mut Writer, all: &[T], write: impl Fn(&mut Writer, &T)) {
     out.array_length(all.len());
-    for one in all {
-        write(out, one);
+    for item in all {
+        write(out, item);
     }
 }
 
@@ -308,11 +308,13 @@ fn decode_target(value: &mut Reader<'_>) -> Result<Duties, Malformed> {
 fn encode_duties(duties: &HeldDuties, with_epochs: bool, out: &mut Writer) {
     for role in Role::ALL {
         let subtopologies = by_subtopology(duties.keys(), role);
-        let mut epochs = duties.iter().filter(|((its, _), _)| *its == role);
+        let mut epochs = duties
+            .iter()
+            .filter(|((task_role, _), _)| *task_role == role);
         out.array_length(subtopologies.len());
         for (subtopology, partitions) in subtopologies {
             out.string(subtopology);
-            write_array(out, &partitions, |out, one| out.int32(*one));
+            write_array(out, &partitions, |out, partition| out.int32(*partition));
             if with_epochs && role == Role::Active {
                 let epochs = epochs.by_ref().take(partitions.len());
                 let epochs: Vec<i32> = epochs.map(|(_, epoch)| *epoch).collect();
@@ -386,14 +388,14 @@ fn encode_topology(topology: &Topology, out: &mut Writer) {
     let names = |out: &mut Writer, all: &[Arc<str>]| write_array(out, all, |out, t| out.string(t));
     let places = |out: &mut Writer, all: &[i16]| write_array(out, all, |out, at| out.int16(*at));
     out.int32(topology.epoch);
-    write_array(out, &topology.subtopologies, |out, one| {
-        out.string(&one.id);
-        names(out, &one.source_topics);
+    write_array(out, &topology.subtopologies, |out, subtopology| {
+        out.string(&subtopology.id);
+        names(out, &subtopology.source_topics);
         names(out, &[]);
-        write_array(out, &one.changelog_topics, encode_topic);
-        names(out, &one.repartition_sink_topics);
-        write_array(out, &one.repartition_source_topics, encode_topic);
-        write_array(out, &one.copartition_groups, |out, group| {
+        write_array(out, &subtopology.changelog_topics, encode_topic);
+        names(out, &subtopology.repartition_sink_topics);
+        write_array(out, &subtopology.repartition_source_topics, encode_topic);
+        write_array(out, &subtopology.copartition_groups, |out, group| {
             places(out, &group.source_topics);
             places(out, &[]);
             places(out, &group.repartition_source_topics);

@@ -36,7 +36,7 @@ pub(super) fn partition_counts(
     existing: impl Fn(&str) -> Option<i32>,
 ) -> Result<PartitionCounts, Refusal> {
     let all = topology.subtopologies.iter();
-    let read = all.flat_map(|one| &one.repartition_source_topics);
+    let read = all.flat_map(|subtopology| &subtopology.repartition_source_topics);
     let fixed = read.filter(|topic| topic.partitions != 0);
     let fixed = fixed.map(|topic| (topic.name.clone(), topic.partitions));
     let fixed: PartitionCounts = fixed.collect();
@@ -59,7 +59,7 @@ impl<'a> Graph<'a> {
     ) -> Self {
         let mut subtopologies: Vec<&Subtopology> = topology.subtopologies.iter().collect();
         // The subtopologies are sorted by id as text. Kafka Streams' ids are decimal numbers, so a stable sort by length gives numerical order.
-        subtopologies.sort_by_key(|one| one.id.len());
+        subtopologies.sort_by_key(|subtopology| subtopology.id.len());
         let mut edges: BTreeMap<_, Edge> = BTreeMap::new();
         let mut given = Vec::new();
         for (index, &one) in subtopologies.iter().enumerate() {
@@ -132,7 +132,8 @@ impl<'a> Graph<'a> {
                 }
                 if given < Some(count) && visited.insert(writer) {
                     let writer = self.subtopologies.get(writer).into_iter();
-                    let inputs = writer.flat_map(|one| &one.repartition_source_topics);
+                    let inputs =
+                        writer.flat_map(|subtopology| &subtopology.repartition_source_topics);
                     let inputs = inputs.map(|input| &input.name);
                     topics.extend(inputs.filter(|name| !fixed.contains_key(*name)));
                 }

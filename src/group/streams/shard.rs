@@ -99,7 +99,10 @@ impl GroupCoordinatorShard {
             epoch => return Err(self.group_not_found::<StreamsGroup>(hard, group_id, epoch > 0)),
         }
         let mut draft = self.streams_draft(hard, group_id, now);
-        let epoch_before = draft.group.member(member_id).map(|one| one.current.epoch);
+        let epoch_before = draft
+            .group
+            .member(member_id)
+            .map(|member| member.current.epoch);
         let reply = match request.member_epoch {
             ..0 => heartbeat::leave(&mut draft, request)?,
             _ => heartbeat::heartbeat(&mut draft, request)?,
@@ -124,7 +127,11 @@ impl GroupCoordinatorShard {
         }
         let mut draft = self.streams_draft(hard, &group_id, now);
         draft.member(&update.member_id)?;
-        let known = draft.group.topology.as_ref().map_or(-1, |one| one.epoch);
+        let known = draft
+            .group
+            .topology
+            .as_ref()
+            .map_or(-1, |topology| topology.epoch);
         if update.topology_epoch != known {
             let reason = format!(
                 "Topology epoch {} does not match the group's current topology epoch {known}.",

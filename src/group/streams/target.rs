@@ -40,7 +40,10 @@ pub(super) fn update(draft: &mut Draft, topology: &Topology, plan: &Plan) -> Opt
     }
     let members: Vec<Arc<Member>> = draft.group.members().cloned().collect();
     let idle = idle_subtopologies(draft);
-    let specs: Vec<MemberSpec> = members.iter().map(|one| spec(draft, one, &idle)).collect();
+    let specs: Vec<MemberSpec> = members
+        .iter()
+        .map(|other_member| spec(draft, other_member, &idle))
+        .collect();
     let wishes = AssignorOptions {
         standby_replicas: usize::try_from(draft.settings.standby_replicas).unwrap_or(0),
         warmup_replicas: usize::try_from(draft.settings.warmup_replicas).unwrap_or(0),
@@ -50,7 +53,9 @@ pub(super) fn update(draft: &mut Draft, topology: &Topology, plan: &Plan) -> Opt
     let (before, now) = (std::mem::take(&mut draft.seen.warming), draft.now.tick);
     for (spec, target) in specs.iter().zip(&assignment) {
         for task in warmups(target) {
-            let running = before.get(task).filter(|_| spec.had(Role::Warmup, task));
+            let running = before
+                .get(task)
+                .filter(|_| spec.previously_had(Role::Warmup, task));
             let warmup = running.copied().unwrap_or(Warmup::new(now));
             draft.seen.warming.insert(task.clone(), warmup);
         }
@@ -104,7 +109,7 @@ fn spec(draft: &Draft, member: &Member, idle: &IdleSubtopologies) -> MemberSpec 
             .map(|tag| member.metadata.tags.get(tag).cloned())
             .collect(),
         // A member that has a warm-up task must have reported its progress before, possibly to a previous coordinator.
-        tells_progress: progress.is_some() || warmups(&before).next().is_some(),
+        reports_progress: progress.is_some() || warmups(&before).next().is_some(),
         warm: caught_up.chain(warmed_up).cloned().collect(),
         skips_warmup: idle.get(process_id).cloned().unwrap_or_default(),
         stored,
@@ -122,7 +127,8 @@ fn is_caught_up(draft: &Draft, member_id: &str, task: &Task) -> bool {
 
 /// `task` must be a warm-up task of this member.
 fn is_warmed_up(draft: &Draft, member_id: &str, task: &Task) -> bool {
-    let is_over = |warmup: &Warmup| warmup.is_over(lag(draft, member_id, task), draft.now.tick);
+    let is_over =
+        |warmup: &Warmup| warmup.has_timed_out(lag(draft, member_id, task), draft.now.tick);
     is_caught_up(draft, member_id, task) || draft.seen.warming.get(task).is_some_and(is_over)
 }
 

@@ -45,7 +45,10 @@ pub fn by_subtopology<'a>(
     role: Role,
 ) -> BTreeMap<&'a Arc<str>, Vec<i32>> {
     let mut found: BTreeMap<_, Vec<i32>> = BTreeMap::new();
-    for (_, task) in duties.into_iter().filter(|(its, _)| *its == role) {
+    for (_, task) in duties
+        .into_iter()
+        .filter(|(task_role, _)| *task_role == role)
+    {
         let partitions = found.entry(&task.subtopology).or_default();
         partitions.push(task.partition);
     }

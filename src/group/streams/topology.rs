@@ -111,20 +111,22 @@ impl Topology {
     }
 
     pub fn subtopology(&self, id: &str) -> Option<&Subtopology> {
-        let at = self.subtopologies.binary_search_by(|one| (*one.id).cmp(id));
+        let at = self
+            .subtopologies
+            .binary_search_by(|subtopology| (*subtopology.id).cmp(id));
         self.subtopologies.get(at.ok()?)
     }
 
     pub fn reader_of(&self, topic: &str) -> Option<&Subtopology> {
         let mut all = self.subtopologies.iter();
-        all.find(|one| one.inputs().any(|input| **input == *topic))
+        all.find(|subtopology| subtopology.inputs().any(|input| **input == *topic))
     }
 
     /// Every topic that must exist before tasks are assigned.
     pub fn required_topics(&self) -> BTreeSet<Arc<str>> {
-        let names = self.subtopologies.iter().flat_map(|one| {
-            let changelogs = one.changelog_topics.iter().map(|topic| &topic.name);
-            one.inputs().chain(changelogs)
+        let names = self.subtopologies.iter().flat_map(|subtopology| {
+            let changelogs = subtopology.changelog_topics.iter().map(|topic| &topic.name);
+            subtopology.inputs().chain(changelogs)
         });
         names.cloned().collect()
     }

@@ -58,7 +58,7 @@ impl Warmup {
     }
 
     /// Whether the task may move although its lag is unknown or too large.
-    pub(super) fn is_over(&self, lag: Option<i64>, now: Tick) -> bool {
+    pub(super) fn has_timed_out(&self, lag: Option<i64>, now: Tick) -> bool {
         match lag {
             Some(_) => self.started_at.plus_ms(TIMEOUT_MS) <= now,
             None => self.has_settled || self.started_at.plus_ms(UNKNOWN_LAG_TIMEOUT_MS) <= now,
@@ -99,7 +99,7 @@ mod tests {
             };
             let now = Tick(0).plus_ms(*ms);
             warmup.observe(&progress, &task, now);
-            warmup.is_over(lag(&progress, &task), now)
+            warmup.has_timed_out(lag(&progress, &task), now)
         });
         (ended.unwrap(), warmup.was_idle())
     }

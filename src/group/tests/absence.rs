@@ -61,7 +61,7 @@ fn fetched(harness: &mut Harness, names: Option<&[&str]>) -> Vec<String> {
 }
 
 #[test]
-fn a_topic_made_again_while_nobody_coordinated_begins_without_offsets() {
+fn a_topic_recreated_without_a_coordinator_starts_without_offsets() {
     let mut harness = Harness::new(config());
     let mut image = cluster_of(&[(1, None)]);
     make(
@@ -133,7 +133,7 @@ fn nothing_is_remembered_of_groups_that_are_gone() {
 }
 
 #[test]
-fn a_group_says_who_began_its_rebalance_and_when() {
+fn a_group_reports_the_trigger_and_time_of_its_rebalance() {
     let mut harness = Harness::new(config());
     let beats = |harness: &mut Harness, name: &str, member_epoch| {
         harness.request(Request::ConsumerGroupHeartbeat(Box::new(

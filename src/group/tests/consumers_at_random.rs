@@ -211,7 +211,7 @@ impl World {
 }
 
 #[test]
-fn nobody_reads_what_another_one_reads_and_all_is_read() {
+fn every_partition_has_exactly_one_consumer() {
     for seed in 0..60 {
         let mut world = World::new(seed);
         for step in 0..150 {

@@ -102,7 +102,12 @@ impl Shard {
 
     fn resolved(&self, group: &str, pattern: &str) -> Vec<&str> {
         let resolved = self.hard.consumer_group(group).unwrap().regex(pattern);
-        resolved.unwrap().topics.iter().map(|one| &**one).collect()
+        resolved
+            .unwrap()
+            .topics
+            .iter()
+            .map(|topic| &**topic)
+            .collect()
     }
 }
 

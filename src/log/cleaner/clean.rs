@@ -147,7 +147,7 @@ impl Cleaner {
             let copied = copy.copy(self, members);
             let swapped = copied.and_then(|cleaned| host.swap(cleaned));
             if let Err(error) = swapped {
-                self.give_up(plan, members, &error);
+                self.discard_copy(plan, members, &error);
                 return Err(error);
             }
         }
@@ -155,7 +155,7 @@ impl Cleaner {
     }
 
     /// Deletes a cleaned copy that will not be swapped in.
-    fn give_up(&self, plan: &CleaningPlan, members: &[PlannedSegment], error: &CleanError) {
+    fn discard_copy(&self, plan: &CleaningPlan, members: &[PlannedSegment], error: &CleanError) {
         let half_way = matches!(error, CleanError::Broken(_));
         if let Some(first) = members.first().filter(|_| !half_way) {
             let removed = swap::remove_cleaned(&*plan.storage, &plan.dir, first.base_offset);
@@ -502,7 +502,7 @@ impl Copying<'_> {
             now: self.now,
             delete_retention_ms: self.plan.config.compaction.delete_retention_ms,
             max_decompressed_bytes: MAX_DECOMPRESSED_BYTES,
-            tombstones_stay: self.stats.oversized_batches > 0,
+            keeps_tombstones: self.stats.oversized_batches > 0,
         };
         let source = Source::open(self.plan, segment)?;
         let (transactions, stats, host) = (&mut *self.transactions, &mut *self.stats, self.host);
@@ -518,7 +518,7 @@ impl Copying<'_> {
             stats.keyless_records += found.keyless;
             if found.is_oversized {
                 stats.oversized_batches += 1;
-                rules.tombstones_stay = true;
+                rules.keeps_tombstones = true;
             }
             if let Some(header) = found.header {
                 target.append(&header)?;

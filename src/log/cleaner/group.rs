@@ -120,10 +120,10 @@ mod tests {
                 &[3, 1],
             ),
         ];
-        for (what, rows, end, expected) in table {
+        for (case, rows, end, expected) in table {
             let groups = group_segments(&segments(rows, end), 100, 10);
             let lengths: Vec<usize> = groups.iter().map(Range::len).collect();
-            assert_eq!(lengths, expected, "{what}");
+            assert_eq!(lengths, expected, "{case}");
         }
     }
 

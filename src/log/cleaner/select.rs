@@ -228,8 +228,8 @@ mod tests {
             ),
             ("all dirty", &[candidate(0, 1, 0)], Some(0)),
         ];
-        for (what, candidates, expected) in table {
-            assert_eq!(filthiest(candidates), expected, "{what}");
+        for (case, candidates, expected) in table {
+            assert_eq!(filthiest(candidates), expected, "{case}");
         }
         let mut greedy = candidate(99, 1, 0);
         greedy.min_ratio = 0.0;

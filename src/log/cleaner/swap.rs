@@ -259,11 +259,11 @@ fn complete(
         let old: Vec<_> = names.iter().filter(is_old).map(|n| dir.join(n)).collect();
         remove_files(storage, &old)?;
     }
-    let there: Vec<&str> = COPY
+    let existing: Vec<&str> = COPY
         .into_iter()
         .filter(|kind| kinds.contains(kind))
         .collect();
-    drop_suffix(storage, dir, base_offset, &there)
+    drop_suffix(storage, dir, base_offset, &existing)
 }
 
 /// The end offset of the segments that a copy replaces.

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_that_ended_before_says_nothing_of_the_producers_next() {
+    fn a_finished_transaction_does_not_affect_the_producers_next_one() {
         let all = [aborted(1, 0, 4), aborted(1, 5, 9)];
         let mut found = CleanedTransactions::new(&all, Offset(5));
         let batches = [data(5, 1, true), marker(9, 1, ABORT), data(10, 1, true)];

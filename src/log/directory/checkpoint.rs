@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn whose_topic_a_log_is_is_written_as_kafka_writes_it_and_may_say_more() {
+    fn partition_metadata_uses_kafkas_format_and_allows_extra_fields() {
         let storage = MemStorage::default();
         let dir = Path::new("/d");
         storage.create_dir_all(dir).unwrap();

@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::checkpoint;
 use super::log_manager::{OpenError, ZAB_DIR};
-use super::replica_store::is_file_systems_own;
+use super::replica_store::is_system_entry;
 use dohle_base::disk::log_dir::{IMPORTING, META_PROPERTIES};
 use dohle_base::disk::storage::{Storage, write_atomically};
 use dohle_base::types::{NodeId, TopicId};
@@ -42,7 +42,7 @@ pub(crate) struct InspectedDir {
     pub(crate) path: PathBuf,
     /// The contents of `meta.properties`. A new directory has none.
     meta: Option<String>,
-    kafkas: Option<&'static str>,
+    kafka_file: Option<&'static str>,
     /// The directory contains the cluster's metadata.
     has_metadata: bool,
     /// In a new directory, the first entry that does not belong to the file system.
@@ -61,8 +61,8 @@ impl InspectedDir {
     }
 
     /// Whether the directory belongs to Kafka or contains unrelated files.
-    pub(crate) fn is_somebodys(&self) -> bool {
-        self.kafkas.is_some() || self.holds.is_some()
+    pub(crate) fn is_foreign(&self) -> bool {
+        self.kafka_file.is_some() || self.holds.is_some()
     }
 
     fn id(&self) -> Option<TopicId> {
@@ -77,7 +77,7 @@ pub(crate) fn inspect(storage: &dyn Storage, dir: &Path) -> Result<InspectedDir,
     let mut kafkas = KAFKAS_OWN.into_iter();
     let mut seen = InspectedDir {
         path: dir.to_owned(),
-        kafkas: kafkas.find(|name| storage.exists(&dir.join(name))),
+        kafka_file: kafkas.find(|name| storage.exists(&dir.join(name))),
         has_metadata: storage.exists(&dir.join(ZAB_DIR)),
         meta,
         holds: None,
@@ -85,13 +85,13 @@ pub(crate) fn inspect(storage: &dyn Storage, dir: &Path) -> Result<InspectedDir,
     };
     if seen.value("broker.id").is_some() {
         // Written by a Kafka broker in ZooKeeper mode.
-        seen.kafkas = Some(META_PROPERTIES);
+        seen.kafka_file = Some(META_PROPERTIES);
     }
     if seen.meta.is_none() {
         let entries = storage.list(dir).map_err(OpenError::at(dir))?;
         seen.is_half_imported = entries.iter().any(|entry| entry.name == IMPORTING);
         // An interrupted startup can leave a partial `meta.properties`.
-        let is_own = |name: &str| is_file_systems_own(name) || name.starts_with(META_PROPERTIES);
+        let is_own = |name: &str| is_system_entry(name) || name.starts_with(META_PROPERTIES);
         let mut others = entries.into_iter().filter(|entry| !is_own(&entry.name));
         seen.holds = others.next().map(|entry| entry.name);
     }
@@ -102,7 +102,7 @@ pub(crate) fn inspect(storage: &dyn Storage, dir: &Path) -> Result<InspectedDir,
 /// them untouched.
 pub(crate) fn validate(dirs: &[InspectedDir], claimant: StartingNode<'_>) -> Result<(), OpenError> {
     for (at, dir) in dirs.iter().enumerate() {
-        if let Some(found) = dir.kafkas {
+        if let Some(found) = dir.kafka_file {
             let dir = dir.path.clone();
             return Err(OpenError::Kafkas { dir, found });
         }

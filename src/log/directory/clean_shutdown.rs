@@ -48,7 +48,7 @@ mod tests {
     use dohle_base::disk::memory::MemStorage;
 
     #[test]
-    fn an_epoch_has_ended_cleanly_where_every_directory_says_so() {
+    fn a_clean_shutdown_requires_the_marker_in_every_directory() {
         let dirs: Vec<PathBuf> = vec!["/a".into(), "/b".into()];
         let logs = LogManager::open(Arc::new(MemStorage::default()), dirs).unwrap();
         let mark = |at: usize, epoch: Option<u64>| {

@@ -50,13 +50,13 @@ impl EntryKind {
     }
 }
 
-pub(crate) fn path(dir: &Path, which: usize) -> PathBuf {
-    dir.join(format!("durable-{which}.journal"))
+pub(crate) fn path(dir: &Path, index: usize) -> PathBuf {
+    dir.join(format!("durable-{index}.journal"))
 }
 
 /// Whether the directory has ever had a journal.
 pub(crate) fn exists(storage: &dyn Storage, dir: &Path) -> bool {
-    (0..2).any(|which| storage.exists(&path(dir, which)))
+    (0..2).any(|index| storage.exists(&path(dir, index)))
 }
 
 /// Why a group did not become durable.
@@ -240,26 +240,26 @@ impl Journal {
     /// file system metadata. Run it once, off the latency-sensitive path.
     pub fn preparation(
         &self,
-        which: usize,
+        index: usize,
         hurry: bool,
     ) -> impl FnOnce() -> io::Result<()> + Send + Sync + use<> {
         let urgency = Urgency::default();
         if hurry {
             urgency.hurry();
         }
-        self.preparation_with(which, Arc::new(urgency))
+        self.preparation_with(index, Arc::new(urgency))
     }
 
     /// Like `preparation`, for a caller that may need to speed it up or cancel it.
     pub fn preparation_with(
         &self,
-        which: usize,
+        index: usize,
         urgency: Arc<Urgency>,
     ) -> impl FnOnce() -> io::Result<()> + Send + Sync + use<> {
         let (storage, dir) = (Arc::clone(&self.storage), self.dir.clone());
         let capacity = self.capacity.next_multiple_of(BLOCK_BYTES as u64);
         move || {
-            let file = storage.open(&path(&dir, which), OpenMode::Create)?;
+            let file = storage.open(&path(&dir, index), OpenMode::Create)?;
             fill(&*file, capacity, &urgency)?;
             storage.sync_dir(&dir)
         }

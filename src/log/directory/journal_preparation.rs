@@ -19,41 +19,41 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Level {
     #[default]
-    Leisure,
-    Hurry,
-    GivenUp,
+    Background,
+    Urgent,
+    Abandoned,
 }
 
 /// How soon a file is needed. The level never decreases.
 #[derive(Debug, Default)]
 pub struct Urgency {
     level: Mutex<Level>,
-    risen: Condvar,
+    level_raised: Condvar,
 }
 
 impl Urgency {
     /// A write could use the file now.
     pub fn hurry(&self) {
-        self.raise(Level::Hurry);
+        self.raise(Level::Urgent);
     }
 
     /// The file is no longer needed. It keeps its current length, and the next preparation resumes from there.
     pub fn give_up(&self) {
-        self.raise(Level::GivenUp);
+        self.raise(Level::Abandoned);
     }
 
     fn raise(&self, to: Level) {
         let mut level = self.level.lock();
         if *level < to {
             *level = to;
-            self.risen.notify_one();
+            self.level_raised.notify_one();
         }
     }
 
-    fn after_rest(&self, rest: Duration) -> Level {
+    fn level_after_pause(&self, rest: Duration) -> Level {
         let mut level = self.level.lock();
-        if *level == Level::Leisure && !rest.is_zero() {
-            self.risen.wait_for(&mut level, rest);
+        if *level == Level::Background && !rest.is_zero() {
+            self.level_raised.wait_for(&mut level, rest);
         }
         *level
     }
@@ -65,11 +65,11 @@ pub(crate) fn fill(file: &dyn File, length: u64, urgency: &Urgency) -> io::Resul
     let mut position = file.len()?;
     let mut rest = Duration::ZERO;
     while position < length {
-        let level = urgency.after_rest(rest);
+        let level = urgency.level_after_pause(rest);
         let step = match level {
-            Level::Leisure => STEP_BYTES,
-            Level::Hurry => HURRIED_STEP_BYTES,
-            Level::GivenUp => return Err(io::ErrorKind::Interrupted.into()),
+            Level::Background => STEP_BYTES,
+            Level::Urgent => HURRIED_STEP_BYTES,
+            Level::Abandoned => return Err(io::ErrorKind::Interrupted.into()),
         };
         let left = usize::try_from(length - position).unwrap_or(step);
         let chunk = zeros.get(..left.min(step)).unwrap_or(&zeros);
@@ -80,7 +80,7 @@ pub(crate) fn fill(file: &dyn File, length: u64, urgency: &Urgency) -> io::Resul
         if position < length {
             file.sync_data()?;
         }
-        if level == Level::Leisure {
+        if level == Level::Background {
             rest = (started.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
         }
     }
@@ -114,9 +114,9 @@ mod tests {
     fn a_rest_ends_when_the_file_is_needed() {
         let urgency = Urgency::default();
         std::thread::scope(|scope| {
-            let resting = scope.spawn(|| urgency.after_rest(Duration::from_secs(3_600)));
+            let resting = scope.spawn(|| urgency.level_after_pause(Duration::from_secs(3_600)));
             urgency.hurry();
-            assert_eq!(resting.join().unwrap(), Level::Hurry);
+            assert_eq!(resting.join().unwrap(), Level::Urgent);
         });
     }
 }

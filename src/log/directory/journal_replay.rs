@@ -119,8 +119,8 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 /// Reads the durable entries of a directory's journal. A missing journal is treated as empty.
 pub fn read(storage: &dyn Storage, dir: &Path) -> io::Result<JournalContents> {
     let mut files = Vec::new();
-    for which in 0..2 {
-        match storage.open(&path(dir, which), OpenMode::Read) {
+    for index in 0..2 {
+        match storage.open(&path(dir, index), OpenMode::Read) {
             Ok(file) => files.extend(read_file(file)?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
@@ -333,8 +333,8 @@ fn append_missing(log: &mut PartitionLog, bytes: &[u8]) -> io::Result<u64> {
 
 /// Empties a directory's journal. All its logs must have been flushed to their own files.
 pub fn discard(storage: &dyn Storage, dir: &Path) -> io::Result<()> {
-    for which in 0..2 {
-        let path = path(dir, which);
+    for index in 0..2 {
+        let path = path(dir, index);
         if !storage.exists(&path) {
             continue;
         }

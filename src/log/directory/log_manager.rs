@@ -236,7 +236,7 @@ impl LogManager {
             seen.push(claim::inspect(&*self.storage, dir.path())?);
             Ok(())
         })?;
-        claim::validate(&seen, claimant).inspect_err(|_| self.leave_as_found(&seen))?;
+        claim::validate(&seen, claimant).inspect_err(|_| self.remove_foreign_locks(&seen))?;
         let mut claimed = Vec::new();
         self.for_each_online(|dir| {
             if let Some(seen) = seen.iter().find(|seen| seen.path == dir.path()) {
@@ -250,9 +250,9 @@ impl LogManager {
     }
 
     /// Removes the lock file from directories that do not belong to dohle.
-    fn leave_as_found(&self, seen: &[claim::InspectedDir]) {
-        let somebodys = seen.iter().filter(|dir| dir.is_somebodys());
-        for lock in somebodys.map(|dir| dir.path.join(LOCK)) {
+    fn remove_foreign_locks(&self, seen: &[claim::InspectedDir]) {
+        let foreign = seen.iter().filter(|dir| dir.is_foreign());
+        for lock in foreign.map(|dir| dir.path.join(LOCK)) {
             if self.new_locks.contains(&lock) {
                 // Startup is already failing with a more useful error.
                 let _ = self.storage.remove_file(&lock);

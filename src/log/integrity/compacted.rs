@@ -64,7 +64,7 @@ impl Progress {
                 }
                 Part::Batch(batch, _) => {
                     let header = &batch.header;
-                    if !is_whole(header) || header.delete_horizon().is_some() {
+                    if !has_all_records(header) || header.delete_horizon().is_some() {
                         progress.until = progress.until.max(header.next_offset());
                     } else if header.base_offset > next {
                         progress.until = progress.until.max(header.base_offset);
@@ -86,7 +86,7 @@ impl Progress {
     }
 }
 
-fn is_whole(header: &BatchHeader) -> bool {
+fn has_all_records(header: &BatchHeader) -> bool {
     header.records_count > header.last_offset_delta
 }
 
@@ -233,8 +233,13 @@ impl<'a> Splice<'a> {
     ) -> io::Result<Option<(Vec<Bytes>, Offset)>> {
         let headers = batches.iter().map(|batch| BatchHeader::parse(batch));
         let headers: Vec<_> = headers.collect::<Result<_, _>>().map_err(invalid)?;
-        let records: i64 = headers.iter().map(|one| i64::from(one.records_count)).sum();
-        let first = headers.first().map_or(offsets.start, |one| one.base_offset);
+        let records: i64 = headers
+            .iter()
+            .map(|batch_header| i64::from(batch_header.records_count))
+            .sum();
+        let first = headers
+            .first()
+            .map_or(offsets.start, |batch_header| batch_header.base_offset);
         let has_gaps = records < offsets.end.0 - first.min(offsets.start).0;
         let is_uncovered = has_gaps && self.ahead.get(&replica) < Some(&offsets.end);
         if is_uncovered && self.has_pruned || !self.find_obsolete(replica, &offsets)? {
@@ -366,7 +371,9 @@ impl Pruner<'_> {
             retain_records(&theirs, &bytes, |record| offsets.insert(record.offset))
                 .map_err(invalid)?;
             if usize::try_from(theirs.records_count) == Ok(offsets.len()) {
-                let rewritten = retain_records(&ours, batch, |one| offsets.contains(&one.offset));
+                let rewritten = retain_records(&ours, batch, |log_record| {
+                    offsets.contains(&log_record.offset)
+                });
                 pruned = rewritten.map_err(invalid)?.or(pruned);
             }
         }

@@ -17,7 +17,7 @@ use bytes::{Buf, BufMut};
 use super::blocks::{Block, BlockState, Blocks, FileChecksum, Point};
 use super::verify::IndexChecksums;
 use crate::directory::checkpoint::PartitionMetadata;
-use crate::segment::log_segment::Largest;
+use crate::segment::log_segment::MaxTimestamp;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
 
 const MAGIC: &[u8] = b"DSM\x02";
@@ -43,7 +43,7 @@ pub struct SegmentEntry {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Summary {
-    pub largest: Option<Largest>,
+    pub largest: Option<MaxTimestamp>,
     pub indexes: Option<IndexChecksums>,
     /// `None` if the transaction index may be incomplete and has to be rebuilt.
     pub aborted: Option<FileChecksum>,
@@ -189,7 +189,7 @@ fn get_segment(input: &mut &[u8]) -> Option<SegmentEntry> {
     let summary = get_option(input, |input| {
         Some(Summary {
             largest: get_option(input, |input| {
-                Some(Largest {
+                Some(MaxTimestamp {
                     timestamp: TimestampMs(input.try_get_i64().ok()?),
                     offset: get_offset(input)?,
                 })

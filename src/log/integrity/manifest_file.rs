@@ -176,7 +176,7 @@ impl PartitionLog {
                 .manifest
                 .replacement
                 .as_ref()
-                .map(|(one, _)| one.clone()),
+                .map(|(replacement, _)| replacement.clone()),
         };
         let end = manifest.end();
         manifest.epochs.retain(|(_, start)| *start < end);
@@ -215,7 +215,10 @@ impl PartitionLog {
         });
         self.manifest.is_stale
             || is_unwritten
-            || self.segments.iter().any(|one| one.state().is_changed)
+            || self
+                .segments
+                .iter()
+                .any(|segment| segment.state().is_changed)
     }
 
     /// The update that the manifest needs, if any. After a roll, the update is left to the flush that makes the closed segment durable.
@@ -335,7 +338,9 @@ impl PartitionLog {
     ) -> io::Result<()> {
         let written = self.manifest.progress.lock().written;
         let announced = self.manifest.replacement.as_ref();
-        if announced.is_some_and(|(one, update)| one.segment == segment && *update <= written) {
+        if announced.is_some_and(|(replacement, update)| {
+            replacement.segment == segment && *update <= written
+        }) {
             return Ok(());
         }
         drop(self.announce_replacement(segment, replaces_until));

@@ -111,7 +111,7 @@ impl PartitionLog {
         let Some(segment) = self
             .segments
             .get(at)
-            .filter(|one| is_ready && one.base_offset() == base_offset)
+            .filter(|entry| is_ready && entry.base_offset() == base_offset)
         else {
             return Ok(None);
         };
@@ -120,7 +120,9 @@ impl PartitionLog {
         let producers = needs_producers.then(|| self.producers_before(base_offset));
         let needs_all = is_compacted || skip.is_some();
         let all = self.segments.iter().filter(|_| needs_all);
-        let all: Vec<_> = all.map(|one| self.stored(one)).collect::<Result<_, _>>()?;
+        let all: Vec<_> = all
+            .map(|batch| self.stored(batch))
+            .collect::<Result<_, _>>()?;
         let (later, are_producers_known) = (
             all.get(at..).unwrap_or_default(),
             !self.are_producers_unknown(),
@@ -347,7 +349,9 @@ impl RepairPlan {
                 if new.batches.is_empty() {
                     return target.keep_damaged(start, block);
                 }
-                new.batches.iter().try_for_each(|one| target.append(one))?;
+                new.batches
+                    .iter()
+                    .try_for_each(|entry| target.append(entry))?;
                 let from = repaired.replay_from.into_iter().chain(new.decided_from);
                 repaired.replay_from = from.min();
                 repaired.skipped.offsets.push(lost.offsets);
@@ -611,10 +615,11 @@ impl<'a> Refill<'a> {
         let is_whole = from.offset == start.offset && end.offset == block.end.offset;
         let state = BlockState::Damaged(block.checksum().filter(|_| is_whole));
         let skip = self.plan.skip.as_ref().map(|plan| &plan.skip.offsets);
-        let piece = match skip.is_some_and(|it| it.start <= from.offset && end.offset <= it.end) {
-            true => Piece::Skipped(from, Block { end, state }),
-            false => Piece::StillDamaged(from, Block { end, state }),
-        };
+        let piece =
+            match skip.is_some_and(|range| range.start <= from.offset && end.offset <= range.end) {
+                true => Piece::Skipped(from, Block { end, state }),
+                false => Piece::StillDamaged(from, Block { end, state }),
+            };
         Ok((piece, end.offset))
     }
 }

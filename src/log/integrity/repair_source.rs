@@ -145,7 +145,7 @@ impl Replicas<'_> {
             is_gap || have_all_answered && (!no_better.is_empty() || until <= self.high_watermark);
         // Damaged bytes on another replica prove that the records existed.
         let is_harmless = is_suspected && mismatched.is_empty() && !is_damaged;
-        self.shortfall.no_better.extend(no_better);
+        self.shortfall.equally_damaged.extend(no_better);
         self.shortfall.mismatched.extend(mismatched);
         match deleted.filter(|start| (have_all_answered || is_harmless) && *start > wanted) {
             Some(log_start) => Offer::Deleted(log_start.min(until)),
@@ -190,7 +190,8 @@ impl Replicas<'_> {
     pub fn backed_up(&mut self, start: Point, block: Block) -> Option<Vec<(BatchHeader, Bytes)>> {
         let (mut batches, mut next) = (Vec::new(), start.offset);
         let backup = self.source.backup();
-        let Some((backup, id)) = backup.and_then(|one| Some((one, one.replicas().pop()?))) else {
+        let Some((backup, id)) = backup.and_then(|source| Some((source, source.replicas().pop()?)))
+        else {
             return Some(batches);
         };
         let mut reader = ReplicaReader::new(backup, id, self.epochs);

@@ -153,11 +153,15 @@ impl<'a> Target<'a> {
         let damaged = self.segment.damaged_ranges();
         // Keep an index entry only if its marker may still exist. Without the marker, consumers would also drop the producer's later transactions.
         let is_kept = |txn: &&AbortedTxn| match txn.is_placeholder() {
-            true => damaged.iter().any(|it| txn.overlaps(&(it.first..it.end))),
+            true => damaged
+                .iter()
+                .any(|range| txn.overlaps(&(range.first..range.end))),
             false => {
                 let at = &txn.last_offset;
                 self.abort_markers.contains(at)
-                    || damaged.iter().any(|it| (it.first..it.end).contains(at))
+                    || damaged
+                        .iter()
+                        .any(|range| (range.first..range.end).contains(at))
             }
         };
         for aborted in self.aborted.iter().filter(is_kept) {

@@ -146,7 +146,7 @@ pub(crate) fn check_block(
         return Ok(Scanned::all_damaged(block));
     }
     let mut scanned = Scanned::default();
-    let mut runs = found.chunk_by(|one, next| one.1 == next.1).peekable();
+    let mut runs = found.chunk_by(|first, next| first.1 == next.1).peekable();
     while let Some(run) = runs.next() {
         let Some((last, intact)) = run.last() else {
             continue;

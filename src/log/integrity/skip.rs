@@ -102,7 +102,9 @@ impl SkipPlan {
         };
         let unproven = endings.iter().filter(|ending| !ending.is_proven);
         if self.skip.undecided.is_none() && unproven.clone().next().is_some() {
-            replacement.undecided = unproven.map(|one| (one.first, one.producer)).collect();
+            replacement.undecided = unproven
+                .map(|transaction| (transaction.first, transaction.producer))
+                .collect();
             return Ok(replacement);
         }
         replacement.decided_from = unproven.map(|ending| ending.first).min();
@@ -112,7 +114,10 @@ impl SkipPlan {
                 place(&mut placed, at, batch, epochs)?;
             }
         }
-        let aborts = self.segments.first().and_then(|one| one.aborted.as_ref());
+        let aborts = self
+            .segments
+            .first()
+            .and_then(|segment| segment.aborted.as_ref());
         for txn in aborts.into_iter().flatten() {
             if !txn.is_placeholder() && offsets.contains(&txn.last_offset) {
                 let marker = self.marker(txn.producer_id, false, txn.last_offset, before);
@@ -122,18 +127,19 @@ impl SkipPlan {
         // A marker must precede its producer's later transactions in the range.
         let limit = |placed: &PlacedBatches, ending: &UnplacedMarker| {
             let mut headers = placed.values().map(|(header, _)| header);
-            let own =
-                headers.find(|one| one.producer_id == ending.producer && one.is_transactional());
+            let own = headers.find(|batch_header| {
+                batch_header.producer_id == ending.producer && batch_header.is_transactional()
+            });
             own.map_or(offsets.end, |header| header.base_offset)
         };
         let (next, has_seen_all) = self.next_markers(offsets.end, &endings)?;
         // The range may have no free offset, so omit a marker if the producer's next marker has the same effect.
-        endings.retain(|one| {
-            limit(&placed, one) < offsets.end || next.get(&one.producer) != Some(&one.committed)
+        endings.retain(|item| {
+            limit(&placed, item) < offsets.end || next.get(&item.producer) != Some(&item.committed)
         });
-        endings.sort_by_key(|one| {
-            let is_needed = one.is_proven && (has_seen_all || next.contains_key(&one.producer));
-            (limit(&placed, one), !is_needed)
+        endings.sort_by_key(|item| {
+            let is_needed = item.is_proven && (has_seen_all || next.contains_key(&item.producer));
+            (limit(&placed, item), !is_needed)
         });
         for ending in endings {
             let free = free_ranges(&placed, offsets).first().map(|free| free.start);
@@ -162,7 +168,10 @@ impl SkipPlan {
         before: &ProducerStateManager,
     ) -> Vec<UnplacedMarker> {
         let index = self.aborted.as_deref().unwrap_or_default();
-        let own = self.segments.first().and_then(|one| one.aborted.as_deref());
+        let own = self
+            .segments
+            .first()
+            .and_then(|segment| segment.aborted.as_deref());
         let ending = |(first, producer): (Offset, ProducerId)| {
             // Earlier damage may hide the marker of the transaction that began at `first`.
             let last = before.entry(producer)?.batches.back();
@@ -224,8 +233,12 @@ impl SkipPlan {
     ) -> Vec<u8> {
         // The original marker may have bumped the producer epoch. Unless a later batch has the new epoch too, the replacement marker has to fence the
         // old epoch.
-        let has_no_later_batch =
-            |entry: &&ProducerEntry| entry.batches.back().is_none_or(|one| one.last_offset < at);
+        let has_no_later_batch = |entry: &&ProducerEntry| {
+            entry
+                .batches
+                .back()
+                .is_none_or(|batch| batch.last_offset < at)
+        };
         let entry = self.producers.entry(producer).filter(has_no_later_batch);
         let entry = entry.or(before.entry(producer));
         let marker = EndTxnMarker {
@@ -283,7 +296,9 @@ fn free_ranges(placed: &PlacedBatches, offsets: &Range<Offset>) -> Vec<Range<Off
     let starts = [offsets.start]
         .into_iter()
         .chain(headers().map(BatchHeader::next_offset));
-    let ends = headers().map(|one| one.base_offset).chain([offsets.end]);
+    let ends = headers()
+        .map(|batch_header| batch_header.base_offset)
+        .chain([offsets.end]);
     let ranges = starts.zip(ends).map(|(start, end)| start..end);
     ranges.filter(|range| !range.is_empty()).collect()
 }

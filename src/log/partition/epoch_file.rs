@@ -17,20 +17,20 @@ use dohle_base::types::{LeaderEpoch, Offset};
 pub(crate) const NEW_EPOCHS: &str = "leader-epoch-checkpoint.swap";
 
 #[derive(Debug, Default)]
-struct UnderWay {
+struct InProgress {
     last: u64,
     /// The number of the pending version.
     waiting: Option<u64>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct EpochFile(Arc<Mutex<UnderWay>>);
+pub(crate) struct EpochFile(Arc<Mutex<InProgress>>);
 
 /// A new version of the file, which may be renamed into place once it is durable.
 #[derive(Debug)]
 pub(crate) struct NewEpochs {
     number: u64,
-    in_flight: Arc<Mutex<UnderWay>>,
+    in_flight: Arc<Mutex<InProgress>>,
     dir: PathBuf,
 }
 
@@ -52,9 +52,9 @@ impl EpochFile {
         dir: &Path,
         epochs: &[(LeaderEpoch, Offset)],
     ) -> io::Result<()> {
-        let mut under_way = self.0.lock();
+        let mut in_flight = self.0.lock();
         checkpoint::write_epochs(storage, &dir.join(LEADER_EPOCHS), epochs)?;
-        under_way.waiting = None;
+        in_flight.waiting = None;
         Ok(())
     }
 
@@ -65,15 +65,15 @@ impl EpochFile {
         dir: &Path,
         epochs: &[(LeaderEpoch, Offset)],
     ) -> io::Result<(Arc<dyn File>, NewEpochs)> {
-        let mut under_way = self.0.lock();
+        let mut in_flight = self.0.lock();
         let file = storage.open(&dir.join(NEW_EPOCHS), OpenMode::Create)?;
         file.truncate(0)?;
         let text = checkpoint::epochs_text(epochs);
         file.write_at(&mut [IoSlice::new(text.as_bytes())], 0)?;
-        under_way.last += 1;
-        under_way.waiting = Some(under_way.last);
+        in_flight.last += 1;
+        in_flight.waiting = Some(in_flight.last);
         let new = NewEpochs {
-            number: under_way.last,
+            number: in_flight.last,
             in_flight: Arc::clone(&self.0),
             dir: dir.to_owned(),
         };
@@ -84,10 +84,10 @@ impl EpochFile {
 impl NewEpochs {
     /// The rename is durable once the directory has been synced.
     pub(crate) fn put_in_place(&self, storage: &dyn Storage) -> io::Result<()> {
-        let mut under_way = self.in_flight.lock();
-        if under_way.waiting == Some(self.number) {
+        let mut in_flight = self.in_flight.lock();
+        if in_flight.waiting == Some(self.number) {
             storage.rename(&self.dir.join(NEW_EPOCHS), &self.dir.join(LEADER_EPOCHS))?;
-            under_way.waiting = None;
+            in_flight.waiting = None;
         }
         Ok(())
     }
@@ -146,12 +146,12 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_that_is_under_way_has_nothing_to_do_with_who_takes_the_place_of_its_log() {
+    fn a_flush_in_progress_does_not_affect_a_replacement_log() {
         let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
         let mut log = log(&storage, config());
         log.assign_epoch_start(LeaderEpoch(4), Offset(0));
         append(&mut log, &batch(1, 1, 10));
-        let mut under_way = log.begin_flush().unwrap().unwrap();
+        let mut in_flight = log.begin_flush().unwrap().unwrap();
         let elsewhere = Path::new("/elsewhere");
         storage.rename(Path::new(DIR), elsewhere).unwrap();
         log.moved_to(elsewhere.to_owned());
@@ -159,7 +159,7 @@ mod tests {
         storage.create_dir_all(Path::new(DIR)).unwrap();
         let others = Path::new(DIR).join(NEW_EPOCHS);
         storage.open(&others, OpenMode::Create).unwrap();
-        under_way.put_in_place().unwrap();
+        in_flight.put_in_place().unwrap();
         assert!(storage.exists(&others));
         log.flush_now().unwrap();
         let epochs = checkpoint::read_epochs(&*storage, &elsewhere.join(LEADER_EPOCHS));

@@ -25,7 +25,7 @@ pub const MANY_LOGS: usize = 256;
 
 /// The maximum number of logs per flush that write their small files. Each keeps about four files open until the flush ends.
 pub fn flushed_together() -> usize {
-    (dohle_base::disk::open_files::held_at_most() / 4).clamp(32, 1024)
+    (dohle_base::disk::open_files::max_held_files() / 4).clamp(32, 1024)
 }
 
 /// The log end at the start of a flush.

@@ -201,8 +201,8 @@ impl Checks<'_> {
             !stamped
         } else {
             let none = summary.min_timestamp == TimestampMs::NONE.0 && stamped;
-            self.is_surely_timely(summary.min_timestamp)
-                && self.is_surely_timely(summary.max_timestamp)
+            self.is_strictly_timely(summary.min_timestamp)
+                && self.is_strictly_timely(summary.max_timestamp)
                 && !none
         };
         if timely && !(self.keys && summary.has_null_key) {
@@ -227,7 +227,7 @@ impl Checks<'_> {
 
     /// A stricter form of `is_timely`: if two timestamps pass, so does every timestamp between them. It rejects the one value that passes `is_timely`
     /// only through wrapping.
-    fn is_surely_timely(&self, timestamp: i64) -> bool {
+    fn is_strictly_timely(&self, timestamp: i64) -> bool {
         self.is_timely(timestamp) && self.now.0.wrapping_sub(timestamp) != i64::MIN
     }
 }

@@ -98,7 +98,7 @@ pub struct LogParts {
     /// The offset of the newest producer snapshot.
     pub(crate) snapshot_offset: Option<Offset>,
     /// The directory has not been created yet.
-    pub(crate) unmade: bool,
+    pub(crate) needs_directory: bool,
 }
 
 #[derive(Debug)]
@@ -123,7 +123,7 @@ pub struct PartitionLog {
     /// be durable.
     pub(crate) durable_mark: Option<FlushPoint>,
     /// The directory has not been created yet: see `ensure_made`.
-    unmade: bool,
+    needs_directory: bool,
     /// The epochs in memory are newer than their checkpoint file.
     pub(crate) epochs_dirty: bool,
     /// The checkpoint file lacks the latest epoch.
@@ -174,7 +174,7 @@ impl PartitionLog {
             flushed: parts.flushed,
             durable: parts.flushed,
             durable_mark: None,
-            unmade: parts.unmade,
+            needs_directory: parts.needs_directory,
             epochs_dirty: false,
             epoch_began: false,
             epoch_file: EpochFile::default(),
@@ -289,7 +289,7 @@ impl PartitionLog {
 
     /// Creates a new log's directory and its `partition.metadata`. Must be called before creating or listing files.
     pub fn ensure_made(&mut self) -> io::Result<()> {
-        if !self.unmade {
+        if !self.needs_directory {
             return Ok(());
         }
         self.storage.create_dir_all(&self.dir)?;
@@ -297,7 +297,7 @@ impl PartitionLog {
         let metadata = self.storage.open(&path, OpenMode::Create)?;
         let text = self.metadata().to_string();
         metadata.write_at(&mut [IoSlice::new(text.as_bytes())], 0)?;
-        self.unmade = false;
+        self.needs_directory = false;
         Ok(())
     }
 
@@ -307,11 +307,12 @@ impl PartitionLog {
         let identity = self
             .dir
             .with_file_name(dohle_base::disk::log_dir::META_PROPERTIES);
-        if self.unmade || self.storage.exists(&self.dir) || !self.storage.exists(&identity) {
+        if self.needs_directory || self.storage.exists(&self.dir) || !self.storage.exists(&identity)
+        {
             return Ok(false);
         }
         dohle_base::error!(dir = %self.dir.display(), "partition directory is missing; recreating it");
-        self.unmade = true;
+        self.needs_directory = true;
         self.ensure_made()?;
         if let Some(log_dir) = self.dir.parent() {
             self.storage.sync_dir(log_dir)?;
@@ -335,7 +336,7 @@ impl PartitionLog {
     }
 
     pub fn is_made(&self) -> bool {
-        !self.unmade
+        !self.needs_directory
     }
 
     /// Records that this broker leads from offset `start`, in a new epoch.
@@ -553,7 +554,7 @@ impl PartitionLog {
                 "cannot close a log that has unflushed records",
             ));
         }
-        if self.unmade {
+        if self.needs_directory {
             return Ok(());
         }
         if self.has_epoch_changes() || self.epoch_file.is_in_flight() {

@@ -85,14 +85,14 @@ impl PartitionLog {
         self.epochs_dirty |= self.epochs.truncate_from_start(self.log_start);
         self.record_log_start()?;
         for segment in &removed {
-            paths.extend(self.rename_doomed(segment.base_offset(), &DOOMED_FIRST)?);
+            paths.extend(self.rename_for_deletion(segment.base_offset(), &DOOMED_FIRST)?);
         }
         if removed.iter().any(LogSegment::has_aborted) {
             // A segment that reappeared after a crash without its transaction index would expose aborted records.
             self.storage.sync_dir(&self.dir)?;
         }
         for segment in &removed {
-            paths.extend(self.rename_doomed(segment.base_offset(), &[".txnindex"])?);
+            paths.extend(self.rename_for_deletion(segment.base_offset(), &[".txnindex"])?);
         }
         Ok(Some(FilesToDelete {
             paths,
@@ -121,7 +121,7 @@ impl PartitionLog {
     /// The largest timestamp of the segment at index `at`, or the time of its last write if that timestamp is missing or in the future.
     pub fn segment_write_time(&mut self, at: usize, now: TimestampMs) -> io::Result<TimestampMs> {
         let storage = &*self.storage;
-        let Some(segment) = self.segments.get_mut(at).filter(|one| one.size() > 0) else {
+        let Some(segment) = self.segments.get_mut(at).filter(|stored| stored.size() > 0) else {
             return Ok(TimestampMs::NONE);
         };
         let newest = segment.last_written(storage)?.unwrap_or(now);
@@ -149,7 +149,11 @@ impl PartitionLog {
         Ok(())
     }
 
-    fn rename_doomed(&self, base_offset: Offset, suffixes: &[&str]) -> io::Result<Vec<PathBuf>> {
+    fn rename_for_deletion(
+        &self,
+        base_offset: Offset,
+        suffixes: &[&str],
+    ) -> io::Result<Vec<PathBuf>> {
         let mut renamed = Vec::new();
         for suffix in suffixes {
             let name = file_name(base_offset, suffix);

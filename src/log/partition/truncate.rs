@@ -141,7 +141,7 @@ impl PartitionLog {
     }
 
     /// Cancels all background work on this log. Call it before another log takes this log's name.
-    pub(crate) fn is_out_of_use(&mut self) {
+    pub(crate) fn mark_out_of_use(&mut self) {
         self.cancel_epochs_in_flight();
         self.manifest.cancel_updates();
         self.flushes.on_truncated(self.log_end);

@@ -148,12 +148,12 @@ impl Replayed {
                     aborted.extend(self.on_damage(&lost, &index.unwrap_or_default()));
                 }
                 WalkStep::Batches(batches) => {
-                    let wanted = batches.iter().filter(|one| {
-                        one.header.last_offset() >= offsets.start
-                            && one.header.base_offset < offsets.end
+                    let wanted = batches.iter().filter(|batch| {
+                        batch.header.last_offset() >= offsets.start
+                            && batch.header.base_offset < offsets.end
                     });
-                    aborted.extend(wanted.filter_map(|one| {
-                        record_producer(&mut self.state, &one.header, one.marker)
+                    aborted.extend(wanted.filter_map(|transaction| {
+                        record_producer(&mut self.state, &transaction.header, transaction.marker)
                     }));
                 }
             }

@@ -31,7 +31,7 @@ pub(crate) const LARGEST_RELATIVE_OFFSET: i64 = i32::MAX as i64;
 
 /// The largest timestamp of a segment, and the last offset of a batch that has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Largest {
+pub struct MaxTimestamp {
     pub(crate) timestamp: TimestampMs,
     pub(crate) offset: Offset,
 }
@@ -59,13 +59,13 @@ pub struct LogSegment {
     base_offset: Offset,
     size: u32,
     /// `None` until it is known. For a closed segment, it is read from the time index.
-    largest: Option<Largest>,
+    largest: Option<MaxTimestamp>,
     /// `largest` comes from the batches or the manifest, rather than from a time index that has no checksum.
     is_largest_confirmed: bool,
     /// The largest timestamp of the first batch, from which the segment's age is measured. `None` until it is known.
     first_timestamp: Option<TimestampMs>,
     /// The time of the first age check. The age is measured from it if the batches have no timestamps.
-    first_asked: Option<TimestampMs>,
+    first_age_check: Option<TimestampMs>,
     indexes: Option<Indexes>,
     reserve: Reserve,
     /// One of the index files is missing.
@@ -99,7 +99,7 @@ impl LogSegment {
             largest: None,
             is_largest_confirmed: false,
             first_timestamp: None,
-            first_asked: None,
+            first_age_check: None,
             indexes: None,
             reserve: Reserve::None,
             lacks_indexes: false,
@@ -138,7 +138,7 @@ impl LogSegment {
         now: TimestampMs,
         timestamp: TimestampMs,
     ) -> io::Result<i64> {
-        let asked = *self.first_asked.get_or_insert(now);
+        let asked = *self.first_age_check.get_or_insert(now);
         Ok(match self.first_timestamp(storage)? {
             Some(first) if first.0 >= 0 => timestamp.0.saturating_sub(first.0),
             _ => now.0.saturating_sub(asked.0),
@@ -245,7 +245,7 @@ impl LogSegment {
     pub(crate) fn start_empty(&mut self) {
         self.indexes = Some(Indexes::default());
         self.is_largest_confirmed = true;
-        self.largest = Some(Largest {
+        self.largest = Some(MaxTimestamp {
             timestamp: TimestampMs::NONE,
             offset: self.base_offset,
         });
@@ -293,20 +293,20 @@ impl LogSegment {
         Ok(())
     }
 
-    fn largest_of(&self, last: Option<TimeEntry>) -> Largest {
+    fn largest_of(&self, last: Option<TimeEntry>) -> MaxTimestamp {
         match last {
-            Some(entry) => Largest {
+            Some(entry) => MaxTimestamp {
                 timestamp: entry.timestamp,
                 offset: self.base_offset.plus(i64::from(entry.relative_offset)),
             },
-            None => Largest {
+            None => MaxTimestamp {
                 timestamp: TimestampMs::NONE,
                 offset: self.base_offset,
             },
         }
     }
 
-    pub(crate) fn largest(&mut self, storage: &dyn Storage) -> io::Result<Largest> {
+    pub(crate) fn largest(&mut self, storage: &dyn Storage) -> io::Result<MaxTimestamp> {
         if let Some(largest) = self.largest {
             return Ok(largest);
         }
@@ -394,12 +394,12 @@ impl LogSegment {
         let bytes = u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX);
         let relative_offset = self.relative(last_offset);
         self.first_timestamp.get_or_insert(max_timestamp);
-        let largest = self.largest.get_or_insert(Largest {
+        let largest = self.largest.get_or_insert(MaxTimestamp {
             timestamp: TimestampMs::NONE,
             offset: self.base_offset,
         });
         if max_timestamp > largest.timestamp {
-            *largest = Largest {
+            *largest = MaxTimestamp {
                 timestamp: max_timestamp,
                 offset: last_offset,
             };

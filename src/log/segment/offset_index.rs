@@ -167,12 +167,12 @@ mod tests {
 
     #[test]
     fn garbage_is_seen() {
-        for (what, bytes) in [
+        for (case, bytes) in [
             ("offsets that fall", [&KAFKAS[8..], &KAFKAS[..8]].concat()),
             ("an entry twice", [&KAFKAS[..8], &KAFKAS[..8]].concat()),
             ("noise", (0..64u8).map(|n| n.wrapping_mul(151)).collect()),
         ] {
-            assert!(OffsetIndex::load(&*file(&bytes)).is_err(), "{what}");
+            assert!(OffsetIndex::load(&*file(&bytes)).is_err(), "{case}");
         }
         // A partial entry is ignored.
         assert_eq!(OffsetIndex::load(&*file(&KAFKAS[..13])).unwrap().len(), 1);

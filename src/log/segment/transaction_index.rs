@@ -291,13 +291,13 @@ impl TransactionIndex {
         Ok(low)
     }
 
-    /// Visits the entries from a given one on, until `look` stops the walk.
+    /// Visits the entries from a given one on, until `read` stops the walk.
     fn walk(
         &self,
         storage: &dyn Storage,
         path: &Path,
         from: u64,
-        mut look: impl FnMut(AbortedTxn) -> io::Result<bool>,
+        mut read: impl FnMut(AbortedTxn) -> io::Result<bool>,
     ) -> io::Result<()> {
         let Some(file) = self.file(storage, path)? else {
             return Ok(());
@@ -309,7 +309,7 @@ impl TransactionIndex {
             read_exact_at(&*file, &mut chunk, at * ENTRY_BYTES)?;
             let (entries, _) = chunk.as_chunks::<{ ENTRY_BYTES as usize }>();
             for entry in entries {
-                if !look(AbortedTxn::from_bytes(entry)?)? {
+                if !read(AbortedTxn::from_bytes(entry)?)? {
                     return Ok(());
                 }
             }
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_is_told_of_what_overlaps_its_range() {
+    fn a_reader_gets_the_aborted_transactions_that_overlap_its_range() {
         let (storage, path) = (storage(), Path::new(PATH));
         // The second transaction started first and ended second to last, while the third was still open.
         let txns = [
@@ -481,7 +481,7 @@ mod tests {
             index(&storage, txns).sanity_check(&storage, Path::new(PATH), Offset(base), Offset(end))
         };
         assert!(check(&fine, 10, 21).is_ok());
-        for (what, txns, base, end) in [
+        for (case, txns, base, end) in [
             ("a marker before the segment", fine, 11, 21),
             ("a marker behind the segment", fine, 10, 20),
             ("markers that fall", [fine[1], fine[0]], 0, 100),
@@ -499,7 +499,7 @@ mod tests {
                 100,
             ),
         ] {
-            assert!(check(&txns, base, end).is_err(), "{what}");
+            assert!(check(&txns, base, end).is_err(), "{case}");
         }
         let (storage, path) = (storage(), Path::new(PATH));
         let index = index(&storage, &fine);

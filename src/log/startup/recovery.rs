@@ -17,7 +17,7 @@ use crate::partition::log_config::LogConfig;
 use crate::partition::partition_log::{LogParts, PartitionLog, remove_files};
 use crate::producers::producer_recovery::{ProducerSnapshots, Replayed, Sources};
 use crate::producers::producer_state_manager::ProducerStateManager;
-use crate::segment::log_segment::{Largest, LogSegment, WalkStep};
+use crate::segment::log_segment::{LogSegment, MaxTimestamp, WalkStep};
 use dohle_base::disk::storage::{DirEntry, Storage};
 use dohle_base::types::{Offset, TimestampMs, TopicId, TopicPartition};
 use dohle_protocol::record_batch::BatchHeader;
@@ -130,7 +130,7 @@ pub(crate) fn open_cleaned(
         // After a process crash, data in the page cache may not be durable yet.
         flushed: clean_end.map_or(open.recovery_point.min(log_end), |_| log_end),
         snapshot_offset,
-        unmade: false,
+        needs_directory: false,
     });
     log.epochs_dirty = epochs_changed;
     log.producers_unknown_from = producers.unknown_from;
@@ -348,7 +348,7 @@ impl<'a> OpeningLog<'a> {
 }
 
 /// An empty log that has no directory yet.
-pub(crate) fn unmade(
+pub(crate) fn without_directory(
     storage: Arc<dyn Storage>,
     dir: &Path,
     topic_partition: TopicPartition,
@@ -371,7 +371,7 @@ pub(crate) fn unmade(
         log_end: Offset::ZERO,
         flushed: Offset::ZERO,
         snapshot_offset: None,
-        unmade: true,
+        needs_directory: true,
     })
 }
 
@@ -411,7 +411,7 @@ fn end_after_clean_shutdown(storage: &dyn Storage, segments: &mut [LogSegment]) 
     (has_largest && listed_end.is_none_or(|listed| listed.offset == end)).then_some(end)
 }
 
-fn is_largest(header: &BatchHeader, largest: Largest) -> bool {
+fn is_largest(header: &BatchHeader, largest: MaxTimestamp) -> bool {
     header.max_timestamp == largest.timestamp && header.last_offset() == largest.offset
 }
 

@@ -98,11 +98,11 @@ impl RecoveryProgress {
         )
     }
 
-    /// Calls `say` periodically on another thread while `work` runs.
+    /// Calls `report` periodically on another thread while `work` runs.
     pub fn during<T>(
         &self,
         every: Duration,
-        say: impl Fn(RecoveryState) + Send + Sync,
+        report: impl Fn(RecoveryState) + Send + Sync,
         work: impl FnOnce() -> T,
     ) -> T {
         std::thread::scope(|scope| {
@@ -110,7 +110,7 @@ impl RecoveryProgress {
                 let mut finished = self.finished.lock();
                 while !*finished {
                     if self.changed.wait_for(&mut finished, every).timed_out() {
-                        say(self.state());
+                        report(self.state());
                     }
                 }
             });
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn it_says_what_a_person_wants_to_know() {
+    fn progress_messages_are_informative() {
         let text = |bytes, seconds| {
             RecoveryState::new((300, 12), bytes, Duration::from_secs(seconds)).to_string()
         };
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_said_while_the_work_goes_on() {
+    fn progress_is_reported_during_recovery() {
         let progress = RecoveryProgress::default();
         progress.expect(2, 100);
         let (said, heard) = channel();

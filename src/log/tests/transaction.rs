@@ -139,7 +139,7 @@ fn a_restart_finds_them_again() {
 }
 
 #[test]
-fn recovery_makes_the_indexes_of_what_it_reads_anew() {
+fn recovery_rebuilds_the_indexes_of_scanned_segments() {
     for (recovery_point, is_rebuilt) in [(0, true), (3, true), (6, false)] {
         let storage = memory();
         drop(three_transactions(&storage));
@@ -159,7 +159,7 @@ fn recovery_makes_the_indexes_of_what_it_reads_anew() {
 }
 
 #[test]
-fn the_snapshot_at_a_segment_says_which_transactions_it_begins_with() {
+fn a_segments_snapshot_lists_its_open_transactions() {
     let storage = memory();
     drop(three_transactions(&storage));
     // Without the snapshot, the state is rebuilt from the previous segment.
@@ -231,7 +231,7 @@ fn deletion_takes_the_index_with_its_segment() {
 }
 
 #[test]
-fn a_damaged_index_is_made_anew_and_an_ownerless_one_goes() {
+fn a_damaged_index_is_rebuilt_and_an_orphaned_index_is_deleted() {
     for (name, damage) in [
         (FIRST, numbers([2, 1, 1000, 0])),
         (SECOND, numbers([1, 0, 2, 3])),
@@ -259,7 +259,7 @@ fn a_damaged_index_is_made_anew_and_an_ownerless_one_goes() {
 }
 
 #[test]
-fn what_may_not_be_appended_says_why() {
+fn a_rejected_append_reports_the_cause() {
     let storage = memory();
     let mut log = log(&storage, config());
     send(&mut log, 1, 0);
@@ -424,7 +424,7 @@ fn a_reader_in_a_hole_begins_behind_it() {
 }
 
 #[test]
-fn a_missing_index_of_an_old_segment_is_made_anew() {
+fn a_missing_index_of_an_old_segment_is_rebuilt() {
     for suffix in ["index", "timeindex"] {
         let storage = memory();
         let mut log = long_log(&storage);

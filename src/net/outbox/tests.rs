@@ -43,7 +43,7 @@ async fn one_connection_waits_for_the_disk_and_another_sends() {
     let file = file_of(&disk, Path::new("/f"), 3 * PIECE_BYTES);
     let cold = cold_reads();
     disk.forget();
-    disk.take_asked();
+    disk.take_access_counts();
     disk.hold();
     let mut waits = Outbox::default();
     waits.push(vec![range(&file, 10, 5000, true)]).unwrap();
@@ -56,7 +56,7 @@ async fn one_connection_waits_for_the_disk_and_another_sends() {
         })
     };
     tokio::task::yield_now().await;
-    disk.wait_for_waiting(1);
+    disk.wait_for_blocked(1);
 
     // Recently written bytes are sent immediately, and so is cached data that was not known to be cached.
     let hot = file_of(&disk, Path::new("/g"), 100);
@@ -71,7 +71,7 @@ async fn one_connection_waits_for_the_disk_and_another_sends() {
     disk.release();
     let waits = waiting.await.unwrap();
     assert_eq!(front(&waits), &pattern(5010)[10..]);
-    let asked = disk.take_asked();
+    let asked = disk.take_access_counts();
     assert_eq!(asked.keys().collect::<Vec<_>>(), ["cold-read"], "{asked:?}");
 }
 
@@ -160,14 +160,14 @@ async fn a_batch_ends_before_a_range_that_is_not_cached() {
     disk.create_dir_all(Path::new("/")).unwrap();
     let file = file_of(&disk, Path::new("/f"), 50_000);
     disk.forget();
-    disk.take_asked();
+    disk.take_access_counts();
     let (cold, mut outbox, mut batch) = (cold_reads(), Outbox::default(), vec![0; 60_000]);
     let header = ResponsePart::Bytes(Bytes::from_static(b"header"));
     let parts = vec![header, range(&file, 0, 50_000, true)];
     outbox.push(parts).unwrap();
     assert_eq!(outbox.copy_into(&mut batch, &cold).unwrap(), 6);
     assert_eq!(outbox.copy_into(&mut batch, &cold).unwrap(), 0);
-    assert!(disk.take_asked().is_empty());
+    assert!(disk.take_access_counts().is_empty());
 
     outbox.prepare(&cold).await.unwrap();
     assert_eq!(outbox.copy_into(&mut batch, &cold).unwrap(), 50_000);

@@ -79,7 +79,7 @@ fn refused() -> RequestError {
 }
 
 #[test]
-fn a_request_that_waits_lets_in_what_its_api_says() {
+fn a_waiting_request_allows_the_overlap_that_its_api_declares() {
     let all = [PRODUCE, METADATA, CREATE_TOPICS, ALTER];
     assert_eq!(Requests::of(&[]).admitted(), all);
     assert_eq!(Requests::of(&[PRODUCE, PRODUCE]).admitted(), all);

@@ -208,7 +208,7 @@ fn a_certificate_that_keeps_clients_away_replaces_none_that_serves_them() {
     let told = tls.refresh(options()).unwrap_err().to_string();
     assert!(told.contains("lacks a subjectAltName"), "{told}");
     assert_eq!(tls.certificates(), good);
-    let again_at = tls.made.lock().again_at.replace(0);
+    let again_at = tls.loaded_inputs.lock().reload_at.replace(0);
     assert!(again_at.unwrap() > 0);
     assert!(tls.refresh(options()).is_err(), "it is looked at once more");
 }
@@ -293,7 +293,7 @@ fn a_certificate_that_keeps_brokers_out_is_refused() {
             refused.contains("brokers present") && refused.contains(reason),
             "{refused}"
         );
-        assert_eq!(told((store, roots), ListenerUsers::PerhapsBrokers), Ok(1));
+        assert_eq!(told((store, roots), ListenerUsers::PossibleBrokers), Ok(1));
         assert_eq!(told((store, roots), ListenerUsers::Clients), Ok(0));
         // `dohle health` presents the HTTP listener's own certificate to it.
         assert_eq!(told((store, roots), ListenerUsers::Probes), Ok(0));
@@ -376,7 +376,7 @@ fn an_authority_that_clients_are_not_shown_is_named() {
 }
 
 #[test]
-fn the_log_hears_who_has_signed_the_certificate_of_a_stranger() {
+fn the_issuer_of_an_untrusted_certificate_is_logged() {
     let (_, certificate, _) = pem();
     let shown = keystore::read_pem(certificate.as_bytes(), "")
         .unwrap()

@@ -99,7 +99,7 @@ fn what_does_not_shrink_is_stored() {
 }
 
 #[test]
-fn what_is_written_so_far_is_told() {
+fn the_size_written_so_far_is_reported() {
     for codec in Compression::ALL {
         let mut compressor = Compressor::new(codec.into(), Vec::new()).unwrap();
         let before = compressor.written();

@@ -66,7 +66,7 @@ fn without_unknown(mut request: theirs::FetchRequest) -> theirs::FetchRequest {
 }
 
 #[test]
-fn what_is_wrong_is_said_with_the_field() {
+fn errors_name_the_field() {
     let error = FetchRequest::parse(Bytes::from_static(&[0xff; 21]), 12).unwrap_err();
     assert_eq!(error.place, ("FetchRequest", "session_epoch"));
     // A request of a few bytes that declares millions of topics.

@@ -9,7 +9,7 @@ fn reason(key: i16, version: i16, body: &[u8]) -> String {
 }
 
 #[test]
-fn what_is_wrong_is_said_with_the_field() {
+fn errors_name_the_field() {
     let cases: &[(i16, i16, &[u8], &str)] = &[
         (
             3,
@@ -91,7 +91,7 @@ fn what_is_wrong_is_said_with_the_field() {
 }
 
 #[test]
-fn a_tagged_field_must_be_as_long_as_it_says() {
+fn a_tagged_field_must_match_its_declared_length() {
     // Fetch 12: cluster_id is tag 0.
     let mut body = Vec::new();
     body.extend([

@@ -55,7 +55,7 @@ fn records_are_slices_of_the_frame() {
 }
 
 #[test]
-fn what_is_wrong_is_said_with_the_field() {
+fn errors_name_the_field() {
     let error = ProduceRequest::parse(Bytes::from_static(b"\xff\xff\0"), 8).unwrap_err();
     assert_eq!(
         error.to_string(),

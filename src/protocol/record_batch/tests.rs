@@ -219,7 +219,7 @@ fn sequences_wrap_at_the_largest() {
 }
 
 #[test]
-fn a_batch_of_more_or_fewer_records_than_it_says_is_an_error() {
+fn a_wrong_record_count_is_an_error() {
     let mut builder = BatchBuilder::new(Offset::ZERO, Compression::Snappy);
     for _ in 0..3 {
         builder.append(TimestampMs(0), None, Some(b"v"), &[]);
@@ -248,7 +248,7 @@ fn batch_of(body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_record_that_is_not_what_it_says_is_an_error() {
+fn a_malformed_record_is_an_error() {
     // Attributes, timestamp delta, offset delta, key -1, value -1, then the header count.
     let cases: &[(&[u8], &str)] = &[
         (

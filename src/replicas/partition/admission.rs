@@ -63,16 +63,16 @@ impl Partition {
     /// Returns `None` if there is nothing to wait for.
     pub fn pause_appends(
         &self,
-        reign: LeaderEpoch,
+        term_epoch: LeaderEpoch,
         handover: HandoverId,
         until: Tick,
     ) -> Option<oneshot::Receiver<CommitOutcome>> {
         let mut state = self.state.lock();
-        if !state.leads_since(reign) {
+        if !state.leads_since(term_epoch) {
             return None;
         }
         // Pause a partition with a single replica too, because its produce requests wait for the flush.
-        state.be_observed();
+        state.ensure_leader_state();
         state.replicated.as_mut()?.admission.pause(handover, until);
         let end = state.log.log_end_offset();
         // Do not wait if the ISR is below `min.insync.replicas`, because the high watermark cannot advance.
@@ -84,9 +84,9 @@ impl Partition {
     }
 
     /// Accepts producers again after a handover that did not take place.
-    pub fn resume_appends(&self, reign: LeaderEpoch, handover: HandoverId) {
+    pub fn resume_appends(&self, term_epoch: LeaderEpoch, handover: HandoverId) {
         let mut state = self.state.lock();
-        if state.reign == reign
+        if state.reign == term_epoch
             && let Some(leading) = &mut state.replicated
         {
             leading.admission.resume(handover);
@@ -127,7 +127,7 @@ impl Partition {
 
     /// Whether this follower stops replicating in order to preserve its remaining disk space. It stops only after the controller has removed it from
     /// the ISR.
-    pub(super) fn lacks_room_to_follow(&self, state: &State) -> bool {
+    pub(super) fn lacks_space_to_replicate(&self, state: &State) -> bool {
         let min_insync = state.config.min_insync_replicas;
         state.place.dir.space().refused() == Refused::CoordinatorsToo
             && state.changes.as_ref().is_some_and(|changes| {

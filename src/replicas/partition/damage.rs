@@ -72,7 +72,7 @@ impl Health {
     pub(super) fn alert(&self) -> Option<FollowerAlert> {
         match &self.damage {
             _ if self.refuses_truncation => Some(FollowerAlert::KeepsCommitted),
-            Some(damage) if damage.repair.is_unfit() => Some(FollowerAlert::Damaged),
+            Some(damage) if damage.repair.must_stay_out_of_isr() => Some(FollowerAlert::Damaged),
             _ => None,
         }
     }
@@ -198,7 +198,7 @@ impl Partition {
             // Return CORRUPT_MESSAGE only if the damage cannot be repaired. Clients report that error, whereas they silently retry
             // KAFKA_STORAGE_ERROR.
             return match &state.health.damage {
-                Some(damage) if damage.repair.is_hopeless() => ErrorCode::CorruptMessage,
+                Some(damage) if damage.repair.is_unrecoverable() => ErrorCode::CorruptMessage,
                 _ => ErrorCode::KafkaStorageError,
             };
         }
@@ -411,20 +411,20 @@ impl Partition {
             (segment, update)
         };
         update.run()?;
-        let (doomed, dir) = self.with_log(|log| {
+        let (pending_deletions, dir) = self.with_log(|log| {
             (
                 log.swap_cleaned(segment, wall_clock()),
                 log.directory().to_owned(),
             )
         });
-        if let Err(CleanError::Broken(error)) = &doomed {
+        if let Err(CleanError::Broken(error)) = &pending_deletions {
             self.dir()
                 .fail("a repaired segment could not be swapped in", error);
         }
-        let doomed = doomed?;
+        let pending_deletions = pending_deletions?;
         // The new names must be durable before the old files are deleted.
         logs.storage().sync_dir(&dir)?;
-        logs.doom(doomed);
+        logs.doom(pending_deletions);
         Ok(())
     }
 
@@ -462,7 +462,7 @@ impl Partition {
                 attempt
                     .shortfall
                     .as_ref()
-                    .is_some_and(|one| one.no_better.contains(node))
+                    .is_some_and(|entry| entry.equally_damaged.contains(node))
             };
             leading.replicas.heirs().any(|node| !no_better(&node))
         });

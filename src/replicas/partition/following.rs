@@ -51,9 +51,9 @@ pub enum FollowError {
 impl State {
     /// A response for an earlier epoch of the same leadership term is valid, because it comes from the same leader.
     fn follows(&self, epoch: LeaderEpoch) -> Result<(), FollowError> {
-        let is_its = (self.reign..=self.leader_epoch).contains(&epoch);
+        let is_in_term = (self.reign..=self.leader_epoch).contains(&epoch);
         // The leader of a mirror partition follows the source cluster.
-        if self.closed.is_none() && (self.leading.is_none() || self.mirrors) && is_its {
+        if self.closed.is_none() && (self.leading.is_none() || self.mirrors) && is_in_term {
             Ok(())
         } else {
             Err(FollowError::Stale)
@@ -74,7 +74,7 @@ impl State {
     pub(super) fn check_settled(&self) -> Result<(), ErrorCode> {
         match self.cut {
             TruncationState::Settled => Ok(()),
-            TruncationState::ToSettle(_) | TruncationState::Settling => {
+            TruncationState::NeedsSync(_) | TruncationState::Settling => {
                 Err(ErrorCode::NotLeaderOrFollower)
             }
         }
@@ -118,7 +118,7 @@ impl State {
 pub(super) enum TruncationState {
     #[default]
     Settled,
-    ToSettle(CutLog),
+    NeedsSync(CutLog),
     Settling,
 }
 
@@ -127,7 +127,7 @@ impl Partition {
     pub(crate) fn take_truncation(&self) -> Option<(Arc<LogDir>, CutLog)> {
         let mut state = self.state.lock();
         match std::mem::take(&mut state.cut) {
-            TruncationState::ToSettle(cut) => {
+            TruncationState::NeedsSync(cut) => {
                 state.cut = TruncationState::Settling;
                 Some((Arc::clone(&state.place.dir), cut))
             }
@@ -160,7 +160,7 @@ impl Partition {
         let listed = &state.config.follower_replication_throttled_replicas;
         Throttled {
             by_topic: listed.has(self.index, state.me),
-            by_plan: state.moves_here,
+            by_plan: state.is_rebalance_target,
         }
     }
 
@@ -237,7 +237,7 @@ impl Partition {
             return Err(FollowError::Stale);
         }
         state.check_settled().map_err(|_| FollowError::Stale)?;
-        if !sent.records.is_empty() && self.lacks_room_to_follow(&state) {
+        if !sent.records.is_empty() && self.lacks_space_to_replicate(&state) {
             // Still apply the leader's log start offset, because doing so frees space.
             state.take_marks(sent.high_watermark, sent.log_start)?;
             return Err(FollowError::Stale);
@@ -364,7 +364,7 @@ impl Partition {
         cut: impl FnOnce(&mut State) -> Result<Option<CutLog>, FollowError>,
     ) -> Result<Position, FollowError> {
         match cut(state) {
-            Ok(Some(cut)) => state.cut = TruncationState::ToSettle(cut),
+            Ok(Some(cut)) => state.cut = TruncationState::NeedsSync(cut),
             Ok(None) => {}
             Err(FollowError::Disk(error)) => {
                 state.on_failed_write(self, &error);

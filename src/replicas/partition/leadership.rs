@@ -30,7 +30,8 @@ impl Partition {
         state.reign = committed.reign();
         state.mirrors = committed.is_mirrored();
         state.health.on_metadata(committed, me, is_new_epoch);
-        state.moves_here = committed.is_throttled() && committed.adding_replicas().contains(&me);
+        state.is_rebalance_target =
+            committed.is_throttled() && committed.adding_replicas().contains(&me);
         if is_new_reign {
             // On a follower, the waiters are those that wait for a flush.
             state.fail_waiters(ErrorCode::NotLeaderOrFollower);
@@ -71,15 +72,15 @@ impl Partition {
         if state.usable().is_err() {
             return;
         }
-        let mine = ReplicaProgress {
+        let own_progress = ReplicaProgress {
             log_end: state.log.log_end_offset(),
             durable: state.log.durable_offset(),
         };
-        let flushed_bytes = state.flushed_bytes.below(mine.durable);
+        let flushed_bytes = state.flushed_bytes.below(own_progress.durable);
         let durable = state.config.durable_acks;
         self.queue_flush(state, durable);
         if state.leading.is_none() {
-            state.answer_commits(mine.durable);
+            state.answer_commits(own_progress.durable);
             state.notify_flush_listener();
             return;
         }
@@ -87,9 +88,9 @@ impl Partition {
         let reached = match &state.replicated {
             Some(leading) => {
                 let id = (self.topic_id, self.index);
-                leading.high_watermark(id, state.high_watermark, mine, durable, min_insync)
+                leading.high_watermark(id, state.high_watermark, own_progress, durable, min_insync)
             }
-            None => high_watermark::advance(state.high_watermark, [mine], durable),
+            None => high_watermark::advance(state.high_watermark, [own_progress], durable),
         };
         if reached == state.high_watermark {
             state.notify_last_stable();
@@ -107,7 +108,7 @@ impl Partition {
                 leading.notify_high_watermark();
                 leading.bytes_below(reached)
             }
-            None if reached == mine.log_end => state.appended_bytes,
+            None if reached == own_progress.log_end => state.appended_bytes,
             None => flushed_bytes,
         };
         let more = readable.saturating_sub(state.readable_bytes);

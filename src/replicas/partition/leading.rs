@@ -72,7 +72,7 @@ impl Leading {
     }
 
     /// How long this node has certainly been the only leader, without interruption. `None` if another may have taken over.
-    fn alone_for(&self) -> Option<Duration> {
+    fn sole_leader_duration(&self) -> Option<Duration> {
         match self.replicas.has_heir() {
             true => self.changes.lease().held_for(),
             false => Some(Duration::MAX),
@@ -83,7 +83,7 @@ impl Leading {
         &self,
         partition: (TopicId, PartitionId),
         current: Offset,
-        mine: ReplicaProgress,
+        own_progress: ReplicaProgress,
         durable: bool,
         min_insync: i32,
     ) -> Offset {
@@ -95,7 +95,7 @@ impl Leading {
                 || self.changes.is_sidelined(partition, node, min_insync)
         };
         let others = self.replicas.in_sync(monotonic_clock(), is_away);
-        high_watermark::advance(current, others.chain([mine]), durable)
+        high_watermark::advance(current, others.chain([own_progress]), durable)
     }
 
     pub(super) fn appended(&mut self, end: Offset, all_bytes: u64, bytes: usize) {
@@ -159,8 +159,8 @@ impl Drop for Leading {
 }
 
 impl State {
-    pub(super) fn leads_since(&self, reign: LeaderEpoch) -> bool {
-        self.leading_epoch().is_ok() && self.reign == reign
+    pub(super) fn leads_since(&self, term_epoch: LeaderEpoch) -> bool {
+        self.leading_epoch().is_ok() && self.reign == term_epoch
     }
 
     /// Applies the committed replica set.
@@ -193,17 +193,19 @@ impl State {
 
     /// Fails if another broker may now be the leader. Call this after reading the state that is to be reported (`dohle_ensemble::lease`).
     pub(super) fn is_sole_leader(&self) -> Result<(), ErrorCode> {
-        let alone = self.alone_for();
+        let alone = self.sole_leader_duration();
         alone.map(|_| ()).ok_or(ErrorCode::NotLeaderOrFollower)
     }
 
-    fn alone_for(&self) -> Option<Duration> {
+    fn sole_leader_duration(&self) -> Option<Duration> {
         let replicated = self.replicated.as_ref();
-        replicated.map_or(Some(Duration::MAX), |leading| leading.alone_for())
+        replicated.map_or(Some(Duration::MAX), |leading| {
+            leading.sole_leader_duration()
+        })
     }
 
     /// Creates the leader state for a partition with no other replica. The state is needed when an observer follows the partition, for example.
-    pub(super) fn be_observed(&mut self) {
+    pub(super) fn ensure_leader_state(&mut self) {
         if let (Some(epoch), None, Some(changes)) = (self.leading, &self.replicated, &self.changes)
         {
             let alone = PartitionState::alone(self.leader, epoch);
@@ -224,10 +226,12 @@ impl State {
 
 impl Partition {
     /// How long this node has certainly been the only leader, without interruption. `None` if another may have taken over, or the leadership
-    /// term `reign` has ended.
-    pub fn led_alone_for(&self, reign: LeaderEpoch) -> Option<Duration> {
+    /// term `term_epoch` has ended.
+    pub fn led_alone_for(&self, term_epoch: LeaderEpoch) -> Option<Duration> {
         let state = self.state.lock();
-        state.alone_for().filter(|_| state.leads_since(reign))
+        state
+            .sole_leader_duration()
+            .filter(|_| state.leads_since(term_epoch))
     }
 
     /// This node's leader epoch, and the replicas that may have taken over. `None` if none can have, or if this node is not the leader.
@@ -235,15 +239,18 @@ impl Partition {
         let state = self.state.lock();
         let epoch = state.leading_epoch().ok()?;
         let leading = state.replicated.as_ref()?;
-        let is_unsure = leading.alone_for().is_none();
+        let is_unsure = leading.sole_leader_duration().is_none();
         is_unsure.then(|| (epoch, leading.replicas.heirs().collect()))
     }
 
     /// Returns a receiver that fires when the current log end is committed in the same leadership term, or `None` if it already is.
-    pub fn committed_in(&self, reign: LeaderEpoch) -> Option<oneshot::Receiver<CommitOutcome>> {
+    pub fn committed_in(
+        &self,
+        term_epoch: LeaderEpoch,
+    ) -> Option<oneshot::Receiver<CommitOutcome>> {
         let mut state = self.state.lock();
         let end = state.log.log_end_offset();
-        let leads = state.leads_since(reign);
+        let leads = state.leads_since(term_epoch);
         let is_committed = state.high_watermark >= end;
         if leads && is_committed && state.is_sole_leader().is_ok() {
             return None;
@@ -284,7 +291,7 @@ impl Partition {
         durable: Option<Durable>,
     ) {
         let log = state.leader_log();
-        state.be_observed();
+        state.ensure_leader_state();
         let Some(leading) = &mut state.replicated else {
             return;
         };

@@ -58,8 +58,8 @@ impl State {
 
     /// Whether this node appends mirrored batches, and those fetched in `epoch` are still valid.
     fn mirrors_under(&self, epoch: LeaderEpoch) -> bool {
-        let is_its = (self.reign..=self.leader_epoch).contains(&epoch);
-        self.mirrors && is_its && self.leading_epoch().is_ok() && self.check_settled().is_ok()
+        let is_in_term = (self.reign..=self.leader_epoch).contains(&epoch);
+        self.mirrors && is_in_term && self.leading_epoch().is_ok() && self.check_settled().is_ok()
     }
 
     /// Advances a mirror's log start offset toward the source's, up to the high watermark. A fetched batch may contain records that are already

@@ -28,8 +28,8 @@ pub struct FutureLog {
 
 impl FutureLog {
     /// Runs a short closure on the copy.
-    pub fn with_log<T>(&self, look: impl FnOnce(&mut PartitionLog) -> T) -> T {
-        look(&mut self.log.lock())
+    pub fn with_log<T>(&self, read: impl FnOnce(&mut PartitionLog) -> T) -> T {
+        read(&mut self.log.lock())
     }
 
     fn flush(&self) -> io::Result<()> {

@@ -139,7 +139,7 @@ impl State {
         let log = &self.log;
         outcome.slice = log.read_as(reads, offset, max_bytes, bound, request.min_one_batch)?;
         if let Some(slice) = &mut outcome.slice {
-            slice.is_recent &= self.was_appended_lately();
+            slice.is_recent &= self.has_recent_append();
         }
         let next = outcome.slice.as_ref().map(|slice| slice.next_offset);
         outcome.more_readable = next.is_some_and(|next| next.is_none_or(|next| next < bound));

@@ -220,9 +220,9 @@ impl Partition {
     }
 
     /// Moves the local log start offset up to `offset`, but never beyond the tier. `delete_old_segments` then removes the files.
-    pub fn release_tiered(&self, reign: LeaderEpoch, offset: Offset) -> io::Result<()> {
+    pub fn release_tiered(&self, term_epoch: LeaderEpoch, offset: Offset) -> io::Result<()> {
         let mut state = self.state.lock();
-        let Some(head) = state.tier_head().filter(|_| state.leads_since(reign)) else {
+        let Some(head) = state.tier_head().filter(|_| state.leads_since(term_epoch)) else {
             return Ok(());
         };
         let offset = offset.min(head.end()).min(state.high_watermark);

@@ -65,7 +65,8 @@ impl Partition {
         let last = state.log.epoch_of(state.leading_from.plus(-1));
         let inherited = (last.unwrap_or(LeaderEpoch::UNKNOWN), state.leading_from);
         let leading = state.replicated.as_ref();
-        let is_heir = leading.is_some_and(|led| led.replicas.heirs().any(|heir| heir == follower));
+        let is_heir =
+            leading.is_some_and(|led| led.replicas.heirs().any(|successor| successor == follower));
         // If this log ends in an epoch that has not begun yet, a batch header must be damaged.
         let is_from_future = Some(inherited.0) > state.leading && !state.mirrors;
         let is_ahead = (theirs > inherited || is_from_future) && cut < theirs.1;
@@ -90,7 +91,8 @@ impl Partition {
     pub fn on_truncation_refused(self: &Arc<Self>, follower: NodeId) {
         let mut state = self.state.lock();
         let leading = state.replicated.as_ref();
-        let is_heir = leading.is_some_and(|led| led.replicas.heirs().any(|heir| heir == follower));
+        let is_heir =
+            leading.is_some_and(|led| led.replicas.heirs().any(|successor| successor == follower));
         if is_heir && state.leading_epoch().is_ok() {
             dohle_base::warn!(partition = %self, follower = follower.0, "leader lacks committed records; giving up leadership");
             state.trust.on_better_replica();

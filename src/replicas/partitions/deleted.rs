@@ -25,7 +25,7 @@ impl Partitions {
     }
 
     /// Called after a commit that deleted topics.
-    pub(super) fn rename_soon(&self) {
+    pub(super) fn schedule_renames(&self) {
         let (deleted, logs) = (Arc::clone(&self.deleted), Arc::clone(&self.logs));
         let rename = move || rename_all(&deleted, &logs);
         let thread = std::thread::Builder::new().name("log-delete".into());

@@ -64,7 +64,7 @@ impl Partitions {
     /// Must be called before this process registers, while the metadata still has the previous process's disks.
     pub fn compare_disks(&self, image: &MetadataImage) {
         let has_new_disks = self.has_other_disks(image);
-        let known = &self.begun_anew.has_new_disks;
+        let known = &self.recreated.has_new_disks;
         known.store(has_new_disks, Ordering::Relaxed);
     }
 
@@ -78,7 +78,7 @@ impl Partitions {
             dohle_base::warn!(
                 "the log directories are older than this broker's last run and may have been restored from a backup; the replicas cannot become leaders until they have caught up"
             );
-            self.begun_anew.is_old_copy.store(true, Ordering::Relaxed);
+            self.recreated.is_old_copy.store(true, Ordering::Relaxed);
         }
     }
 
@@ -103,7 +103,7 @@ impl Partitions {
                 dohle_base::warn!(partition = %name, end, committed = owed.0, "log is missing committed records");
                 LogConfidence::Short(owed)
             }
-            None if self.begun_anew.is_old_copy.load(Ordering::Relaxed) => {
+            None if self.recreated.is_old_copy.load(Ordering::Relaxed) => {
                 LogConfidence::Short(Offset::ZERO)
             }
             None => LogConfidence::Unproven,
@@ -120,19 +120,19 @@ impl Partitions {
         let is_gone = match before.is_reserved() {
             // Logs created after startup belong to new replicas.
             true => {
-                self.begun_anew.has_new_disks.load(Ordering::Relaxed)
+                self.recreated.has_new_disks.load(Ordering::Relaxed)
                     && !self.started.load(Ordering::Acquire)
             }
-            false => !self.is_here(before),
+            false => !self.is_local_directory(before),
         };
         // An unclean election has restarted the partition with an empty log.
         if is_gone || state.recovering && state.leader == self.me {
-            self.begun_anew.add(topic, index);
+            self.recreated.add(topic, index);
         }
     }
 
     pub(super) fn log_recreated(&self, topic: &TopicImage) {
-        let partitions = self.begun_anew.take_led(topic, self.me);
+        let partitions = self.recreated.take_led(topic, self.me);
         if !partitions.is_empty() {
             dohle_base::warn!(
                 topic = %topic.name,
@@ -142,7 +142,7 @@ impl Partitions {
         }
     }
 
-    fn is_here(&self, directory: DirectoryId) -> bool {
+    fn is_local_directory(&self, directory: DirectoryId) -> bool {
         let mut places = self.dirs.places().iter();
         places.any(|place| place.id() == Some(directory))
     }
@@ -150,6 +150,11 @@ impl Partitions {
     /// Whether this node's last registration has none of its current directories.
     fn has_other_disks(&self, image: &MetadataImage) -> bool {
         let registered = image.broker(self.me);
-        registered.is_some_and(|broker| !broker.directories.iter().any(|dir| self.is_here(*dir)))
+        registered.is_some_and(|broker| {
+            !broker
+                .directories
+                .iter()
+                .any(|dir| self.is_local_directory(*dir))
+        })
     }
 }

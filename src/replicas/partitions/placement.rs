@@ -36,7 +36,7 @@ impl Partitions {
             .into_iter()
             .partition(|found| found.log.topic_id() == id);
         for stale in stale {
-            self.put_aside(
+            self.set_aside(
                 stale.log,
                 "the current topic with this name has a different topic id",
                 now,
@@ -71,7 +71,7 @@ impl Partitions {
         let right = found.swap_remove(at);
         for other in found {
             if other.log.log_end_offset() > right.log.log_end_offset() {
-                self.put_aside(
+                self.set_aside(
                     other.log,
                     "this duplicate log is longer than the log in the assigned directory",
                     now,
@@ -105,7 +105,7 @@ impl Partitions {
             }
             // The copy belongs to a log that still exists, so it can be deleted.
             _ if future.log.topic_id() == partition.topic_id => self.delete_log(future.log, now),
-            _ => self.put_aside(
+            _ => self.set_aside(
                 future.log,
                 "the current topic with this name has a different topic id",
                 now,
@@ -114,7 +114,7 @@ impl Partitions {
     }
 
     /// Refuses to create an empty log if only a partial copy exists, because the original must be elsewhere.
-    fn refuse_beside_copy(
+    fn refuse_if_partial_copy(
         &self,
         name: &TopicPartition,
         id: TopicId,
@@ -136,7 +136,9 @@ impl Partitions {
     pub fn cordon(&self, config: &BrokerConfig) {
         let is_cordoned = |dir: &Path| {
             let mut cordoned = config.cordoned_log_dirs.iter();
-            cordoned.any(|one| one.as_os_str() == ALL_CORDONED || absolute(one) == dir)
+            cordoned.any(|cordoned_dir| {
+                cordoned_dir.as_os_str() == ALL_CORDONED || absolute(cordoned_dir) == dir
+            })
         };
         let mut changed = false;
         for place in self.dirs.places() {
@@ -181,7 +183,7 @@ impl Partitions {
             Some(dir) if Arc::ptr_eq(&dir, &place.dir) => return Ok(()),
             Some(_) => {
                 self.delete_future(&partition, now);
-                self.note_where_it_is(&partition);
+                self.report_directory(&partition);
             }
             None => {}
         }
@@ -215,7 +217,7 @@ impl Partitions {
     }
 
     /// Reports the log's current directory, because the controller may have been told the destination of a canceled move.
-    pub(crate) fn note_where_it_is(&self, partition: &Partition) {
+    pub(crate) fn report_directory(&self, partition: &Partition) {
         if let Some(id) = partition.dir().id() {
             let id = DirectoryId(id.0);
             self.assignments
@@ -237,14 +239,14 @@ impl Partitions {
             assigned.is_some() && place.dir.id().map(|id| DirectoryId(id.0)) == assigned
         };
         if let Some(place) = self.dirs.places().iter().find(is_assigned) {
-            self.refuse_beside_copy(name, id, place)?;
+            self.refuse_if_partial_copy(name, id, place)?;
             return self.logs.create(name, id, config, &place.dir);
         }
         let preferred = self.dirs.take_preferred(name);
         if let Some(dir) = preferred.filter(|_| assigned.is_none()) {
             return self.logs.create(name, id, config, &dir);
         }
-        if let Some(assigned) = assigned.filter(|_| !self.is_to_be_copied_again(name, state)) {
+        if let Some(assigned) = assigned.filter(|_| !self.can_be_replicated_again(name, state)) {
             let id = TopicId(assigned.0);
             return Err(io::Error::other(format!(
                 "the log is in the directory with id {id}, which is offline or not listed in log.dirs. If the directory is permanently \
@@ -273,7 +275,7 @@ impl Partitions {
     ///
     /// Other replicas must have had all of this replica's records, and no offline directory may still hold its log. If the other replicas later become unable
     /// to lead, an unclean election may choose this one as a last resort.
-    fn is_to_be_copied_again(&self, name: &TopicPartition, state: &PartitionState) -> bool {
+    fn can_be_replicated_again(&self, name: &TopicPartition, state: &PartitionState) -> bool {
         (state.leader != NodeId::NONE || state.emptied().contains(&self.me))
             && !state.isr.contains(&self.me)
             && !state.elr().contains(&self.me)

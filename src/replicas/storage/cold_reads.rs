@@ -40,7 +40,7 @@ struct Queue {
 }
 
 enum Work {
-    Wanted(PendingRead),
+    Queued(PendingRead),
     Ahead(NotCached),
 }
 
@@ -51,7 +51,7 @@ impl Queue {
 
     fn take(&mut self) -> Option<Work> {
         match self.wanted.pop_front() {
-            Some(wanted) => Some(Work::Wanted(wanted)),
+            Some(wanted) => Some(Work::Queued(wanted)),
             None => self.ahead.pop_front().map(Work::Ahead),
         }
     }
@@ -97,7 +97,7 @@ impl ColdReads {
         {
             let mut queue = self.shared.queue.lock();
             queue.wanted.push_back(PendingRead { piece, done });
-            self.call_a_thread(&mut queue);
+            self.wake_worker(&mut queue);
         }
         let metrics = Arc::clone(&self.metrics);
         async move {
@@ -112,11 +112,11 @@ impl ColdReads {
         let mut queue = self.shared.queue.lock();
         if queue.ahead.len() < READ_AHEAD_PIECES {
             queue.ahead.push_back(piece);
-            self.call_a_thread(&mut queue);
+            self.wake_worker(&mut queue);
         }
     }
 
-    fn call_a_thread(&self, queue: &mut Queue) {
+    fn wake_worker(&self, queue: &mut Queue) {
         if queue.len() <= queue.idle || queue.threads >= self.shared.limit() {
             self.shared.filled.notify_one();
             return;
@@ -174,7 +174,7 @@ impl Shared {
         let _counted = Counted(self);
         while let Some(work) = self.next() {
             match work {
-                Work::Wanted(PendingRead { piece, done }) => {
+                Work::Queued(PendingRead { piece, done }) => {
                     // The reader may have stopped waiting.
                     if !done.is_closed() {
                         piece.read_in();
@@ -189,9 +189,9 @@ impl Shared {
     /// Returns `None` if the thread should exit. It has then been removed from the count.
     fn next(&self) -> Option<Work> {
         let mut queue = self.queue.lock();
-        let mut bored = false;
+        let mut is_idle = false;
         loop {
-            if queue.stopping || queue.threads > self.limit() || (bored && queue.len() == 0) {
+            if queue.stopping || queue.threads > self.limit() || (is_idle && queue.len() == 0) {
                 queue.threads -= 1;
                 // This thread may have consumed a wakeup, so pass it on.
                 self.filled.notify_one();
@@ -201,7 +201,7 @@ impl Shared {
                 return Some(work);
             }
             queue.idle += 1;
-            bored = self.filled.wait_for(&mut queue, IDLE).timed_out();
+            is_idle = self.filled.wait_for(&mut queue, IDLE).timed_out();
             queue.idle -= 1;
         }
     }

@@ -59,8 +59,8 @@ impl DirectoryAssignments {
         })
     }
 
-    /// Like `put_back`, for the result of `take_dir_changes`.
-    pub(super) fn put_dir_changes_back(&self, change: ChangeBroker) {
+    /// Like `requeue`, for the result of `take_dir_changes`.
+    pub(super) fn requeue_dir_changes(&self, change: ChangeBroker) {
         let failed = change.offline_directories.into_iter().flatten();
         failed.for_each(|dir| self.add_failed(dir));
         let mut cordoned = self.cordoned.lock();
@@ -85,12 +85,12 @@ impl DirectoryAssignments {
     }
 
     /// Requeues assignments that could not be reported, unless newer ones exist.
-    pub fn put_back(&self, batch: Vec<DirectoryAssignment>) {
+    pub fn requeue(&self, batch: Vec<DirectoryAssignment>) {
         let mut waiting = self.waiting.lock();
-        for one in batch {
+        for assignment in batch {
             waiting
-                .entry((one.topic_id, one.partition))
-                .or_insert(one.directory);
+                .entry((assignment.topic_id, assignment.partition))
+                .or_insert(assignment.directory);
         }
     }
 }
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn news_of_directories_that_were_not_told_are_kept() {
+    fn unreported_directory_assignments_are_kept() {
         let assignments = DirectoryAssignments::default();
         let dir = |n| DirectoryId(uuid::Uuid::from_u128(n));
         assert!(assignments.take_dir_changes(NodeId(1), Zxid(2)).is_none());
@@ -114,13 +114,13 @@ mod tests {
         let change = assignments.take_dir_changes(NodeId(1), Zxid(2)).unwrap();
         assert!(assignments.take_dir_changes(NodeId(1), Zxid(2)).is_none());
         assignments.add_failed(dir(1002));
-        assignments.put_dir_changes_back(change.clone());
+        assignments.requeue_dir_changes(change.clone());
         let again = assignments.take_dir_changes(NodeId(1), Zxid(3)).unwrap();
         assert_eq!(again.offline_directories, Some(vec![dir(1000), dir(1002)]));
         assert_eq!(again.cordoned_directories, Some(vec![dir(1001)]));
         // The newer change wins.
         assignments.set_cordoned(Vec::new());
-        assignments.put_dir_changes_back(change);
+        assignments.requeue_dir_changes(change);
         let again = assignments.take_dir_changes(NodeId(1), Zxid(3)).unwrap();
         assert_eq!(again.cordoned_directories, Some(Vec::new()));
     }
@@ -136,15 +136,15 @@ mod tests {
         let batch = assignments.take_batch();
         let told: Vec<_> = batch
             .iter()
-            .map(|one| (one.partition.0, one.directory))
+            .map(|assignment| (assignment.partition.0, assignment.directory))
             .collect();
         assert_eq!(told, [(0, dir(1001)), (1, dir(1000))]);
         assignments.add(at(1).0, at(1).1, dir(1002));
-        assignments.put_back(batch);
+        assignments.requeue(batch);
         let batch = assignments.take_batch();
         let told: Vec<_> = batch
             .iter()
-            .map(|one| (one.partition.0, one.directory))
+            .map(|assignment| (assignment.partition.0, assignment.directory))
             .collect();
         assert_eq!(told, [(0, dir(1001)), (1, dir(1002))]);
         assert!(assignments.take_batch().is_empty());

@@ -49,7 +49,7 @@ async fn report_dir_changes(replicas: &Replicas) -> Result<(), NotAssigned> {
     });
     let result = result.await;
     if result.is_err() {
-        assignments.put_dir_changes_back(change);
+        assignments.requeue_dir_changes(change);
     }
     result
 }
@@ -90,7 +90,7 @@ pub async fn run(replicas: Arc<Replicas>, mut shutdown: watch::Receiver<bool>) {
                 assignments.added.notified().await;
             } else if let Err(error) = assign(&replicas, batch.clone()).await {
                 dohle_base::warn!(%error, "cannot report the log directories of replicas to the controller; retrying");
-                assignments.put_back(batch);
+                assignments.requeue(batch);
                 tokio::time::sleep(BACKOFF).await;
             }
         }

@@ -197,7 +197,7 @@ impl Watchdog<'_> {
         let (replicas, image) = (self.replicas, self.replicas.cluster.newest_metadata());
         let own = image.broker(replicas.cluster.id);
         let Some(broker) =
-            own.filter(|it| it.incarnation == replicas.cluster.metadata.incarnation())
+            own.filter(|node| node.incarnation == replicas.cluster.metadata.incarnation())
         else {
             return;
         };
@@ -255,7 +255,7 @@ pub(crate) fn reports(replicas: &Replicas) -> Vec<DirectoryId> {
     let first = places.first().map(health).unwrap_or_default();
     let all = places
         .iter()
-        .filter_map(|place| Some((place.id()?, health(place).no_faster_than(first))));
+        .filter_map(|place| Some((place.id()?, health(place).with_slower_speed(first))));
     disk_health::encode(all.filter(|_| has_peers(replicas)))
 }
 
@@ -299,7 +299,7 @@ pub(crate) fn any_slow(replicas: &Replicas) -> bool {
 /// Whether another broker has a faster disk. Also true if the ensemble has lost contact with this node, because the stalled disk is then the likely
 /// cause.
 fn is_outpaced(replicas: &Replicas) -> bool {
-    !replicas.cluster.metadata.lease().is_heard()
+    !replicas.cluster.metadata.lease().is_in_contact()
         || disk_health::has_faster_peer(&replicas.cluster.newest_metadata(), replicas.cluster.id)
 }
 

@@ -23,7 +23,7 @@ use self::first_flushes::FirstFlushes;
 use super::disk_status::DiskMonitor;
 use super::journal_release::Settling;
 use crate::partition::{FlushStep, Partition};
-use dohle_base::disk::open_files::held_at_most;
+use dohle_base::disk::open_files::max_held_files;
 use dohle_base::disk::storage::FileSystem;
 use dohle_base::metrics::Metrics;
 use dohle_base::parallel;
@@ -177,7 +177,7 @@ impl Flusher {
             if !queue.dirty.is_empty() {
                 if now >= gathered || queue.stopping {
                     // Each partition keeps a file open until its round ends.
-                    let count = queue.dirty.len().min(held_at_most());
+                    let count = queue.dirty.len().min(max_held_files());
                     let later = queue.dirty.split_off(count);
                     return Some(std::mem::replace(&mut queue.dirty, later));
                 }
@@ -302,13 +302,13 @@ impl Journaling {
     }
 
     /// Starts creating a missing file on a background thread. `hurry` means that the file is needed now.
-    fn prepare(&mut self, which: usize, hurry: bool) {
-        let Some(file) = self.files.get_mut(which) else {
+    fn prepare(&mut self, index: usize, hurry: bool) {
+        let Some(file) = self.files.get_mut(index) else {
             return;
         };
         if let JournalFile::Missing = file {
             let urgency = Arc::new(Urgency::default());
-            let preparation = self.journal.preparation_with(which, Arc::clone(&urgency));
+            let preparation = self.journal.preparation_with(index, Arc::clone(&urgency));
             let thread = std::thread::Builder::new().name("journal-prepare".into());
             // If the thread cannot be spawned, the next call retries.
             if let Ok(handle) = thread.spawn(preparation) {
@@ -321,8 +321,8 @@ impl Journaling {
     }
 
     /// Whether the file is ready for writes. With `wait`, blocks until a preparation in progress ends.
-    fn is_ready(&mut self, which: usize, wait: bool) -> bool {
-        let Some(file) = self.files.get_mut(which) else {
+    fn is_ready(&mut self, index: usize, wait: bool) -> bool {
+        let Some(file) = self.files.get_mut(index) else {
             return false;
         };
         if let JournalFile::Preparing(handle, _) = file
@@ -360,8 +360,8 @@ impl Journaling {
     }
 
     fn flush_group(&mut self, group: Parts, bytes: usize) -> Files {
-        if !self.make_room(group.len(), bytes) {
-            return files_instead(group);
+        if !self.switch_if_full(group.len(), bytes) {
+            return fall_back_to_files(group);
         }
         let started = Instant::now();
         let parts: Vec<&JournalPart> = group.iter().map(|(_, part)| part).collect();
@@ -383,7 +383,7 @@ impl Journaling {
             }
             Err(JournalError::Write(error)) => {
                 dohle_base::warn!(%error, "failed to write the journal; flushing each log separately");
-                files_instead(group)
+                fall_back_to_files(group)
             }
             Err(JournalError::Sync(error)) => {
                 let error = Arc::new(error);
@@ -397,7 +397,7 @@ impl Journaling {
     }
 
     /// Switches to the other file if the active one is full.
-    fn make_room(&mut self, parts: usize, bytes: usize) -> bool {
+    fn switch_if_full(&mut self, parts: usize, bytes: usize) -> bool {
         if !self.journal.can_hold(parts, bytes) {
             return false;
         }
@@ -451,7 +451,7 @@ impl Journaling {
 }
 
 /// Falls back to the segment files for a group that the journal did not accept.
-fn files_instead(group: Parts) -> Files {
+fn fall_back_to_files(group: Parts) -> Files {
     group
         .into_iter()
         .filter_map(|(partition, _)| {

@@ -30,7 +30,7 @@ const BEHIND_SHARE: u64 = 4;
 #[derive(Debug, Default)]
 struct Pace {
     filled_percent: Mutex<u64>,
-    given_up: AtomicBool,
+    is_abandoned: AtomicBool,
     changed: Condvar,
 }
 
@@ -39,7 +39,7 @@ enum Step {
     /// Flush one more log after a pause.
     Pause,
     One,
-    AllTheRest,
+    AllRemaining,
 }
 
 impl Pace {
@@ -49,7 +49,7 @@ impl Pace {
         let due = (filled.saturating_mul(total) / DONE_AT_PERCENT).min(total);
         let behind = due.saturating_sub(done as u64);
         if filled >= HURRY_AT_PERCENT || behind * BEHIND_SHARE > total {
-            Step::AllTheRest
+            Step::AllRemaining
         } else if behind == 0 {
             Step::Pause
         } else {
@@ -100,7 +100,7 @@ impl Settling {
 
     /// Stops early. The remaining data stays in the journal.
     pub(crate) fn give_up(self) {
-        self.pace.given_up.store(true, Ordering::Relaxed);
+        self.pace.is_abandoned.store(true, Ordering::Relaxed);
     }
 
     /// Reports how full the other file is.
@@ -143,11 +143,11 @@ impl JournalFlusher {
     fn run(&self) {
         let total = self.members.len();
         for (done, member) in self.members.iter().enumerate() {
-            if self.pace.given_up.load(Ordering::Relaxed) {
+            if self.pace.is_abandoned.load(Ordering::Relaxed) {
                 return;
             }
             match self.pace.next(done, total) {
-                Step::AllTheRest => return self.hurry(done),
+                Step::AllRemaining => return self.hurry(done),
                 Step::Pause => self.pace.pause(),
                 Step::One => {}
             }
@@ -186,9 +186,9 @@ mod tests {
         assert_eq!(next(10, 19), Step::One);
         assert_eq!(next(10, 20), Step::Pause);
         assert_eq!(next(20, 15), Step::One);
-        assert_eq!(next(20, 14), Step::AllTheRest);
+        assert_eq!(next(20, 14), Step::AllRemaining);
         assert_eq!(next(74, 99), Step::One);
-        assert_eq!(next(75, 99), Step::AllTheRest);
-        assert_eq!(next(u64::MAX, 0), Step::AllTheRest);
+        assert_eq!(next(75, 99), Step::AllRemaining);
+        assert_eq!(next(u64::MAX, 0), Step::AllRemaining);
     }
 }

@@ -452,12 +452,12 @@ impl CleaningHost for Run<'_> {
         self.partition
             .with_log(|log| log.announce_swap(&cleaned))?
             .run()?;
-        let doomed = self
+        let pending_deletions = self
             .partition
             .with_log(|log| log.swap_cleaned(cleaned, now))?;
         // The new names must be durable before the old files are deleted.
         self.plan.storage().sync_dir(self.plan.directory())?;
-        self.cleaner.partitions.logs().doom(doomed);
+        self.cleaner.partitions.logs().doom(pending_deletions);
         Ok(())
     }
 }
@@ -469,24 +469,24 @@ impl Collect for LogCleaner {
         {
             let totals = self.totals.lock();
             let runs = || totals.last_runs.values();
-            let most = |of: fn(&LastRun) -> f64| runs().map(of).fold(0.0, f64::max);
-            let sum = |of: fn(&LastRun) -> u64| runs().map(of).sum::<u64>() as f64;
+            let metric = |field: fn(&LastRun) -> f64| runs().map(field).fold(0.0, f64::max);
+            let sum = |field: fn(&LastRun) -> u64| runs().map(field).sum::<u64>() as f64;
             let read = sum(|run| run.stats.bytes_read).max(1.0);
             let written = sum(|run| run.stats.bytes_written);
             let last_look = totals.last_check.unwrap_or(self.started);
             for (spec, value) in [
                 (
                     table::CLEANER_MAX_BUFFER_UTILIZATION,
-                    100.0 * most(|run| run.stats.buffer_utilization),
+                    100.0 * metric(|run| run.stats.buffer_utilization),
                 ),
                 (table::CLEANER_RECOPY, 100.0 * written / read),
                 (
                     table::CLEANER_MAX_CLEAN_TIME,
-                    most(|run| run.elapsed.as_secs_f64()),
+                    metric(|run| run.elapsed.as_secs_f64()),
                 ),
                 (
                     table::CLEANER_MAX_COMPACTION_DELAY,
-                    most(|run| run.compaction_delay_ms as f64 / 1000.0),
+                    metric(|run| run.compaction_delay_ms as f64 / 1000.0),
                 ),
                 (table::CLEANER_MAX_DIRTY, 100.0 * totals.dirtiest_ratio),
                 (

@@ -37,7 +37,7 @@ impl Partitions {
 fn close_dir(store: &ReplicaStore, logs: Vec<Arc<Partition>>) -> bool {
     let written = logs
         .iter()
-        .filter(|one| one.with_log(|log| log.lacks_snapshot()));
+        .filter(|partition| partition.with_log(|log| log.lacks_snapshot()));
     let Some(file_system) = store.file_system().filter(|_| written.count() >= MANY_LOGS) else {
         return close_each(logs, PartitionLog::close_clean);
     };
@@ -54,7 +54,7 @@ fn close_dir(store: &ReplicaStore, logs: Vec<Arc<Partition>>) -> bool {
 fn flush_together(logs: &[Arc<Partition>], file_system: &dyn FileSystem) {
     let begun = logs
         .iter()
-        .filter_map(|one| Some((one, one.begin_last_flush()?)));
+        .filter_map(|log| Some((log, log.begin_last_flush()?)));
     let mut begun: Vec<_> = begun.collect();
     let works = begun.iter_mut().map(|(_, work)| work);
     let is_done = works.len() == 0 || FlushWork::run_together(works, file_system).is_ok();

@@ -104,11 +104,11 @@ pub fn run(replicas: &Replicas, metrics: &Metrics, stop: &MaintenanceStop) {
 
 /// Long disk operations end early on shutdown.
 fn perform(replicas: &Replicas, metrics: &Metrics, task: Task, stop: &MaintenanceStop) {
-    let goes_on = || !*stop.stopping.lock();
+    let continues = || !*stop.stopping.lock();
     let checkpoint = |kind| replicas.partitions.checkpoint(kind);
     match task {
         Task::Retention => {
-            delete_old_segments(&replicas.partitions, wall_clock(), |_| goes_on());
+            delete_old_segments(&replicas.partitions, wall_clock(), |_| continues());
             replicas.partitions.logs().close_idle_files();
         }
         Task::RecoveryPoints => {
@@ -127,7 +127,7 @@ fn perform(replicas: &Replicas, metrics: &Metrics, task: Task, stop: &Maintenanc
         Task::RemoveFiles => {
             let now = wall_clock();
             for store in replicas.partitions.logs().stores() {
-                store.remove_doomed_while(|remove_at| remove_at <= now, goes_on);
+                store.remove_pending_while(|remove_at| remove_at <= now, continues);
             }
             metrics.run_upkeep();
         }

@@ -25,7 +25,7 @@ impl Replicas {
     /// One result for each reassignment, in order.
     pub async fn check_repairs(&self, requested: &[Reassignment]) -> Vec<Result<(), ApiError>> {
         let image = self.cluster.metadata();
-        let remaining = |one| remaining_replicas(&image, one);
+        let remaining = |partition| remaining_replicas(&image, partition);
         let brokers: BTreeSet<NodeId> = requested
             .iter()
             .filter_map(remaining)
@@ -35,9 +35,9 @@ impl Replicas {
         let reports = brokers.into_iter().map(|broker| self.damage_on(broker));
         let reports = join_all(reports).await;
         let damaged: Vec<DamagedReplica> = reports.into_iter().flatten().flatten().collect();
-        let results = requested
-            .iter()
-            .map(|one| remaining(one).map_or(Ok(()), |replicas| check(one, replicas, &damaged)));
+        let results = requested.iter().map(|partition| {
+            remaining(partition).map_or(Ok(()), |replicas| check(partition, replicas, &damaged))
+        });
         results.collect()
     }
 

@@ -58,7 +58,7 @@ pub struct MoveContext<'a> {
 
 #[derive(Debug, PartialEq, Eq)]
 enum StepOutcome {
-    Again(Duration),
+    RetryAfter(Duration),
     Over,
 }
 
@@ -109,10 +109,10 @@ impl ReplicaMover {
         let wait = match self.try_step(&mut next, context) {
             Ok(StepOutcome::Over) => return,
             Err(MoveError::Over) => {
-                context.partitions.note_where_it_is(&next.partition);
+                context.partitions.report_directory(&next.partition);
                 return;
             }
-            Ok(StepOutcome::Again(wait)) => wait,
+            Ok(StepOutcome::RetryAfter(wait)) => wait,
             Err(MoveError::Io(error)) if is_disk_full(&error) || is_process_limit(&error) => {
                 BACKOFF
             }
@@ -120,7 +120,7 @@ impl ReplicaMover {
                 // A directory failure is reported separately, by the directory.
                 dohle_base::error!(partition = %next.partition, %error, "failed to move replica to another log directory");
                 next.partition.cancel_move();
-                context.partitions.note_where_it_is(&next.partition);
+                context.partitions.report_directory(&next.partition);
                 return;
             }
         };
@@ -139,12 +139,12 @@ impl ReplicaMover {
             return Err(MoveError::Over);
         };
         if dir.space().refused() > Refused::Nobody {
-            return Ok(StepOutcome::Again(BACKOFF));
+            return Ok(StepOutcome::RetryAfter(BACKOFF));
         }
         let copied = partition.copy_to_future(PIECE_BYTES, context.now)?;
         if copied > 0 {
-            return Ok(StepOutcome::Again(
-                self.pay(copied, context.bytes_per_second),
+            return Ok(StepOutcome::RetryAfter(
+                self.throttle_delay(copied, context.bytes_per_second),
             ));
         }
         partition.flush_future()?;
@@ -159,7 +159,7 @@ impl ReplicaMover {
             };
             if let Err(error) = (context.assign)(assignment) {
                 dohle_base::warn!(%partition, %error, "failed to report a replica's new log directory to the controller");
-                return Ok(StepOutcome::Again(BACKOFF));
+                return Ok(StepOutcome::RetryAfter(BACKOFF));
             }
             next.assigned = true;
         }
@@ -173,13 +173,13 @@ impl ReplicaMover {
                 dohle_base::info!(%partition, dir = %dir.path().display(), "moved replica to another log directory");
                 Ok(StepOutcome::Over)
             }
-            Swap::InUse => Ok(StepOutcome::Again(IN_USE_WAIT)),
-            Swap::Behind => Ok(StepOutcome::Again(Duration::ZERO)),
+            Swap::InUse => Ok(StepOutcome::RetryAfter(IN_USE_WAIT)),
+            Swap::Behind => Ok(StepOutcome::RetryAfter(Duration::ZERO)),
         }
     }
 
     /// Returns the delay that keeps the copying within `bytes_per_second`.
-    fn pay(&self, bytes: u64, bytes_per_second: i64) -> Duration {
+    fn throttle_delay(&self, bytes: u64, bytes_per_second: i64) -> Duration {
         let Some(rate) = u64::try_from(bytes_per_second)
             .ok()
             .filter(|rate| *rate > 0)

@@ -133,7 +133,7 @@ async fn a_throttled_follower_that_is_not_in_sync_waits_for_the_quota() {
 
 /// The node may have been paused, and a new leader may have more records.
 #[tokio::test(start_paused = true)]
-async fn who_is_not_sure_to_lead_does_not_say_that_there_is_nothing_more() {
+async fn an_uncertain_leader_does_not_report_the_end_of_the_log() {
     let lease = Arc::new(HeldLease::none());
     let changes = Arc::new(IsrChanges::new(30_000, false).with_lease(&lease));
     let partition = undurable();

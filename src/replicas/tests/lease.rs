@@ -12,7 +12,7 @@ use dohle_controller::node_list::NodeList;
 use dohle_ensemble::lease::HeldLease;
 
 #[test]
-fn without_it_a_leader_says_nothing_that_another_may_know_better() {
+fn without_a_lease_a_leader_gives_no_possibly_stale_response() {
     const EPOCH: LeaderEpoch = LeaderEpoch(0);
     let alone = NodeList::from([1]);
     let both = NodeList::from([1, 2]);

@@ -230,7 +230,7 @@ async fn a_waiting_reader_is_woken_by_decisions_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flush_wakes_who_waits_for_a_marker() {
+async fn a_flush_wakes_fetches_that_wait_for_a_marker() {
     let partition = partition(&[]);
     send(&partition, 7, 0);
     partition.flush();
@@ -276,7 +276,7 @@ async fn too_little_that_is_decided_is_waited_with() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_comes_from_behind_what_is_stable_is_answered_at_once() {
+async fn a_fetch_beyond_the_last_stable_offset_returns_immediately() {
     let partition = undurable();
     send(&partition, 7, 0);
     plain(&partition, 10);

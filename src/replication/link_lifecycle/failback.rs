@@ -199,8 +199,9 @@ impl Finishing {
             if written.here < here.end || (is_truncated && written.there > own_from) {
                 let known = earlier.get(&partition).copied();
                 // Another producer may keep extending the source's log, which is not progress.
-                let known = known.filter(|it| {
-                    (it.written, it.position) == (written, found.source.compare(written))
+                let known = known.filter(|previous| {
+                    (previous.written, previous.position)
+                        == (written, found.source.compare(written))
                 });
                 let mut stall = known.unwrap_or(Stall {
                     written,
@@ -208,7 +209,7 @@ impl Finishing {
                     since: now,
                     has_diverged: false,
                 });
-                stall.has_diverged |= is_truncated && stall.has_lasted(now);
+                stall.has_diverged |= is_truncated && stall.has_timed_out(now);
                 self.stalls.insert(partition.clone(), stall);
             }
             self.partitions.push((partition, here, written));
@@ -220,7 +221,7 @@ impl Finishing {
     fn suspects(&self, now: Tick) -> Vec<(TopicPartition, Written)> {
         let suspects = self.stalls.iter().filter(|(_, stall)| {
             let is_longer = stall.position == Some(Ordering::Greater);
-            is_longer && !stall.has_diverged && stall.has_lasted(now)
+            is_longer && !stall.has_diverged && stall.has_timed_out(now)
         });
         let suspects = suspects.map(|(partition, stall)| (partition.clone(), stall.written));
         suspects.take(MAX_COMPARISONS).collect()
@@ -241,7 +242,10 @@ impl Finishing {
     fn are_records_done(&mut self, context: &mut Context<'_>) -> bool {
         let (mut ends, mut copied) = (Vec::new(), Vec::new());
         for (partition, here, written) in &self.partitions {
-            let has_diverged = self.stalls.get(partition).is_some_and(|it| it.has_diverged);
+            let has_diverged = self
+                .stalls
+                .get(partition)
+                .is_some_and(|stall| stall.has_diverged);
             if has_diverged {
                 context.blockers.push(Blocker::Diverged(partition.clone()));
             }
@@ -253,7 +257,9 @@ impl Finishing {
         }
         let (asked_at, observed_at) = self.observed;
         match self.watch.observe(&ends, &copied, asked_at, observed_at) {
-            Progress::Complete { .. } => return self.stalls.values().all(|it| it.has_diverged),
+            Progress::Complete { .. } => {
+                return self.stalls.values().all(|stall| stall.has_diverged);
+            }
             _ if self.watch.is_written(context.now) => context.blockers.push(Blocker::LocalWrites),
             Progress::Open(_) => context.blockers.push(Blocker::LocalUncommitted),
             _ if cutover::is_held_back(&ends, &copied) => {
@@ -276,7 +282,7 @@ impl SourceLog {
 }
 
 impl Stall {
-    fn has_lasted(&self, now: Tick) -> bool {
+    fn has_timed_out(&self, now: Tick) -> bool {
         now.0 >= self.since.0 + STALLED_AFTER_MS
     }
 }

@@ -59,7 +59,8 @@ impl Step for GroupPromotion {
                     *group = found.remove(name).unwrap_or_default();
                 }
                 let partitions = self.groups.values().flat_map(|group| group.source.keys());
-                let topics: BTreeSet<&str> = partitions.map(|it| &*it.topic).collect();
+                let topics: BTreeSet<&str> =
+                    partitions.map(|partition| &*partition.topic).collect();
                 // Read the log ends after the group offsets, so that a valid offset is never beyond them.
                 Action::Query(Query::Ends(topics.into_iter().map(str::to_owned).collect()))
             }

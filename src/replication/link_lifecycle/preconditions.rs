@@ -44,7 +44,10 @@ pub fn check_promotion(
             "mirror topic {topic} has not been created yet; see `dohle link status`"
         ));
     }
-    let ids: BTreeMap<&str, TopicId> = source.iter().map(|it| (&*it.name, it.id)).collect();
+    let ids: BTreeMap<&str, TopicId> = source
+        .iter()
+        .map(|source_topic| (&*source_topic.name, source_topic.id))
+        .collect();
     for linked in image.links().topics_of(&link.name) {
         if is_requested(&&linked.name) && linked.state != MirrorState::Own {
             let id = ids.get(linked.name.as_str()).copied();

@@ -39,7 +39,9 @@ impl Sealer {
                 continue;
             };
             let partitions = topic.partitions().zip(&linked.last_epochs);
-            for ((index, state), last_epoch) in partitions.filter(|it| it.0.1.leader == node) {
+            for ((index, state), last_epoch) in
+                partitions.filter(|partition| partition.0.1.leader == node)
+            {
                 let key = (topic.id, index, state.leader_epoch);
                 if earlier.contains(&key) {
                     self.sealed.insert(key);

@@ -188,7 +188,10 @@ impl Pending {
         owner: Owner,
     ) -> bool {
         let index = usize::try_from(partition.partition.0).unwrap_or(usize::MAX);
-        let end = self.complete.as_ref().and_then(|it| it.ends.get(index));
+        let end = self
+            .complete
+            .as_ref()
+            .and_then(|completion| completion.ends.get(index));
         let Some(&common) = end else {
             return false;
         };

@@ -48,7 +48,7 @@ fn wanted(replicas: &Replicas, log: LeaderLog, now: u64) -> Option<Vec<i32>> {
 }
 
 #[test]
-fn nobody_in_sync_is_passed_over_before_it_has_spoken() {
+fn an_in_sync_follower_is_not_skipped_before_its_first_fetch() {
     let mut replicas = replicas(&[1, 2, 3]);
     assert_eq!(reached(&replicas, 1), [-1, -1]);
     replicas.on_fetch(fetch(2, 10), Offset(10), Tick(1));
@@ -56,7 +56,7 @@ fn nobody_in_sync_is_passed_over_before_it_has_spoken() {
 }
 
 #[test]
-fn who_has_left_with_its_broker_holds_nobody_up() {
+fn a_follower_on_a_stopped_broker_does_not_block_the_high_watermark() {
     let of = |isr: &[i32], epoch| state(&[1, 2, 9], isr, epoch);
     let mut replicas = Replicas::new(NodeId(1), &of(&[1, 2, 9], 0), LAG, Tick(0));
     replicas.on_fetch(fetch(2, 10), Offset(10), Tick(1));
@@ -69,7 +69,7 @@ fn who_has_left_with_its_broker_holds_nobody_up() {
 }
 
 #[test]
-fn who_is_behind_for_too_long_falls_out_and_who_has_caught_up_joins() {
+fn lagging_followers_leave_the_isr_and_caught_up_followers_join() {
     let mut replicas = replicas(&[1, 2, 3]);
     replicas.on_fetch(fetch(2, 10), Offset(10), Tick(500));
     replicas.on_fetch(fetch(3, 4), Offset(10), Tick(500));
@@ -248,7 +248,7 @@ fn an_observer_is_read_from_and_counts_for_nothing() {
 }
 
 #[test]
-fn the_low_watermark_is_that_of_who_is_there() {
+fn the_low_watermark_considers_only_live_replicas() {
     let mut replicas = replicas(&[1, 2, 3]);
     let mut behind = fetch(2, 10);
     behind.log_start = Offset(3);

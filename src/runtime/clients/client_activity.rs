@@ -242,7 +242,7 @@ impl ClientActivities {
         let activity = Activity::of(from);
         let mut open = self.open.lock();
         if open.all.len() >= 64.max(open.left * 2) {
-            open.all.retain(|one| one.strong_count() > 0);
+            open.all.retain(|connection| connection.strong_count() > 0);
             open.left = open.all.len();
         }
         open.all.push(Arc::downgrade(&activity));
@@ -277,8 +277,9 @@ impl ClientActivities {
         };
         let now = monotonic_clock();
         let shown = all.iter().map(|activity| activity.shown(now));
-        let is_client =
-            |one: &ClientActivity| !one.user.is_empty() && !one.user.starts_with("Server:");
+        let is_client = |client_activity: &ClientActivity| {
+            !client_activity.user.is_empty() && !client_activity.user.starts_with("Server:")
+        };
         merged(shown.filter(is_client))
     }
 }
@@ -317,12 +318,12 @@ mod tests {
     fn a_closed_connection_is_forgotten() {
         let clients = ClientActivities::default();
         let from = (Ipv4Addr::LOCALHOST, 5).into();
-        let (one, other) = (clients.open(from), clients.open(from));
-        for activity in [&one, &other] {
+        let (first, other) = (clients.open(from), clients.open(from));
+        for activity in [&first, &other] {
             activity.is(Some(&"c".into()), &Principal::anonymous());
             activity.speaks("test 1".to_owned());
         }
-        one.wrote(&"t".into(), 50_000);
+        first.wrote(&"t".into(), 50_000);
         let shown = clients.shown();
         assert_eq!(shown.len(), 1);
         assert_eq!(
@@ -330,7 +331,7 @@ mod tests {
             (2, "test 1")
         );
         assert_eq!(shown[0].topics[0].topic, "t");
-        drop((one, other));
+        drop((first, other));
         assert_eq!(clients.shown(), []);
         let _silent: Vec<_> = (0..1000).map(|_| drop(clients.open(from))).collect();
         assert!(clients.open.lock().all.len() < 200);

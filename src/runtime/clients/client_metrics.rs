@@ -115,7 +115,7 @@ impl Subscription {
     fn is_for(&self, client: &Client) -> bool {
         self.patterns.iter().all(|(parameter, regex)| {
             let both = client.says.get(parameter.as_str()).zip(regex.as_ref());
-            both.is_some_and(|(said, regex)| regex.is_match(said) == Ok(true))
+            both.is_some_and(|(reported, regex)| regex.is_match(reported) == Ok(true))
         })
     }
 }
@@ -155,9 +155,13 @@ impl State {
             self.subscriptions = set().map(Subscription::of).collect();
         }
         let (mut prefixes, mut interval_ms) = (BTreeSet::new(), DEFAULT_INTERVAL_MS);
-        for one in self.subscriptions.iter().filter(|one| one.is_for(client)) {
-            prefixes.extend(one.prefixes.iter().cloned());
-            interval_ms = interval_ms.min(one.interval_ms);
+        for subscription in self
+            .subscriptions
+            .iter()
+            .filter(|subscription| subscription.is_for(client))
+        {
+            prefixes.extend(subscription.prefixes.iter().cloned());
+            interval_ms = interval_ms.min(subscription.interval_ms);
         }
         if prefixes.contains(ALL) {
             prefixes = BTreeSet::from([ALL.to_owned()]);
@@ -166,8 +170,8 @@ impl State {
         // multiple prefixes may be in a different order.
         let listed = prefixes.iter().map(String::as_str).collect::<Vec<_>>();
         let checksum = crc32c::crc32c(format!("[{}]{interval_ms}", listed.join(", ")).as_bytes());
-        let (most, least) = client.id.as_u64_pair();
-        let folded = ((most ^ least) >> 32) as u32 ^ (most ^ least) as u32;
+        let (high, least) = client.id.as_u64_pair();
+        let folded = ((high ^ least) >> 32) as u32 ^ (high ^ least) as u32;
         Wanted {
             subscription_id: (checksum ^ folded).cast_signed(),
             interval_ms,

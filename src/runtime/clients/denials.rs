@@ -10,7 +10,7 @@ use dohle_security::{Operation, Principal, ResourceType};
 pub struct Denials(Repeated);
 
 impl Denials {
-    pub fn tell(
+    pub fn log_denial(
         &self,
         principal: &Principal,
         client: SocketAddr,

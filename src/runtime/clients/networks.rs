@@ -38,11 +38,11 @@ impl Networks {
         networks
     }
 
-    /// Whether the client is on a directly attached network, and reached the local address `here` without a gateway. A client on the local machine
+    /// Whether the client is on a directly attached network, and reached the local address `local_ip` without a gateway. A client on the local machine
     /// does not count, because connections to published ports are sometimes forwarded from the local machine.
-    pub fn has_neighbour(&self, client: IpAddr, here: IpAddr) -> bool {
+    pub fn has_neighbour(&self, client: IpAddr, local_ip: IpAddr) -> bool {
         let mut networks = self.reached_directly.iter();
-        client != here
+        client != local_ip
             && !client.is_loopback()
             && !self.gateways.contains(&client)
             && networks.any(|(address, bits)| shared_bits(*address, client) >= *bits)
@@ -89,10 +89,14 @@ fn ipv6_route(line: &str) -> Option<Route> {
 }
 
 /// The length of the common prefix; 0 if the address families differ.
-fn shared_bits(one: IpAddr, other: IpAddr) -> u32 {
-    match (one, other) {
-        (IpAddr::V4(one), IpAddr::V4(other)) => (one.to_bits() ^ other.to_bits()).leading_zeros(),
-        (IpAddr::V6(one), IpAddr::V6(other)) => (one.to_bits() ^ other.to_bits()).leading_zeros(),
+fn shared_bits(first: IpAddr, other: IpAddr) -> u32 {
+    match (first, other) {
+        (IpAddr::V4(first), IpAddr::V4(other)) => {
+            (first.to_bits() ^ other.to_bits()).leading_zeros()
+        }
+        (IpAddr::V6(first), IpAddr::V6(other)) => {
+            (first.to_bits() ^ other.to_bits()).leading_zeros()
+        }
         _ => 0,
     }
 }
@@ -132,7 +136,7 @@ fd000001000000000000000000000002 80 00000000000000000000000000000000 00 00000000
 ";
 
     #[test]
-    fn who_comes_by_a_published_port_is_no_neighbour() {
+    fn a_client_behind_a_published_port_is_not_a_neighbour() {
         let networks = Networks::of_routes(ROUTES, ROUTES_6);
         let table = [
             ("172.18.0.3", "172.18.0.2", true, "another container"),

@@ -118,8 +118,8 @@ impl Balancer {
             let logged = self.undecided.get(id).map_or(&[][..], Vec::as_slice);
             let new = partitions
                 .iter()
-                .filter(|one| logged.binary_search(one).is_err());
-            let partitions: Vec<i32> = new.map(|one| one.0).collect();
+                .filter(|partition| logged.binary_search(partition).is_err());
+            let partitions: Vec<i32> = new.map(|entry| entry.0).collect();
             if let Some(topic) = image.topic_by_id(*id).filter(|_| !partitions.is_empty()) {
                 dohle_base::warn!(
                     topic = %topic.name,
@@ -142,8 +142,8 @@ impl Balancer {
             submit(&self.node, command).await;
             return;
         }
-        let patience = u64::try_from(config.auto_rebalance_broker_gone_ms).unwrap_or(u64::MAX);
-        let gone = self.gone(&image, Duration::from_millis(patience));
+        let timeout = u64::try_from(config.auto_rebalance_broker_gone_ms).unwrap_or(u64::MAX);
+        let gone = self.long_fenced_brokers(&image, Duration::from_millis(timeout));
         let Some(task) = steps::task(&image, &gone, enabled) else {
             self.plans(0);
             return;
@@ -172,7 +172,14 @@ impl Balancer {
             {
                 dohle_base::info!(moving, to_come, "rebalancing replicas across brokers");
             }
-            self.plans(steps.plan.moves.iter().map(|one| one.copies).sum());
+            self.plans(
+                steps
+                    .plan
+                    .moves
+                    .iter()
+                    .map(|planned_move| planned_move.copies)
+                    .sum(),
+            );
             let spared = spare_copies(&image, &steps.plan.stuck);
             for command in steps.commands.into_iter().chain(spared) {
                 submit(&self.node, command).await;
@@ -188,8 +195,12 @@ impl Balancer {
         shown.store(copies, Ordering::Relaxed);
     }
 
-    /// Returns the brokers that have been fenced for at least `patience`.
-    fn gone(&mut self, image: &MetadataImage, patience: Duration) -> BTreeSet<NodeId> {
+    /// Returns the brokers that have been fenced for at least `timeout`.
+    fn long_fenced_brokers(
+        &mut self,
+        image: &MetadataImage,
+        timeout: Duration,
+    ) -> BTreeSet<NodeId> {
         let away: BTreeSet<NodeId> = image.brokers().filter(|b| b.fenced).map(|b| b.id).collect();
         self.unavailable_since.retain(|id, _| away.contains(id));
         for id in away {
@@ -198,7 +209,7 @@ impl Balancer {
                 .or_insert_with(Instant::now);
         }
         let gone = self.unavailable_since.iter();
-        let gone = gone.filter(|(_, since)| since.elapsed() >= patience);
+        let gone = gone.filter(|(_, since)| since.elapsed() >= timeout);
         gone.map(|(id, _)| *id).collect()
     }
 }

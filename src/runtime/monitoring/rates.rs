@@ -56,29 +56,31 @@ pub struct Rates {
 }
 
 impl Rates {
-    fn add(&self, look: CounterSample) {
-        let mut looks = self.samples.lock();
-        if looks.len() == MAX_SAMPLES {
-            looks.pop_front();
+    fn add(&self, sample: CounterSample) {
+        let mut samples = self.samples.lock();
+        if samples.len() == MAX_SAMPLES {
+            samples.pop_front();
         }
-        looks.push_back(look);
+        samples.push_back(sample);
     }
 
     pub fn past(&self) -> Past {
-        let looks = self.samples.lock();
+        let samples = self.samples.lock();
         let mut past = Past {
-            until: looks.back().map_or(0, |look| look.at_ms),
+            until: samples.back().map_or(0, |sample| sample.at_ms),
             every_seconds: SAMPLE_INTERVAL.as_secs(),
             ..Past::default()
         };
-        for (before, now) in looks.iter().zip(looks.iter().skip(1)) {
+        for (before, now) in samples.iter().zip(samples.iter().skip(1)) {
             let seconds = ((now.at_ms - before.at_ms) as f64 / 1000.0).max(0.001);
-            let rate = |of: fn(&CounterSample) -> f64| ((of(now) - of(before)) / seconds).max(0.0);
-            past.records_in.push(rate(|look| look.records_in));
-            past.bytes_in.push(rate(|look| look.bytes_in));
-            past.bytes_out.push(rate(|look| look.bytes_out));
-            past.replicated.push(rate(|look| look.replicated));
-            past.requests.push(rate(|look| look.requests));
+            let rate = |field: fn(&CounterSample) -> f64| {
+                ((field(now) - field(before)) / seconds).max(0.0)
+            };
+            past.records_in.push(rate(|sample| sample.records_in));
+            past.bytes_in.push(rate(|sample| sample.bytes_in));
+            past.bytes_out.push(rate(|sample| sample.bytes_out));
+            past.replicated.push(rate(|sample| sample.replicated));
+            past.requests.push(rate(|sample| sample.requests));
             let produces = now.produces - before.produces;
             let mean = (now.produce_seconds - before.produce_seconds) / produces.max(1.0);
             past.produce_ms.push(mean.max(0.0) * 1000.0);
@@ -87,25 +89,30 @@ impl Rates {
     }
 
     pub(super) fn intervals(&self, now_ms: i64) -> Vec<Interval> {
-        let looks = self.samples.lock();
-        let intervals = looks.iter().zip(looks.iter().skip(1)).map(|(start, end)| {
-            let seconds = ((end.at_ms - start.at_ms) as f64 / 1000.0).max(0.001);
-            let rate = |of: fn(&CounterSample) -> f64| ((of(end) - of(start)) / seconds).max(0.0);
-            Interval {
-                start_age_ms: now_ms - start.at_ms,
-                end_age_ms: now_ms - end.at_ms,
-                throughput: Throughput {
-                    records_in: rate(|look| look.records_in),
-                    bytes_in: rate(|look| look.bytes_in),
-                    records_out: rate(|look| look.records_out),
-                    bytes_out: rate(|look| look.bytes_out),
-                },
-                replicated_bytes: rate(|look| look.replicated),
-                requests: rate(|look| look.requests),
-                produce_requests: rate(|look| look.produces),
-                produce_ms: rate(|look| look.produce_seconds) * 1000.0,
-            }
-        });
+        let samples = self.samples.lock();
+        let intervals = samples
+            .iter()
+            .zip(samples.iter().skip(1))
+            .map(|(start, end)| {
+                let seconds = ((end.at_ms - start.at_ms) as f64 / 1000.0).max(0.001);
+                let rate = |field: fn(&CounterSample) -> f64| {
+                    ((field(end) - field(start)) / seconds).max(0.0)
+                };
+                Interval {
+                    start_age_ms: now_ms - start.at_ms,
+                    end_age_ms: now_ms - end.at_ms,
+                    throughput: Throughput {
+                        records_in: rate(|sample| sample.records_in),
+                        bytes_in: rate(|sample| sample.bytes_in),
+                        records_out: rate(|sample| sample.records_out),
+                        bytes_out: rate(|sample| sample.bytes_out),
+                    },
+                    replicated_bytes: rate(|sample| sample.replicated),
+                    requests: rate(|sample| sample.requests),
+                    produce_requests: rate(|sample| sample.produces),
+                    produce_ms: rate(|sample| sample.produce_seconds) * 1000.0,
+                }
+            });
         intervals.collect()
     }
 }
@@ -120,8 +127,11 @@ pub(super) fn of_topics(node: &Node) -> BTreeMap<Arc<str>, Throughput> {
 
 /// The time that produce requests spent in each stage since the second-to-last sample.
 pub fn recent_produces(node: &Node) -> Stages {
-    let looks = node.rates.samples.lock();
-    let before = looks.iter().nth_back(1).map(|look| look.produce_stages);
+    let samples = node.rates.samples.lock();
+    let before = samples
+        .iter()
+        .nth_back(1)
+        .map(|sample| sample.produce_stages);
     produce_stages(node).since(before.unwrap_or_default())
 }
 

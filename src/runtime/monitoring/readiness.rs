@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_says_where_it_is() {
+    fn a_node_reports_its_readiness_state() {
         let readiness = Readiness::default();
         assert_eq!(readiness.describe()["status"], "starting");
         readiness.enter(Phase::Ready);

@@ -11,7 +11,7 @@ use dohle_explain::traffic::{Query, Report, TopicReport};
 pub fn respond(node: &Node, query: &Query) -> Option<Vec<u8>> {
     let now_ms = node.now().0;
     let json = match query {
-        Query::Current => long_work::at_once(|| serde_json::to_vec(&report(node))),
+        Query::Current => long_work::run_immediately(|| serde_json::to_vec(&report(node))),
         Query::History => serde_json::to_vec(&node.rates.intervals(now_ms)),
         Query::LagHistory(group) => serde_json::to_vec(&node.group_lag.samples(group, now_ms)),
     };

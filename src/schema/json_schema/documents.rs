@@ -57,7 +57,7 @@ impl<'a> Documents<'a> {
             dependencies: self
                 .dependencies
                 .iter()
-                .map(|one| (relative(one), one.clone()))
+                .map(|entry| (relative(entry), entry.clone()))
                 .collect(),
             retrieved: AtomicUsize::new(0),
             retrieved_bytes: AtomicUsize::new(0),

@@ -6,7 +6,7 @@ impl Translator {
     /// Translates a character class after its `[`. The result includes the brackets.
     pub(super) fn class(&mut self) -> Result<String, String> {
         let mut class = String::from("[");
-        if self.takes('^') {
+        if self.consume_if('^') {
             class.push('^');
         }
         let mut is_empty = true;
@@ -16,8 +16,8 @@ impl Translator {
             match c {
                 ']' if !is_empty => break,
                 '[' => class.push_str(&self.class()?),
-                '&' if self.takes('&') => {
-                    while self.takes('&') {}
+                '&' if self.consume_if('&') => {
+                    while self.consume_if('&') {}
                     // An intersection with an empty operand is ignored.
                     if !is_empty && self.rest.peek() != Some(&']') {
                         class.push_str("&&");
@@ -28,7 +28,7 @@ impl Translator {
                 _ => {
                     let first = self.character(c)?;
                     let last = self.end_of_range(first)?;
-                    class.push_str(&self.in_any_case(first, last));
+                    class.push_str(&self.range_with_case_folding(first, last));
                 }
             }
             is_empty = false;
@@ -83,7 +83,7 @@ impl Translator {
             'e' => 0x1b,
             'c' => u32::from(self.next().ok_or("incomplete control character escape")?) ^ 0x40,
             '0' => self.octal()?,
-            'x' if self.takes('{') => {
+            'x' if self.consume_if('{') => {
                 let code = self.digits(16, usize::MAX);
                 self.expect('}')?;
                 code?
@@ -126,7 +126,7 @@ impl Translator {
     pub(super) fn escaped_class(&mut self) -> Result<String, String> {
         if self.begins_character() {
             let c = self.character('\\')?;
-            return Ok(format!("[{}]", self.in_any_case(c, c)));
+            return Ok(format!("[{}]", self.range_with_case_folding(c, c)));
         }
         let c = self.next().ok_or("the pattern ends with an unescaped \\")?;
         let class = match c.to_ascii_lowercase() {
@@ -149,7 +149,7 @@ impl Translator {
     /// Translates a Unicode property after `\p`.
     fn property(&mut self) -> Result<String, String> {
         let mut name = String::new();
-        if self.takes('{') {
+        if self.consume_if('{') {
             while let Some(c) = self.rest.next_if(|c| *c != '}') {
                 name.push(c);
             }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Cause, Use};
+use super::{Cause, ReplayEntry};
 
 type Fingerprint = [u8; 16];
 
@@ -28,7 +28,7 @@ impl ReplayCache {
         }
     }
 
-    pub fn insert(&mut self, used: &Use) -> Result<(), Cause> {
+    pub fn insert(&mut self, used: &ReplayEntry) -> Result<(), Cause> {
         self.expire(used.oldest_valid);
         let key = (used.created, used.authenticator);
         if used.created <= self.expired_through || self.entries.contains_key(&key) {
@@ -78,7 +78,7 @@ mod tests {
         created: i64,
         now: i64,
     ) -> Result<(), Cause> {
-        cache.insert(&Use {
+        cache.insert(&ReplayEntry {
             authenticator: [id; 16],
             client: [client; 16],
             created,

@@ -66,7 +66,7 @@ impl Provider {
         let methods = document.get("token_endpoint_auth_methods_supported");
         let methods = methods.and_then(Value::as_array);
         let supports = |method: &str| {
-            methods.is_some_and(|all| all.iter().any(|one| one.as_str() == Some(method)))
+            methods.is_some_and(|all| all.iter().any(|name| name.as_str() == Some(method)))
         };
         Ok(Self {
             issuer: issuer.to_owned(),

@@ -188,7 +188,7 @@ fn may_do_everything(principal: &Principal) -> bool {
 }
 
 #[test]
-fn no_name_and_no_kind_makes_a_server_or_somebody_else() {
+fn no_name_or_type_impersonates_a_server_or_another_principal() {
     for name in NAMES {
         let accounts = everybody(USER, name);
         let plain = |_: &[u8]| format!("\0{name}\0p").into_bytes();
@@ -224,7 +224,7 @@ fn a_token_is_good_for_users_alone() {
 }
 
 #[test]
-fn a_server_is_who_has_the_clusters_key() {
+fn the_cluster_key_authenticates_a_server() {
     let accounts = everybody(USER, "alice");
     let by = |me: NodeId, key: &'static [u8]| {
         let hello = |_: &[u8]| peer_login::hello(me, &[1; 32]);
@@ -246,7 +246,7 @@ fn a_server_is_who_has_the_clusters_key() {
 }
 
 #[test]
-fn a_server_is_who_has_the_key_of_its_process() {
+fn the_process_key_authenticates_a_server() {
     let accounts = everybody(USER, "alice");
     let me = NodeId(1);
     let by = |seed: u8| {
@@ -272,7 +272,7 @@ const MADE_IN: [(&str, usize); 12] = [
     ("ensemble/zab_link/gate.rs", 1),
     // The principal is created only for a comparison.
     ("net/connection.rs", 1),
-    // Tested by `whoever_logs_in_by_http_is_a_user`.
+    // Tested by `every_http_login_has_a_user_principal`.
     ("net/http_access.rs", 1),
     // The principal is created only for the audit log.
     ("net/http_audit.rs", 1),
@@ -292,7 +292,7 @@ const MADE_IN: [(&str, usize); 12] = [
 ];
 
 #[test]
-fn nobody_is_made_elsewhere() {
+fn principals_are_constructed_only_in_this_module() {
     fn walk(dir: &Path, found: &mut Vec<(String, usize)>) {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         for entry in std::fs::read_dir(dir).unwrap() {

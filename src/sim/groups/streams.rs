@@ -372,7 +372,7 @@ fn heartbeat(thread: &Thread, is_stateful: bool) -> Request {
 }
 
 #[test]
-fn a_task_has_one_owner_whoever_coordinates() {
+fn a_task_has_one_owner_across_coordinator_changes() {
     let (mut late_commits, mut coordinators) = (0, 0);
     for seed in 1..=8 {
         let mut world = World::new(seed, Mutation::None, false);

@@ -374,11 +374,16 @@ impl World {
         ensure(self.logs[partition].end() == end, || {
             format!("{partition} never catches up")
         })?;
-        for (key, source) in self.source.offsets.iter().filter(|it| it.0.1 == *partition) {
+        for (key, source) in self
+            .source
+            .offsets
+            .iter()
+            .filter(|offset| offset.0.1 == *partition)
+        {
             let here = self
                 .offsets
                 .get(key)
-                .map(|it| (it.commit.offset, &it.commit.metadata));
+                .map(|offset| (offset.commit.offset, &offset.commit.metadata));
             let expected = (source.commit.offset.min(end), &source.commit.metadata);
             let follows = owner(&self.image, LINK, key.0) == Owner::Source;
             ensure(!follows || here == Some(expected), || {

@@ -18,7 +18,7 @@ use dohle_runtime::replicas::lease::HeldLease;
 use dohle_runtime::replicas::partition::Partition;
 use dohle_runtime::replicas::partitions::{Partitions, TopicConfigs};
 use dohle_runtime::storage::directory_assignments::NotAssigned;
-use dohle_runtime::storage::flusher::manual::FlusherByHand;
+use dohle_runtime::storage::flusher::manual::ManualFlusher;
 use dohle_runtime::storage::replica_mover::MoveContext;
 
 /// The size of each of the two journal files, enough for a few dozen flushes.
@@ -26,7 +26,7 @@ const JOURNAL_BYTES: u64 = 8 << 10;
 
 pub(super) struct SimBroker {
     partitions: Partitions,
-    flushers: Vec<FlusherByHand>,
+    flushers: Vec<ManualFlusher>,
     config: BrokerConfig,
 }
 
@@ -52,7 +52,7 @@ impl SimBroker {
         let partitions = Partitions::new(me, Arc::new(logs), found, JOURNAL_BYTES)
             .with_replica_lag(lag_ms, false, lease);
         let places = partitions.log_dirs().places().iter();
-        let flushers = places.map(|place| FlusherByHand::new(Arc::clone(&place.flusher)).unwrap());
+        let flushers = places.map(|place| ManualFlusher::new(Arc::clone(&place.flusher)).unwrap());
         let broker = Self {
             flushers: flushers.collect(),
             partitions,
@@ -78,7 +78,7 @@ impl SimBroker {
     }
 
     pub(super) fn flush(&mut self) {
-        self.flushers.iter_mut().for_each(FlusherByHand::round);
+        self.flushers.iter_mut().for_each(ManualFlusher::round);
     }
 
     /// Runs one of the background tasks.

@@ -19,7 +19,7 @@ use dohle_replication::replicas::{Durable, FollowerFetch};
 use dohle_runtime::monotonic_clock;
 use dohle_runtime::replicas::partition::following::{FollowError, FromLeader};
 use dohle_runtime::replicas::partition::{Isolation, ReadRequest};
-use dohle_runtime::storage::flusher::manual::forget_cut;
+use dohle_runtime::storage::flusher::manual::mark_truncation_persisted;
 
 /// A fetch response.
 #[derive(Debug)]
@@ -284,7 +284,7 @@ impl SimNode {
             return;
         };
         let settle_cut = || match &self.broker {
-            _ if mutation == Mutation::ForgetCuts => forget_cut(partition),
+            _ if mutation == Mutation::ForgetCuts => mark_truncation_persisted(partition),
             Some(broker) => broker.partitions().settle_cuts(&[Arc::clone(partition)]),
             None => {}
         };

@@ -145,7 +145,9 @@ impl History {
     /// Checks that a replica which was in sync when it crashed has all committed records on disk.
     pub(super) fn judge_files(&self, node: i32, found: &CrashRemains) -> Result<(), String> {
         let records = found.records.iter();
-        let has: BTreeMap<i64, Value> = records.map(|one| (one.offset, one.value)).collect();
+        let has: BTreeMap<i64, Value> = records
+            .map(|record| (record.offset, record.value))
+            .collect();
         let start = self.start(found.topic);
         let owed = (found.topic, start)..(found.topic, found.owed.max(start));
         for ((_, offset), value) in self.shown.range(owed) {

@@ -330,7 +330,7 @@ impl SimNode {
     /// Takes the directory assignments that must be reported to the controller.
     pub(super) fn take_assignments(&self) -> Vec<DirectoryAssignment> {
         let partitions = self.broker.as_ref().map(SimBroker::partitions);
-        partitions.map_or(Vec::new(), |one| one.assignments().take_batch())
+        partitions.map_or(Vec::new(), |partition| partition.assignments().take_batch())
     }
 
     /// Returns `None` if there is no such directory.

@@ -508,5 +508,10 @@ fn consumers_go_on_where_an_unclean_leader_begins_before_what_was_deleted() {
     let mut world = World::with(cluster);
     unclean_election_after_deletion(&mut world).unwrap();
     assert_eq!(world.come_to_rest(), Ok(()));
-    assert!(world.consumers.iter().all(|one| one.position == 1));
+    assert!(
+        world
+            .consumers
+            .iter()
+            .all(|consumer| consumer.position == 1)
+    );
 }

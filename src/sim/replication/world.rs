@@ -97,14 +97,16 @@ impl World {
     pub(super) fn is_whole(&self) -> bool {
         let replicas = self.cluster.replicas();
         let partitions = replicas.iter().filter_map(|node| node.partition.as_ref());
-        let end = partitions.map(|one| one.offsets().log_end.0).max();
+        let end = partitions
+            .map(|partition| partition.offsets().log_end.0)
+            .max();
         self.cluster.is_whole()
             && self.sent.is_empty()
             && self.clients.iter().all(Client::is_done)
             && self
                 .consumers
                 .iter()
-                .all(|one| one.has_read(self.cluster.topic(), end))
+                .all(|consumer| consumer.has_read(self.cluster.topic(), end))
     }
 
     pub(super) fn step(&mut self) -> Result<(), String> {

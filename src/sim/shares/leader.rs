@@ -238,9 +238,9 @@ impl Leader {
             let _ = back.send(Err(refused.error));
             return Ok(());
         }
-        let each = acks.iter().flat_map(|one| {
-            let kinds = one.types.iter().cycle();
-            (one.first..=one.last).zip(kinds)
+        let each = acks.iter().flat_map(|ack| {
+            let kinds = ack.types.iter().cycle();
+            (ack.first..=ack.last).zip(kinds)
         });
         let words = each.filter_map(|(offset, kind)| around.history.say(visit, offset, *kind));
         let acks = PendingAcks(words.collect(), back);

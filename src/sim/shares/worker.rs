@@ -65,9 +65,9 @@ impl Worker {
                 }),
             }
         }
-        for one in &mut acks {
-            if one.types.iter().all(|kind| *kind == one.types[0]) {
-                one.types.truncate(1);
+        for ack in &mut acks {
+            if ack.types.iter().all(|kind| *kind == ack.types[0]) {
+                ack.types.truncate(1);
             }
         }
         WorkerRequest::Acknowledge(acks)

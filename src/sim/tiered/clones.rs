@@ -187,12 +187,14 @@ impl Cluster {
 
     fn is_owner(&self) -> bool {
         let accesses = self.accesses();
-        accesses.iter().all(|one| matches!(one, Access::Owner(_)))
+        accesses
+            .iter()
+            .all(|access| matches!(access, Access::Owner(_)))
     }
 
     fn read_only_brokers(&self) -> usize {
         let accesses = self.accesses().into_iter();
-        let read_only = accesses.filter(|one| matches!(one, Access::ReadOnly(_)));
+        let read_only = accesses.filter(|access| matches!(access, Access::ReadOnly(_)));
         read_only.count()
     }
 }
@@ -262,7 +264,11 @@ impl World {
             self.now += STEP_MS;
             may_reboot.into_iter().for_each(|may| self.disturb(may));
             self.store.0.borrow_mut().advance(self.now);
-            for (process, task) in self.clusters.iter_mut().flat_map(|one| &mut one.brokers) {
+            for (process, task) in self
+                .clusters
+                .iter_mut()
+                .flat_map(|cluster| &mut cluster.brokers)
+            {
                 if self.chance.permille(200) {
                     process.catch_up();
                 }

@@ -26,7 +26,11 @@ fn records_stay_readable_and_no_orphan_remains() {
         let (world, result) = run(seed, Mutation::None);
         assert_eq!(result, Ok(()), "seed {seed}");
         let (audit, store) = (&world.audit, world.store.0.borrow());
-        let log_restarts: u64 = world.services.iter().map(|one| one.log_restarts).sum();
+        let log_restarts: u64 = world
+            .services
+            .iter()
+            .map(|service| service.log_restarts)
+            .sum();
         println!(
             "seed {seed}: {} lists, {} leaders, {} unclean elections, {log_restarts} log restarts, {} retired tiers, {} deleted topics",
             audit.lists,

@@ -87,7 +87,7 @@ impl Source for RoundSource {
         .await
     }
 
-    fn is_round_over(&self) -> bool {
+    fn is_round_expired(&self) -> bool {
         self.started.elapsed() >= self.limit
     }
 }

@@ -168,7 +168,8 @@ impl Comparison<'_> {
         let data = piece.load(self.store, &found.prefix).await?;
         let saved = succession::batch_at(&data, offset);
         let saved = saved.and_then(|batch| BatchHeader::parse(batch).ok());
-        let identity = |one: BatchHeader| (one.base_offset, one.leader_epoch, one.producer_id);
+        let identity =
+            |header: BatchHeader| (header.base_offset, header.leader_epoch, header.producer_id);
         Ok(saved.is_some_and(|saved| {
             let has_same_size = saved.size_in_bytes() == local.size_in_bytes();
             identity(saved) != identity(local) || has_same_size && saved != local
@@ -180,8 +181,11 @@ impl Comparison<'_> {
         let folder = self.logs.get(&key).copied();
         let log = Replica { store, folder };
         let found = self.catalog.find(store, key).await?;
-        let bounds = found.manifest.as_ref().map(|one| one.bounds.clone());
-        let saved = bounds.map_or(Offset::ZERO..Offset::ZERO, |one| one.start..one.end);
+        let bounds = found
+            .manifest
+            .as_ref()
+            .map(|manifest| manifest.bounds.clone());
+        let saved = bounds.map_or(Offset::ZERO..Offset::ZERO, |bound| bound.start..bound.end);
         let newer = match head {
             Some(head) => succession::newer_head(store, head, &log).await?,
             None => None,

@@ -60,11 +60,11 @@ pub async fn supersede(
     successor: &str,
 ) -> Result<u32, String> {
     let (store, topics) = (open(config)?, plan.topics.iter());
-    let tiered = topics.filter(|one| one.partitions.iter().any(|plan| plan.tier.is_some()));
+    let tiered = topics.filter(|topic| topic.partitions.iter().any(|plan| plan.tier.is_some()));
     let owner = Owner::load(
         &store,
         &plan.cluster,
-        tiered.map(|one| one.topic.id).collect(),
+        tiered.map(|partition| partition.topic.id).collect(),
     )
     .await;
     let owner = owner.map_err(|error| error.to_string())?;

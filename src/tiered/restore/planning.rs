@@ -76,14 +76,18 @@ impl Planner {
             Ok(plan) => plan.warnings.clone(),
             Err(error) => Vec::from_iter(error.is_loss().then(|| error.to_string())),
         };
-        let (mut plan, mut earlier) = (self.look(store, key, tier, since).await, Vec::new());
+        let (mut plan, mut earlier) = (
+            self.inspect_partition(store, key, tier, since).await,
+            Vec::new(),
+        );
         for _ in 1..MAX_SCANS {
             let found = damage(&plan);
             if found.is_empty() || found == earlier {
                 break;
             }
             (plan, earlier) = (
-                self.look(store, key, tier, Some(Instant::now())).await,
+                self.inspect_partition(store, key, tier, Some(Instant::now()))
+                    .await,
                 found,
             );
         }
@@ -91,7 +95,7 @@ impl Planner {
     }
 
     /// Also verifies that each segment without a `.log` object is an adopted one.
-    async fn look(
+    async fn inspect_partition(
         &self,
         store: &Store,
         key: TierKey,

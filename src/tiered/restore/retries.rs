@@ -35,7 +35,7 @@ impl Retries {
 impl RetryPolicy for Retries {
     fn delay(&self, error: &BucketError, retries: u32, elapsed: Duration) -> Option<Duration> {
         *self.last.lock() = Some((Instant::now(), error.to_string()));
-        let patience = if self.has_responded.load(Relaxed) {
+        let timeout = if self.has_responded.load(Relaxed) {
             RETRY_TIMEOUT
         } else {
             FIRST_RETRY_TIMEOUT
@@ -43,7 +43,7 @@ impl RetryPolicy for Retries {
         let longest = FIRST_DELAY
             .saturating_mul(2u32.saturating_pow(retries))
             .min(MAX_DELAY);
-        (elapsed < patience).then(|| longest.mul_f64(rand::random_range(0.5..1.0)))
+        (elapsed < timeout).then(|| longest.mul_f64(rand::random_range(0.5..1.0)))
     }
 }
 

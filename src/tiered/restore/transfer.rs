@@ -202,7 +202,7 @@ impl Archive {
                 let started = remaining
                     .iter()
                     .rev()
-                    .map(|one| self.copy_once(original, directories, one, copies));
+                    .map(|piece| self.copy_once(original, directories, piece, copies));
                 let mut results = pin!(stream::iter(started).buffered(MAX_REQUESTS));
                 while failure.is_none()
                     && let Some(result) = results.next().await

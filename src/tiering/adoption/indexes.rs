@@ -103,7 +103,7 @@ pub fn build_table(
     let times = parse_times(index(&manifest.time_index)?, kafka.offsets.start);
     let aborted = parse_aborted(index(&manifest.transaction_index)?);
     let mut aborted = aborted.ok_or("the transaction index is damaged")?;
-    aborted.retain(|one| offsets.contains(&one.last_offset));
+    aborted.retain(|transaction| offsets.contains(&transaction.last_offset));
     let mut chunks = Vec::new();
     for (positions, end) in split(&entries, kafka.offsets.end, kafka.bytes) {
         if end <= offsets.start || positions.is_empty() {
@@ -148,10 +148,16 @@ pub fn spread_aborted(selected: &[Selected], tables: &mut [SegmentTable], local:
     for table in tables.iter_mut() {
         all.append(&mut table.aborted);
     }
-    all.extend(local.iter().filter(|one| one.last_offset >= end).copied());
+    all.extend(
+        local
+            .iter()
+            .filter(|transaction| transaction.last_offset >= end)
+            .copied(),
+    );
     for aborted in all {
-        let first = selected.partition_point(|one| one.offsets.end <= aborted.first_offset);
-        let after = selected.partition_point(|one| one.offsets.start <= aborted.last_offset);
+        let first = selected.partition_point(|segment| segment.offsets.end <= aborted.first_offset);
+        let after =
+            selected.partition_point(|segment| segment.offsets.start <= aborted.last_offset);
         for table in tables.get_mut(first..after).unwrap_or_default() {
             table.aborted.push(aborted);
         }

@@ -50,8 +50,12 @@ impl Replica {
         &self,
         segments: impl Iterator<Item = &'a KafkaSegment>,
     ) -> Vec<(Range<Offset>, &'a KafkaSegment)> {
-        let parts =
-            segments.map(|one| (one.offsets.start.max(self.start)..self.valid_end(one), one));
+        let parts = segments.map(|segment| {
+            (
+                segment.offsets.start.max(self.start)..self.valid_end(segment),
+                segment,
+            )
+        });
         let mut parts: Vec<_> = parts.filter(|(valid, _)| !valid.is_empty()).collect();
         parts.sort_by_key(|(valid, _)| (valid.start, Reverse(valid.end)));
         parts
@@ -60,13 +64,14 @@ impl Replica {
     /// Returns contiguous parts of segments that reach at least to the start of the local log. The first part starts at the log start offset. The
     /// result is empty if the local log is complete. The error is the first range of offsets that is in neither tier.
     pub fn select(&self, segments: &[KafkaSegment]) -> Result<Vec<Selected>, Range<Offset>> {
-        let copied = || segments.iter().filter(|one| one.was_copied);
-        let is_live = |one: &&KafkaSegment| one.state == SegmentState::CopyFinished;
+        let copied = || segments.iter().filter(|stored| stored.was_copied);
+        let is_live =
+            |kafka_segment: &&KafkaSegment| kafka_segment.state == SegmentState::CopyFinished;
         let live = self.valid_parts(copied().filter(is_live));
         let first_live = live.first().map_or(self.local.start, |first| first.0.start);
         // Skip the segments that were already deleted, because a follower's log start offset checkpoint can be older than the leader's last deletion.
         let mut next = self.start;
-        for (valid, _) in self.valid_parts(copied().filter(|one| !is_live(one))) {
+        for (valid, _) in self.valid_parts(copied().filter(|stored| !is_live(stored))) {
             if valid.start <= next {
                 next = next.max(valid.end.min(first_live));
             }

@@ -71,8 +71,8 @@ impl Blocks {
         for (block, &size) in self.sizes.iter().enumerate().take(after).skip(first) {
             let start = block as u64 * step;
             let (end, stored_end) = ((start + step).min(bytes), stored + u64::from(size));
-            let users = chunks.partition_point(|one| one.range().end <= start)
-                ..chunks.partition_point(|one| one.position < end);
+            let users = chunks.partition_point(|entry| entry.range().end <= start)
+                ..chunks.partition_point(|entry| entry.position < end);
             match pieces.last_mut().filter(|last| last.chunks == users) {
                 Some(last) => {
                     (last.stored.end, last.positions.end) = (stored_end, end);

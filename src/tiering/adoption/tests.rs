@@ -26,7 +26,7 @@ const KEY: TierKey = (TopicId(Uuid::from_u128(1)), PartitionId(3));
 fn epochs(entries: &[(i32, i64)]) -> Vec<(LeaderEpoch, Offset)> {
     let entries = entries.iter();
     entries
-        .map(|one| (LeaderEpoch(one.0), Offset(one.1)))
+        .map(|entry| (LeaderEpoch(entry.0), Offset(entry.1)))
         .collect()
 }
 

@@ -52,7 +52,7 @@ impl Catalog {
         let owners = index::owners(&indexes, &keys);
         let prefixes: Vec<String> = owners
             .iter()
-            .map(|one| index::prefix(&indexes, *one))
+            .map(|owner| index::prefix(&indexes, *owner))
             .collect();
         let mut loads = Vec::new();
         for prefix in &prefixes {

@@ -161,7 +161,7 @@ pub(super) async fn load_complete(
         }
         let loaded = store.get(key).await;
         let loaded = loaded.and_then(|bytes| sealed::open::<Manifest>(key, &bytes));
-        match loaded.and_then(|one| one.check_complete(directory, keys).map(|()| one)) {
+        match loaded.and_then(|entry| entry.check_complete(directory, keys).map(|()| entry)) {
             Ok(manifest) => return Ok((Some(manifest), skipped)),
             Err(error) if error.is_loss() => skipped.push(error),
             Err(error) => return Err(error),

@@ -218,7 +218,9 @@ impl SavedMetadata {
     }
 
     pub fn omits_scram_users(&self) -> bool {
-        self.omitted.iter().any(|one| one.starts_with(OMITTED_USER))
+        self.omitted
+            .iter()
+            .any(|name| name.starts_with(OMITTED_USER))
     }
 
     fn add_configs(&mut self, image: &MetadataImage) {

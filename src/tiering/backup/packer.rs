@@ -157,7 +157,7 @@ impl<'a, S: Source> Packer<'a, S> {
         while let Some(offset) = builder.next_offset() {
             self.failure.clone().map_or(Ok(()), Err)?;
             self.reads += 1;
-            if self.reads > GUARANTEED_READS && self.source.is_round_over() {
+            if self.reads > GUARANTEED_READS && self.source.is_round_expired() {
                 let reason = "the upload continues in the next round";
                 return Err(TierError::new(ErrorKind::NotCommitted, reason));
             }

@@ -179,8 +179,9 @@ impl PartitionPlan {
                 loaded => loaded?,
             };
             list.segments
-                .retain(|one| one.end > list.root.start.max(self.log_start));
-            let lack = |one: &Segment| Some((*one, absent_object(&directory, &keys, one)?));
+                .retain(|segment| segment.end > list.root.start.max(self.log_start));
+            let lack =
+                |segment: &Segment| Some((*segment, absent_object(&directory, &keys, segment)?));
             let lost: Vec<(Segment, String)> = list.segments.iter().filter_map(lack).collect();
             if let Some((_, key)) = lost.first().filter(|_| !options.skips_missing) {
                 skipped.push(missing(key));
@@ -201,8 +202,8 @@ impl PartitionPlan {
             ));
         }
         (self.log_start, self.remote) = (start, list.segments);
-        let lacks_log = |one: &Segment| {
-            let log = layout::segment_key(directory, one.start, one.id, layout::LOG);
+        let lacks_log = |segment: &Segment| {
+            let log = layout::segment_key(directory, segment.start, segment.id, layout::LOG);
             keys.binary_search(&log).is_err()
         };
         self.without_log = self.remote.iter().copied().filter(lacks_log).collect();
@@ -272,7 +273,7 @@ impl PartitionPlan {
     /// The segments of the tier that end at or before `end`, if the last one ends exactly there.
     pub fn segments_until(&self, end: Offset) -> Option<Vec<Segment>> {
         let all = self.remote.iter().chain(&self.downloaded);
-        let segments: Vec<Segment> = all.filter(|one| one.start < end).copied().collect();
+        let segments: Vec<Segment> = all.filter(|segment| segment.start < end).copied().collect();
         segments
             .last()
             .is_none_or(|last| last.end == end)

@@ -55,7 +55,12 @@ async fn remaining(
     let moved = |key: &str| key.replacen(cluster, target, 1);
     let mut directories = store.directories(&super::directory(cluster)).await?;
     // The indexes are listed before their packs.
-    directories.sort_by_key(|one| (*one == metadata::directory(cluster), one.clone()));
+    directories.sort_by_key(|candidate| {
+        (
+            *candidate == metadata::directory(cluster),
+            candidate.clone(),
+        )
+    });
     let mut remaining = Vec::new();
     for directory in directories {
         let copies = list_all(store, &moved(&directory)).await?;

@@ -302,7 +302,7 @@ impl Source for Broker {
             return Err(TierError::new(ErrorKind::Local, "unreadable"));
         }
         self.reads.set(self.reads.get() + 1);
-        let offsets = self.logs[&key].iter().filter(|one| **one >= offset.0);
+        let offsets = self.logs[&key].iter().filter(|log| **log >= offset.0);
         let offsets = offsets.take(self.segment_records as usize);
         Ok(offsets
             .map(|one| self.batch(key, *one))
@@ -310,7 +310,7 @@ impl Source for Broker {
             .concat())
     }
 
-    fn is_round_over(&self) -> bool {
+    fn is_round_expired(&self) -> bool {
         self.reads.get() >= self.max_reads
     }
 }

@@ -37,7 +37,7 @@ pub trait Source: BackupStore {
     ) -> impl Future<Output = Result<Vec<u8>, TierError>>;
 
     /// Whether the round has used up its time. A large upload then pauses, so that it does not delay the backup of the other partitions.
-    fn is_round_over(&self) -> bool;
+    fn is_round_expired(&self) -> bool;
 }
 
 /// A partition that the backup covers and that this broker leads.
@@ -228,11 +228,16 @@ impl Writer {
         if !skipped.is_empty() {
             self.terms.values_mut().for_each(|term| term.indexes = 0);
         }
-        let kept = intact
-            .iter()
-            .map(|(generation, one)| (*generation, one.packs.keys().copied().collect()));
+        let kept = intact.iter().map(|(generation, generation_index)| {
+            (
+                *generation,
+                generation_index.packs.keys().copied().collect(),
+            )
+        });
         let kept = kept.collect();
-        let mut indexes = intact.into_iter().map(|(_, one)| one);
+        let mut indexes = intact
+            .into_iter()
+            .map(|(_, generation_index)| generation_index);
         let (mut index, previous) = (
             indexes.next().unwrap_or_default(),
             indexes.next().unwrap_or_default(),
@@ -506,7 +511,7 @@ impl Writer {
                 .collect::<Result<(), _>>()?;
             due.iter_mut()
                 .for_each(|(_, term)| term.has_format_1 = false);
-            if source.is_round_over() {
+            if source.is_round_expired() {
                 break;
             }
         }

@@ -55,7 +55,7 @@ fn view(tiered_end: i64, options: &[(&str, &str)]) -> LeaderView {
 fn uploads(view: &LeaderView) -> Vec<(i64, i64)> {
     view.uploads()
         .iter()
-        .map(|one| (one.start.0, one.end.0))
+        .map(|upload| (upload.start.0, upload.end.0))
         .collect()
 }
 

@@ -86,7 +86,7 @@ fn check(case: &Case, takes_weak: bool) -> Result<(), CertificateRejection> {
 }
 
 #[test]
-fn who_gets_in_at_apache_kafka_gets_in_here_and_nobody_else() {
+fn the_same_certificates_are_accepted_as_by_apache_kafka() {
     let cases = cases();
     assert!(cases.len() > 150);
     let mut otherwise = Vec::new();
@@ -148,7 +148,7 @@ fn an_extension_that_comes_twice_is_refused() {
 
 /// Whatever a client presents, checking it costs at most a few signature verifications.
 #[test]
-fn bytes_that_are_no_certificate_believe_nobody() {
+fn invalid_certificate_bytes_establish_no_trust() {
     let cases = cases();
     let case = &cases[3];
     let own = case.shown[0].to_vec();

@@ -232,7 +232,7 @@ fn a_key_is_shown_that_is_named() {
 
 /// A store with a corrupt byte is either rejected, or read as far as possible.
 #[test]
-fn a_damaged_store_harms_nobody() {
+fn a_damaged_store_causes_no_panic() {
     let mut text = String::new();
     GzDecoder::new(RECORDED).read_to_string(&mut text).unwrap();
     let stores = text
@@ -257,7 +257,7 @@ fn a_damaged_store_harms_nobody() {
 }
 
 #[test]
-fn a_newer_key_is_told_of_and_can_be_named() {
+fn a_newer_key_is_reported_and_can_be_selected() {
     let key = |alias: &str, begins: i32| {
         let mut params = rcgen::CertificateParams::new(vec![alias.to_owned()]).unwrap();
         params.not_before = rcgen::date_time_ymd(begins, 1, 1);

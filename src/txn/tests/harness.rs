@@ -25,7 +25,7 @@ pub(super) struct World {
     pub(super) heard_since: Tick,
     replies: BTreeMap<ReplyToken, Reply>,
     tokens: u64,
-    taker: Option<ReplyToken>,
+    waiting_request: Option<ReplyToken>,
     producer_ids: i64,
 }
 
@@ -57,7 +57,7 @@ impl World {
             heard_since: Tick(0),
             replies: BTreeMap::new(),
             tokens: 0,
-            taker: None,
+            waiting_request: None,
             producer_ids: 100,
         };
         world.tell(Command::Load);
@@ -71,7 +71,7 @@ impl World {
             self.hard.replay(record);
         }
         self.soft = soft();
-        self.taker = None;
+        self.waiting_request = None;
         self.tell(Command::Load);
     }
 
@@ -215,14 +215,14 @@ impl World {
 
     /// The markers that are due. An earlier request that got none is still waiting, and is reused.
     pub(super) fn take_markers(&mut self) -> Vec<Marker> {
-        let token = match self.taker.take() {
+        let token = match self.waiting_request.take() {
             Some(waiting) => waiting,
             None => self.send(Request::TakeMarkers),
         };
         match self.reply(token) {
             Some(Ok(Answer::Markers(markers))) => markers,
             None => {
-                self.taker = Some(token);
+                self.waiting_request = Some(token);
                 Vec::new()
             }
             other => panic!("{other:?}"),

@@ -201,7 +201,7 @@ fn a_transaction_that_takes_too_long_is_aborted_and_its_producer_may_go_on() {
 }
 
 #[test]
-fn what_is_decided_is_carried_out_whoever_leads() {
+fn a_decided_transaction_completes_across_leader_changes() {
     let (mut world, me) = ongoing(2);
     let end = world.end(me, true, 2);
     world.ask(end.clone()).unwrap();
@@ -323,7 +323,7 @@ fn partitions_are_verified_without_being_added() {
 }
 
 #[test]
-fn ids_that_nobody_uses_are_forgotten() {
+fn unused_ids_expire() {
     let (mut world, me) = ongoing(2);
     world.pass(20_000);
     let end = world.end(me, true, 2);
@@ -342,7 +342,7 @@ fn ids_that_nobody_uses_are_forgotten() {
 }
 
 #[test]
-fn who_waits_is_told_when_the_leadership_is_gone() {
+fn waiting_requests_fail_when_leadership_is_lost() {
     let (mut world, me) = ongoing(2);
     let taker = world.send(Request::TakeMarkers);
     let end = world.end(me, true, 2);

@@ -67,7 +67,7 @@ fn a_better_vote_changes_ones_mind_and_a_quorum_decides() {
 }
 
 #[test]
-fn a_later_round_makes_votes_void_and_an_earlier_one_is_told_so() {
+fn a_later_round_voids_votes_and_an_earlier_round_gets_a_reply() {
     let mine = vote(1, (1, 5), 1);
     let mut election = election(mine);
     hear(&mut election, 2, 1, Standing::Looking(Some(mine)));
@@ -92,7 +92,7 @@ fn a_later_round_makes_votes_void_and_an_earlier_one_is_told_so() {
 }
 
 #[test]
-fn who_has_no_vote_is_not_counted_but_repeats_what_it_hears() {
+fn an_observer_is_not_counted_but_relays_votes() {
     let mine = vote(1, (1, 5), 1);
     let mut election = election(mine);
     let outsider = Some(vote(9, (9, 9), 7));
@@ -167,7 +167,7 @@ fn a_candidate_that_is_gone_is_not_waited_for() {
 
 /// Two nodes may disagree about which of them is a voter, but must still converge on one round.
 #[test]
-fn a_later_round_is_taken_up_from_anybody() {
+fn a_later_round_is_adopted_from_any_node() {
     let mine = vote(1, (1, 5), 1);
     let mut election = election(mine);
     for (from, round) in [(2, 4), (7, 6)] {
@@ -184,7 +184,7 @@ fn a_later_round_is_taken_up_from_anybody() {
 /// A node was elected under a smaller configuration that the others do not have yet, while they waited for more votes. Its vote must still
 /// count for them.
 #[test]
-fn who_has_decided_in_this_round_still_counts() {
+fn a_node_that_has_decided_in_this_round_still_counts() {
     let four = Voters::of([1, 2, 3, 5].map(NodeId));
     let mut election = election(vote(3, (3, 3), 1));
     let best = vote(3, (3, 7), 2);

@@ -189,7 +189,7 @@ fn a_server_whose_other_directories_know_a_cluster_never_founds_one() {
 }
 
 #[test]
-fn voters_of_two_clusters_are_a_mistake_that_somebody_has_to_mend() {
+fn voters_of_two_clusters_are_a_conflict_that_needs_an_operator() {
     let own = Own::New { remembers: None };
     let answers = [(2, Some(of("c"))), (3, Some(of("d")))];
     let refused = Conflict::Disagreement("c".to_owned(), "d".to_owned());
@@ -269,7 +269,7 @@ fn a_member_goes_on_and_one_that_was_alone_asks_first() {
 }
 
 #[test]
-fn who_has_a_rival_waits_for_it_whoever_else_is_there() {
+fn a_node_waits_for_its_rival_regardless_of_other_peers() {
     let three = voters(&[1, 2, 3]);
     for (answers, reason) in [
         (vec![], Missing::Unasked),
@@ -294,7 +294,7 @@ fn who_has_a_rival_waits_for_it_whoever_else_is_there() {
 }
 
 #[test]
-fn the_disk_and_the_option_are_compared_before_anybody_is_asked() {
+fn the_disk_and_the_option_are_compared_before_peers_are_asked() {
     let at = |places: &[(i32, &str)]| {
         let voters = places.iter();
         Voters::new(voters.map(|(node, host)| (NodeId(*node), Voter::at(*host, 9093))))

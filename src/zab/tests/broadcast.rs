@@ -80,7 +80,7 @@ pub(super) fn nothing_is_acknowledged_before_it_is_durable() {
 }
 
 #[test]
-fn a_slow_disk_of_the_leader_holds_up_nobody_else() {
+fn a_slow_leader_disk_does_not_block_the_other_nodes() {
     let mut ensemble = Ensemble::started(3, 0);
     ensemble.stall(3);
     ensemble.propose(3, "a");
@@ -176,7 +176,7 @@ fn requests_go_to_the_leader_and_answers_come_back() {
 }
 
 #[test]
-fn sync_says_how_far_to_come() {
+fn sync_returns_the_zxid_to_wait_for() {
     let mut ensemble = Ensemble::started(3, 1);
     ensemble.propose(3, "a");
     ensemble.run();
@@ -244,7 +244,7 @@ fn sessions_end_at_once_with_a_connection_and_by_timeout_with_silence() {
 
 /// Two observers fail, so the leader keeps its quorum. The second observer answers one more ping and sends one more message before it fails.
 #[test]
-fn who_falls_silent_with_others_is_gone_with_them() {
+fn nodes_that_fall_silent_together_are_dropped_together() {
     for later_ms in [200, 600] {
         let mut ensemble = Ensemble::started(3, 2);
         ensemble.settle();

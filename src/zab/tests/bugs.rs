@@ -90,7 +90,7 @@ fn zookeeper_4646_an_ack_is_a_promise_about_the_disk() {
 
 /// An early or unrelated acknowledgment does not shut down a new leader.
 #[test]
-fn zookeeper_4685_an_early_ack_harms_nobody() {
+fn zookeeper_4685_an_early_ack_is_harmless() {
     let mut ensemble = Ensemble::new(3);
     for node in 1..=3 {
         ensemble.start(node);
@@ -119,7 +119,7 @@ fn zookeeper_4685_an_early_ack_harms_nobody() {
 
 /// Proposals made while a learner joins are in its log after a restart, without a gap.
 #[test]
-fn zookeeper_4925_no_holes_in_the_log_of_who_joins() {
+fn zookeeper_4925_no_holes_in_the_log_of_a_joining_learner() {
     let mut ensemble = Ensemble::started(2, 0);
     let leader = ensemble.leader();
     ensemble.propose(leader, "a");
@@ -194,7 +194,7 @@ fn start_until_new_leader(ensemble: &mut Ensemble, node: i32) {
 
 /// From the notes of ZooKeeper's specification: PROPOSE goes to every node that has acknowledged the epoch.
 #[test]
-fn a_proposal_goes_to_those_who_are_not_up_to_date_yet() {
+fn a_proposal_reaches_learners_that_are_still_synchronizing() {
     let mut ensemble = Ensemble::started(2, 0);
     let leader = ensemble.leader();
     start_until_new_leader(&mut ensemble, 3);
@@ -300,7 +300,7 @@ fn the_scenarios_see_what_they_are_about() {
         ),
         (
             M::HolesOnJoining,
-            zookeeper_4925_no_holes_in_the_log_of_who_joins,
+            zookeeper_4925_no_holes_in_the_log_of_a_joining_learner,
         ),
         (
             M::CounterOverflow,
@@ -308,7 +308,7 @@ fn the_scenarios_see_what_they_are_about() {
         ),
         (
             M::ProposeToUpToDateOnly,
-            a_proposal_goes_to_those_who_are_not_up_to_date_yet,
+            a_proposal_reaches_learners_that_are_still_synchronizing,
         ),
         (
             M::DuplicateProposeTaken,
@@ -402,7 +402,7 @@ fn a_leader_has_delivered_its_history_before_it_leads() {
 
 /// A learner that has started over since its SYNC must not get SYNCED, which it would treat as a protocol violation.
 #[test]
-fn synced_goes_to_nobody_who_is_not_up_to_date_any_more() {
+fn synced_is_not_sent_to_learners_that_are_no_longer_up_to_date() {
     let mut ensemble = Ensemble::started(3, 0);
     ensemble.peer(2).sync(9).unwrap();
     ensemble.take_ready(NodeId(2));

@@ -69,7 +69,7 @@ fn a_killed_leader_is_replaced_at_once() {
 
 /// Node 2 notices the failure first, and its vote reaches node 1 while node 1 is still following.
 #[test]
-fn a_vote_that_came_before_its_hearer_looked_is_told_again() {
+fn a_vote_that_arrives_before_the_election_starts_is_sent_again() {
     let mut ensemble = Ensemble::started(3, 0);
     assert_eq!(ensemble.leader(), 3);
     ensemble.cut(2, 3);
@@ -80,7 +80,7 @@ fn a_vote_that_came_before_its_hearer_looked_is_told_again() {
 }
 
 #[test]
-fn who_comes_late_joins_without_an_election() {
+fn a_late_node_joins_without_an_election() {
     let mut ensemble = Ensemble::new(5);
     for node in 1..=4 {
         ensemble.start(node);
@@ -191,7 +191,7 @@ fn a_pause_does_not_by_itself_cost_the_leadership() {
 }
 
 #[test]
-fn observers_elect_nobody() {
+fn observers_cannot_elect_a_leader() {
     let mut ensemble = Ensemble::new(3);
     for node in [1, 4, 5, 6] {
         ensemble.start(node);
@@ -244,7 +244,7 @@ fn an_introduction_that_comes_early_is_kept() {
 
 /// Node 3 is permanently down, and the other two keep passing the vote for node 3 to each other.
 #[test]
-fn a_vote_for_one_whom_nobody_can_reach_does_not_go_round_for_ever() {
+fn a_vote_for_an_unreachable_candidate_does_not_circulate_forever() {
     let mut ensemble = Ensemble::new(3);
     ensemble.start(1);
     ensemble.start(2);

@@ -60,7 +60,7 @@ fn disks(ensemble: &mut Ensemble, node: i32) -> Vec<u128> {
 }
 
 #[test]
-fn a_cluster_begins_when_the_last_voter_has_said_that_it_is_new() {
+fn a_cluster_bootstraps_when_the_last_voter_reports_an_empty_disk() {
     let mut ensemble = Ensemble::new(3);
     one_of_three(&mut ensemble, 2, 2);
     one_of_three(&mut ensemble, 3, 3);
@@ -79,7 +79,7 @@ fn a_cluster_begins_when_the_last_voter_has_said_that_it_is_new() {
 
 /// Node 4 waits for node 5, which it cannot reach. The others have reported new disks.
 #[test]
-fn who_waits_for_a_voter_joins_the_others_when_they_have_begun() {
+fn a_node_that_waits_for_a_voter_joins_a_cluster_that_has_bootstrapped() {
     let mut ensemble = Ensemble::new(5);
     ensemble.cut(4, 5);
     for node in 1..=5 {
@@ -443,7 +443,7 @@ fn of_two_survivors_one_ends() {
 }
 
 #[test]
-fn a_survivor_goes_on_alone_when_it_is_told_to_and_the_others_come_back_empty() {
+fn a_survivor_runs_standalone_on_request_and_the_others_rejoin_empty() {
     let mut ensemble = three();
     for node in 1..=3 {
         ensemble.crash(node);

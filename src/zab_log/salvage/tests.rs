@@ -29,7 +29,11 @@ fn directory() -> (Arc<MemStorage>, Vec<Proposal>) {
     let zxids = [(1, 8), (1, 9), (2, 1), (2, 2)].map(|(epoch, counter)| Zxid::new(epoch, counter));
     let proposals = zxids.map(|zxid| Proposal::data(zxid, "payload"));
     let mut writes = vec![Write::AcceptedEpoch(2), install];
-    writes.extend(proposals.iter().map(|one| Write::Append(vec![one.clone()])));
+    writes.extend(
+        proposals
+            .iter()
+            .map(|proposal| Write::Append(vec![proposal.clone()])),
+    );
     opened.log.persist(&writes).unwrap();
     (storage, proposals.into())
 }

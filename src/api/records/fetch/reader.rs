@@ -176,14 +176,14 @@ fn follower_of(
     let image = ctx.node.metadata();
     let state = image.partition(&partition.topic, partition.index);
     let epoch = requested.current_leader_epoch;
-    let may = state.is_some_and(|state| {
+    let is_allowed = state.is_some_and(|state| {
         let other_epoch = epoch != LeaderEpoch::UNKNOWN && epoch != state.leader_epoch;
         let broker = image.broker(replica);
         let observes = broker.is_some_and(|broker| broker.observes);
         let copies = observes || state.replicas.contains(&replica);
         other_epoch || (replica != ctx.node.id && copies)
     });
-    if may {
+    if is_allowed {
         Ok(partition)
     } else {
         Err(ErrorCode::NotLeaderOrFollower)

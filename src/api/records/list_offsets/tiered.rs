@@ -179,7 +179,7 @@ mod tests {
             .map(|(timestamp, offset)| (TimestampMs(timestamp), Offset(offset), LeaderEpoch(0)));
         let largest = |timestamps: Range<i64>| {
             let search = |least: TimestampMs| {
-                std::future::ready(Ok(records.into_iter().find(|one| one.0 >= least)))
+                std::future::ready(Ok(records.into_iter().find(|record| record.0 >= least)))
             };
             let found = largest_within(timestamps, search).now_or_never().unwrap();
             found.unwrap().map(|one| one.1)

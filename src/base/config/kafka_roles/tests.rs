@@ -98,7 +98,7 @@ fn an_ensemble_that_is_not_known_is_not_guessed() {
 }
 
 #[test]
-fn a_broker_asks_controllers_who_votes() {
+fn a_broker_learns_the_voters_from_the_controllers() {
     let broker = "process.roles=broker node.id=2 controller.quorum.bootstrap.servers=a:9093,b:9093 \
         controller.listener.names=CONTROLLER listeners=PLAINTEXT://:9092";
     let expected = "ensemble.bootstrap.servers=a:9093,b:9093 ensemble.voters=- ensemble.secret=-";

@@ -273,7 +273,7 @@ fn a_file_passes_on_what_the_traits_defaults_would_answer_themselves() {
 }
 
 #[test]
-fn an_error_of_a_full_disk_says_what_helps() {
+fn a_full_disk_error_includes_advice() {
     for (errno, helps) in [(28, true), (122, true), (EIO, false)] {
         let told = in_words(&io::Error::from_raw_os_error(errno));
         assert_eq!(told.contains("free a few MiB"), helps, "{told}");
@@ -293,7 +293,7 @@ fn names_are_synced_without_a_descriptor() {
 }
 
 #[test]
-fn segment_files_are_closed_for_who_finds_no_descriptor() {
+fn segment_files_are_closed_when_descriptors_run_out() {
     let disk = disk();
     let open = || disk.storage.open(Path::new("/a/t-0/f"), OpenMode::Read);
     let segments = [(); 2].map(|()| Arc::new(crate::disk::open_files::OpenFile::default()));

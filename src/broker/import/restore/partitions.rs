@@ -105,19 +105,22 @@ impl Workers<'_> {
     pub(super) fn write_logs(&self, partitions: &[Partition<'_>]) -> Result<()> {
         let mut remaining: Vec<&Partition<'_>> = partitions
             .iter()
-            .filter(|one| self.log_of(one).is_none())
+            .filter(|entry| self.log_of(entry).is_none())
             .collect();
-        remaining.sort_by_cached_key(|one| one.plan.local_bytes());
+        remaining.sort_by_cached_key(|entry| entry.plan.local_bytes());
         // Remove the directories left by the temporary node or by an interrupted download.
         for path in remaining
             .iter()
-            .flat_map(|one| self.dirs.iter().map(|dir| dir.join(one.folder())))
+            .flat_map(|entry| self.dirs.iter().map(|dir| dir.join(entry.folder())))
         {
             if path.exists() {
                 fs::remove_dir_all(&path).map_err(at(&path))?;
             }
         }
-        let sizes: Vec<u64> = remaining.iter().map(|one| one.plan.local_bytes()).collect();
+        let sizes: Vec<u64> = remaining
+            .iter()
+            .map(|entry| entry.plan.local_bytes())
+            .collect();
         let placed = Disks::of(self.config, true)?.place(&sizes)?;
         self.archive
             .status
@@ -125,19 +128,19 @@ impl Workers<'_> {
         let (commits, others): (Vec<_>, Vec<_>) = remaining
             .into_iter()
             .zip(placed)
-            .partition(|(one, _)| one.has_commits());
+            .partition(|(entry, _)| entry.has_commits());
         self.in_parallel(others, |partition, dir| {
             self.write_log(partition, dir, &LogEnds::new())
         })?;
-        let end = |one: &Partition<'_>| {
+        let end = |entry: &Partition<'_>| {
             Some((
-                (one.name().topic, one.original.index.0),
-                self.log_of(one)?.end,
+                (entry.name().topic, entry.original.index.0),
+                self.log_of(entry)?.end,
             ))
         };
         let ends: LogEnds = partitions
             .iter()
-            .filter(|one| !one.has_commits())
+            .filter(|entry| !entry.has_commits())
             .filter_map(end)
             .collect();
         self.in_parallel(commits, |partition, dir| {
@@ -184,7 +187,7 @@ impl Workers<'_> {
             plan.local_start(),
         );
         // In a partial restore, drop the original records of `__consumer_offsets`. Only the offsets for the selected topics are written back.
-        let keeps_records = !partition.has_commits() || original.backup.is_whole;
+        let keeps_records = !partition.has_commits() || original.backup.is_full_restore;
         let (mut tail, mut commits) = (LogTail::new(plan.local_start()), Commits::default());
         let mut append = |data: &[u8]| -> Result<()> {
             self.check_running()?;
@@ -244,16 +247,16 @@ impl Workers<'_> {
         takeover_era: Option<u32>,
     ) -> Result<()> {
         let take_over = takeover_era.is_some();
-        let is_done = |one: &Partition<'_>| {
+        let is_done = |entry: &Partition<'_>| {
             self.file
                 .lock()
                 .progress
                 .tiers
-                .contains_key(&one.original.key())
+                .contains_key(&entry.original.key())
         };
-        let remaining = partitions.iter().filter(|one| !is_done(one));
+        let remaining = partitions.iter().filter(|entry| !is_done(entry));
         let mut remaining: Vec<_> = remaining
-            .filter_map(|one| Some((one, self.log_of(one)?.plan)))
+            .filter_map(|entry| Some((entry, self.log_of(entry)?.plan)))
             .collect();
         remaining.retain(|(_, plan)| plan.tier.is_some());
         remaining.sort_by_cached_key(|(_, plan)| std::cmp::Reverse(plan.remote_bytes()));

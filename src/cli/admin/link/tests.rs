@@ -14,7 +14,7 @@ fn topic(name: &str, state: &str, lag: Option<i64>) -> TopicStatus {
 }
 
 #[test]
-fn a_promotion_says_what_it_waits_for() {
+fn a_promotion_reports_its_blockers() {
     let everything = Promotion {
         topic: Vec::new(),
         group: Vec::new(),

@@ -45,7 +45,8 @@ impl SchemaFile {
             Some(FormatName::Json) => Format::Json,
             None => {
                 let known = infer(&self.file, &text);
-                let known = known.or_else(|| current().filter(|one| *one != Format::Protobuf));
+                let known =
+                    known.or_else(|| current().filter(|variant| *variant != Format::Protobuf));
                 known.unwrap_or_else(|| {
                     print_error(
                         "assuming that the schema is Avro; for JSON Schema, add --format json",

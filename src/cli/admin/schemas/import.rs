@@ -105,7 +105,11 @@ impl Import {
             writer.settings.insert(scope.clone(), settings);
         }
         writer.pin_default_context(&source)?;
-        if copied.versions.values().any(|one| one.rule_set.is_some()) {
+        if copied
+            .versions
+            .values()
+            .any(|version| version.rule_set.is_some())
+        {
             print_error(
                 "warning: the source has rule sets, which are not supported and not copied",
             );
@@ -113,7 +117,9 @@ impl Import {
         if !self.dry_run {
             writer.write(&copied, &steps)?;
         }
-        let registered = steps.iter().filter(|one| matches!(one, Step::Register(_)));
+        let registered = steps
+            .iter()
+            .filter(|step| matches!(step, Step::Register(_)));
         let new = registered.count();
         let action = if self.dry_run { "to_copy" } else { "copied" };
         let mut rows = Rows::new(&["versions", action, "already_present"]);
@@ -181,8 +187,8 @@ impl Writer<'_> {
     /// necessary. But once the global scope is imported, the target would inherit the global value instead.
     fn pin_default_context(&mut self, source: &RegistryClient) -> Result<(), String> {
         let global = self.settings.get(GLOBAL_SCOPE);
-        let changes_config = global.is_some_and(|one| one.config.is_some());
-        let has_mode = global.is_some_and(|one| one.source_mode.is_some());
+        let changes_config = global.is_some_and(|settings| settings.config.is_some());
+        let has_mode = global.is_some_and(|settings| settings.source_mode.is_some());
         let Some(default) = self.settings.get_mut("") else {
             return Ok(());
         };
@@ -236,7 +242,7 @@ impl Writer<'_> {
                 Step::SoftDelete(key) => (key, self.soft_delete(key)),
             };
             outcome.map_err(|error| format!("subject {}, version {}: {error}", key.0, key.1))?;
-            progress.tell(|_| format!("{number} of {} changes", steps.len()));
+            progress.update_if_due(|_| format!("{number} of {} changes", steps.len()));
         }
         // The deletion of a subject's last version also deletes its configuration, so configurations come last.
         for (scope, settings) in &self.settings {
@@ -279,7 +285,9 @@ impl Writer<'_> {
     /// `None` removes the scope's own mode.
     fn set_mode(&mut self, scope: &str, mode: Option<&str>) -> Result<(), RegistryError> {
         let settings = self.settings.get_mut(scope);
-        let Some(settings) = settings.filter(|one| one.current_mode.as_deref() != mode) else {
+        let Some(settings) =
+            settings.filter(|global_settings| global_settings.current_mode.as_deref() != mode)
+        else {
             return Ok(());
         };
         let path = scope_path("mode", scope);

@@ -43,7 +43,8 @@ fn references<'a>(snapshot: &'a Snapshot, key: &Key) -> Vec<&'a Key> {
     let schema = snapshot.versions.get(key);
     let references = schema.map(StoredSchema::qualified_references);
     let references = references.unwrap_or_default().into_iter();
-    let found = references.filter_map(|one| snapshot.find(&one.subject, one.version));
+    let found =
+        references.filter_map(|reference| snapshot.find(&reference.subject, reference.version));
     found.map(|(key, _)| key).collect()
 }
 
@@ -55,7 +56,9 @@ fn dependency_order(source: &Snapshot) -> Result<Vec<&Key>, Vec<String>> {
         let mut deferred: Vec<&Key> = Vec::new();
         for &key in &pending {
             let is_ready = deferred.last().is_none_or(|last| last.0 != key.0)
-                && references(source, key).iter().all(|one| done.contains(one));
+                && references(source, key)
+                    .iter()
+                    .all(|reference| done.contains(reference));
             if is_ready {
                 ordered.push(key);
                 done.insert(key);

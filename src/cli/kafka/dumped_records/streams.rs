@@ -7,7 +7,7 @@ use dohle_group::streams::records::{CurrentAssignment, GroupValue, MemberMetadat
 use dohle_group::streams::task::{Duty, HeldDuties, Role, by_subtopology};
 use dohle_group::streams::topology::{InternalTopic, Subtopology};
 
-use super::{KeyAndValue, Record, key, list, object, perhaps, text, value};
+use super::{KeyAndValue, Record, key, list, object, optional_text, text, value};
 
 type Fields = Vec<(&'static str, String)>;
 
@@ -75,8 +75,8 @@ fn member(member: &MemberMetadata) -> Fields {
     let endpoint =
         endpoint.map(|at| object(&[("host", text(&at.host)), ("port", at.port.to_string())]));
     vec![
-        ("instanceId", perhaps(member.instance_id.as_deref())),
-        ("rackId", perhaps(member.rack_id.as_deref())),
+        ("instanceId", optional_text(member.instance_id.as_deref())),
+        ("rackId", optional_text(member.rack_id.as_deref())),
         ("clientId", text(&member.client_id)),
         ("clientHost", text(&member.client_host)),
         (
@@ -85,7 +85,10 @@ fn member(member: &MemberMetadata) -> Fields {
         ),
         ("topologyEpoch", member.topology_epoch.to_string()),
         ("processId", text(&member.process_id)),
-        ("userEndpoint", endpoint.unwrap_or_else(|| perhaps(None))),
+        (
+            "userEndpoint",
+            endpoint.unwrap_or_else(|| optional_text(None)),
+        ),
         ("clientTags", pairs(member.tags.iter())),
     ]
 }
@@ -124,7 +127,7 @@ fn current(current: &CurrentAssignment) -> Fields {
     data
 }
 
-fn subtopology(one: &Subtopology) -> String {
+fn subtopology(subtopology: &Subtopology) -> String {
     let names = |all: &[Arc<str>]| list(all.iter().map(|name| text(name)));
     let topics = |all: &[InternalTopic]| {
         list(all.iter().map(|topic| {
@@ -137,7 +140,7 @@ fn subtopology(one: &Subtopology) -> String {
             ])
         }))
     };
-    let groups = one.copartition_groups.iter().map(|group| {
+    let groups = subtopology.copartition_groups.iter().map(|group| {
         let repartitioned = numbers(&group.repartition_source_topics);
         object(&[
             ("sourceTopics", numbers(&group.source_topics)),
@@ -145,13 +148,19 @@ fn subtopology(one: &Subtopology) -> String {
             ("repartitionSourceTopics", repartitioned),
         ])
     });
-    let repartitioned = topics(&one.repartition_source_topics);
+    let repartitioned = topics(&subtopology.repartition_source_topics);
     object(&[
-        ("subtopologyId", text(&one.id)),
-        ("sourceTopics", names(&one.source_topics)),
+        ("subtopologyId", text(&subtopology.id)),
+        ("sourceTopics", names(&subtopology.source_topics)),
         ("sourceTopicRegex", names(&[])),
-        ("stateChangelogTopics", topics(&one.changelog_topics)),
-        ("repartitionSinkTopics", names(&one.repartition_sink_topics)),
+        (
+            "stateChangelogTopics",
+            topics(&subtopology.changelog_topics),
+        ),
+        (
+            "repartitionSinkTopics",
+            names(&subtopology.repartition_sink_topics),
+        ),
         ("repartitionSourceTopics", repartitioned),
         ("copartitionGroups", list(groups)),
     ])

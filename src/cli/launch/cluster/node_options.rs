@@ -18,7 +18,11 @@ pub(super) fn options(node: &Node, layout: &Layout) -> Result<String, String> {
         options.insert(key.to_owned(), value.into());
     }
     let mut set = layout.set.iter();
-    if let Some(dir) = node.dir.parent().filter(|_| !set.any(|one| is_secret(one))) {
+    if let Some(dir) = node
+        .dir
+        .parent()
+        .filter(|_| !set.any(|setting| is_secret(setting)))
+    {
         let secret = secret_file(dir).display().to_string();
         options.insert("ensemble.secret.file".to_owned(), secret.into());
     }

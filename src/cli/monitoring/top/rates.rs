@@ -188,7 +188,10 @@ fn client_rows(snapshot: &Snapshot) -> Vec<Vec<Cell>> {
         }
         let activities: Vec<&TopicActivity> = client.topics.iter().collect();
         let (written, read) = byte_rates(snapshot, &activities);
-        let topics: Vec<&str> = activities.iter().map(|one| one.topic.as_str()).collect();
+        let topics: Vec<&str> = activities
+            .iter()
+            .map(|activity| activity.topic.as_str())
+            .collect();
         rows.push(vec![
             Cell::Text(client.client_id.clone()),
             Cell::Bytes(written),

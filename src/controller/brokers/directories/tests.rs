@@ -36,7 +36,7 @@ fn directories(image: &MetadataImage) -> Vec<DirectoryId> {
 }
 
 #[test]
-fn each_broker_says_where_its_own_replicas_are() {
+fn each_broker_reports_the_directories_of_its_own_replicas() {
     let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
     restarted(&mut image, 1, vec![dir(1000)]);
     restarted(&mut image, 2, vec![dir(2000)]);

@@ -306,7 +306,7 @@ mod tests {
                 let plan = plan(image, &leaving, Scope::Leaving, &no_bytes);
                 (spare_copies(image, &plan.stuck), plan.stuck.len())
             };
-            let told = |image: &MetadataImage| {
+            let rendered = |image: &MetadataImage| {
                 let plan = plan(image, &leaving, Scope::Leaving, &no_bytes);
                 without_spare(image, plan.stuck).len()
             };
@@ -327,7 +327,11 @@ mod tests {
             let command = stuck(&image).0;
             assert_eq!(command.is_some(), copies_left.is_some(), "{row}");
             // If no replica can be removed, the four replicas of one topic are reported as blocking the drain.
-            assert_eq!(told(&image), if command.is_some() { 0 } else { 4 }, "{row}");
+            assert_eq!(
+                rendered(&image),
+                if command.is_some() { 0 } else { 4 },
+                "{row}"
+            );
             let Some(command) = command else {
                 continue;
             };
@@ -365,11 +369,14 @@ mod tests {
             panic!("{command:?}");
         };
         assert_eq!(asked.partitions.len(), 3, "a few at a time");
-        for one in &asked.partitions {
-            assert_eq!(one.topic, "offsets");
-            let replicas = one.replicas.as_ref().unwrap();
+        for partition in &asked.partitions {
+            assert_eq!(partition.topic, "offsets");
+            let replicas = partition.replicas.as_ref().unwrap();
             assert_eq!((replicas.len(), replicas[0]), (3, NodeId(1)));
-            assert!(replicas.iter().any(|id| id.0 > 2), "both racks: {one:?}");
+            assert!(
+                replicas.iter().any(|id| id.0 > 2),
+                "both racks: {partition:?}"
+            );
         }
         run(&mut image, command);
         assert_eq!(missing_copies(&image, &wanted, 3), None, "three are copied");

@@ -182,7 +182,11 @@ mod tests {
         let found = staying(&image, &plan, NodeId(2));
         assert_eq!(found.nowhere, [(all, PartitionId(0))]);
         assert_eq!(found.leaderless, [(all, PartitionId(1))]);
-        assert!(plan.moves.iter().all(|one| one.topic_id == some));
+        assert!(
+            plan.moves
+                .iter()
+                .all(|planned_move| planned_move.topic_id == some)
+        );
         assert_eq!(staying(&image, &plan, NodeId(1)).nowhere, []);
     }
 }

@@ -78,14 +78,22 @@ pub fn next(
         .filter(|(_, state)| can_progress(image, state))
         .count();
     let plan = plan(image, &task.leaving, task.scope, bytes);
-    let copied = plan.moves.iter().filter(|one| one.copies > 0);
+    let copied = plan
+        .moves
+        .iter()
+        .filter(|planned_move| planned_move.copies > 0);
     let copied = copied.take(at_once.saturating_sub(copying));
-    let turned = plan.moves.iter().filter(|one| one.copies == 0);
-    let partitions = copied.chain(turned.take(TURNS)).map(|one| Reassignment {
-        topic: one.topic.to_string(),
-        partition: one.partition,
-        replicas: Some(one.replicas.clone()),
-    });
+    let turned = plan
+        .moves
+        .iter()
+        .filter(|planned_move| planned_move.copies == 0);
+    let partitions = copied
+        .chain(turned.take(TURNS))
+        .map(|planned_move| Reassignment {
+            topic: planned_move.topic.to_string(),
+            partition: planned_move.partition,
+            replicas: Some(planned_move.replicas.clone()),
+        });
     let partitions: Vec<Reassignment> = partitions.collect();
     let mut commands = Vec::new();
     let has_moved = partitions.is_empty() && plan.moves.is_empty() && copying == 0;
@@ -214,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_a_broker_that_is_away_keeps_no_other_waiting() {
+    fn a_move_that_waits_for_an_offline_broker_blocks_no_other_move() {
         let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
         make(&mut image, vec![topic("a", 9, 1)]);
         let none = BTreeSet::new();
@@ -244,8 +252,8 @@ mod tests {
         settle(&mut image, 4);
         make(&mut image, vec![topic("b", 9, 2)]);
         assert_eq!(image.load(NodeId(3)).replicas, 0);
-        let again = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
-        assert!(again.broker(NodeId(3)).unwrap().observes);
+        let decoded = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
+        assert!(decoded.broker(NodeId(3)).unwrap().observes);
     }
 
     #[test]

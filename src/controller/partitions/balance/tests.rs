@@ -127,7 +127,7 @@ fn replicas_leave_a_rack_that_they_share_and_racks_stay_apart() {
 }
 
 #[test]
-fn who_is_away_gets_nothing_and_what_moves_is_left_alone() {
+fn offline_brokers_get_no_replicas_and_moving_partitions_are_skipped() {
     let mut image = cluster_of(&[(1, None), (2, None)]);
     make(&mut image, vec![topic("a", 12, 1)]);
     add(&mut image, 3, None);

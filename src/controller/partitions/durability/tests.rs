@@ -77,7 +77,7 @@ fn epoch(image: &MetadataImage, id: i32) -> Option<Zxid> {
 }
 
 #[test]
-fn who_kept_its_word_leads_and_who_did_not_waits_for_who_has_everything() {
+fn a_durable_replica_leads_and_others_wait_for_a_complete_replica() {
     // Columns: the value in broker 2's config file before and after the restart, the topic override, the cluster-wide override, whether the
     // broker stopped cleanly, and whether it may lead.
     type Row = (Option<bool>, bool, Option<bool>, Option<bool>, bool, bool);
@@ -164,7 +164,7 @@ fn says(image: &mut MetadataImage, on_disk: Option<bool>) {
 }
 
 #[test]
-fn what_was_acknowledged_before_the_option_was_on_counts_when_the_leader_says_so() {
+fn earlier_records_count_as_durable_once_the_leader_confirms_them() {
     for (of, key) in [((TOPIC, "t"), OF_TOPIC), ((BROKER, ""), OF_BROKER)] {
         let mut image = cluster_of(&[(1, None), (2, None)]);
         always(&mut image, of, key, false);
@@ -192,7 +192,7 @@ fn what_was_acknowledged_before_the_option_was_on_counts_when_the_leader_says_so
 }
 
 #[test]
-fn who_is_away_when_the_option_is_switched_on_has_promised_by_the_old_rule() {
+fn a_broker_that_was_offline_when_the_option_was_enabled_follows_the_old_rule() {
     let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
     always(&mut image, (TOPIC, "t"), OF_TOPIC, false);
     partition_of(&mut image, &[1, 2], &[1, 2], 1);

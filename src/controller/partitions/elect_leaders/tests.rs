@@ -99,7 +99,7 @@ fn partitions_go_back_to_their_preferred_leaders_by_themselves() {
 
 /// Leaderless partitions get a leader even if preferred elections are disabled, as with `auto.leader.rebalance.enable=false`.
 #[test]
-fn who_has_no_leader_gets_one_beside_those_that_go_back() {
+fn leaderless_partitions_are_elected_along_with_preferred_elections() {
     let mut image = cluster_of(&[(1, None), (2, None)]);
     partition_of(&mut image, &[1, 2], &[2], -1);
     fence(&mut image, 2);
@@ -113,7 +113,7 @@ fn who_has_no_leader_gets_one_beside_those_that_go_back() {
 
 /// A replica's directory is gone, but its broker is running.
 #[test]
-fn what_nobody_has_any_more_begins_anew_when_somebody_names_it() {
+fn a_lost_partition_restarts_empty_on_an_explicit_election() {
     let gone = DirectoryId(uuid::Uuid::from_u128(4711));
     // Columns: replicas, ISR, whether broker 2 (whose replica is in another directory) is down, expected leader.
     let table: &[(&[i32], &[i32], bool, i32)] = &[

@@ -9,7 +9,7 @@ type Ids = &'static [i32];
 type Row<'a> = ((Ids, Ids, i32), Event<'a>, Option<(Ids, Ids, i32)>);
 
 #[test]
-fn events_move_leadership_among_those_who_have_everything() {
+fn events_move_leadership_only_among_complete_replicas() {
     use Event::{DirectoriesFailed, Emptied, Returned};
     let n = NodeId;
     let left = |id| Event::Left(n(id), &[]);
@@ -131,7 +131,7 @@ fn events_move_leadership_among_those_who_have_everything() {
 }
 
 #[test]
-fn who_is_in_sync_in_a_directory_that_is_gone_does_not_take_over() {
+fn an_in_sync_replica_in_an_offline_directory_is_not_elected() {
     for (directory, leader) in [(DirectoryId::UNASSIGNED, 1), (DirectoryId::LOST, -1)] {
         let mut image = cluster_of(&[(1, None), (2, None)]);
         partition_of(&mut image, &[1, 2], &[1, 2], 2);
@@ -147,7 +147,7 @@ fn who_is_in_sync_in_a_directory_that_is_gone_does_not_take_over() {
 }
 
 #[test]
-fn who_is_eligible_leads_where_the_directory_of_another_is_gone() {
+fn an_eligible_replica_leads_when_another_replicas_directory_is_offline() {
     use crate::records::ConfigResourceType::Topic;
     use crate::testing::restarted;
 
@@ -178,7 +178,7 @@ fn who_is_eligible_leads_where_the_directory_of_another_is_gone() {
 }
 
 #[test]
-fn who_was_eligible_is_not_once_less_is_enough() {
+fn lowering_min_isr_removes_eligible_replicas() {
     use crate::command::{
         AlterConfigOp, AlterResourceConfigs, Command, IncrementalAlterConfigs, OpType, Reply,
     };

@@ -81,7 +81,7 @@ fn after(
 }
 
 #[test]
-fn who_leaves_a_small_isr_stays_eligible() {
+fn a_replica_that_leaves_a_small_isr_stays_eligible() {
     let steps: &[(Short, &[i32], Short)] = &[
         // The ELR is empty while the ISR has at least the minimum size.
         (
@@ -108,7 +108,7 @@ fn who_leaves_a_small_isr_stays_eligible() {
 }
 
 #[test]
-fn the_eligible_lead_when_the_isr_is_empty_and_the_last_leader_when_nobody_is() {
+fn elections_fall_back_to_the_elr_and_then_to_the_last_known_leader() {
     let leaves = |before: Short, rules, live: &[i32], gone: i32| {
         after(before, rules, live, |change| {
             change.isr.retain(|node| node.0 != gone);

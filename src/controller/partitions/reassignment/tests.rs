@@ -181,7 +181,7 @@ fn refusals_are_kafkas() {
 }
 
 #[test]
-fn a_cancelled_reassignment_leaves_the_lead_to_who_is_eligible() {
+fn a_cancelled_reassignment_leaves_leadership_to_an_eligible_replica() {
     let mut image = cluster(&[1, 2], &[1, 2]);
     assert_eq!(ask(&mut image, Some(&[3, 4]), false), "ok");
     let topic = image.topic("t").unwrap().id;

@@ -126,7 +126,7 @@ fn an_opaque_record_is_in_snapshots_and_deltas_but_is_no_broker_config() {
     let replayed = commit(&mut image, &[Counter::to_record(&key, Some(&Counter(1)))]);
     let between = MetadataDelta::between(&before, &image);
     assert_eq!(between, replayed);
-    assert!(replayed.configs.iter().all(|one| one.kind != Broker));
+    assert!(replayed.configs.iter().all(|config| config.kind != Broker));
     for delta in [replayed, MetadataDelta::whole(&image)] {
         assert_eq!(Vec::from_iter(delta.service_records::<Counter>()), ["a"]);
         assert_eq!(delta.service_records::<TierHead>().count(), 0);

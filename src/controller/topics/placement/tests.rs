@@ -190,7 +190,7 @@ fn the_only_broker_with_a_rack_gets_no_more_than_the_others() {
 }
 
 #[test]
-fn who_lacks_brokers_is_told_of_those_that_are_drained() {
+fn the_error_for_too_few_brokers_names_drained_brokers() {
     let mut image = cluster_of(&brokers(&[3]));
     let mut told = Vec::new();
     for ids in [vec![NodeId(2)], vec![NodeId(1), NodeId(3)]] {

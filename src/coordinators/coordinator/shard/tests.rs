@@ -273,7 +273,7 @@ async fn what_does_not_commit_in_time_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_append_that_fails_is_told_and_leaves_nothing() {
+async fn a_failed_append_is_reported_and_leaves_no_state() {
     let log = Arc::new(FakeLog::default());
     let shard = start(&log);
     *log.failure.lock() = Some(ErrorCode::NotLeaderOrFollower);
@@ -322,7 +322,7 @@ async fn a_rebalance_takes_its_time_and_its_commit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unloaded_shard_answers_everybody_and_writes_no_more() {
+async fn an_unloaded_shard_answers_all_requests_and_stops_writing() {
     let log = FakeLog::hold();
     let shard = start(&log);
     let joining = ask(&shard, join());
@@ -400,7 +400,7 @@ async fn offsets_and_groups_are_shown() {
 
 /// A member that is unknown here may have joined at a new coordinator, so the error is sent only after the replicas confirm the leadership.
 #[tokio::test(start_paused = true)]
-async fn who_may_have_an_heir_speaks_when_the_replicas_know_of_none() {
+async fn a_shard_responds_only_after_replicas_confirm_its_leadership() {
     let log = FakeLog::hold();
     let shard = start(&log);
     log.has_heir.store(true, Ordering::SeqCst);
@@ -439,7 +439,7 @@ async fn who_may_have_an_heir_speaks_when_the_replicas_know_of_none() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_cannot_be_heard_keeps_his_place() {
+async fn members_do_not_expire_while_the_coordinator_is_unreachable() {
     let second = Duration::from_secs(1);
     for confirmed in [true, false] {
         let log = Arc::new(FakeLog::default());

@@ -57,7 +57,7 @@ fn shake(dialer: &Terms, acceptor: &Terms, mut tamper: impl FnMut(&mut Vec<u8>))
 }
 
 #[test]
-fn clusters_of_one_id_are_told_apart_by_their_foundings() {
+fn clusters_with_the_same_id_are_distinguished_by_their_marks() {
     let of = |node, to, founding| {
         let mut terms = terms(node, to);
         terms.own.hello.founding = founding;
@@ -75,7 +75,7 @@ fn clusters_of_one_id_are_told_apart_by_their_foundings() {
 }
 
 #[test]
-fn both_sides_learn_who_the_other_is() {
+fn both_sides_learn_the_identity_of_the_peer() {
     let (one, two) = (terms(1, 2), terms(2, 1));
     let link = Outcome::Link(one.own.clone(), two.own.clone(), Some(LinkId(77)));
     assert_eq!(shake(&one, &two, |_| {}), link);
@@ -100,7 +100,7 @@ fn both_sides_learn_who_the_other_is() {
 }
 
 #[test]
-fn who_looks_for_nobody_in_particular_meets_whoever_is_there() {
+fn a_dial_without_a_target_node_accepts_any_node() {
     let (asks, two) = (terms(12, NodeId::NONE.0), terms(2, 12));
     let met = Outcome::Link(asks.own.clone(), two.own.clone(), Some(LinkId(77)));
     assert_eq!(shake(&asks, &two, |_| {}), met);
@@ -116,7 +116,7 @@ fn who_looks_for_nobody_in_particular_meets_whoever_is_there() {
 }
 
 #[test]
-fn who_does_not_belong_together_hears_why() {
+fn incompatible_peers_receive_the_rejection_reason() {
     let changed = |node, to, change: fn(&mut Terms)| {
         let mut terms = terms(node, to);
         change(&mut terms);
@@ -194,7 +194,7 @@ fn who_does_not_belong_together_hears_why() {
 }
 
 #[test]
-fn who_does_not_know_the_secret_gets_nowhere_on_either_side() {
+fn a_wrong_secret_is_rejected_on_both_sides() {
     let mut impostor = terms(2, 1);
     impostor.secret = Some(Secret::new(b"marlin"));
     let outcome = shake(&terms(1, 2), &impostor, |_| {});
@@ -291,5 +291,5 @@ proptest::proptest! {
 #[test]
 fn a_kafka_client_recognizes_a_refusal() {
     let frame = Refusal::OtherAccount(7).frame(NodeId(1));
-    assert!(dohle_client::is_refusal_of_ensemble(&frame));
+    assert!(dohle_client::is_ensemble_rejection(&frame));
 }

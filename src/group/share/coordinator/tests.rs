@@ -114,7 +114,8 @@ fn what_is_written_is_read_by_the_next_leader_and_only_that_one_writes_on() {
     assert_eq!(shard.read(2).batches, [batch(10, 14, Archived, 2)]);
     // Loading the log, including its snapshots, gives the same state.
     let snapshots = shard.log.iter();
-    let snapshots = snapshots.filter(|one| matches!(one.change, Change::Snapshot(Some(_))));
+    let snapshots =
+        snapshots.filter(|snapshot| matches!(snapshot.change, Change::Snapshot(Some(_))));
     assert_eq!(snapshots.count(), 2);
     let from = shard.hard.needed_from().unwrap();
     let mut loaded = ShareCoordinatorState::default();
@@ -141,7 +142,7 @@ fn a_write_that_comes_late_brings_no_record_back() {
 }
 
 #[test]
-fn offsets_that_are_set_anew_end_what_was_on_its_way() {
+fn resetting_offsets_invalidates_writes_in_flight() {
     let mut shard = Shard::new();
     let begin = |state_epoch, start_offset| Asked::Initialize {
         state_epoch,
@@ -196,7 +197,7 @@ fn writes_that_overlap_come_to_what_got_furthest() {
 }
 
 #[test]
-fn what_nobody_writes_does_not_keep_old_records_alive() {
+fn idle_partitions_do_not_block_pruning() {
     let mut shard = Shard::new();
     let begin = Asked::Initialize {
         state_epoch: 3,
@@ -252,7 +253,7 @@ fn what_could_not_be_deleted_with_its_topic_is_deleted_later() {
 }
 
 #[test]
-fn a_leader_tells_its_own_state_from_one_that_was_begun_anew() {
+fn a_leader_distinguishes_its_own_state_from_a_reinitialized_state() {
     // Columns: the stored epoch, start offset and complete count; the stored count and start offset of a leader in epoch 3; the expected result.
     let table = [
         ((3, -1, -1), (-1, 7), true),

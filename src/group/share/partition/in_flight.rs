@@ -53,7 +53,7 @@ impl DeliveryState {
 pub enum RecordState {
     Is(DeliveryState),
     /// Released by its member, and not redelivered before this time. It is stored as available.
-    Resting(Tick),
+    Delayed(Tick),
     /// Locked by a member.
     Acquired(Lock),
     /// The member's acknowledgement is being stored by the write with the given number.

@@ -207,7 +207,7 @@ impl SharePartition {
             last,
             state: match record.state {
                 RecordState::Is(state) | RecordState::Settling { becomes: state, .. } => state,
-                RecordState::Acquired(_) | RecordState::Resting(_) => DeliveryState::Available,
+                RecordState::Acquired(_) | RecordState::Delayed(_) => DeliveryState::Available,
             },
             deliveries: record.deliveries,
         });
@@ -274,15 +274,15 @@ impl SharePartition {
         now: Tick,
     ) -> Result<(), Refused> {
         let mut behind = i64::MIN;
-        for one in acks.iter().filter(|one| one.last >= self.start) {
-            self.check(member, one, behind, limits)?;
-            behind = one.last;
+        for ack in acks.iter().filter(|ack| ack.last >= self.start) {
+            self.check(member, ack, behind, limits)?;
+            behind = ack.last;
         }
-        for one in acks {
-            let mut first = one.first;
-            for alike in one.types.chunk_by(|a, b| a == b) {
-                let last = match one.types.len() {
-                    1 => one.last,
+        for ack in acks {
+            let mut first = ack.first;
+            for alike in ack.types.chunk_by(|a, b| a == b) {
+                let last = match ack.types.len() {
+                    1 => ack.last,
                     _ => first + i64::try_from(alike.len()).unwrap_or(0) - 1,
                 };
                 if let Some(kind) = alike.first() {
@@ -297,7 +297,7 @@ impl SharePartition {
     fn check(
         &self,
         member: &str,
-        one: &Acknowledgement,
+        acknowledgement: &Acknowledgement,
         behind: i64,
         limits: &Limits,
     ) -> Result<(), Refused> {
@@ -309,19 +309,19 @@ impl SharePartition {
                 "Batch record not found. The request batch offsets are not found in the cache.",
             );
         }
-        if one.first >= self.end {
+        if acknowledgement.first >= self.end {
             return refused(
                 request,
                 "Batch record not found. The first offset in request is past acquired records.",
             );
         }
-        if one.last >= self.end {
+        if acknowledgement.last >= self.end {
             return refused(
                 request,
                 "Batch record not found. The last offset in request is past acquired records.",
             );
         }
-        if one.types.contains(&AcknowledgeType::Renew) && !limits.renews {
+        if acknowledgement.types.contains(&AcknowledgeType::Renew) && !limits.renews {
             return refused(
                 state,
                 "Renewing acquisition locks is not enabled for the group.",
@@ -329,25 +329,28 @@ impl SharePartition {
         }
         let twice =
             "The record state is invalid. The acknowledgement of delivery could not be completed.";
-        if one.first <= behind {
+        if acknowledgement.first <= behind {
             return refused(state, twice);
         }
-        for (first, last, record) in self.runs.within(one.first, one.last) {
+        for (first, last, record) in self
+            .runs
+            .within(acknowledgement.first, acknowledgement.last)
+        {
             match &record.state {
                 RecordState::Acquired(lock) if *lock.member == *member => {}
                 RecordState::Acquired(_) => {
                     return refused(state, "Member is not the owner of batch record");
                 }
                 RecordState::Settling { .. } => return refused(state, twice),
-                RecordState::Is(_) | RecordState::Resting(_)
-                    if (first, last) == (one.first, one.last) =>
+                RecordState::Is(_) | RecordState::Delayed(_)
+                    if (first, last) == (acknowledgement.first, acknowledgement.last) =>
                 {
                     return refused(
                         state,
                         "The batch cannot be acknowledged. The batch is not in the acquired state.",
                     );
                 }
-                RecordState::Is(_) | RecordState::Resting(_) => {
+                RecordState::Is(_) | RecordState::Delayed(_) => {
                     return refused(
                         state,
                         "The offset cannot be acknowledged. The offset is not acquired.",
@@ -366,8 +369,8 @@ impl SharePartition {
             };
             let becomes = match kind {
                 AcknowledgeType::Accept => DeliveryState::Acknowledged,
-                AcknowledgeType::Release => given_back(record.deliveries, limits),
-                AcknowledgeType::Reject => given_up(limits),
+                AcknowledgeType::Release => state_after_release(record.deliveries, limits),
+                AcknowledgeType::Reject => undeliverable_state(limits),
                 AcknowledgeType::Gap => DeliveryState::Archived,
                 AcknowledgeType::Renew => {
                     lock.until = now.plus_ms(limits.lock_ms);
@@ -392,13 +395,13 @@ impl SharePartition {
 
     /// Releases the records of a member that has left.
     pub fn release(&mut self, member: &str, limits: &Limits) {
-        self.give_back(limits, |lock| *lock.member == *member);
+        self.release_locks(limits, |lock| *lock.member == *member);
     }
 
     /// Releases expired locks, and makes records available whose redelivery delay has passed. Returns whether there were any.
     pub fn expire(&mut self, limits: &Limits, now: Tick) -> bool {
         let has_rested =
-            |record: &InFlight| matches!(record.state, RecordState::Resting(until) if until <= now);
+            |record: &InFlight| matches!(record.state, RecordState::Delayed(until) if until <= now);
         let rested = self.runs.iter().filter(|(_, _, record)| has_rested(record));
         let rested: Vec<(i64, i64)> = rested.map(|(first, last, _)| (first, last)).collect();
         for (first, last) in &rested {
@@ -406,16 +409,16 @@ impl SharePartition {
                 record.state = RecordState::Is(DeliveryState::Available);
             });
         }
-        self.give_back(limits, |lock| lock.until <= now) || !rested.is_empty()
+        self.release_locks(limits, |lock| lock.until <= now) || !rested.is_empty()
     }
 
-    fn give_back(&mut self, limits: &Limits, is_over: impl Fn(&Lock) -> bool) -> bool {
+    fn release_locks(&mut self, limits: &Limits, is_over: impl Fn(&Lock) -> bool) -> bool {
         let held = self
             .runs
             .iter()
             .filter_map(|(first, last, record)| match &record.state {
                 RecordState::Acquired(lock) if is_over(lock) => {
-                    Some((first, last, given_back(record.deliveries, limits)))
+                    Some((first, last, state_after_release(record.deliveries, limits)))
                 }
                 _ => None,
             });
@@ -423,14 +426,14 @@ impl SharePartition {
         let is_any = !held.is_empty();
         for (first, last, becomes) in held {
             self.tally.count(None, becomes, last - first + 1);
-            self.become_at_once(first, last, becomes);
+            self.set_state_now(first, last, becomes);
         }
         self.advance();
         is_any
     }
 
     /// Changes the state immediately, without waiting for the change to be stored.
-    fn become_at_once(&mut self, first: i64, last: i64, state: DeliveryState) {
+    fn set_state_now(&mut self, first: i64, last: i64, state: DeliveryState) {
         let unsent = &mut self.unsent;
         self.runs.change(first, last, |first, last, record| {
             record.state = RecordState::Is(state);
@@ -450,7 +453,7 @@ impl SharePartition {
             .iter()
             .filter_map(|(_, _, record)| match &record.state {
                 RecordState::Acquired(lock) => Some(lock.until),
-                RecordState::Resting(until) => Some(*until),
+                RecordState::Delayed(until) => Some(*until),
                 _ => None,
             });
         locks.min()
@@ -485,7 +488,7 @@ impl SharePartition {
             .filter(|(_, _, record)| match &record.state {
                 RecordState::Is(state) => state.is_final(),
                 RecordState::Settling { becomes, .. } => becomes.is_final(),
-                RecordState::Acquired(_) | RecordState::Resting(_) => false,
+                RecordState::Acquired(_) | RecordState::Delayed(_) => false,
             });
         let count: i64 = done.map(|(first, last, _)| last - first + 1).sum();
         i32::try_from(count).unwrap_or(i32::MAX)
@@ -508,11 +511,11 @@ impl SharePartition {
                 let rest_ms = limits.rest_ms(record.deliveries);
                 record.state = match is_stored {
                     true if *becomes == DeliveryState::Available && rest_ms > 0 => {
-                        RecordState::Resting(now.plus_ms(rest_ms))
+                        RecordState::Delayed(now.plus_ms(rest_ms))
                     }
                     true => RecordState::Is(*becomes),
                     false if lock.until <= now => {
-                        RecordState::Is(given_back(record.deliveries, limits))
+                        RecordState::Is(state_after_release(record.deliveries, limits))
                     }
                     false => RecordState::Acquired(lock.clone()),
                 };
@@ -541,7 +544,7 @@ impl SharePartition {
         let known = known.filter(|(_, _, record)| record.is(DeliveryState::Archiving));
         let known: Vec<(i64, i64)> = known.map(|(first, last, _)| (first, last)).collect();
         for (first, last) in known {
-            self.become_at_once(first, last, DeliveryState::Archived);
+            self.set_state_now(first, last, DeliveryState::Archived);
         }
         self.advance();
     }
@@ -589,14 +592,14 @@ impl SharePartition {
 }
 
 /// The state of a record that its member did not process: available again, or undeliverable at the delivery limit.
-fn given_back(deliveries: i16, limits: &Limits) -> DeliveryState {
+fn state_after_release(deliveries: i16, limits: &Limits) -> DeliveryState {
     match deliveries >= limits.deliveries {
-        true => given_up(limits),
+        true => undeliverable_state(limits),
         false => DeliveryState::Available,
     }
 }
 
-fn given_up(limits: &Limits) -> DeliveryState {
+fn undeliverable_state(limits: &Limits) -> DeliveryState {
     match limits.buries {
         true => DeliveryState::Archiving,
         false => DeliveryState::Archived,

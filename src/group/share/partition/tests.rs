@@ -70,7 +70,7 @@ impl SharePartition {
 }
 
 #[test]
-fn records_go_to_one_member_until_it_says_what_became_of_them() {
+fn records_stay_with_one_member_until_it_acknowledges_them() {
     let mut partition = SharePartition::begin(0);
     assert_eq!(partition.get(&wanted("a", 7), 13, 0), [(0, 9, 1)]);
     assert_eq!(partition.get(&wanted("b", 7), 13, 0), [(10, 12, 1)]);
@@ -157,7 +157,7 @@ fn an_exact_member_gets_no_record_more_than_it_wants() {
 }
 
 #[test]
-fn long_stretches_are_told_in_parts() {
+fn long_ranges_are_split_into_parts() {
     let mut partition = SharePartition::begin(2);
     let parted = Wanted {
         part: 7,
@@ -187,7 +187,7 @@ fn what_is_not_there_or_was_aborted_is_passed_over() {
 }
 
 #[test]
-fn what_nobody_will_get_is_stored_as_done_with() {
+fn undeliverable_records_are_stored_as_finished() {
     let mut partition = SharePartition::load(0, &[]).unwrap();
     assert!(partition.is_idle());
     partition.log_begins(30);
@@ -322,7 +322,10 @@ impl FailingWorker {
             .partition
             .acquire(from, read, wanted, &self.limits, Tick(0));
         self.partition.check_runs();
-        (from, parts.iter().map(|one| one.last - one.first + 1).sum())
+        (
+            from,
+            parts.iter().map(|part| part.last - part.first + 1).sum(),
+        )
     }
 
     fn fail(&mut self, wanted: &Wanted) -> (i64, i64) {

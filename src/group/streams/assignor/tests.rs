@@ -88,7 +88,7 @@ proptest! {
 }
 
 #[test]
-fn the_tasks_of_who_is_gone_go_to_their_standbys() {
+fn tasks_of_a_departed_member_move_to_their_standbys() {
     let tasks = tasks(&[6]);
     let wishes = AssignorOptions {
         standby_replicas: 1,
@@ -134,7 +134,7 @@ fn standbys_are_in_other_zones() {
     let assignment = assign(&members, &tasks, wishes);
     for task in tasks.keys() {
         let holders = members.iter().zip(&assignment);
-        let holders = holders.filter(|(_, duties)| duties.iter().any(|(_, its)| its == task));
+        let holders = holders.filter(|(_, duties)| duties.iter().any(|(_, duty)| duty == task));
         let zones: BTreeSet<_> = holders.map(|(member, _)| &member.tags).collect();
         assert_eq!(zones.len(), 3, "{task:?}");
     }
@@ -148,7 +148,7 @@ fn tasks_with_state_move_when_they_are_warm_and_a_few_at_a_time() {
     let first = assign(&members, &tasks, NO_COPIES);
     adopt(&mut members, &first);
     members.push(MemberSpec {
-        tells_progress: true,
+        reports_progress: true,
         ..member(1)
     });
     for (active, warming) in [([10, 0], 2), ([8, 2], 2), ([6, 4], 1), ([5, 5], 0)] {

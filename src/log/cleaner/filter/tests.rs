@@ -39,7 +39,7 @@ impl Setting {
             now: TimestampMs(self.now),
             delete_retention_ms: RETENTION,
             max_decompressed_bytes: 1 << 20,
-            tombstones_stay: false,
+            keeps_tombstones: false,
         };
         let header = BatchHeader::parse(batch).unwrap();
         let mut out = b"before".to_vec();
@@ -276,7 +276,7 @@ fn the_batch_below_the_high_watermark_stays_as_a_head() {
 }
 
 #[test]
-fn aborted_data_goes_whatever_the_map_says() {
+fn aborted_data_is_removed_regardless_of_the_offset_map() {
     let mut aborted = builder(Compression::None).transactional(true);
     fill(&mut aborted, &[("a", true), ("b", false)]);
     let aborted = aborted.build();
@@ -385,7 +385,7 @@ fn a_damaged_batch_is_an_error_and_gets_no_new_crc() {
         now: TimestampMs(NOW),
         delete_retention_ms: RETENTION,
         max_decompressed_bytes: 1 << 20,
-        tombstones_stay: false,
+        keeps_tombstones: false,
     };
     for at in dohle_protocol::record_batch::CRC_COVERS_FROM..input.len() {
         let mut damaged = input.clone();

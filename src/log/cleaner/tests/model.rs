@@ -628,7 +628,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, max_shrink_iters: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_cleaned_log_is_what_the_rules_say(actions in vec(action(), 1..90)) {
+    fn a_cleaned_log_matches_the_model(actions in vec(action(), 1..90)) {
         let mut life = Life::new(Arc::new(MemStorage::default()));
         for action in &actions {
             life.act(action);

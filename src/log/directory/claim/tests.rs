@@ -18,7 +18,7 @@ fn seen(path: &str, what: &str) -> InspectedDir {
             (_, true) => Some(meta),
             _ => None,
         },
-        kafkas: has("kafka").then_some("bootstrap.checkpoint"),
+        kafka_file: has("kafka").then_some("bootstrap.checkpoint"),
         has_metadata: has("zab"),
         holds: has("notes").then(|| "notes".to_owned()),
         is_half_imported: false,

@@ -324,7 +324,7 @@ fn behind_a_group_whose_sync_failed_nothing_is_written() {
 
 /// The entries of a returning log must be invalidated even after a switch, because the active file keeps its old entries until it is written.
 #[test]
-fn who_comes_back_is_voided_as_long_as_a_file_has_something_of_it() {
+fn entries_of_a_returning_log_are_voided_while_any_file_has_them() {
     for switches in 0..3 {
         let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
         let mut log = rooted(&storage, 0);
@@ -350,7 +350,7 @@ fn who_comes_back_is_voided_as_long_as_a_file_has_something_of_it() {
 
 /// `log_left` must not block, because its caller is the task that applies metadata.
 #[test]
-fn who_leaves_does_not_wait_for_the_disk() {
+fn removing_a_log_does_not_wait_for_the_disk() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
     let journal = prepared(&storage, 1 << 20);
     let id = |partition| (TopicId::ZERO, PartitionId(partition));

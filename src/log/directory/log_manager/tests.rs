@@ -298,7 +298,7 @@ fn the_lost_end_of_a_compacted_log_comes_from_the_journal() {
 }
 
 #[test]
-fn a_start_after_a_crash_says_what_is_on_disk_if_there_is_room_to() {
+fn a_start_after_a_crash_writes_checkpoints_if_there_is_space() {
     let disk = FaultStorage::new(Arc::new(MemStorage::default()));
     let storage: Arc<dyn Storage> = Arc::new(disk.clone());
     let logs = manager(&storage);

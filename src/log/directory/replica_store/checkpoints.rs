@@ -132,19 +132,19 @@ impl LoadedCheckpoints {
 
     /// The offsets of the log that has had this name since checkpoint `after_checkpoint`.
     pub(super) fn of(&self, name: &TopicPartition, after_checkpoint: u64) -> CheckpointedOffsets {
-        let say = |kind| {
+        let report = |kind| {
             let offsets = self.0.get(&kind)?;
             let is_of_it = offsets.number.is_none_or(|at| at > after_checkpoint);
             offsets.by_name.get(name).copied().filter(|_| is_of_it)
         };
-        let cleaned = say(CheckpointKind::Cleaner);
+        let cleaned = report(CheckpointKind::Cleaner);
         CheckpointedOffsets {
             // The recovery point is at least the cleaner's checkpoint, because only flushed data is ever cleaned.
-            recovery_point: say(CheckpointKind::RecoveryPoint)
+            recovery_point: report(CheckpointKind::RecoveryPoint)
                 .max(cleaned)
                 .unwrap_or_default(),
-            high_watermark: say(CheckpointKind::HighWatermark).unwrap_or_default(),
-            log_start: say(CheckpointKind::LogStartOffset).unwrap_or_default(),
+            high_watermark: report(CheckpointKind::HighWatermark).unwrap_or_default(),
+            log_start: report(CheckpointKind::LogStartOffset).unwrap_or_default(),
             cleaned,
         }
     }
@@ -185,7 +185,7 @@ pub struct CheckpointDraft {
     /// A hash of the logs and offsets that does not depend on their order.
     digest: u64,
     /// The checkpoint's number is high enough to apply to every log in it.
-    is_believed: bool,
+    is_trusted: bool,
 }
 
 impl CheckpointDraft {
@@ -210,7 +210,7 @@ impl CheckpointDraft {
         (log.topic_id(), name.partition, life, offset).hash(&mut hasher);
         self.digest = self.digest.wrapping_add(hasher.finish());
         // A log that was created while the draft was being built ignores this checkpoint, and needs another one.
-        self.is_believed &= life < self.number;
+        self.is_trusted &= life < self.number;
         self.offsets.push((name.clone(), offset));
         if self.kind == CheckpointKind::HighWatermark && offset.0 > 0 {
             self.topics
@@ -259,7 +259,7 @@ impl ReplicaStore {
             offsets: Vec::new(),
             topics: HashMap::new(),
             digest: 0,
-            is_believed: true,
+            is_trusted: true,
         };
         gather(&mut draft);
         let digest = (draft.digest, draft.offsets.len());
@@ -281,7 +281,7 @@ impl ReplicaStore {
             let copy = self.path().join(checkpoint::LOG_START_OFFSETS_COPY);
             checkpoint::write_offsets(&*self.storage, &copy, &offsets)?;
         }
-        if draft.is_believed {
+        if draft.is_trusted {
             written.insert(kind, digest);
         }
         Ok(())

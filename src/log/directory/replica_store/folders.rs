@@ -37,7 +37,7 @@ pub(super) enum Named {
     Deleted,
     Stray,
     /// A known entry that is not a log.
-    Beside,
+    KnownNonLog,
     Other,
 }
 
@@ -56,13 +56,13 @@ pub(super) fn named(name: &str) -> Named {
     }
     match checkpoint::parse_directory_name(name) {
         Some(log) => Named::Log(log),
-        None if name == ZAB_DIR || is_file_systems_own(name) => Named::Beside,
+        None if name == ZAB_DIR || is_system_entry(name) => Named::KnownNonLog,
         None => Named::Other,
     }
 }
 
 /// Whether a file system or container runtime creates this entry in the root of a volume. A log directory can safely coexist with it.
-pub(crate) fn is_file_systems_own(name: &str) -> bool {
+pub(crate) fn is_system_entry(name: &str) -> bool {
     name == "lost+found" || name.starts_with('.')
 }
 
@@ -81,10 +81,10 @@ fn is_retired(name: &str, suffix: &str) -> bool {
 pub(super) fn holds_only_a_log(entries: &[DirEntry]) -> bool {
     entries
         .iter()
-        .all(|entry| !entry.is_dir && is_a_logs(&entry.name))
+        .all(|entry| !entry.is_dir && is_log_folder(&entry.name))
 }
 
-fn is_a_logs(name: &str) -> bool {
+fn is_log_folder(name: &str) -> bool {
     if name == MANIFEST || name == NEXT_MANIFEST {
         return true;
     }
@@ -129,10 +129,10 @@ mod tests {
             ("run-1.old-future", Named::Other),
             ("to-delete", Named::Other),
             ("notes", Named::Other),
-            ("zab", Named::Beside),
-            ("lost+found", Named::Beside),
-            (".snapshot", Named::Beside),
-            ("..2026_12_23", Named::Beside),
+            ("zab", Named::KnownNonLog),
+            ("lost+found", Named::KnownNonLog),
+            (".snapshot", Named::KnownNonLog),
+            ("..2026_12_23", Named::KnownNonLog),
         ] {
             assert_eq!(named(name), is, "{name}");
         }

@@ -31,7 +31,7 @@ pub(crate) use self::checkpoints::LogIncarnation;
 pub use self::checkpoints::{CheckpointDraft, CheckpointKind};
 pub use self::cuts::CutLog;
 use self::folders::{DELETE_SUFFIX, STRAY_SUFFIX, holds_only_a_log, retired_name};
-pub(crate) use self::folders::{FUTURE_SUFFIX, is_file_systems_own};
+pub(crate) use self::folders::{FUTURE_SUFFIX, is_system_entry};
 pub use self::start::FoundLog;
 pub(crate) use self::start::Opening;
 use super::checkpoint::PARTITION_METADATA;
@@ -121,7 +121,7 @@ impl ReplicaStore {
         self.clear(&path, name)?;
         self.dir.log_added();
         let storage = Arc::clone(&self.storage);
-        let mut log = recovery::unmade(storage, &path, name.clone(), topic_id, config);
+        let mut log = recovery::without_directory(storage, &path, name.clone(), topic_id, config);
         log.incarnation = LogIncarnation::new(&self.count);
         Ok(log)
     }
@@ -159,7 +159,7 @@ impl ReplicaStore {
     /// journal entries if this replica returns. After a crash, the directory may reappear although the metadata no longer lists it.
     pub fn delete(&self, log: &mut PartitionLog, now: TimestampMs) -> io::Result<()> {
         self.dir.log_removed();
-        log.is_out_of_use();
+        log.mark_out_of_use();
         if let Some(journal) = self.journal.get().filter(|_| log.is_journaled) {
             journal.log_left((log.topic_id(), log.topic_partition().partition));
         }
@@ -173,8 +173,8 @@ impl ReplicaStore {
         log.moved_to(to.clone());
         // Remove the manifest first. After a downgrade, an earlier release would not delete a directory that contains an unknown file.
         let _ = log.remove_manifest();
-        let mut doomed = self.doomed.lock();
-        doomed.folders.push((to, TimestampMs(remove_at)));
+        let mut pending_deletions = self.doomed.lock();
+        pending_deletions.folders.push((to, TimestampMs(remove_at)));
         Ok(())
     }
 
@@ -213,22 +213,22 @@ impl ReplicaStore {
 
     /// Deletes the renamed files whose delay has expired.
     pub fn remove_doomed(&self, is_due: impl Fn(TimestampMs) -> bool) {
-        self.remove_doomed_while(is_due, || true);
+        self.remove_pending_while(is_due, || true);
     }
 
     /// If this stops early, the next startup finds the remaining files by their names.
-    pub fn remove_doomed_while(
+    pub fn remove_pending_while(
         &self,
         is_due: impl Fn(TimestampMs) -> bool,
-        goes_on: impl Fn() -> bool,
+        continues: impl Fn() -> bool,
     ) {
         let (files, folders) = {
-            let mut doomed = self.doomed.lock();
-            let files: Vec<_> = doomed
+            let mut pending_deletions = self.doomed.lock();
+            let files: Vec<_> = pending_deletions
                 .files
                 .extract_if(.., |files| is_due(files.remove_at))
                 .collect();
-            let folders = doomed
+            let folders = pending_deletions
                 .folders
                 .extract_if(.., |(_, remove_at)| is_due(*remove_at));
             let folders: Vec<_> = folders.map(|(folder, _)| folder).collect();
@@ -237,12 +237,12 @@ impl ReplicaStore {
         if !self.dir.is_online() {
             return;
         }
-        for files in files.into_iter().take_while(|_| goes_on()) {
+        for files in files.into_iter().take_while(|_| continues()) {
             if let Err(error) = files.remove(&*self.storage) {
                 dohle_base::warn!(%error, "cannot remove the files of deleted segments");
             }
         }
-        for folder in folders.into_iter().take_while(|_| goes_on()) {
+        for folder in folders.into_iter().take_while(|_| continues()) {
             match self.remove_log(&folder) {
                 Ok(true) => {}
                 Ok(false) => {

@@ -26,7 +26,7 @@ impl ReplicaStore {
         self.storage.sync_dir(log.directory())?;
         self.storage.sync_dir(log.parent_directory())?;
         let name = retired_name(log.topic_partition(), FUTURE_SUFFIX);
-        let mut future = recovery::unmade(
+        let mut future = recovery::without_directory(
             Arc::clone(&self.storage),
             &self.path().join(name),
             log.topic_partition().clone(),

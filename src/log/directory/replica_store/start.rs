@@ -104,8 +104,13 @@ impl ReplicaStore {
         if !clean {
             self.flush_recovered(&mut logs, &journal, opening.threads)?;
         }
-        let there: HashSet<_> = logs.iter().map(|one| one.log.topic_partition()).collect();
-        let gone = found.committed().filter(|(name, _)| !there.contains(name));
+        let existing: HashSet<_> = logs
+            .iter()
+            .map(|opened| opened.log.topic_partition())
+            .collect();
+        let gone = found
+            .committed()
+            .filter(|(name, _)| !existing.contains(name));
         // Remember the missing logs. After a crash, keep only those with a topic fingerprint, because the name may belong to another topic by now.
         let gone = gone.map(|(name, at)| (name.clone(), (*at, found.fingerprint(&name.topic))));
         *self.vanished.lock() = gone
@@ -192,7 +197,7 @@ impl ReplicaStore {
                     strays += 1;
                     continue;
                 }
-                Named::Beside => continue,
+                Named::KnownNonLog => continue,
                 Named::Other => {
                     others.push(name);
                     continue;
@@ -250,7 +255,7 @@ impl ReplicaStore {
             }
             // The file is synced with the first flush. Before that, a crash may leave any contents in it.
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                self.put_damaged_aside(path, name, &error)?;
+                self.set_damaged_aside(path, name, &error)?;
                 Ok(None)
             }
             Err(error) => Err(error),
@@ -280,7 +285,7 @@ impl ReplicaStore {
     }
 
     /// Renames a log whose topic cannot be identified, or deletes it if it has no records.
-    fn put_damaged_aside(
+    fn set_damaged_aside(
         &self,
         path: &Path,
         name: &TopicPartition,
@@ -397,7 +402,7 @@ impl ReplicaStore {
         threads: usize,
     ) -> Result<(), OpenError> {
         let mut unflushed: Vec<&mut FoundLog> = logs.iter_mut().collect();
-        unflushed.retain(|one| one.log.recovery_point() < one.log.log_end_offset());
+        unflushed.retain(|opened| opened.log.recovery_point() < opened.log.log_end_offset());
         if let Some(file_system) = self.file_system().filter(|_| unflushed.len() >= MANY_LOGS) {
             for some in unflushed.chunks_mut(flushed_together()) {
                 flush_together(some, file_system).map_err(OpenError::at(self.path()))?;
@@ -426,17 +431,17 @@ impl ReplicaStore {
 fn flush_together(logs: &mut [&mut FoundLog], file_system: &dyn FileSystem) -> io::Result<()> {
     let begun = logs
         .iter_mut()
-        .filter_map(|one| Some((one.log.begin_flush().ok()??, one)));
+        .filter_map(|log| Some((log.log.begin_flush().ok()??, log)));
     let mut begun: Vec<_> = begun.collect();
     let is_done =
         FlushWork::run_together(begun.iter_mut().map(|(work, _)| work), file_system).is_ok();
-    for (work, one) in begun {
+    for (work, opened) in begun {
         let up_to = work.up_to;
         if !is_done {
             // The error may concern other files. Flushing each log separately reveals its own errors.
             work.run()?;
         }
-        one.log.finish_flush(up_to);
+        opened.log.finish_flush(up_to);
     }
     Ok(())
 }

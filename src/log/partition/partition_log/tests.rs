@@ -647,7 +647,7 @@ fn what_was_not_flushed_is_not_closed_as_clean() {
 }
 
 #[test]
-fn a_recovery_tells_damage_from_an_unfinished_write() {
+fn recovery_distinguishes_damage_from_an_unfinished_write() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
     let mut first = log(&storage, config());
     for _ in 0..3 {

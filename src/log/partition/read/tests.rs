@@ -39,7 +39,7 @@ fn a_read_at_the_tail_asks_the_disk_nothing() {
 }
 
 #[test]
-fn a_slice_says_where_the_next_one_begins() {
+fn a_slice_has_the_start_of_the_next_slice() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
     let small = LogConfig {
         segment_bytes: 20_000,

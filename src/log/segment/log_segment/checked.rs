@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::MutexGuard;
 
-use super::{Largest, LogSegment};
+use super::{LogSegment, MaxTimestamp};
 use crate::integrity::blocks::{Block, Point};
 use crate::integrity::manifest::{SegmentEntry, Summary};
 use crate::integrity::scan::{Depth, FoundBatch};
@@ -227,8 +227,8 @@ impl LogSegment {
 
     /// If the segment is damaged, keeps the previously known largest timestamp. The newest record may be among the damaged ones, and retention
     /// depends on its timestamp.
-    pub(crate) fn keep_largest(&mut self, known: Option<Largest>) {
-        let is_newer = |known: &Largest| {
+    pub(crate) fn keep_largest(&mut self, known: Option<MaxTimestamp>) {
+        let is_newer = |known: &MaxTimestamp| {
             self.largest
                 .is_none_or(|found| found.timestamp < known.timestamp)
         };
@@ -237,7 +237,7 @@ impl LogSegment {
         }
     }
 
-    pub(crate) fn confirmed_largest(&self) -> Option<Largest> {
+    pub(crate) fn confirmed_largest(&self) -> Option<MaxTimestamp> {
         self.largest.filter(|_| self.is_largest_confirmed)
     }
 
@@ -245,7 +245,7 @@ impl LogSegment {
     pub(super) fn recount_largest(
         &mut self,
         storage: &dyn Storage,
-        known: Largest,
+        known: MaxTimestamp,
     ) -> io::Result<()> {
         let (mut largest, epochs) = (known, LeaderEpochCache::default());
         let mut offsets = known.offset..Offset(i64::MAX);
@@ -255,7 +255,7 @@ impl LogSegment {
             };
             for FoundBatch { header, .. } in batches {
                 if header.max_timestamp > largest.timestamp {
-                    largest = Largest {
+                    largest = MaxTimestamp {
                         timestamp: header.max_timestamp,
                         offset: header.last_offset(),
                     };
@@ -353,7 +353,7 @@ impl LogSegment {
             state.on_files_changed();
         }
         if self.size == 0 {
-            (self.first_timestamp, self.first_asked) = (None, None);
+            (self.first_timestamp, self.first_age_check) = (None, None);
         }
         let relative = self.relative(end);
         if let Some(indexes) = &mut self.indexes {

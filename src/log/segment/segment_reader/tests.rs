@@ -62,16 +62,16 @@ fn a_look_up_that_must_not_wait_finds_the_same_and_never_asks_the_disk() {
                 .unwrap()
                 .unwrap();
             disk.forget();
-            disk.take_asked();
+            disk.take_access_counts();
             // The stalled disk would block any read that waits for it. Only prefetches are let through.
             let (found, missed) = {
                 let mut reads = Reads::Cached;
                 let mut missed = 0;
                 loop {
-                    disk.take_asked();
+                    disk.take_access_counts();
                     let looked = read(&log, reads, start, max_bytes);
                     assert!(
-                        disk.take_asked().is_empty(),
+                        disk.take_access_counts().is_empty(),
                         "{start}: it has waited for the disk"
                     );
                     match looked {
@@ -111,7 +111,7 @@ fn the_last_batches_are_found_without_a_look_at_any_file() {
     let storage: Arc<dyn Storage> = Arc::new(disk.clone());
     let log = filled(&storage);
     disk.forget_pages();
-    disk.take_asked();
+    disk.take_access_counts();
     let end = log.log_end_offset().0;
     let found = read(&log, Reads::Cached, end - 5, 1 << 20)
         .unwrap()
@@ -169,9 +169,12 @@ fn aborted_transactions_are_collected_from_memory_only() {
         let mut reads = Reads::Cached;
         let mut missed = 0;
         let found = loop {
-            disk.take_asked();
+            disk.take_access_counts();
             let looked = log.collect_aborted_as(reads, Offset(from), end);
-            assert!(disk.take_asked().is_empty(), "it has waited for the disk");
+            assert!(
+                disk.take_access_counts().is_empty(),
+                "it has waited for the disk"
+            );
             match looked {
                 Ok(found) => break found,
                 Err(ReadError::NotCached(missing)) => {

@@ -91,7 +91,7 @@ fn producers_go_on_waiting_for_a_leader_that_stays() {
 
 /// When a third replica is removed, the second does not have to report its offset again.
 #[test]
-fn what_a_follower_has_said_counts_under_the_next_epoch() {
+fn follower_progress_carries_over_to_the_next_epoch() {
     let partition = partition(&[("durable.acks", "false")]);
     let mut state = PartitionState::new([1, 2, 3].into(), [1, 2, 3].into(), ME, LeaderEpoch(0));
     partition.on_metadata(&state, ME, &Arc::default());

@@ -108,7 +108,7 @@ fn a_mirror_begins_where_its_source_does() {
 /// A follower whose epoch is later than its leader's must be told where to truncate. After an out-of-range error, it would discard its whole log while it
 /// counts as in sync.
 #[test]
-fn a_follower_that_has_copied_a_later_epoch_than_its_leader_is_told_where_to_cut() {
+fn a_follower_with_a_later_copied_epoch_gets_a_truncation_offset() {
     let mirrored = partition(&[("durable.acks", "false")]);
     let mut state = PartitionState::alone(ME, LeaderEpoch(0));
     changed(&mut state, Some(true), 7);
@@ -152,7 +152,7 @@ fn what_was_asked_from_beyond_the_end_is_not_taken() {
 }
 
 #[test]
-fn a_transaction_that_the_source_left_open_holds_nobody_back() {
+fn a_transaction_left_open_by_the_source_does_not_block_consumers() {
     let mirrored = partition(&[("durable.acks", "false")]);
     let mut state = PartitionState::alone(ME, LeaderEpoch(0));
     changed(&mut state, Some(true), 3);

@@ -135,7 +135,7 @@ impl Task {
     /// Requests the offsets at which the logs restart. Partitions with an error are omitted.
     async fn find_beginnings(&mut self, logs: Vec<Arc<Partition>>) -> Option<RestartPoints> {
         let mut connection = self.connection.take()?;
-        let mut asked: HashMap<(Arc<str>, i32), (Arc<Partition>, LeaderEpoch)> = HashMap::new();
+        let mut requested: HashMap<(Arc<str>, i32), (Arc<Partition>, LeaderEpoch)> = HashMap::new();
         let mut topics: HashMap<Arc<str>, Vec<ListOffsetsPartition>> = HashMap::new();
         for partition in logs {
             let Some(Position { leader_epoch, .. }) = partition.position() else {
@@ -149,7 +149,7 @@ impl Task {
                 timestamp: self.start_query(&partition),
                 ..Default::default()
             });
-            asked.insert((topic, index), (partition, leader_epoch));
+            requested.insert((topic, index), (partition, leader_epoch));
         }
         let topics = topics
             .into_iter()
@@ -171,7 +171,7 @@ impl Task {
             let name: Arc<str> = topic.name.as_str().into();
             let found = topic.partitions.into_iter();
             for mut found in found.filter(|found| found.error_code == 0 && found.offset >= 0) {
-                let known = asked.remove(&(Arc::clone(&name), found.partition_index));
+                let known = requested.remove(&(Arc::clone(&name), found.partition_index));
                 let Some((partition, leader_epoch)) = known else {
                     continue;
                 };

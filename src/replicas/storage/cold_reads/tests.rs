@@ -73,7 +73,7 @@ fn produce(partition: &Arc<Partition>) {
 
 fn cool(disk: &ColdStorage) {
     disk.forget();
-    disk.take_asked();
+    disk.take_access_counts();
 }
 
 fn target(partition: &Arc<Partition>, offset: i64) -> FetchTarget {
@@ -109,7 +109,7 @@ fn first_offset(result: &FetchResult) -> i64 {
 
 /// The test's thread stands in for a network thread. If it ever blocks, the test hangs.
 #[tokio::test(flavor = "current_thread")]
-async fn a_fetch_of_old_records_waits_and_nobody_with_it() {
+async fn a_cold_fetch_does_not_block_other_fetches() {
     let cold = reads(2);
     let (disk, partition) = partition(0);
     cool(&disk);
@@ -119,7 +119,7 @@ async fn a_fetch_of_old_records_waits_and_nobody_with_it() {
         tokio::spawn(async move { fetch(&cold, &[target], params(), None).await })
     };
     tokio::task::yield_now().await;
-    disk.wait_for_waiting(1);
+    disk.wait_for_blocked(1);
     assert!(!old.is_finished());
     // Meanwhile, use the same partition. This append opens the active segment's file.
     disk.release();
@@ -139,7 +139,7 @@ async fn a_fetch_of_old_records_waits_and_nobody_with_it() {
     disk.release();
     let old = old.await.unwrap();
     assert_eq!(first_offset(&old[0]), 5);
-    let asked = disk.take_asked();
+    let asked = disk.take_access_counts();
     assert!(
         asked
             .keys()
@@ -161,7 +161,7 @@ async fn one_disk_that_hangs_does_not_hold_up_the_readers_of_another() {
         tokio::spawn(async move { fetch(&cold, &[target], params(), None).await })
     };
     tokio::task::yield_now().await;
-    worlds[0].0.wait_for_waiting(1);
+    worlds[0].0.wait_for_blocked(1);
     for offset in (0..BATCHES).step_by(50) {
         let found = fetch(&cold, &[target(&worlds[1].1, offset)], params(), None).await;
         assert_eq!(first_offset(&found[0]), offset);
@@ -202,7 +202,7 @@ async fn what_is_waited_for_comes_in_turn_and_before_what_is_read_ahead() {
     let (disk, one) = file(1);
     disk.hold();
     let first = cold.read_in(NotCached::range(Arc::clone(&one), 0, 1));
-    disk.wait_for_waiting(1);
+    disk.wait_for_blocked(1);
     // The only thread is blocked, so the following work is queued.
     let (order, done) = mpsc::channel();
     let later = [file(1), file(1), file(1)];
@@ -217,7 +217,7 @@ async fn what_is_waited_for_comes_in_turn_and_before_what_is_read_ahead() {
             let ahead = later[2].0.clone();
             tokio::spawn(async move {
                 reading.await;
-                order.send((n, ahead.take_asked().len())).unwrap();
+                order.send((n, ahead.take_access_counts().len())).unwrap();
             })
         })
         .into();
@@ -251,16 +251,19 @@ async fn as_many_threads_as_there_is_work_up_to_the_option() {
         let piece = NotCached::range(Arc::clone(&file), n * dohle_base::disk::cold::PAGE, 1);
         reading.push(cold.read_in(piece));
     }
-    disk.wait_for_waiting(3);
+    disk.wait_for_blocked(3);
     assert_eq!(cold.threads(), 3);
     disk.release();
     for read in reading {
         read.await;
     }
     let mut bytes = vec![0; 5 * 4096];
-    disk.take_asked();
+    disk.take_access_counts();
     read_exact_at(&*file, &mut bytes, 0).unwrap();
-    assert!(disk.take_asked().is_empty(), "all of it is in memory");
+    assert!(
+        disk.take_access_counts().is_empty(),
+        "all of it is in memory"
+    );
     let shown = cold.metrics.render();
     assert!(shown.contains("dohle_cold_reads_total 5"), "{shown}");
     assert!(shown.contains("dohle_cold_read_bytes_total 5"));

@@ -43,15 +43,18 @@ impl FirstFlushes {
             waiting,
             again,
         } = &mut *state;
-        again.extend(dirty.extract_if(.., |one| here.contains(&address(one))));
+        again.extend(dirty.extract_if(.., |partition| here.contains(&address(partition))));
         let mut new: Vec<_> = dirty
-            .extract_if(.., |one| one.needs_first_flush())
+            .extract_if(.., |partition| partition.needs_first_flush())
             .collect();
         if is_idle && new.len() <= SYNC_THREADS {
             dirty.append(&mut new);
             return false;
         }
-        waiting.extend(new.into_iter().filter(|one| here.insert(address(one))));
+        waiting.extend(
+            new.into_iter()
+                .filter(|partition| here.insert(address(partition))),
+        );
         is_idle
     }
 

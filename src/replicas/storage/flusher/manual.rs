@@ -18,12 +18,12 @@ use dohle_base::metrics::Metrics;
 /// Never read.
 static METRICS: LazyLock<Arc<Metrics>> = LazyLock::new(|| Arc::new(Metrics::new([]).unwrap()));
 
-pub struct FlusherByHand {
+pub struct ManualFlusher {
     flusher: Arc<Flusher>,
     journaling: Option<Journaling>,
 }
 
-impl FlusherByHand {
+impl ManualFlusher {
     /// The journal files are created immediately.
     pub fn new(flusher: Arc<Flusher>) -> io::Result<Self> {
         // Process the recorded metric samples, which would otherwise accumulate forever.
@@ -31,8 +31,8 @@ impl FlusherByHand {
         let journal = flusher.journal.clone();
         let mut journaling = journal.map(|journal| Journaling::new(journal, &METRICS));
         if let Some(journaling) = &mut journaling {
-            for (which, file) in journaling.files.iter_mut().enumerate() {
-                journaling.journal.preparation(which, true)()?;
+            for (index, file) in journaling.files.iter_mut().enumerate() {
+                journaling.journal.preparation(index, true)()?;
                 *file = JournalFile::Ready;
             }
         }
@@ -52,17 +52,21 @@ impl FlusherByHand {
 }
 
 /// Pretends that a truncation was persisted.
-pub fn forget_cut(partition: &Partition) {
+pub fn mark_truncation_persisted(partition: &Partition) {
     if partition.take_truncation().is_some() {
         partition.cut_settled();
     }
 }
 
-impl Drop for FlusherByHand {
+impl Drop for ManualFlusher {
     /// Breaks the reference cycle between queued partitions and their flusher.
     fn drop(&mut self) {
         *self.flusher.queue.lock() = Queue::default();
-        if let Some(settling) = self.journaling.as_mut().and_then(|one| one.settling.take()) {
+        if let Some(settling) = self
+            .journaling
+            .as_mut()
+            .and_then(|journaling| journaling.settling.take())
+        {
             settling.give_up();
         }
     }

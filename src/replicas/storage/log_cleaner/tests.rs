@@ -154,7 +154,7 @@ fn records(partition: &Partition) -> Vec<i64> {
 }
 
 #[test]
-fn the_dirtiest_comes_first_and_the_checkpoint_says_how_far() {
+fn the_dirtiest_log_is_cleaned_first_and_progress_is_checkpointed() {
     let mut node = new_node(&["/a"]);
     let (small, large) = (node.create("small"), node.create("large"));
     fill(&small, 30);
@@ -185,7 +185,7 @@ fn the_dirtiest_comes_first_and_the_checkpoint_says_how_far() {
 }
 
 #[test]
-fn old_files_go_after_the_delay_and_stay_readable_for_who_has_them() {
+fn old_files_are_deleted_after_the_delay_and_stay_readable_while_open() {
     let mut node = new_node(&["/a"]);
     let partition = node.create("t");
     fill(&partition, 60);

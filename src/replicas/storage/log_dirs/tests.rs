@@ -231,7 +231,7 @@ fn logs_are_spread_by_their_number() {
 }
 
 #[tokio::test]
-async fn a_flush_that_fails_takes_its_directory_offline_and_everybody_there_is_told_at_once() {
+async fn a_failed_flush_takes_its_directory_offline_and_fails_its_waiters_immediately() {
     let mut node = start(&["/a", "/b"]);
     node.create("t", 2);
     node.create("u", 2);
@@ -381,7 +381,7 @@ fn filled(dirs: &[&str]) -> TestNode {
 }
 
 #[test]
-fn what_lies_in_a_directory_that_is_offline_at_the_start_is_not_made_anew_elsewhere() {
+fn logs_of_a_directory_that_is_offline_at_startup_are_not_recreated_elsewhere() {
     let faults: [(Op, &str); 5] = [
         (Op::Lock, "/b"),
         (Op::List, "/b"),
@@ -470,7 +470,7 @@ fn elect_uncleanly(node: &mut TestNode, index: i32) {
 }
 
 #[test]
-fn what_a_replaced_disk_held_is_led_there_when_nobody_else_is_left() {
+fn a_replaced_disk_leads_its_partitions_when_no_other_replica_remains() {
     let mut node = start(&["/a", "/b"]);
     let other = Command::RegisterBroker(registration(2, None));
     assert_eq!(run(&mut node.image, other), Reply::RegisterBroker(Ok(())));
@@ -529,7 +529,7 @@ fn logged(action: impl FnOnce()) -> String {
 }
 
 #[test]
-fn partitions_that_begin_anew_are_named_where_they_lead() {
+fn recreated_partitions_are_reported_by_their_leader() {
     const WORDS: &str = "recreating partitions with empty logs";
     // The only directory was replaced.
     let node = filled(&["/a"]);
@@ -560,7 +560,7 @@ fn partitions_that_begin_anew_are_named_where_they_lead() {
 
 /// The offline disk may still come back.
 #[test]
-fn nothing_begins_anew_while_a_directory_is_offline() {
+fn no_log_is_recreated_while_a_directory_is_offline() {
     let node = filled(&["/a", "/b"]);
     node.disk.fail("/b", Op::Lock, EIO);
     let mut node = node.restart(&["/a", "/b"]);
@@ -587,7 +587,7 @@ fn a_log_that_was_carried_into_the_only_directory_is_led_again() {
 
 /// The process exited after creating the log, but before reporting it to the controller.
 #[test]
-fn a_partition_that_lies_nobody_knows_where_is_not_made_anew_while_a_directory_is_offline() {
+fn a_partition_in_an_unknown_directory_is_not_recreated_while_one_is_offline() {
     let disk = FaultStorage::new(Arc::new(MemStorage::default()));
     let mut image = cluster_of(&[(1, None)]);
     let node = try_start(&disk, image.clone(), &["/a", "/b"]).unwrap();
@@ -711,7 +711,7 @@ fn strays(node: &TestNode, dir: &str) -> Vec<String> {
 }
 
 #[test]
-fn records_that_nobody_asked_to_delete_are_kept() {
+fn records_are_kept_unless_their_deletion_was_requested() {
     type Mishap = fn(&mut TestNode, MetadataImage);
     let mishaps: [(&str, Mishap); 3] = [
         ("metadata of a backup", |node, older| node.image = older),

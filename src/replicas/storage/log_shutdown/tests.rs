@@ -97,7 +97,12 @@ fn a_large_topic_is_deleted_and_made_again_in_one_commit() {
     assert_eq!(ends(&partitions), [Offset(1); MANY_LOGS / 2]);
     assert_eq!(partitions.close_all(), BTreeSet::new());
     let folders = disk.list(Path::new("/data")).unwrap();
-    let count = |end| folders.iter().filter(|one| one.name.ends_with(end)).count();
+    let count = |end| {
+        folders
+            .iter()
+            .filter(|folder| folder.name.ends_with(end))
+            .count()
+    };
     assert_eq!((count("-delete"), count("-stray")), (MANY_LOGS, 0));
 }
 
@@ -142,10 +147,10 @@ fn neither_a_start_nor_a_stop_waits_for_many_deleted_logs_to_be_removed() {
         let folders = disk.list(Path::new("/data")).unwrap();
         folders
             .iter()
-            .filter(|one| one.name.ends_with("-delete"))
+            .filter(|folder| folder.name.ends_with("-delete"))
             .count()
     };
-    partitions.logs().stores()[0].remove_doomed_while(|_| true, || false);
+    partitions.logs().stores()[0].remove_pending_while(|_| true, || false);
     assert_eq!(left(), MANY_LOGS);
     drop(partitions);
     let started = start(disk.clone(), &image);

@@ -152,7 +152,7 @@ fn verify(
     let repairs = &replicas.repairs;
     let total_bytes = partitions
         .iter()
-        .map(|one| one.with_log(|log| log.size_bytes()))
+        .map(|entry| entry.with_log(|log| log.size_bytes()))
         .sum();
     job.report.lock().total_bytes = total_bytes;
     for partition in partitions {

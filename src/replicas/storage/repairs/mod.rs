@@ -99,11 +99,16 @@ pub fn run(replicas: &Replicas, fetchers: &ReplicaFetchers, runtime: &Handle) {
                     } else {
                         FULL_CHECK_INTERVAL
                     };
-                let known: HashSet<_> = damaged.iter().map(|(one, _)| Arc::as_ptr(one)).collect();
+                let known: HashSet<_> = damaged
+                    .iter()
+                    .map(|(partition, _)| Arc::as_ptr(partition))
+                    .collect();
                 let all = replicas.partitions.all().into_iter();
                 damaged.extend(
-                    all.filter(|one| !known.contains(&Arc::as_ptr(one)) && one.collect_damage())
-                        .map(|one| (one, None)),
+                    all.filter(|partition| {
+                        !known.contains(&Arc::as_ptr(partition)) && partition.collect_damage()
+                    })
+                    .map(|partition| (partition, None)),
                 );
             }
             running.retain(|repair| !repair.is_finished());

@@ -67,7 +67,7 @@ impl PartitionScrub<'_> {
             let (mut next, mut attempts) = (offsets.start, 0);
             while let Some(verifier) = self
                 .verifier_from(next)
-                .filter(|one| one.base_offset < offsets.end)
+                .filter(|segment_verifier| segment_verifier.base_offset < offsets.end)
             {
                 attempts += 1;
                 match self.scrub_segment(&verifier) {
@@ -167,7 +167,7 @@ fn run_pass(replicas: &Replicas, schedule: &mut Schedule) -> bool {
     for partition in partitions
         .iter()
         .filter_map(std::sync::Weak::upgrade)
-        .filter(|one| one.is_online())
+        .filter(|entry| entry.is_online())
     {
         let (start, end) = partition.with_log(|log| (log.log_start_offset(), log.log_end_offset()));
         let mut scrub = PartitionScrub {

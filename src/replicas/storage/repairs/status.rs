@@ -32,7 +32,9 @@ pub fn damaged_replicas(replicas: &Replicas) -> Vec<DamagedReplica> {
             })
         });
     let mut damaged: Vec<DamagedReplica> = damaged.collect();
-    damaged.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
+    damaged.sort_by(|first, other| {
+        (&first.topic, first.partition).cmp(&(&other.topic, other.partition))
+    });
     damaged
 }
 
@@ -60,7 +62,7 @@ pub fn collect(replicas: &Replicas, samples: &mut Samples) {
     for label in RepairState::LABELS {
         let count = damaged
             .iter()
-            .filter(|one| one.state.label() == label)
+            .filter(|replica| replica.state.label() == label)
             .count();
         samples.push(table::LOG_DAMAGED_REPLICAS, &[label], count as f64);
     }

@@ -477,12 +477,12 @@ fn errors_are_kafkas() {
 #[test]
 fn copying_is_paid_for_in_time() {
     let mover = ReplicaMover::default();
-    assert_eq!(mover.pay(1 << 30, 0), Duration::ZERO);
-    let first = mover.pay(1000, 1000);
-    let second = mover.pay(500, 1000);
+    assert_eq!(mover.throttle_delay(1 << 30, 0), Duration::ZERO);
+    let first = mover.throttle_delay(1000, 1000);
+    let second = mover.throttle_delay(500, 1000);
     assert!(first <= Duration::from_secs(1) && first > Duration::from_millis(500));
     assert!(second > Duration::from_millis(900) && second <= Duration::from_millis(1500));
-    assert!(mover.pay(1 << 30, i64::MAX) <= second);
+    assert!(mover.throttle_delay(1 << 30, i64::MAX) <= second);
 }
 
 #[test]
@@ -643,7 +643,7 @@ fn at_no_moment_of_a_move_does_a_crash_lose_the_log_or_leave_it_in_two_places() 
 }
 
 #[test]
-fn a_move_that_ends_after_the_controller_was_told_is_taken_back() {
+fn a_move_that_stops_after_it_was_reported_is_reverted() {
     // Also covers a failure that is handled and reported before the controller learns the new directory.
     for handled in [false, true] {
         let node = fresh(Arc::new(MemStorage::default()));
