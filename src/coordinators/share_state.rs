@@ -118,7 +118,7 @@ impl ShareContext {
             Asked::Delete => ask!(DeleteShareGroupStateRequest, to_delete, |partition| {
                 done(partition.error_code)
             }),
-            Asked::Summary => ask!(ReadShareGroupStateSummaryRequest, to_sum_up, |partition| {
+            Asked::Summary => ask!(ReadShareGroupStateSummaryRequest, summary_requests, |partition| {
                 done(partition.error_code)?;
                 Ok(Answer::Summary(Summary {
                     state_epoch: partition.state_epoch,
