@@ -82,7 +82,7 @@ impl RequestContext {
     pub(crate) fn report_denial(&self, operation: Operation, resource: ResourceType, name: &str) {
         self.node
             .denials
-            .tell(&self.principal, self.client, operation, (resource, name));
+            .log_denial(&self.principal, self.client, operation, (resource, name));
         crate::audit::denial(self, operation, (resource, name));
     }
 

@@ -1,7 +1,7 @@
 //! Warnings about single values that are probably mistakes. Like Kafka, dohle takes these values literally, so they do not mean what
 //! they appear to. `broker/access_warnings.rs` checks combinations of options.
 
-use super::broker_options::BROKER_OPTIONS;
+use super::broker_options;
 use super::security::own_option;
 use super::value::ConfigType;
 use super::{BrokerConfig, Origin};
@@ -23,7 +23,7 @@ const TEMPLATES: [(&str, &str); 3] = [("${", "}"), ("{{", "}}"), ("<%", "%>")];
 
 /// One warning per suspicious value. Each starts with the option's name, and contains no secret.
 pub fn doubts(config: &BrokerConfig) -> Vec<String> {
-    let set = BROKER_OPTIONS.iter().filter_map(|spec| {
+    let set = broker_options().iter().filter_map(|spec| {
         let (_, value) = config.static_value(spec.name)?;
         Some((spec.name, spec, value))
     });
@@ -39,10 +39,7 @@ pub fn doubts(config: &BrokerConfig) -> Vec<String> {
     });
     doubts
         .chain(doubled_backslashes(config))
-        .chain(super_users(
-            &config.super_users,
-            config.sasl_oauthbearer_groups_claim_name.is_some(),
-        ))
+        .chain(super_users(&config.super_users, has_groups_claim(config)))
         .chain(even_voters(config))
         .chain(super::topic_policy::default_violation(config))
         .collect()
@@ -91,6 +88,12 @@ fn doubt(option: &str, value: &str) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+fn has_groups_claim(config: &BrokerConfig) -> bool {
+    let mut own = config.set_of_listeners();
+    config.sasl_oauthbearer_groups_claim_name.is_some()
+        || own.any(|(name, _)| name.ends_with(".sasl.oauthbearer.groups.claim.name"))
 }
 
 /// Warns about entries that can match no principal. Kafka refuses to start with some of them.
