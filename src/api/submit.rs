@@ -53,7 +53,7 @@ pub(crate) fn with_quota_charge(
 /// Splits a reply into the result of the change and the throttle time in milliseconds.
 pub(crate) fn received(reply: Reply) -> (Reply, i32) {
     match reply {
-        Reply::Paid(with_quota_charge) => {
+        Reply::Paid(paid) => {
             let throttle_ms = i32::try_from(paid.throttle_ms).unwrap_or(i32::MAX);
             (*paid.reply, throttle_ms)
         }

@@ -118,15 +118,19 @@ impl ShareContext {
             Asked::Delete => ask!(DeleteShareGroupStateRequest, to_delete, |partition| {
                 done(partition.error_code)
             }),
-            Asked::Summary => ask!(ReadShareGroupStateSummaryRequest, summary_requests, |partition| {
-                done(partition.error_code)?;
-                Ok(Answer::Summary(Summary {
-                    state_epoch: partition.state_epoch,
-                    leader_epoch: partition.leader_epoch,
-                    start_offset: partition.start_offset,
-                    complete: partition.delivery_complete_count,
-                }))
-            }),
+            Asked::Summary => ask!(
+                ReadShareGroupStateSummaryRequest,
+                summary_requests,
+                |partition| {
+                    done(partition.error_code)?;
+                    Ok(Answer::Summary(Summary {
+                        state_epoch: partition.state_epoch,
+                        leader_epoch: partition.leader_epoch,
+                        start_offset: partition.start_offset,
+                        complete: partition.delivery_complete_count,
+                    }))
+                }
+            ),
         };
         replies.unwrap_or_else(|error| {
             dohle_base::debug!(%to, %error, "request to the share coordinator failed");

@@ -81,7 +81,7 @@ impl Driver<'_> {
                 access::follow(self.node, self.source, self.link).await?;
                 Response::CopySettings
             }
-            Query::EndOffsets(names) => Response::EndOffsets(self.ends(&borrowed(&names)).await?),
+            Query::Ends(names) => Response::Ends(self.ends(&borrowed(&names)).await?),
             Query::Groups => Response::Groups(self.groups().await?),
             Query::ReverseProgress(names) => {
                 Response::ReverseProgress(self.reverse_progress(&borrowed(&names)).await?)

@@ -29,7 +29,7 @@ impl Rights {
     fn may(&self, operation: Operation, subject: &str) -> bool {
         match self.caller.visitor() {
             None => false,
-            Some(Visitor::Anybody | Visitor::Owner) => true,
+            Some(Visitor::Unrestricted | Visitor::Owner) => true,
             Some(Visitor::User(principal)) => {
                 let user = Requester {
                     principal,

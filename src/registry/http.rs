@@ -155,7 +155,7 @@ async fn dispatch(
     let mut caller = Caller::log_in(parts, &http.access)
         .await
         .map_err(login_error)?;
-    let is_anonymous = caller.visitor() == Some(&Visitor::Anybody);
+    let is_anonymous = caller.visitor() == Some(&Visitor::Unrestricted);
     reject_cross_site(node, parts, is_anonymous)?;
     let (_permit, body) = match parts.method.is_safe() {
         true => (None, bytes::Bytes::new()),

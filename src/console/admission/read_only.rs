@@ -27,7 +27,7 @@ pub(crate) fn check(viewer: &Viewer) -> Result<(), PageError> {
 /// Whether to show the viewer buttons that change something. The ACLs must be checked as well.
 pub(crate) fn offers_changes(viewer: &Viewer) -> bool {
     // Without a login, changes need `http.token` if it is set, and a browser cannot send it.
-    let is_anonymous = viewer.caller().visitor() == Some(&Visitor::Anybody);
+    let is_anonymous = viewer.caller().visitor() == Some(&Visitor::Unrestricted);
     let lacks_token = is_anonymous && !viewer.state().access.is_open();
     check(viewer).is_ok() && !lacks_token
 }

@@ -41,7 +41,7 @@ impl Viewer {
     /// The name in the page header; `None` if no login is required.
     pub(crate) fn name(&self) -> Option<&str> {
         match self.0.visitor()? {
-            Visitor::Anybody => None,
+            Visitor::Unrestricted => None,
             Visitor::Owner => Some("data directory owner"),
             Visitor::User(principal) => Some(principal.name()),
         }
@@ -50,7 +50,7 @@ impl Viewer {
     /// `None` if the ACLs do not apply to this viewer.
     pub(crate) fn user(&self) -> Option<&Principal> {
         match self.0.visitor()? {
-            Visitor::Anybody | Visitor::Owner => None,
+            Visitor::Unrestricted | Visitor::Owner => None,
             Visitor::User(principal) => Some(principal),
         }
     }
@@ -139,7 +139,7 @@ pub(crate) async fn admit(
             return state.access.refuse(refused, guesses).await;
         }
     };
-    if visitor == Visitor::Anybody {
+    if visitor == Visitor::Unrestricted {
         let host = request.headers().get(header::HOST);
         let host = host.and_then(|host| host.to_str().ok()).unwrap_or_default();
         let image = state.node.get().map(|node| node.metadata());
