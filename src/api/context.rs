@@ -26,12 +26,12 @@ pub struct Unsettled(Arc<AtomicUsize>);
 
 /// Marks a request as unsettled until dropped.
 #[derive(Debug)]
-pub struct StaysUnsettled(Unsettled);
+pub struct UnsettledGuard(Unsettled);
 
 impl Unsettled {
-    pub fn hold(&self) -> StaysUnsettled {
+    pub fn hold(&self) -> UnsettledGuard {
         self.0.fetch_add(1, Ordering::Relaxed);
-        StaysUnsettled(self.clone())
+        UnsettledGuard(self.clone())
     }
 
     pub fn is_any(&self) -> bool {
@@ -39,7 +39,7 @@ impl Unsettled {
     }
 }
 
-impl Drop for StaysUnsettled {
+impl Drop for UnsettledGuard {
     fn drop(&mut self) {
         self.0.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -82,7 +82,7 @@ impl RequestContext {
     pub(crate) fn report_denial(&self, operation: Operation, resource: ResourceType, name: &str) {
         self.node
             .denials
-            .tell(&self.principal, self.client, operation, resource, name);
+            .log_denial(&self.principal, self.client, operation, resource, name);
         crate::audit::denial(self, operation, resource, name);
     }
 

@@ -12,7 +12,7 @@ impl LogManager {
     /// Deletes the renamed files whose delay has expired.
     pub fn remove_doomed(&self, now: TimestampMs) {
         for store in self.stores() {
-            store.remove_doomed(|remove_at| remove_at <= now, || true);
+            store.remove_pending_while(|remove_at| remove_at <= now, || true);
         }
     }
 }

@@ -31,7 +31,7 @@ const PARTITION: PartitionId = PartitionId(0);
 type Commit = Option<oneshot::Receiver<CommitOutcome>>;
 
 /// The state at the log end. It lets the next decision start before the previous one is committed.
-pub(crate) struct Tip {
+pub(crate) struct PendingState {
     term: (TopicId, LeaderEpoch),
     state: State,
 }
@@ -109,7 +109,7 @@ pub(crate) async fn write(
     let partition = node
         .partition_by_name(TOPIC, PARTITION)
         .map_err(Failure::retriable)?;
-    let reign = partition.reign().map_err(Failure::retriable)?;
+    let term_epoch = partition.reign().map_err(Failure::retriable)?;
     let epoch = partition.leader_epoch().map_err(Failure::retriable)?;
     let topic_id = partition.topic_id;
     let (term, end) = ((topic_id, epoch), partition.offsets().log_end);
@@ -119,7 +119,7 @@ pub(crate) async fn write(
     {
         Some(tip) => tip.state,
         None => {
-            committed(partition.committed_in(reign))
+            committed(partition.committed_in(term_epoch))
                 .await
                 .map_err(Failure::retriable)?;
             let snapshot = registry
@@ -149,9 +149,9 @@ pub(crate) async fn write(
             state.replay_batch(epoch.0, &decision.records);
             commit
         }
-        _ => partition.committed_in(reign),
+        _ => partition.committed_in(term_epoch),
     };
-    *tip = Some(Tip { term, state });
+    *tip = Some(PendingState { term, state });
     drop(tip);
     committed(commit)
         .await

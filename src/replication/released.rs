@@ -19,7 +19,7 @@ impl SessionCache {
     pub fn begin(&mut self, request: SessionRequest, now: TimestampMs) -> Begun {
         let mut begun = self.begin_fetch(request, now);
         if let Begun::Incremental(session) = &mut begun {
-            session.take_turns();
+            session.rotate_partitions();
         }
         begun
     }

@@ -105,15 +105,17 @@ pub fn run(replicas: &Replicas, fetchers: &ReplicaFetchers, runtime: &Handle) {
                     };
                 let known: HashSet<_> = damaged
                     .iter()
-                    .map(|one| Arc::as_ptr(&one.partition))
+                    .map(|watched| Arc::as_ptr(&watched.partition))
                     .collect();
                 let all = replicas.partitions.all().into_iter();
                 damaged.extend(
-                    all.filter(|one| !known.contains(&Arc::as_ptr(one)) && one.collect_damage())
-                        .map(|partition| Watched {
-                            partition,
-                            reported: None,
-                        }),
+                    all.filter(|partition| {
+                        !known.contains(&Arc::as_ptr(partition)) && partition.collect_damage()
+                    })
+                    .map(|partition| Watched {
+                        partition,
+                        reported: None,
+                    }),
                 );
             }
             running.retain(|repair| !repair.is_finished());
