@@ -37,6 +37,6 @@ fi
 
 # Cargo also succeeds if a filter matches no test, or if the tests are ignored.
 for filter in rolling:: damage::rollback_and_second_upgrade; do
-    DOHLE_OLDER_BIN=$older DOHLE_COMPAT=extended cargo test --workspace --test compat -- "$filter" "${skip[@]}" | tee "$work/test.log"
+    DOHLE_OLDER_BIN=$older DOHLE_COMPAT=all cargo test --workspace --test compat -- "$filter" "${skip[@]}" | tee "$work/test.log"
     grep -Eq ' [1-9][0-9]* passed; 0 failed; 0 ignored' "$work/test.log" || die "the tests named $filter are missing or were ignored"
 done
