@@ -85,11 +85,17 @@ impl Operator<'_> {
     }
 
     pub(super) fn restore_snapshot(&mut self) -> Result<Applied> {
+        Ok(self.replace_with_snapshot()?.is_some())
+    }
+
+    /// Returns the last model of the cluster that was lost, or `None` if there is no snapshot.
+    fn replace_with_snapshot(&mut self) -> Result<Option<Model>> {
         let Some(Snapshot { node, time }) = self.older_snapshot()? else {
-            return Ok(false);
+            return Ok(None);
         };
         let (cluster, _paused) = (self.cluster, self.shared.pause());
         self.lose_all_nodes()?;
+        let lost = self.shared.model().clone();
         self.shared.model().roll_back(time, |_| true);
         copy_dir(
             &cluster.dir.join("snapshot"),
@@ -112,7 +118,8 @@ impl Operator<'_> {
         cluster.wait_until_ready(node)?;
         self.client.refresh();
         let _ = self.elect_leaders(1);
-        self.complete_restore()
+        self.complete_restore()?;
+        Ok(Some(lost))
     }
 
     /// Starts the other nodes, and lets records expire again.
@@ -204,7 +211,7 @@ impl Operator<'_> {
     pub(super) fn restore_saved_backup(&mut self) -> Result<Applied> {
         self.snapshot = self.older_snapshot()?;
         let time = self.wait_for_backup()?;
-        let (name, model) = (self.running_cluster()?, self.shared.model().clone());
+        let name = self.running_cluster()?;
         let saved_backups = |cluster: &Cluster| -> Result<BTreeSet<String>> {
             let entries = fs::read_dir(cluster.bucket().join(&name))?.flatten();
             let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
@@ -213,9 +220,12 @@ impl Operator<'_> {
                 .collect())
         };
         let earlier = saved_backups(self.cluster)?;
-        if self.snapshot.is_none() || !self.restore_snapshot()? {
+        if self.snapshot.is_none() {
             return Ok(false);
         }
+        let Some(model) = self.replace_with_snapshot()? else {
+            return Ok(false);
+        };
         let all = saved_backups(self.cluster)?;
         let Some(saved) = all.difference(&earlier).next() else {
             return Ok(false);
