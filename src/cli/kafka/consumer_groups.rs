@@ -15,6 +15,7 @@ use super::flags::{Arity, ToolArgs};
 use super::reset_offsets::{named, reset};
 use super::{ToolExit, ask, client, java, print_plain_error};
 use crate::admin::groups::{Progress, ends, progress};
+use crate::terminal::output::padded;
 use crate::{print_text, println_line};
 
 pub const FLAGS: &[(&str, Arity)] = &[
@@ -365,7 +366,8 @@ fn assignments(group: &Group) -> (String, Vec<String>) {
     let (now_width, target_width) = (widest(&now), widest(&target));
     let line = |cells: [&str; 4]| {
         let [a, b, c, d] = cells;
-        format!("{a:15} {b:now_width$} {c:15} {d:target_width$}")
+        let (b, d) = (padded(b, now_width), padded(d, target_width));
+        format!("{a:15} {b} {c:15} {d}")
     };
     let epoch = |epoch: Option<i32>| epoch.map_or("-".to_owned(), |epoch| epoch.to_string());
     let target_epoch = epoch(group.epochs.map(|[_, target]| target));

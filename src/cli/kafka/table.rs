@@ -1,5 +1,7 @@
 //! Prints tables like Kafka's tools, with each column padded to its widest cell.
 
+use crate::terminal::output::padded;
+
 pub fn tabs(head: &[&str], rows: &[Vec<String>]) -> String {
     let head: Vec<String> = head.iter().map(|name| (*name).to_owned()).collect();
     let lines = std::iter::once(&head).chain(rows);
@@ -12,7 +14,7 @@ pub fn tabs(head: &[&str], rows: &[Vec<String>]) -> String {
     let line = |line: &Vec<String>| {
         let cells = line.iter().zip(&widths);
         let cells: String = cells
-            .map(|(cell, width)| format!("{cell:width$}\t"))
+            .map(|(cell, width)| padded(cell, *width) + "\t")
             .collect();
         cells + "\n"
     };
@@ -40,7 +42,7 @@ pub fn spaces_without(hidden: &[&str], columns: &[(&str, usize)], rows: &[Vec<St
             _ => lengths.fold(minimum, usize::max),
         };
         for (line, cell) in lines.iter_mut().zip(std::iter::once(name).chain(cells)) {
-            line.push(format!("{cell:width$}"));
+            line.push(padded(cell, width));
         }
     }
     lines.iter().map(|line| line.join(" ") + "\n").collect()
@@ -49,6 +51,12 @@ pub fn spaces_without(hidden: &[&str], columns: &[(&str, usize)], rows: &[Vec<St
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cell_may_be_wider_than_a_format_width() {
+        let rows = [vec!["x".repeat(70_000)]];
+        assert_eq!(tabs(&["Id"], &rows).len(), 2 * 70_002);
+    }
 
     #[test]
     fn columns_are_as_wide_as_their_cells() {

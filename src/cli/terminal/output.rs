@@ -128,11 +128,16 @@ pub fn table<R: AsRef<[String]>>(rows: &[R]) -> String {
     let line = |row: &R| {
         let cells = row.as_ref().iter().zip(&widths);
         let line: String = cells
-            .map(|(cell, width)| format!("{cell:width$}  "))
+            .map(|(cell, width)| padded(cell, *width) + "  ")
             .collect();
         format!("{}\n", line.trim_end())
     };
     rows.iter().map(line).collect()
+}
+
+/// Appends spaces up to `width` characters. `format!` would panic at a width above 65,535.
+pub(crate) fn padded(cell: &str, width: usize) -> String {
+    cell.to_owned() + &" ".repeat(width.saturating_sub(cell.chars().count()))
 }
 
 #[cfg(test)]
