@@ -49,6 +49,7 @@ pub(crate) fn connect(
         })?,
         None => ClientTls::of_node(config),
     };
+    let tls = tls.with_trust_flag("remote.log.storage.truststore.location");
     let timeout =
         Duration::from_millis(options.remote_log_storage_request_timeout_ms.unsigned_abs());
     let transport = Transport {

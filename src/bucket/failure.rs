@@ -134,12 +134,7 @@ pub(crate) fn classify(failure: &Failure, operation: Operation) -> (ErrorKind, S
                     "{server} is unreachable: {cause}; check remote.log.storage.endpoint and the network"
                 ),
             ),
-            HttpError::Tls(cause) => (
-                Misconfigured,
-                format!(
-                    "TLS with {server} failed: {cause}; if the certificate is untrusted, set remote.log.storage.truststore.location"
-                ),
-            ),
+            HttpError::Tls(cause) => (Misconfigured, format!("TLS with {server} failed: {cause}")),
             HttpError::TooLarge(_) => (
                 Misconfigured,
                 format!("{error}; check that dohle wrote this object"),
