@@ -123,7 +123,16 @@ async fn damage(operator: Operator, Query(scope): Query<Scope>) -> Response {
 async fn verify(operator: Operator, Query(scope): Query<Scope>) -> Response {
     blocking(move || match operator.partitions(&scope) {
         none if none.is_empty() && scope.topic.is_some() => operator.no_replica(&scope),
-        partitions => operator.submit(Task::Verify(partitions)),
+        partitions => {
+            let offline = match scope.topic {
+                Some(_) => 0,
+                None => operator.node.partitions.offline_count(),
+            };
+            operator.submit(Task::Verify {
+                partitions,
+                offline,
+            })
+        }
     })
     .await
 }

@@ -206,7 +206,8 @@ pub(crate) fn verify(args: Verify, config: &BrokerConfig) -> Result<(), String> 
     }
     if !args.output.json {
         let outcome = match (rows.is_empty(), problems.is_empty()) {
-            (true, _) => "no damage found",
+            (true, true) => "no damage found",
+            (true, false) => "incomplete",
             (false, true) => "all damage repaired",
             (false, false) => "damage found",
         };

@@ -31,7 +31,11 @@ const STOPPING: &str = "the broker is stopping";
 
 #[derive(Debug)]
 pub enum Task {
-    Verify(Vec<Arc<Partition>>),
+    Verify {
+        partitions: Vec<Arc<Partition>>,
+        /// The number of requested replicas that cannot be read.
+        offline: usize,
+    },
     /// The `Outcome` is applied to transactions whose real outcome is unknown.
     Skip(Arc<Partition>, OffsetRange, Option<Outcome>),
 }
@@ -131,7 +135,10 @@ fn run(replicas: &Replicas, runtime: &Handle) {
             let own = Arc::clone(&job);
             let spawned = named("log-job").spawn_scoped(scope, move || {
                 own.finish(match task {
-                    Task::Verify(partitions) => verify(replicas, runtime, &own, &partitions),
+                    Task::Verify { partitions, offline } => verify(replicas, runtime, &own, &partitions).and_then(|()| match offline {
+                        0 => Ok(()),
+                        _ => Err(format!("offline replicas were not verified: {offline}; `dohle explain` shows the cause")),
+                    }),
                     Task::Skip(partition, offsets, undecided) => {
                         skip(replicas, runtime, &own, &partition, offsets, undecided)
                     }
