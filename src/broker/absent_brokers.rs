@@ -1,4 +1,5 @@
-//! Delays the start of a cluster's only voter until every other broker has connected or been fenced.
+//! Delays the start of a cluster's only voter until every other broker has connected or been fenced. After `dohle standalone`, every
+//! node waits until the other brokers have registered again or been fenced.
 //!
 //! The node may have started from a copy of another cluster's disk. Its metadata then has the addresses of that cluster's brokers, and a client that
 //! received them would produce to the original instead of the copy. Fenced brokers are not advertised.
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
 use dohle_runtime::ensemble::zab_peer::MetadataHandle;
+use dohle_zab::standalone::is_leap;
 use dohle_zab::{Role, Status};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -37,16 +39,18 @@ pub(crate) async fn wait(metadata: &MetadataHandle, session_timeout: Duration) {
     }
 }
 
-/// The unfenced brokers that have not connected to this node. Empty unless this node is the leader and the only voter.
+/// The unfenced brokers whose registered addresses may belong to another cluster.
 fn absent(image: &MetadataImage, status: &Status) -> Vec<NodeId> {
-    if status.role != Role::Leader || status.voters.len() > 1 {
-        return Vec::new();
-    }
+    let is_only_voter = status.role == Role::Leader && status.voters.len() <= 1;
     let is_connected =
         |id| id == status.node || status.learners.iter().any(|learner| learner.node == id);
     let advertised = image.brokers().filter(|broker| !broker.fenced);
     advertised
+        .filter(|broker| {
+            // The broker registered before `dohle standalone`, so a connected node with its id is a new one, with another address.
+            is_leap(broker.epoch.epoch(), status.current_epoch)
+                || is_only_voter && !is_connected(broker.id)
+        })
         .map(|broker| broker.id)
-        .filter(|id| !is_connected(*id))
         .collect()
 }

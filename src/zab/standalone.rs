@@ -12,7 +12,7 @@ use dohle_base::types::{NodeId, Zxid};
 const LEAP: u32 = 1 << 16;
 
 /// Whether a leader's epoch is too far above a disk's last epoch for elections to explain the gap.
-pub(crate) fn is_leap(from: u32, to: u32) -> bool {
+pub fn is_leap(from: u32, to: u32) -> bool {
     to.saturating_sub(from) >= LEAP / 2
 }
 
