@@ -67,6 +67,15 @@ const ON_A_FOLDER: &[Named] = &[
     ("a_takeover_saves_newer_topics", losses::newer_topics),
     ("a_takeover_without_a_backup_fails", losses::without_backup),
     ("a_takeover_can_be_undone", losses::undone_takeover),
+    (
+        "a_takeover_names_an_added_partition",
+        losses::added_partition,
+    ),
+    ("a_takeover_names_a_reenabled_tier", losses::reenabled_tier),
+    (
+        "a_saved_backup_ignores_an_earlier_tier",
+        losses::saved_backup_without_a_tier,
+    ),
     ("a_missing_store_is_not_created", losses::missing_store),
     ("a_restore_skips_missing_objects", losses::missing_objects),
     ("lost_metadata_names_the_backup", losses::lost_metadata),

@@ -29,7 +29,7 @@ const TOPIC_ID_BYTES: usize = 22;
 pub struct Losses {
     /// One line for each topic or partition.
     pub lines: Vec<String>,
-    /// The directory to which the takeover copies the previous owner's backup. `None` if there is no backup, or nothing to save.
+    /// The directory to which the takeover copies the previous owner's backup. `None` if there is no backup.
     pub saved_as: Option<String>,
     /// Some of the data is in no backup, so `dohle restore` cannot recover it.
     pub needs_force: bool,
@@ -67,11 +67,12 @@ impl Losses {
 /// How the previous owner's records of a partition relate to this cluster's.
 #[derive(Debug)]
 enum Difference {
+    /// The partition has all records, or gets the newer ones unless clients write to it first.
     None,
-    /// The partition gets all of the newer records, unless clients write to it first.
-    Adopted,
     Lacks(Range<Offset>),
     Diverges(Range<Offset>),
+    /// These offsets are in a tier that this cluster has retired, and whose objects it will therefore delete.
+    Deleted(Range<Offset>),
 }
 
 pub(super) fn offsets(range: &Range<Offset>) -> String {
@@ -151,29 +152,54 @@ impl Comparison<'_> {
         partitions
     }
 
+    /// The header of the backup's batch that contains `offset`.
+    async fn saved_batch(
+        &self,
+        found: &PartitionBackup,
+        offset: Offset,
+    ) -> Result<Option<BatchHeader>, TierError> {
+        let piece = found.manifest.as_ref().and_then(|manifest| {
+            let mut pieces = manifest.pieces().copied();
+            pieces.find(|piece| piece.end > offset)
+        });
+        let Some(piece) = piece else {
+            return Ok(None);
+        };
+        let data = piece.load(self.store, &found.prefix).await?;
+        let batch = succession::batch_at(&data, offset);
+        Ok(batch.and_then(|batch| BatchHeader::parse(batch).ok()))
+    }
+
     /// Whether the backup has a different batch at the offset of `local`. Compaction changes neither of the compared fields.
     async fn has_other_batch(
         &self,
         found: &PartitionBackup,
         local: BatchHeader,
     ) -> Result<bool, TierError> {
-        let offset = local.base_offset;
-        let piece = found.manifest.as_ref().and_then(|manifest| {
-            let mut pieces = manifest.pieces().copied();
-            pieces.find(|piece| piece.end > offset)
-        });
-        let Some(piece) = piece else {
-            return Ok(false);
-        };
-        let data = piece.load(self.store, &found.prefix).await?;
-        let saved = succession::batch_at(&data, offset);
-        let saved = saved.and_then(|batch| BatchHeader::parse(batch).ok());
+        let saved = self.saved_batch(found, local.base_offset).await?;
         let identity =
-            |header: BatchHeader| (header.base_offset, header.leader_epoch, header.producer_id);
+            |batch: BatchHeader| (batch.base_offset, batch.leader_epoch, batch.producer_id);
         Ok(saved.is_some_and(|saved| {
             let has_same_size = saved.size_in_bytes() == local.size_in_bytes();
             identity(saved) != identity(local) || has_same_size && saved != local
         }))
+    }
+
+    /// Whether a backup that ends at `end`, within the tier of `head`, is from another history. A copy writes with higher epochs than its original.
+    async fn has_later_epoch(
+        &self,
+        found: &PartitionBackup,
+        head: Option<&TierHead>,
+        end: Offset,
+    ) -> Result<bool, TierError> {
+        let Some(list) = head
+            .and_then(|head| head.list)
+            .filter(|list| end <= list.end)
+        else {
+            return Ok(false);
+        };
+        let last = self.saved_batch(found, end.plus(-1)).await?;
+        Ok(last.is_some_and(|last| last.leader_epoch > list.last_epoch))
     }
 
     async fn compare(&self, key: TierKey) -> Result<Difference, TierError> {
@@ -181,47 +207,60 @@ impl Comparison<'_> {
         let folder = self.logs.get(&key).copied();
         let log = Replica { store, folder };
         let found = self.catalog.find(store, key).await?;
-        let bounds = found
-            .manifest
-            .as_ref()
-            .map(|manifest| manifest.bounds.clone());
-        let saved = bounds.map_or(Offset::ZERO..Offset::ZERO, |bound| bound.start..bound.end);
+        let bounds = found.manifest.as_ref().map(|manifest| &manifest.bounds);
+        let log_start = bounds.map_or(Offset::ZERO, |bounds| bounds.log_start);
+        let saved = bounds.map_or(Offset::ZERO..Offset::ZERO, |bounds| {
+            bounds.start..bounds.end
+        });
         let newer = match head {
             Some(head) => succession::newer_head(store, head, &log).await?,
             None => None,
         };
-        let (tiered_end, unchanged) = match newer {
+        let is_retired = head.is_some_and(|head| head.is_retired);
+        let head = head.filter(|_| !is_retired);
+        let tiered_end = match newer {
+            Some(ListRelation::Diverges(tiered)) if is_retired => {
+                return Ok(Difference::Deleted(tiered));
+            }
+            Some(ListRelation::Continues(newer)) if is_retired && newer.list.is_some() => {
+                return Ok(Difference::Deleted(newer.start..newer.end()));
+            }
+            _ if is_retired && folder.is_none() => return Ok(Difference::None),
             Some(ListRelation::Diverges(tiered)) => {
                 return Ok(Difference::Diverges(
                     tiered.start..tiered.end.max(saved.end),
                 ));
             }
-            Some(ListRelation::Continues(newer)) => (newer.end(), Difference::Adopted),
-            None => (head.map_or(saved.start, TierHead::end), Difference::None),
+            Some(ListRelation::Continues(newer)) => newer.end(),
+            None => head.map_or(log_start, TierHead::end),
         };
-        if saved.end <= tiered_end {
-            return Ok(unchanged);
-        }
         let local = log.last_batch_before(saved.end).await?;
-        if let Some(local) = local
-            && self.has_other_batch(&found, local).await?
-        {
-            return Ok(Difference::Diverges(tiered_end..saved.end));
+        let has_other_batch = match local {
+            Some(local) => self.has_other_batch(&found, local).await?,
+            None => self.has_later_epoch(&found, head, saved.end).await?,
+        };
+        if has_other_batch {
+            let start = if tiered_end < saved.end {
+                tiered_end
+            } else {
+                saved.start
+            };
+            return Ok(Difference::Diverges(start..saved.end));
         }
         let end = local.map_or(tiered_end, |local| local.next_offset().max(tiered_end));
         Ok(match end < saved.end {
             true => Difference::Lacks(end..saved.end),
-            false => unchanged,
+            false => Difference::None,
         })
     }
 
-    /// Returns whether the bucket has any newer records.
-    async fn add_partitions(&self, losses: &mut Losses) -> Result<bool, TierError> {
-        let (mut partitions, mut has_newer) = (self.partitions(), false);
+    async fn add_partitions(&self, losses: &mut Losses) -> Result<(), TierError> {
+        let mut partitions = self.partitions();
         let (count, mut has_group_state) = (partitions.len(), false);
         partitions.retain(|(_, key)| {
             let topic = self.image.topic_by_id(key.0);
             self.logs.contains_key(key)
+                || self.heads.get(key).is_some_and(|head| head.is_retired)
                 || topic.is_none_or(|topic| topic.partition(key.1).is_none())
         });
         let saved: BTreeSet<TopicId> = self.topics.iter().map(|topic| topic.id).collect();
@@ -231,12 +270,17 @@ impl Comparison<'_> {
                 comparisons.push(self.compare(*key));
             }
             for ((topic, key), difference) in batch.iter().zip(join_all(comparisons).await) {
-                has_newer |= !matches!(difference, Ok(Difference::None));
+                let is_in_backup =
+                    saved.contains(&key.0) && !matches!(difference, Ok(Difference::Deleted(_)));
                 let text = match difference {
-                    Ok(Difference::None | Difference::Adopted) => continue,
+                    Ok(Difference::None) => continue,
                     Ok(Difference::Lacks(range)) => offsets(&range),
                     Ok(Difference::Diverges(range)) => format!(
                         "{}, where this cluster has written other records",
+                        offsets(&range)
+                    ),
+                    Ok(Difference::Deleted(range)) => format!(
+                        "{}. The takeover deletes these segments, because tiered storage is disabled for the topic here",
                         offsets(&range)
                     ),
                     Err(error) if error.kind == ErrorKind::Store => return Err(error),
@@ -246,9 +290,7 @@ impl Comparison<'_> {
                 };
                 match is_internal(topic) {
                     true => has_group_state = true,
-                    false => {
-                        losses.add(format!("{topic}-{}: {text}", key.1), saved.contains(&key.0))
-                    }
+                    false => losses.add(format!("{topic}-{}: {text}", key.1), is_in_backup),
                 }
             }
         }
@@ -259,7 +301,7 @@ impl Comparison<'_> {
                 "possibly records of the partitions without a replica on this node, which were not compared: {skipped}"
             ));
         }
-        Ok(has_newer)
+        Ok(())
     }
 }
 
@@ -273,18 +315,22 @@ pub(super) async fn find(
     let cluster = cluster_directory(image);
     let topics = saved_topics(store, &cluster).await?;
     let (has_backup, mut losses) = (topics.is_some(), Losses::default());
+    let mut heads = tiers_of(store, image).await?;
+    let retired = image.tiers().filter(|(_, head)| head.is_retired);
+    heads.extend(retired.map(|(key, head)| (key, TierHead::clone(head))));
     let comparison = Comparison {
         store,
         image,
         topics: topics.unwrap_or_default(),
         catalog: Catalog::load(store, &cluster).await?,
-        heads: tiers_of(store, image).await?,
+        heads,
         logs: logs_of(image, folders),
         cluster,
     };
     comparison.add_missing_topics(&mut losses).await?;
-    let has_newer = comparison.add_partitions(&mut losses).await?;
-    if has_backup && (has_newer || !losses.lines.is_empty()) {
+    comparison.add_partitions(&mut losses).await?;
+    // Options, ACLs and quotas are not compared, so the backup is saved even if no loss is known.
+    if has_backup {
         losses.saved_as = Some(saved::directory(&comparison.cluster, era));
     }
     if let more @ 1.. = losses.lines.len().saturating_sub(MAX_LINES) {

@@ -178,6 +178,16 @@ impl PartitionPlan {
                 }
                 loaded => loaded?,
             };
+            // The cluster that wrote a saved backup stored no list if its tier was empty. An earlier owner's list may then have other records at
+            // the offsets that the backup covers.
+            let is_inherited = |era: u32| list.era().saturating_add(1) < era;
+            if let Some(manifest) = &self.manifest
+                && options.before_era.is_some_and(is_inherited)
+            {
+                let start = manifest.bounds.start;
+                list.root.start = list.root.start.min(start);
+                list.segments.retain(|segment| segment.start < start);
+            }
             list.segments
                 .retain(|segment| segment.end > list.root.start.max(self.log_start));
             let lack =

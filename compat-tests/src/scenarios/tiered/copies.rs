@@ -23,7 +23,7 @@ pub(super) fn unstarted(store: &Store) -> Result<Broker> {
     Ok(broker)
 }
 
-fn copy_files(from: &Path, to: &Path) -> Result<()> {
+pub(super) fn copy_files(from: &Path, to: &Path) -> Result<()> {
     let status = Command::new("cp").arg("-a").args([from, to]).status()?;
     ensure!(status.success(), "cp: {status}");
     Ok(())

@@ -7,7 +7,9 @@ use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::copies::{expect_failure, original_and_copy, unstarted, wait_until_read_only};
+use super::copies::{
+    copy_files, expect_failure, original_and_copy, unstarted, wait_until_read_only,
+};
 use super::fixture::{EARLIEST, EARLIEST_LOCAL, LATEST, Topic, wait_for};
 use crate::broker::Broker;
 use crate::object_stores::Store;
@@ -177,6 +179,98 @@ pub fn undone_takeover() -> Result<()> {
         "offset 8 has changed"
     );
     Ok(())
+}
+
+/// The original has added a partition after the copy was made, and has written to it.
+pub fn added_partition() -> Result<()> {
+    let store = Store::folder()?;
+    let (mut original, copy, _) = original_and_copy(&store)?;
+    original.launch()?;
+    original.client_command(&["topics", "alter", "t", "--partitions", "2"])?;
+    original.client_command(&["configs", "set", "topic/t", "segment.ms=500"])?;
+    original.client_command(&["produce", "t", "--partition", "1", "newer value"])?;
+    let is_offloaded = || {
+        let first = original.data_dir().join(format!("t-1/{:020}.log", 0));
+        Ok(!first.exists())
+    };
+    wait_for("the record is only in the bucket", true, is_offloaded)?;
+    wait_for_backup(&original)?;
+    original.end(Signal::TERM)?;
+
+    let report = copy.command(&["standalone", "--yes", "--take-over", "--force"])?;
+    expect_text(&report, &["t-1: offsets 0 to 0\n"])?;
+    let (node, _) = restored(&store, &["--cluster", recommended_cluster(&report)?])?;
+    let read = node.client_command(&["consume", "t", "--partition", "1"])?;
+    expect_text(&read, &["newer value"])
+}
+
+/// Tiered storage was disabled for the topic when the copy was made, and the original has enabled it again.
+pub fn reenabled_tier() -> Result<()> {
+    let store = Store::folder()?;
+    let (mut original, copy) = (unstarted(&store)?, unstarted(&store)?);
+    original.launch()?;
+    let topic = Topic::create(&original.address, "t", &[1], &[])?;
+    topic.write_and_offload(0..6)?;
+    topic.set(&[
+        ("remote.storage.enable", "false"),
+        ("remote.log.delete.on.disable", "true"),
+    ])?;
+    wait_for("the tier is deleted", true, || {
+        Ok(topic.keys(&store)?.is_empty())
+    })?;
+    original.end(Signal::TERM)?;
+    copy_files(&original.data_dir(), &copy.data_dir())?;
+    original.launch()?;
+    topic.wait_for_offset(LATEST, 6)?;
+    topic.set(&[("remote.storage.enable", "true")])?;
+    topic.write_and_offload(6..12)?;
+    wait_for_backup(&original)?;
+    original.end(Signal::TERM)?;
+
+    let mut report = String::new();
+    wait_for("the original counts as stopped", false, || {
+        let outcome = copy.command(&["standalone", "--yes", "--take-over"]);
+        report = outcome.err().context("the takeover succeeded")?.to_string();
+        Ok(report.contains("may still be running"))
+    })?;
+    expect_text(
+        &report,
+        &["The takeover deletes these segments", "add --force"],
+    )
+}
+
+/// A copy with different records takes over the bucket but uploads no segment. The original then takes the bucket back.
+pub fn saved_backup_without_a_tier() -> Result<()> {
+    let store = Store::folder()?;
+    let (mut original, mut copy) = (unstarted(&store)?, unstarted(&store)?);
+    original.launch()?;
+    let first = Topic::create(&original.address, "t", &[1], &[])?;
+    original.end(Signal::TERM)?;
+    copy_files(&original.data_dir(), &copy.data_dir())?;
+    original.launch()?;
+    first.wait_for_offset(LATEST, 0)?;
+    first.write_and_offload(0..6)?;
+    wait_for_backup(&original)?;
+    original.end(Signal::TERM)?;
+
+    copy.launch()?;
+    wait_until_read_only(&copy)?;
+    first.via(copy.address.clone()).wait_for_offset(LATEST, 0)?;
+    copy.client_command(&["produce", "t", "value of the copy"])?;
+    let take_over = ["bucket", "take-over", "--force", "--yes"];
+    copy.command(&take_over)?;
+    wait_for_backup(&copy)?;
+    copy.end(Signal::TERM)?;
+
+    original.launch()?;
+    wait_until_read_only(&original)?;
+    let report = original.command(&take_over)?;
+    let (node, _) = restored(&store, &["--cluster", recommended_cluster(&report)?])?;
+    first.via(node.address.clone()).wait_for_offset(LATEST, 1)?;
+    expect_text(
+        &node.client_command(&["consume", "t"])?,
+        &["value of the copy"],
+    )
 }
 
 /// The store's directory is missing, and then an empty mount point.
