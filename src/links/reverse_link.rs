@@ -278,10 +278,10 @@ impl<'a> Writing<'a> {
             let known = known.unwrap_or(Written::at_promotion(promotion.own_from));
             let resumed = match (ends.get(partition), leaders.get(partition)) {
                 (Some(Ok(end)), Some(leader)) => {
-                    let resumed = self
-                        .resume(local_client, partition, known, *leader, end.offset)
-                        .await?;
-                    resumed.ok_or_else(|| foreign(known.there, end.offset))
+                    let resumed = self.resume(local_client, partition, known, *leader, end.offset);
+                    resumed
+                        .await?
+                        .ok_or_else(|| foreign(known.there, end.offset))
                 }
                 (Some(Err(refusal)), _) => Err(refusal.to_string()),
                 _ => Err(
@@ -556,9 +556,8 @@ impl<'a> Writing<'a> {
             return Ok(None);
         };
         let local_client = offset_lookup::own_client(self.node)?;
-        let found = self
-            .resume(&local_client, partition, before, *leader, sent.there)
-            .await?;
+        let resumed = self.resume(&local_client, partition, before, *leader, sent.there);
+        let found = resumed.await?;
         if found.is_some_and(|found| found.here > before.here) {
             self.compared.insert(partition.clone());
         }
@@ -626,9 +625,8 @@ fn size_of(record: &Record<'_>) -> usize {
     RECORD_OVERHEAD_BYTES + len(record.key) + len(record.value) + headers.sum::<usize>()
 }
 
-/// The records of one partition that were added to the producer.
+/// The records of one partition that were added to the producer, and the next local offset to read.
 struct Added {
-    /// The next local offset to read.
     next: i64,
     count: i64,
 }
@@ -667,10 +665,8 @@ fn add(
     });
     added?;
     let next = next.map_err(|error| unreadable(fetched, error))?;
-    Ok(Added {
-        next: deferred.unwrap_or(next),
-        count,
-    })
+    let next = deferred.unwrap_or(next);
+    Ok(Added { next, count })
 }
 
 /// Hashes the committed records of one fetch, and returns the next offset to read. Timestamps are excluded, because a topic may set its own.
