@@ -474,8 +474,7 @@ impl<'a> Writing<'a> {
         Ok(moved)
     }
 
-    /// Evaluates a producer flush for one partition. `failure` has the flush's error, and the
-    /// partition that the source rejected, if any. Returns the new position if all records were written.
+    /// Evaluates a flush for one partition, and returns the new position if all records were written. `failure` has the error and the rejected partition.
     async fn settle(
         &mut self,
         partition: &TopicPartition,
