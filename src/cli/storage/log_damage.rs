@@ -326,7 +326,7 @@ pub(crate) fn skip(args: Skip, config: &BrokerConfig) -> Result<(), String> {
         ));
     }
     println_line(
-        "Only the newest backup in the bucket was searched, if there is one; a skip soon replaces it. In a compacted topic, a key can return to an earlier value, even if it was deleted.",
+        "If the cluster has backups in a bucket, only the newest was searched. After a skip, the next backup also lacks these records. In a compacted topic, a key can return to an earlier value, even if it was deleted.",
     );
     if let Some(outcome) = args.transactions {
         println_line(&format!(

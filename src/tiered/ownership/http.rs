@@ -92,7 +92,7 @@ impl Started {
             Some(Self(gate.node.upgrade()?, gate, store))
         });
         found.ok_or_else(|| {
-            let reason = "this node is still starting, or has no object store; see remote.log.storage.system.enable\n";
+            let reason = "tiered storage is not running on this node; set remote.log.storage.system.enable=true, or wait until the node has started\n";
             (StatusCode::SERVICE_UNAVAILABLE, reason.to_owned())
         })
     }
