@@ -378,10 +378,18 @@ pub fn cost(shared: &Shared, elapsed: Duration) -> Result<()> {
             return Err(Violation::new("node panicked", format!("node {node}: {line}")).into());
         }
         eventually(shared, "files are left behind", || {
+            // A cancelled flush leaves `leader-epoch-checkpoint.swap`, which the next one overwrites.
             let is_leftover = |file: &str| {
-                ["-delete/", "-future/", ".deleted", ".swap"]
-                    .iter()
-                    .any(|part| file.contains(part))
+                [
+                    "-delete/",
+                    "-future/",
+                    ".deleted",
+                    "index.swap",
+                    ".log.swap",
+                    ".replaces.swap",
+                ]
+                .iter()
+                .any(|part| file.contains(part))
             };
             let leftover = files(&disks)
                 .into_iter()

@@ -189,7 +189,8 @@ impl Locator<'_> {
         let name = id.to_string();
         let configs = client.configs(To::Broker(id), (BROKER, name.as_str()));
         let configs = configs.await;
-        let configs = configs.map_err(|error| format!("cannot read the configuration of a broker: {error}"))?;
+        let configs = configs
+            .map_err(|error| format!("cannot read the configuration of a broker: {error}"))?;
         let value = |name: &str| {
             let config = configs.iter().find(|config| config.name.as_str() == name);
             let value = config.and_then(|config| config.value.as_deref());
