@@ -259,6 +259,14 @@ impl Operator<'_> {
 
     /// Starts a copy of the cluster with the same bucket options. The copy cannot reach the nodes, and runs during the later steps.
     pub(super) fn start_clone(&mut self) -> Result<Applied> {
+        self.promote()?;
+        // While the original is idle, nothing in the bucket is newer than the copy's metadata.
+        let shared = self.shared;
+        let idle = self.random.random_bool(0.5).then(|| shared.pause());
+        if idle.is_some() {
+            self.snapshot = None;
+            self.wait(Duration::from_secs(3))?;
+        }
         let Some(Snapshot { node, .. }) = self.older_snapshot()? else {
             return Ok(false);
         };
