@@ -107,8 +107,8 @@ fn describe(recovery: &Recovery, take_over: bool) {
     }
     if let count @ 1.. = recovery.newer_tiers() {
         println_line(&format!(
-            "Tiered partitions that are newer in the bucket than on this disk: {count}. They continue from the bucket: they get the records that were \
-             uploaded since, and lose those that were deleted since."
+            "Tiered partitions that are newer in the bucket than on this disk: {count}. They gain the records that were \
+             uploaded after this copy was made, and lose those that were deleted."
         ));
     }
     if let count @ 1.. = recovery.diverged_tiers {
