@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Debug)]
 pub struct HeldLease {
     until: AtomicU64,
-    /// Since when the lease has been held without interruption.
+    /// The start of the current uninterrupted lease period.
     since: AtomicU64,
     /// The expiry time that the lease had when a wait for its renewal last timed out.
     timed_out_expiry: AtomicU64,

@@ -42,7 +42,7 @@ struct Entry {
 struct Entries {
     by_id: HashMap<ObjectId, Entry>,
     bytes: usize,
-    /// Roots that have a successor, with the time of its publication. The oldest is first.
+    /// Replaced roots, oldest first, each with the time at which its replacement was published.
     replaced: VecDeque<(Tick, ObjectId)>,
 }
 

@@ -257,7 +257,7 @@ impl Names {
             }
         }
         match unreadable {
-            // The log of a later generation starts with a snapshot. Earlier generations are different histories.
+            // After generation 0, recovery requires a snapshot. It cannot fall back to an earlier generation, which has a different history.
             Some((path, reason)) if self.generation > 0 => Err(ZabLogError::damaged(&path, reason)),
             _ => Ok(NewestSnapshot::default()),
         }

@@ -59,7 +59,7 @@ impl Sealer {
         pending
     }
 
-    /// Takes the sealed partitions with the offsets of their first own records. Returns the commands that record new offsets.
+    /// Takes each sealed partition with the offset at which its local records start. Returns the commands that record new offsets.
     pub fn on_sealed(&mut self, sealed: Vec<(Seal, i64)>) -> Vec<LinkCommand> {
         let mut found: BTreeMap<String, Vec<(PartitionId, i64)>> = BTreeMap::new();
         for (seal, own_from) in sealed {

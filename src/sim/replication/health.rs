@@ -47,7 +47,7 @@ enum HealthMutation {
     ReportOnlyStalls,
     /// The controller does not learn of a full disk.
     IgnoreFullDisks,
-    /// A leader that has lost its lease and its followers keeps its producers waiting.
+    /// An isolated leader, which has no lease and no reachable followers, leaves produce requests pending.
     KeepProducersWhenCutOff,
     /// A follower's last known offset is enough to rejoin the ISR.
     RejoinWithoutFetch,
