@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result};
 use rand::{RngExt as _, rngs::StdRng};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::{Headers as _, Message as _};
 
 use super::{Shared, Workload};
@@ -88,7 +89,18 @@ impl Workload for Group {
             self.consumer = Some((generation, self.join(shared, generation, random)?));
         }
         let (_, consumer) = self.consumer.as_ref().context("no consumer")?;
+        let mut is_stalled = false;
         while let Some(message) = consumer.poll(Duration::ZERO) {
+            // If the coordinator moves while librdkafka fetches the committed offsets, it gives up on those partitions until the next rebalance.
+            if let Err(KafkaError::MessageConsumption(
+                RDKafkaErrorCode::NotCoordinator
+                | RDKafkaErrorCode::CoordinatorNotAvailable
+                | RDKafkaErrorCode::CoordinatorLoadInProgress,
+            )) = message
+            {
+                is_stalled = true;
+                break;
+            }
             let message = message?;
             let topic = shared.topic(message.topic()).context("no such topic")?;
             let (place, offset) = ((topic.name, message.partition()), message.offset());
@@ -105,6 +117,9 @@ impl Workload for Group {
             let mut model = shared.model();
             model.consume(place, id, offset, Instant::now())?;
             model.consumed.entry(self.protocol).or_default().insert(id);
+        }
+        if is_stalled {
+            self.leave();
         }
         Ok(())
     }
