@@ -28,6 +28,7 @@ use dohle_tiering::backup::progress::Progress;
 use dohle_tiering::backup::recovery::PartitionPlan;
 use dohle_tiering::backup::saved;
 use dohle_tiering::objects::Objects;
+use dohle_tiering::ownership::claims::Owner;
 
 const CONCURRENT_PLANS: usize = 64;
 /// An error message lists at most this many topics of a cluster.
@@ -355,7 +356,10 @@ impl Archive {
             topics.is_empty() || topics.contains(&topic.name) || topic.name == CONSUMER_OFFSETS
         });
         selected.sort_by_key(|topic| topic.name == CONSUMER_OFFSETS);
-        let planner = Planner::new(&cluster, skips_missing);
+        let owner = Owner::load(&self.store, &cluster, BTreeSet::new()).await;
+        let claim = owner.map_err(|error| error.to_string())?.claim;
+        let stop = claim.filter(|claim| claim.sequence == 0);
+        let planner = Planner::new(&cluster, skips_missing, stop.map(|claim| claim.era));
         let catalog = planner.catalog(&self.store, None).await;
         let warnings = catalog.map_err(|error| error.to_string())?.warnings.clone();
         let plans = self.plan_topics(&planner, selected, progress).await?;

@@ -76,6 +76,10 @@ const ON_A_FOLDER: &[Named] = &[
         "a_saved_backup_ignores_an_earlier_tier",
         losses::saved_backup_without_a_tier,
     ),
+    (
+        "a_superseded_backup_has_its_own_records",
+        losses::superseded_backup,
+    ),
     ("a_missing_store_is_not_created", losses::missing_store),
     ("a_restore_skips_missing_objects", losses::missing_objects),
     ("lost_metadata_names_the_backup", losses::lost_metadata),

@@ -297,9 +297,10 @@ impl Comparison<'_> {
         let groups = has_group_state.then(|| "newer group offsets".to_owned());
         losses.lines.extend(groups);
         if let skipped @ 1.. = count - partitions.len() {
-            losses.lines.push(format!(
+            let line = format!(
                 "possibly records of the partitions without a replica on this node, which were not compared: {skipped}"
-            ));
+            );
+            losses.add(line, !saved.is_empty());
         }
         Ok(())
     }

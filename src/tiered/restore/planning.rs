@@ -21,18 +21,21 @@ pub(super) const MAX_SCANS: usize = 20;
 pub(super) struct Planner {
     cluster: String,
     options: PlanOptions,
+    /// The era in which a cluster in another directory took the tiers over.
+    superseded_in: Option<u32>,
     /// The newest catalog, and when its loading began.
     catalog: Mutex<Option<(Instant, Arc<Catalog>)>>,
 }
 
 impl Planner {
-    pub(super) fn new(cluster: &str, skips_missing: bool) -> Self {
+    pub(super) fn new(cluster: &str, skips_missing: bool, superseded_in: Option<u32>) -> Self {
         Self {
             cluster: cluster.to_owned(),
             options: PlanOptions {
                 before_era: saved::era_of(cluster),
                 skips_missing,
             },
+            superseded_in,
             catalog: Mutex::new(None),
         }
     }
@@ -107,7 +110,23 @@ impl Planner {
         if options.skips_missing && found.manifest.is_none() {
             found = catalog.find_incomplete(key).unwrap_or(found);
         }
-        let mut plan = PartitionPlan::load(store, found, tier.cloned(), options).await?;
+        // The newest list belongs to the successor, which may have other records. Use it only if this cluster's own list is gone.
+        let mut own = None;
+        if self.superseded_in.is_some() && found.manifest.is_some() {
+            let options = PlanOptions {
+                before_era: self.superseded_in,
+                ..options
+            };
+            let found = catalog.find(store, key).await?;
+            own = match PartitionPlan::load(store, found, tier.cloned(), options).await {
+                Err(error) if error.is_loss() => None,
+                loaded => Some(loaded?).filter(|plan| plan.warnings.is_empty()),
+            };
+        }
+        let mut plan = match own {
+            Some(plan) => plan,
+            None => PartitionPlan::load(store, found, tier.cloned(), options).await?,
+        };
         let tier = plan.tier.clone().unwrap_or_default();
         for segment in plan.without_log.clone() {
             if store.get_table(&tier, &segment).await?.source.is_none() {

@@ -1,5 +1,6 @@
 //! A command that would hide records in the bucket names them first, and the records remain recoverable.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
@@ -187,18 +188,21 @@ pub fn added_partition() -> Result<()> {
     let (mut original, copy, _) = original_and_copy(&store)?;
     original.launch()?;
     original.client_command(&["topics", "alter", "t", "--partitions", "2"])?;
-    original.client_command(&["configs", "set", "topic/t", "segment.ms=500"])?;
-    original.client_command(&["produce", "t", "--partition", "1", "newer value"])?;
+    // Each record fills a segment.
+    let value = "newer value ".repeat(80);
+    for _ in 0..2 {
+        original.client_command(&["produce", "t", "--partition", "1", &value])?;
+    }
     let is_offloaded = || {
         let first = original.data_dir().join(format!("t-1/{:020}.log", 0));
         Ok(!first.exists())
     };
-    wait_for("the record is only in the bucket", true, is_offloaded)?;
+    wait_for("the first record is only in the bucket", true, is_offloaded)?;
     wait_for_backup(&original)?;
     original.end(Signal::TERM)?;
 
     let report = copy.command(&["standalone", "--yes", "--take-over", "--force"])?;
-    expect_text(&report, &["t-1: offsets 0 to 0\n"])?;
+    expect_text(&report, &["t-1: offsets 0 to 1\n"])?;
     let (node, _) = restored(&store, &["--cluster", recommended_cluster(&report)?])?;
     let read = node.client_command(&["consume", "t", "--partition", "1"])?;
     expect_text(&read, &["newer value"])
@@ -271,6 +275,46 @@ pub fn saved_backup_without_a_tier() -> Result<()> {
         &node.client_command(&["consume", "t"])?,
         &["value of the copy"],
     )
+}
+
+/// A restored cluster takes the tiers over and writes to them. The original then takes them back, and tiers other records at the same offsets.
+pub fn superseded_backup() -> Result<()> {
+    let store = Store::folder()?;
+    let (mut original, first) = backed_up(&store, 4)?;
+    let directories = || -> Result<BTreeSet<String>> {
+        let keys = store.objects()?.into_iter().map(|object| object.0);
+        Ok(keys
+            .filter_map(|key| Some(key.split_once("/backup/")?.0.rsplit('/').next()?.to_owned()))
+            .collect())
+    };
+    let earlier = directories()?;
+    let (mut successor, _) = restored(&store, &["--take-over", "--force"])?;
+    let second = first.via(successor.address.clone());
+    second.wait_for_offset(LATEST, 4)?;
+    second.write_at(4..10, &json!("now-60000"))?;
+    let timestamp = timestamp_at(&second, 6)?;
+    second.wait_for_offset(EARLIEST_LOCAL, 8)?;
+    wait_for_backup(&successor)?;
+    successor.end(Signal::TERM)?;
+    let name = directories()?.difference(&earlier).next().cloned();
+    let cluster = format!("--cluster={}", name.context("the successor has no backup")?);
+
+    original.launch()?;
+    wait_until_read_only(&original)?;
+    first.wait_for_offset(LATEST, 4)?;
+    first.write(4..6)?;
+    original.command(&["bucket", "take-over", "--force", "--yes"])?;
+    first.write_and_offload(6..14)?;
+    original.end(Signal::TERM)?;
+
+    let (node, _) = restored(&store, &[&cluster])?;
+    let topic = first.via(node.address.clone());
+    topic.wait_for_offset(LATEST, 10)?;
+    ensure!(
+        timestamp_at(&topic, 6)? == timestamp,
+        "offset 6 has the original's record"
+    );
+    Ok(())
 }
 
 /// The store's directory is missing, and then an empty mount point.
