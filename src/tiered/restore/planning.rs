@@ -110,7 +110,7 @@ impl Planner {
         if options.skips_missing && found.manifest.is_none() {
             found = catalog.find_incomplete(key).unwrap_or(found);
         }
-        // The newest list belongs to the successor, which may have other records. Use it only if this cluster's own list is gone.
+        // The newest list belongs to the successor, which may have other records. Use it only if this cluster's own list gives a loss or a warning.
         let mut own = None;
         if self.superseded_in.is_some() && found.manifest.is_some() {
             let options = PlanOptions {
