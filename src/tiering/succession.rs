@@ -47,9 +47,8 @@ pub async fn load_root_or_newer(
         result => return result,
     };
     let mut versions = versions(store, directory).await?;
-    let is_kept = |schema_version: &Version| {
-        is_same_history(schema_version, id) && schema_version.kept_end >= Some(head.end())
-    };
+    let is_kept =
+        |version: &Version| is_same_history(version, id) && version.kept_end >= Some(head.end());
     let kept = versions.iter().copied().find(is_kept);
     if let Some(kept) = kept {
         let keys = list_after(store, directory, directory.clone()).await?;
@@ -271,11 +270,14 @@ pub(crate) struct Succession {
 }
 
 /// Stores the previous owner's list as a kept list. Returns the log start offset and the segments from which the owner in `era` can continue.
+///
+/// No list remains if the previous owner has deleted or truncated the topic. The tier then starts again, provided that `local` has all of its offsets.
 async fn inherit(
     store: &impl Objects,
     head: &TierHead,
     era: u32,
     versions: &[Version],
+    local: Range<Offset>,
 ) -> Result<(Offset, Vec<Segment>), TierError> {
     let directory = &head.directory;
     let lists = match head.is_retired {
@@ -289,10 +291,15 @@ async fn inherit(
     match lists.base {
         Some(found) => Ok((head.start_with(found.root.start), found.segments)),
         None if head.live_list().is_none() => Ok((head.start, Vec::new())),
+        None if local.start <= head.start && local.end >= head.end() => {
+            Ok((head.start, Vec::new()))
+        }
         None => {
             let message = format!(
-                "{directory} has no segment list that reaches offset {}; check remote.log.storage.url, and recover the list-* objects from the bucket's versions",
-                head.end()
+                "{directory} has no segment list that reaches offset {}, and the local log starts at offset {}; check remote.log.storage.url, \
+                 and recover the list-* objects from the bucket's versions",
+                head.end(),
+                local.start
             );
             Err(TierError::new(ErrorKind::Missing, message))
         }
@@ -308,11 +315,10 @@ pub(crate) async fn succeed(
 ) -> Result<Succession, TierError> {
     let (directory, log_end) = (&head.directory, env.log_end());
     let versions = versions(env, directory).await?;
-    let newer = versions
-        .iter()
-        .find(|schema_version| is_newer_root(schema_version, head));
+    let newer = versions.iter().find(|version| is_newer_root(version, head));
     let newest = newer.map_or(head.revision, |version| version.id.revision);
-    let (mut start, mut segments) = inherit(env, head, era, &versions).await?;
+    let (mut start, mut segments) =
+        inherit(env, head, era, &versions, local_start..log_end).await?;
     let list_end = segments.last().map(|last| last.end);
     let has_diverged = has_diverged(env, head, &segments, log_end).await?;
     let omitted_end = list_end.filter(|_| has_diverged);

@@ -71,6 +71,7 @@ const ON_A_FOLDER: &[Named] = &[
         "a_takeover_names_an_added_partition",
         losses::added_partition,
     ),
+    ("a_takeover_restarts_a_deleted_tier", losses::deleted_tier),
     ("a_takeover_names_a_reenabled_tier", losses::reenabled_tier),
     (
         "a_saved_backup_ignores_an_earlier_tier",

@@ -131,6 +131,22 @@ fn a_tier_without_any_list_is_not_replaced_by_an_empty_one() {
 }
 
 #[test]
+fn a_deleted_tier_starts_again_if_the_local_log_has_every_record() {
+    for (local, expected) in [
+        (0..25, Ok((0, 0))),
+        (0..15, Err(ErrorKind::Missing)),
+        (10..25, Err(ErrorKind::Missing)),
+    ] {
+        let (store, old) = restored(0);
+        store.objects.take();
+        store.log_end.set(Offset(local.end));
+        let next = run(succeed(&store, &old, 1, Offset(local.start))).map_err(|error| error.kind);
+        let head = next.map(|next| run(store.commit(next.change)).unwrap());
+        assert_eq!(head.map(|head| (head.start.0, head.end().0)), expected);
+    }
+}
+
+#[test]
 fn a_stopped_node_adopts_no_list_that_would_replace_its_records() {
     let (same, other): (&[u8], &[u8]) = (b"original", b"restored");
     for (start, end, epoch, value, adopts) in [

@@ -208,6 +208,33 @@ pub fn added_partition() -> Result<()> {
     expect_text(&read, &["newer value"])
 }
 
+/// The original has deleted the topic after the copy was made. The copy still has every record in its local log.
+pub fn deleted_tier() -> Result<()> {
+    let store = Store::folder()?;
+    let (mut original, mut copy) = (unstarted(&store)?, unstarted(&store)?);
+    original.launch()?;
+    let keep_local = [("local.retention.bytes", "-2")];
+    let topic = Topic::create(&original.address, "t", &[1], &keep_local)?;
+    topic.write(0..6)?;
+    topic.wait_for_objects(&store, || Ok(2))?;
+    original.end(Signal::TERM)?;
+    copy_files(&original.data_dir(), &copy.data_dir())?;
+    original.launch()?;
+    original.client_command(&["topics", "delete", "t"])?;
+    wait_for("the tier is deleted", true, || {
+        Ok(topic.keys(&store)?.is_empty())
+    })?;
+    original.end(Signal::TERM)?;
+
+    copy.command(&["standalone", "--yes", "--take-over", "--force"])?;
+    copy.launch()?;
+    let topic = topic.via(copy.address.clone());
+    topic.wait_for_offset(LATEST, 6)?;
+    topic.write(6..8)?;
+    topic.wait_for_objects(&store, || Ok(3))?;
+    topic.read(0..8)
+}
+
 /// Tiered storage was disabled for the topic when the copy was made, and the original has enabled it again.
 pub fn reenabled_tier() -> Result<()> {
     let store = Store::folder()?;
