@@ -110,22 +110,10 @@ impl Planner {
         if options.skips_missing && found.manifest.is_none() {
             found = catalog.find_incomplete(key).unwrap_or(found);
         }
-        // The newest list belongs to the successor, which may have other records. Use it only if this cluster's own list gives a loss or a warning.
-        let mut own = None;
-        if self.superseded_in.is_some() && found.manifest.is_some() {
-            let options = PlanOptions {
-                before_era: self.superseded_in,
-                ..options
-            };
-            let found = catalog.find(store, key).await?;
-            own = match PartitionPlan::load(store, found, tier.cloned(), options).await {
-                Err(error) if error.is_loss() => None,
-                loaded => Some(loaded?).filter(|plan| plan.warnings.is_empty()),
-            };
-        }
-        let mut plan = match own {
-            Some(plan) => plan,
-            None => PartitionPlan::load(store, found, tier.cloned(), options).await?,
+        let tier = tier.cloned();
+        let mut plan = match self.superseded_in {
+            Some(era) => PartitionPlan::load_superseded(store, found, tier, options, era).await?,
+            None => PartitionPlan::load(store, found, tier, options).await?,
         };
         let tier = plan.tier.clone().unwrap_or_default();
         for segment in plan.without_log.clone() {

@@ -30,7 +30,7 @@ pub struct Catalog {
 }
 
 /// The backup of one partition.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct PartitionBackup {
     /// The common key prefix of the manifest's pieces.
     pub prefix: String,

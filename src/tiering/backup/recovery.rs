@@ -123,20 +123,70 @@ impl PartitionPlan {
         Ok(plan)
     }
 
+    /// Like `load`, for a cluster whose tiers a successor has taken over in `era`. The successor may have other records at the same offsets, so its
+    /// list is used only for records that this cluster's own list and backup lack, and with a warning.
+    pub async fn load_superseded(
+        store: &impl Objects,
+        found: PartitionBackup,
+        tier: Option<String>,
+        options: PlanOptions,
+        era: u32,
+    ) -> Result<Self, TierError> {
+        let Some(saved_start) = found.manifest.as_ref().map(|saved| saved.bounds.start) else {
+            let mut plan = Self::load(store, found, tier, options).await?;
+            plan.warn_of_successor(era);
+            return Ok(plan);
+        };
+        let own_lists = PlanOptions {
+            before_era: Some(era),
+            ..options
+        };
+        let own = match Self::load(store, found.clone(), tier.clone(), own_lists).await {
+            Ok(own) if own.warnings.is_empty() || own.segments().next().is_some() => {
+                return Ok(own);
+            }
+            Err(error) if !error.is_loss() => return Err(error),
+            own => own,
+        };
+        let mut plan = Self::load(store, found, tier, options).await?;
+        plan.retain_segments(|segment| segment.id.era() < era || segment.start < saved_start);
+        if plan.segments().next().is_none() {
+            return own.or(Ok(plan));
+        }
+        plan.warn_of_successor(era);
+        Ok(plan)
+    }
+
+    fn warn_of_successor(&mut self, era: u32) {
+        let foreign = self.segments().filter(|segment| segment.id.era() >= era);
+        let offsets = foreign.map(|segment| segment.start..segment.end);
+        if let Some(offsets) = offsets.reduce(|first, next| first.start..next.end) {
+            self.warnings.push(format!(
+                "offsets {} to {} are restored from the cluster that took the remote tier over, and may differ from this cluster's records",
+                offsets.start.0,
+                offsets.end.0 - 1
+            ));
+        }
+    }
+
+    fn segments(&self) -> impl Iterator<Item = &Segment> {
+        self.remote.iter().chain(&self.downloaded)
+    }
+
+    fn retain_segments(&mut self, is_needed: impl Fn(&Segment) -> bool) {
+        self.remote.retain(&is_needed);
+        self.downloaded.retain(&is_needed);
+        self.without_log.retain(&is_needed);
+    }
+
     /// Omits `lost`, whose object `key` is missing. The later records keep their offsets.
     pub fn skip_segment(&mut self, lost: Segment, key: &str) {
         let start = lost.start.max(self.log_start);
         self.warnings.push(skipped_note(start..lost.end, key));
-        if self.remote.first().or(self.downloaded.first()) == Some(&lost) {
+        if self.segments().next() == Some(&lost) {
             self.log_start = lost.end;
         }
-        for segments in [
-            &mut self.remote,
-            &mut self.downloaded,
-            &mut self.without_log,
-        ] {
-            segments.retain(|segment| *segment != lost);
-        }
+        self.retain_segments(|segment| *segment != lost);
     }
 
     fn warn_of(&mut self, skipped: &[TierError]) {
@@ -283,8 +333,8 @@ impl PartitionPlan {
 
     /// The segments of the tier that end at or before `end`, if the last one ends exactly there.
     pub fn segments_until(&self, end: Offset) -> Option<Vec<Segment>> {
-        let all = self.remote.iter().chain(&self.downloaded);
-        let segments: Vec<Segment> = all.filter(|segment| segment.start < end).copied().collect();
+        let earlier = self.segments().filter(|segment| segment.start < end);
+        let segments: Vec<Segment> = earlier.copied().collect();
         segments
             .last()
             .is_none_or(|last| last.end == end)

@@ -9,7 +9,7 @@ use super::recovery::{LogTail, PartitionPlan};
 use super::testing::{self, Broker, CLUSTER, key, ready, writer};
 use super::*;
 use crate::list::Segment;
-use crate::{ObjectId, layout, sealed};
+use crate::{ObjectId, TierHead, layout, sealed};
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, Zxid};
 use dohle_controller::records::{ConfigRecord, ConfigResourceType};
 use dohle_controller::security_image::{SecurityRecord, ServerKeyRecord};
@@ -562,6 +562,39 @@ fn segments_beyond_the_stable_offset_of_the_backup_are_downloaded() {
     for (remaining, start) in [(&[segment(10)][..], 10), (&[], 20)] {
         let head = ready(original.store_list(&broker, "d/".to_owned(), remaining, 0)).unwrap();
         assert_eq!((head.start, head.end()), (Offset(start), Offset(20)));
+    }
+}
+
+#[test]
+fn a_superseded_cluster_uses_its_successors_records_only_with_a_warning() {
+    let mut broker = Broker::default();
+    broker.grow(30, &mut writer(1)).unwrap();
+    let of_successor = |start| {
+        let mut segment = segment(start);
+        segment.id.revision = TierHead::first_revision(1);
+        segment
+    };
+    let successor = PartitionPlan {
+        remote: vec![segment(0), of_successor(10), of_successor(20)],
+        revision: TierHead::first_revision(1),
+        ..PartitionPlan::default()
+    };
+    for segment in &successor.remote {
+        for key in layout::segment_keys("c/t/0/", segment.start, segment.id) {
+            ready(broker.put(&key, Bytes::new())).unwrap();
+        }
+    }
+    ready(successor.store_list(&broker, "c/t/0/".to_owned(), &successor.remote, 0)).unwrap();
+    // The cluster's own list is gone, and its backup has the records from `start`.
+    for (start, segments, warnings) in [(0, 0, 0), (10, 1, 0), (20, 2, 1)] {
+        let catalog = ready(Catalog::load(&broker, CLUSTER)).unwrap();
+        let mut found = ready(catalog.find(&broker, key(0))).unwrap();
+        found.manifest.as_mut().unwrap().bounds.start = Offset(start);
+        let (tier, options) = (Some("c/t/0/".to_owned()), Default::default());
+        let plan = PartitionPlan::load_superseded(&broker, found, tier, options, 1);
+        let plan = ready(plan).unwrap();
+        assert_eq!(plan.remote, successor.remote[..segments]);
+        assert_eq!(plan.warnings.len(), warnings, "{:?}", plan.warnings);
     }
 }
 
