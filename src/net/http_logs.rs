@@ -124,10 +124,9 @@ async fn verify(operator: Operator, Query(scope): Query<Scope>) -> Response {
     blocking(move || match operator.partitions(&scope) {
         none if none.is_empty() && scope.topic.is_some() => operator.no_replica(&scope),
         partitions => {
-            let offline = match scope.topic {
-                Some(_) => 0,
-                None => operator.node.partitions.offline_count(),
-            };
+            let offline = operator.node.partitions.offline_count_of(|topic, index| {
+                scope.contains(topic, index) && operator.may_describe(topic)
+            });
             operator.submit(Task::Verify {
                 partitions,
                 offline,

@@ -221,15 +221,24 @@ impl Partitions {
     }
 
     pub fn offline_count(&self) -> usize {
+        self.offline_count_of(|_, _| true)
+    }
+
+    /// The number of offline replicas for whose topic and partition `is_selected` returns true.
+    pub fn offline_count_of(&self, is_selected: impl Fn(&str, i32) -> bool) -> usize {
+        let is_offline = |slot: &Slot| match slot {
+            Slot::None => false,
+            Slot::Held(partition) => !partition.is_online(),
+            Slot::Offline => true,
+        };
         let table = self.table.read();
-        let slots = table.by_id.values().flat_map(|topic| &topic.partitions);
-        slots
-            .filter(|slot| match slot {
-                Slot::None => false,
-                Slot::Held(partition) => !partition.is_online(),
-                Slot::Offline => true,
-            })
-            .count()
+        let counts = table.by_id.values().map(|topic| {
+            let slots = (0..).zip(&topic.partitions);
+            slots
+                .filter(|(index, slot)| is_offline(slot) && is_selected(&topic.name, *index))
+                .count()
+        });
+        counts.sum()
     }
 
     /// Takes all partitions in `dir` offline, and returns their number.

@@ -361,6 +361,12 @@ fn goes(_shared: &str) -> Result<()> {
     ensure!(health.contains("\"offline\""), "{health}");
     led_by(&address, &topic, lost, -1)?;
     led_by(&address, &topic, 1 - lost, 1)?;
+    for scope in [&[][..], &["--topic", &topic]] {
+        let outcome = broker.command(&[&["log", "verify"], scope].concat());
+        let report = outcome.err().context("the verification succeeded")?;
+        let report = report.to_string();
+        ensure!(report.contains("offline replicas"), "{report}");
+    }
     // The other partition keeps working.
     let before = run.list_offset(&topic, 1 - lost, "latest")?;
     let record = BaseRecord::<(), str, _>::with_opaque_to(&topic, Box::new(next))
