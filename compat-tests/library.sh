@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds a new project that depends on this checkout, and runs the Rust examples of docs/library.md as its tests.
+# Builds a new project that depends on this checkout, and runs the Rust examples of docs/library.md and tests/released as its tests.
 #
 #   compat-tests/library.sh [--check]     --check compiles without generating code, and runs nothing
 #
@@ -23,5 +23,13 @@ awk '/^```rust/ { print "#[test]\nfn example_at_line_" NR "() {"; inside = 1; ne
      inside && /^```/ { print "}"; inside = 0 }
      inside' "$dohle/docs/library.md" >src/lib.rs
 grep -q 'dohle::Embedded' src/lib.rs || { echo "WRONG: docs/library.md has no Rust example" >&2 && exit 1; }
+
+# In the workspace, these tests are compiled with the feature `test-hooks`, which users do not have.
+mkdir tests
+cp -r "$dohle/tests/released" tests/
+for crate in anyhow arc-swap axum bytes kafka-protocol metrics-exporter-prometheus minicbor parking_lot rustls serde serde_json tokio uuid x509-parser; do
+    version=$(sed -nE "s/^$crate = [^\"]*\"([^\"]+)\".*/\1/p" "$dohle/Cargo.toml")
+    cargo add --quiet --dev --no-default-features "$crate@$version"
+done
 
 CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false cargo "${cargo_command[@]}" --target-dir "$dohle/target/library-user"
