@@ -42,7 +42,7 @@ use dohle_protocol::record_batch::BatchBuilder;
 use dohle_protocol::{guard, schema};
 use dohle_runtime::clients::client_activity::Activity;
 use dohle_runtime::coordinators::share_partitions::ShareConnection;
-use dohle_security::acl::{Acl, AclSet, Asked, PatternType, Permission, Verdict};
+use dohle_security::acl::{AccessRequest, Acl, AclSet, PatternType, Permission, Verdict};
 use dohle_security::{Operation, Principal, ResourceType};
 use kafka_protocol::protocol::Encodable;
 use tokio::runtime::Runtime;
@@ -305,7 +305,7 @@ impl Bench {
                 "ACL decision, 10,000 entries",
                 0,
                 Box::new(move || {
-                    let asked = Asked {
+                    let asked = AccessRequest {
                         principal: "User:7000",
                         host: [127, 0, 0, 1].into(),
                         operation: Operation::Write,

@@ -29,8 +29,8 @@ pub use dohle_base::KAFKA_VERSION;
 pub mod api {
     pub use dohle_api::{
         APIS, Api, BrokerHosts, ConnectionEndpoint as Meeting, FileRange, Overlap, RefusedBatches,
-        RequestContext, RequestError, Response, ResponsePart, ServedRequest, Unsettled, answer,
-        find, read, start, told,
+        RequestContext, RequestError, Response, ResponsePart, ServedRequest, Unsettled,
+        advertised_listener as told, answer, find, read, start,
     };
 }
 

@@ -11,6 +11,7 @@ mod context;
 mod groups;
 mod long_requests;
 mod records;
+mod released;
 mod response;
 mod share_groups;
 mod submit;
@@ -30,7 +31,7 @@ use dohle_protocol::frame::encode_response;
 use dohle_protocol::guard::{self, GuardError};
 use dohle_protocol::schema;
 
-pub use cluster::broker_hosts::{BrokerHosts, ConnectionEndpoint, told};
+pub use cluster::broker_hosts::{BrokerHosts, ConnectionEndpoint, advertised_listener};
 pub use context::{RequestContext, Unsettled};
 pub use records::flush_report::apply_flush_report;
 pub use records::refused_batches::RefusedBatches;
@@ -122,9 +123,9 @@ macro_rules! row {
             serve: |ctx, body| {
                 Box::pin(async move {
                     const NAME: &str = stringify!($name);
-                    let asked = RequestInfo::of(&ctx, NAME, $key);
+                    let request_info = RequestInfo::of(&ctx, NAME, $key);
                     let request = decode(NAME, ctx.version, body)?;
-                    asked.reply(&$handle(ctx, request).await)
+                    request_info.reply(&$handle(ctx, request).await)
                 })
             },
         }

@@ -75,7 +75,7 @@ mod tests {
     use dohle_base::config::BrokerConfig;
 
     /// Responds only if another task can run while this one blocks its thread.
-    fn keeps_its_thread(_: RequestContext, _: Bytes) -> ServedRequest {
+    fn blocks_its_thread(_: RequestContext, _: Bytes) -> ServedRequest {
         Box::pin(async {
             let (served, heard) = channel();
             tokio::spawn(async move { served.send(()) });
@@ -90,7 +90,7 @@ mod tests {
         // ListGroups, DescribeLogDirs, DescribeConfigs, OffsetCommit, AddPartitionsToTxn.
         for (key, bytes) in [(16, 0), (35, 4), (32, 2_000), (8, 20_000), (24, 12_000)] {
             let api = Api {
-                serve: keeps_its_thread,
+                serve: blocks_its_thread,
                 ..*find(key).unwrap()
             };
             let ctx = context(&node, api.max_version);

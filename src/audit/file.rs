@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn rotation_keeps_the_newest_files() {
+    fn rotation_retains_the_newest_files() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit.log");
         let mut file = LogFile::open(&path, LIMITS).unwrap();

@@ -179,7 +179,7 @@ async fn produce(node: &Node, leader: NodeId, batch: Vec<u8>) -> Result<(), Stri
         .with_acks(-1)
         .with_timeout_ms(REPLICATION_TIMEOUT_MS)
         .with_topic_data(vec![topic]);
-    let response = node.ask_broker(leader, &request).await;
+    let response = node.call_broker(leader, &request).await;
     let response = response.map_err(|error| format!("broker {leader}: {error}"))?;
     let topic = response.responses.first();
     let partition = topic.and_then(|topic| topic.partition_responses.first());

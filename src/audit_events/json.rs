@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_escaped_and_keeps_its_value() {
+    fn text_is_escaped_and_preserves_its_value() {
         for (text, expected) in [
             ("Größe", r#""Größe""#),
             ("a\"}\\", r#""a\"}\\""#),

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_negative_delay_is_due_at_once() {
+    fn a_negative_delay_is_due_immediately() {
         assert_eq!(Tick(7).plus_ms(-1), Tick(7));
         assert_eq!(Tick(u64::MAX).plus_ms(5), Tick(u64::MAX));
     }

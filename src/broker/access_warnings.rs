@@ -21,33 +21,33 @@ use dohle_security::scram::ScramMechanism;
 use dohle_security::{first_users, principal_mapping, subject};
 
 /// One line per warning, each starting with the option's name. Warnings about individual options come first.
-pub fn doubts(config: &BrokerConfig) -> Vec<String> {
-    let mut doubts = config::doubts(config);
-    doubts.extend(localhost_warning(config));
-    doubts.extend(unreachable_host_warning(config));
-    doubts.extend(without_zookeeper(config));
-    doubts.extend(without_authorizer(config));
-    doubts.extend(super_users_of_no_certificate(config));
-    doubts.extend(open_pages(config));
-    doubts.extend(unreadable_metrics(config));
-    doubts.extend(exposed_metrics(config));
-    doubts.extend(first_users_warning(config));
-    doubts.extend(without_certificates(config));
-    doubts.extend(one_authority_for_all(config));
-    doubts.extend(refused_by_servers(config));
+pub fn startup_warnings(config: &BrokerConfig) -> Vec<String> {
+    let mut warnings = config::warnings(config);
+    warnings.extend(localhost_warning(config));
+    warnings.extend(unreachable_host_warning(config));
+    warnings.extend(without_zookeeper(config));
+    warnings.extend(without_authorizer(config));
+    warnings.extend(super_users_of_no_certificate(config));
+    warnings.extend(open_pages(config));
+    warnings.extend(unreadable_metrics(config));
+    warnings.extend(exposed_metrics(config));
+    warnings.extend(first_users_warning(config));
+    warnings.extend(without_certificates(config));
+    warnings.extend(one_authority_for_all(config));
+    warnings.extend(refused_by_servers(config));
     for (name, protocol) in listeners(config) {
         let options = config.for_listener(name, None);
         if protocol != SecurityProtocol::Ssl || options.ssl_client_auth == ClientAuth::None {
             continue;
         }
-        for warning in principal_mapping::doubts(&options.ssl_principal_mapping_rules) {
+        for warning in principal_mapping::warnings(&options.ssl_principal_mapping_rules) {
             let warning = format!("ssl.principal.mapping.rules: {warning}");
-            if !doubts.contains(&warning) {
-                doubts.push(warning);
+            if !warnings.contains(&warning) {
+                warnings.push(warning);
             }
         }
     }
-    doubts
+    warnings
 }
 
 fn listeners(config: &BrokerConfig) -> impl Iterator<Item = (&str, SecurityProtocol)> {
@@ -159,9 +159,9 @@ fn super_users_of_no_certificate(config: &BrokerConfig) -> Vec<String> {
             own => own.to_owned(),
         });
     }
-    let doubt = |user: &str| {
+    let warning_for = |user: &str| {
         let name = user.trim().strip_prefix("User:")?;
-        let is_well_spelt = subject::is_well_spelt(name)?;
+        let is_canonical = subject::is_canonical(name)?;
         let changes = |rules: &String| {
             let mapped = principal_mapping::PrincipalMapping::parse(rules).ok();
             let mapped = mapped.and_then(|rules| rules.apply(name));
@@ -169,10 +169,10 @@ fn super_users_of_no_certificate(config: &BrokerConfig) -> Vec<String> {
         };
         let reason = if rules.is_empty() {
             "no SSL listener requests client certificates (ssl.client.auth)"
-        } else if !is_well_spelt && rules.iter().all(|rules| rules.trim() == "DEFAULT") {
+        } else if !is_canonical && rules.iter().all(|rules| rules.trim() == "DEFAULT") {
             "certificate names have no space after a comma and use numeric OIDs for uncommon attributes. The log shows the exact \
              name when a request is denied"
-        } else if is_well_spelt && rules.iter().all(changes) {
+        } else if is_canonical && rules.iter().all(changes) {
             "ssl.principal.mapping.rules maps this name to a different user"
         } else {
             return None;
@@ -181,14 +181,18 @@ fn super_users_of_no_certificate(config: &BrokerConfig) -> Vec<String> {
             "super.users: no client certificate can match User:{name}: {reason}"
         ))
     };
-    config.super_users.split(';').filter_map(doubt).collect()
+    config
+        .super_users
+        .split(';')
+        .filter_map(warning_for)
+        .collect()
 }
 
 /// Like `without_authorizer`, for stored ACLs. They can also come from an import or a cluster link, and remain after the authorizer option is
 /// removed.
 pub(crate) fn acls_without_authorizer(config: &BrokerConfig, acls: &AclSet) -> Option<String> {
-    let is_unasked = config.authorizer_class_name == AuthorizerClass::None;
-    (is_unasked && !config.listeners.is_empty() && acls.iter().next().is_some()).then(|| {
+    let lacks_authorizer = config.authorizer_class_name == AuthorizerClass::None;
+    (lacks_authorizer && !config.listeners.is_empty() && acls.iter().next().is_some()).then(|| {
         "authorizer.class.name: not set, so the cluster's ACLs are not enforced; every client has full access".to_owned()
     })
 }
@@ -198,11 +202,11 @@ fn open_pages(config: &BrokerConfig) -> Option<String> {
     let host = config.http_listen.rsplit_once(':')?.0;
     let needs_certificate =
         |name: &str| config.for_listener(name, None).ssl_client_auth == ClientAuth::Required;
-    let asks = |(name, protocol): (&str, SecurityProtocol)| {
+    let authenticates = |(name, protocol): (&str, SecurityProtocol)| {
         protocol.has_sasl() || (protocol.has_tls() && needs_certificate(name))
     };
     let is_closed = (config.http_tls && needs_certificate(PAGES)) || !Access::new(config).is_open();
-    if is_local_machine(host) || is_closed || !listeners(config).any(asks) {
+    if is_local_machine(host) || is_closed || !listeners(config).any(authenticates) {
         return None;
     }
     Some(format!(
@@ -303,11 +307,11 @@ fn without_certificates(config: &BrokerConfig) -> Option<String> {
     const OPTION: &str = "ssl.client.auth";
     let own = |name: &str| format!("listener.name.{}.{OPTION}", name.to_ascii_lowercase());
     let is_set = |option: &str| config.of_listeners().any(|(set, ..)| set == option);
-    let mut unasked = listeners(config)
+    let mut unaffected = listeners(config)
         .filter(|(_, protocol)| *protocol == SecurityProtocol::SaslSsl)
         .map(|(name, _)| (name, own(name)))
         .filter(|(_, own)| config.ssl_client_auth != ClientAuth::None && !is_set(own));
-    let (name, own) = unasked.next()?;
+    let (name, own) = unaffected.next()?;
     Some(format!(
         "{OPTION}: does not apply to listener {name}, which uses SASL: set {own} to request a client certificate as well"
     ))
@@ -315,7 +319,7 @@ fn without_certificates(config: &BrokerConfig) -> Option<String> {
 
 /// Warns if the other nodes would reject this node's ensemble certificate.
 fn refused_by_servers(config: &BrokerConfig) -> Option<String> {
-    let reason = LinkOptions::doubt(config)?;
+    let reason = LinkOptions::rejection_reason(config)?;
     Some(format!(
         "ensemble.tls.certificate.file: the other nodes will reject this node's certificate: {reason}"
     ))
@@ -324,9 +328,9 @@ fn refused_by_servers(config: &BrokerConfig) -> Option<String> {
 /// Warns if a client's certificate could be used to join the ensemble, because only its issuer is checked.
 fn one_authority_for_all(config: &BrokerConfig) -> Option<String> {
     let has_secret = config.ensemble_secret.is_some() || config.ensemble_secret_file.is_some();
-    let asks = config.authorizer_class_name != AuthorizerClass::None
+    let enforces_acls = config.authorizer_class_name != AuthorizerClass::None
         && !config.allow_everyone_if_no_acl_found;
-    if has_secret || asks || !config.ensemble_tls_hosts.is_empty() {
+    if has_secret || enforces_acls || !config.ensemble_tls_hosts.is_empty() {
         return None;
     }
     let signers = CertificateDer::pem_file_iter(config.ensemble_tls_ca_file.as_ref()?).ok()?;
@@ -560,7 +564,7 @@ mod tests {
         for (options, expected) in table {
             let mut set: Vec<String> = options.iter().map(|option| (*option).to_owned()).collect();
             set.push(dirs.clone());
-            let messages = doubts(&config::load(None, &set).unwrap());
+            let messages = startup_warnings(&config::load(None, &set).unwrap());
             assert_eq!(messages.len(), expected.len(), "{options:?}: {messages:?}");
             let mut pairs = messages.iter().zip(*expected);
             assert!(
@@ -571,7 +575,7 @@ mod tests {
         // An existing cluster already has its users.
         std::fs::create_dir(dir.path().join(dohle_log::ZAB_DIR)).unwrap();
         let set = [dirs, LOGIN.to_owned(), SCRAM.to_owned()];
-        assert!(doubts(&config::load(None, &set).unwrap()).is_empty());
+        assert!(startup_warnings(&config::load(None, &set).unwrap()).is_empty());
     }
 
     #[test]

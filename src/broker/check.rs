@@ -9,7 +9,7 @@ use std::path::Path;
 
 use super::security;
 use super::{BrokerError, ZabPeerError};
-use crate::access_warnings::doubts;
+use crate::access_warnings::startup_warnings;
 use crate::listeners::registered_host;
 use dohle_audit::options::AuditOptions;
 use dohle_base::config::broker::absolute;
@@ -39,7 +39,7 @@ pub struct Findings {
 
 pub fn examine(config: &BrokerConfig) -> Findings {
     let mut found = Findings {
-        warnings: doubts(config),
+        warnings: startup_warnings(config),
         ..Findings::default()
     };
     for fault in faults(config) {
@@ -305,7 +305,7 @@ fn links(config: &BrokerConfig) -> Result<Option<String>, LinkError> {
 fn keys(
     config: &BrokerConfig,
     listener: &str,
-    told: Option<(&str, &str)>,
+    advertised: Option<(&str, &str)>,
     warnings: &mut Vec<String>,
 ) {
     // An unreadable key store is already reported as a fault.
@@ -321,25 +321,26 @@ fn keys(
         };
         let validity = own.validity();
         if now > validity.not_after.timestamp() {
-            let told = format!("the certificate expired on {}", validity.not_after);
-            add(warnings, format!("{store}: {told}"));
+            let warning = format!("the certificate expired on {}", validity.not_after);
+            add(warnings, format!("{store}: {warning}"));
         } else if now < validity.not_before.timestamp() {
-            let told = format!(
+            let warning = format!(
                 "the certificate is not valid before {}",
                 validity.not_before
             );
-            add(warnings, format!("{store}: {told}"));
+            add(warnings, format!("{store}: {warning}"));
         }
         if !certificate::is_for_servers(&own) {
-            let told = "the certificate does not allow server authentication (extendedKeyUsage), so clients will reject it";
-            add(warnings, format!("{store}: {told}"));
+            let warning = "the certificate does not allow server authentication (extendedKeyUsage), so clients will reject it";
+            add(warnings, format!("{store}: {warning}"));
         }
-        if let Some((option, host)) = told.filter(|(_, host)| !names::is_of_host(&own, host)) {
-            let told = format!(
+        if let Some((option, host)) = advertised.filter(|(_, host)| !names::is_of_host(&own, host))
+        {
+            let warning = format!(
                 "{store}: the certificate is not valid for {host}, the host advertised to clients of {listener} ({option}); \
                  clients that verify the host name will reject it"
             );
-            add(warnings, told);
+            add(warnings, warning);
         }
     }
     for note in notes {
@@ -448,8 +449,8 @@ mod tests {
             super::voters(&load(None, &set).unwrap(), &mut found);
             for (lines, expected) in [(&found.faults, fault), (&found.warnings, warning)] {
                 assert_eq!(lines.len(), usize::from(expected.is_some()), "{option:?}");
-                let said = lines.iter().all(|line| line.contains(expected.unwrap()));
-                assert!(said, "{lines:?}");
+                let all_match = lines.iter().all(|line| line.contains(expected.unwrap()));
+                assert!(all_match, "{lines:?}");
             }
         }
     }
@@ -529,9 +530,9 @@ mod tests {
         // Too long for a DNS label, so that no lookup leaves this machine.
         let long = "x".repeat(64);
         for (host, is_found) in [("localhost", true), (long.as_str(), false)] {
-            let told = format!("PLAINTEXT://{host}:9093");
+            let advertised = format!("PLAINTEXT://{host}:9093");
             let listens = ("listeners", "PLAINTEXT://localhost:9093");
-            let found = found(&[listens, ("advertised.listeners", &told)]);
+            let found = found(&[listens, ("advertised.listeners", &advertised)]);
             let line = format!("advertised.listeners: {host} does not resolve");
             let mut warnings = found.warnings.iter();
             let is_named = warnings.any(|warning| warning.starts_with(&line));

@@ -49,7 +49,7 @@ pub mod supervisor;
 pub mod temporary_dirs;
 mod voters;
 
-pub use access_warnings::doubts;
+pub use access_warnings::startup_warnings;
 pub use bucket_check::check_bucket_location;
 pub use check::{Findings, examine};
 pub use dohle_tiered::ownership as bucket_ownership;

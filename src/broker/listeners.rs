@@ -19,8 +19,8 @@ use super::{BoundListener, BrokerError, reason};
 use crate::registration::{endpoints, report_endpoints};
 use crate::security::{self, Certificates, SecurityError};
 use crate::stop::join_listeners;
+use dohle_api::advertised_listener;
 use dohle_api::cluster::controller_port;
-use dohle_api::told;
 use dohle_base::config::{BrokerConfig, Listener as ListenerConfig, SecurityProtocol};
 use dohle_base::metrics::{Collect as _, Samples};
 use dohle_net::listener::{ConnectionCounts, ConnectionSource, Listener, OwnConnections};
@@ -131,17 +131,21 @@ fn advertised(
     bound: SocketAddr,
     config: &BrokerConfig,
 ) -> ListenerConfig {
-    let mut told = told(config, &listener.name).unwrap_or(listener).clone();
-    if told.port == 0 {
-        told.port = bound.port();
+    let mut address = advertised_listener(config, &listener.name)
+        .unwrap_or(listener)
+        .clone();
+    if address.port == 0 {
+        address.port = bound.port();
     }
-    told.host = registered_host(config, &listener.name);
-    told
+    address.host = registered_host(config, &listener.name);
+    address
 }
 
 /// The host at which other brokers reach this listener. Clients use it too, unless they are given another.
 pub(crate) fn registered_host(config: &BrokerConfig, listener: &str) -> String {
-    if let Some(named) = told(config, listener).filter(|told| told.names_a_host()) {
+    if let Some(named) =
+        advertised_listener(config, listener).filter(|address| address.names_a_host())
+    {
         return named.host.clone();
     }
     // In a container, other machines often cannot resolve the host name.
@@ -519,12 +523,14 @@ mod tests {
             ("A:1", "", "0", ""),
         ];
         for (open, wanted, ended, begun) in table {
-            let (told_ended, told_begun) = changes(&spoken(open), &spoken(wanted));
-            let told_ended: Vec<String> = told_ended.iter().map(usize::to_string).collect();
-            let told_begun: Vec<String> = told_begun.iter().map(|l| l.to_string()).collect();
-            let told = (told_ended.join(" "), told_begun.join(" "));
+            let (closed_listeners, opened_listeners) = changes(&spoken(open), &spoken(wanted));
+            let closed_listeners: Vec<String> =
+                closed_listeners.iter().map(usize::to_string).collect();
+            let opened_listeners: Vec<String> =
+                opened_listeners.iter().map(|l| l.to_string()).collect();
+            let actual = (closed_listeners.join(" "), opened_listeners.join(" "));
             assert_eq!(
-                told,
+                actual,
                 (ended.to_owned(), begun.to_owned()),
                 "{open} {wanted}"
             );

@@ -86,8 +86,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Keeps the registration current for as long as the process runs.
 pub(crate) async fn keep(node: Arc<Node>, shutdown: watch::Receiver<bool>) {
     let metadata = node.metadata.clone();
-    let told = report_release(metadata.clone(), Arc::clone(&node), shutdown.clone());
-    tokio::join!(told, reregister(metadata, node, shutdown));
+    let reporting = report_release(metadata.clone(), Arc::clone(&node), shutdown.clone());
+    tokio::join!(reporting, reregister(metadata, node, shutdown));
 }
 
 /// Registers again if another process has registered with this node id.
@@ -155,7 +155,7 @@ async fn report_release(
     let mut heard = 0;
     loop {
         let image = metadata.image();
-        let is_told = |known: &BrokerRegistration| {
+        let is_reported = |known: &BrokerRegistration| {
             known.reads == releases::NEWEST
                 && known.durable_acks.is_some()
                 && known.lease_ms.is_some()
@@ -166,7 +166,7 @@ async fn report_release(
         let unheard = keys.times_unheard();
         let is_due = |known: &BrokerRegistration| {
             let is_own = known.incarnation == metadata.incarnation();
-            is_own && (unheard != heard || (reported != epoch && !is_told(known)))
+            is_own && (unheard != heard || (reported != epoch && !is_reported(known)))
         };
         if let Some(known) = image.broker(node.id).filter(|known| is_due(known)) {
             let directories = Directories {

@@ -275,11 +275,11 @@ async fn keep_keys(listener: String, authority: Weak<Authority>) {
     let mut warned = WarningTimes::default();
     while let Some(bearers) = authority.upgrade() {
         let name = listener.clone();
-        let asked = tokio::task::spawn_blocking(move || {
+        let refresh = tokio::task::spawn_blocking(move || {
             refresh_keys(&name, &bearers, &mut warned);
             (warned, bearers.wait())
         });
-        let Ok((until_now, wait)) = asked.await else {
+        let Ok((until_now, wait)) = refresh.await else {
             dohle_base::error!(%listener, "OAUTHBEARER key refresh panicked");
             return;
         };

@@ -94,8 +94,9 @@ pub(crate) async fn start_node(
     security::begin(&node.metadata, config).await?;
     let image = node.metadata();
     certificate_names::warn(image.security(), config);
-    if let Some(doubt) = access_warnings::acls_without_authorizer(config, image.security().acls()) {
-        dohle_base::warn!("{doubt}");
+    if let Some(warning) = access_warnings::acls_without_authorizer(config, image.security().acls())
+    {
+        dohle_base::warn!("{warning}");
     }
     node.metrics.register_collector(Arc::new(NodeCollector {
         node: Arc::downgrade(&node),

@@ -32,8 +32,8 @@ pub(crate) async fn find(mut config: BrokerConfig) -> Result<BrokerConfig, Broke
                 host: server.host.clone(),
                 port: server.port,
             };
-            let asked = voters::ask(&options, hello(&config), &address).await;
-            match asked.and_then(|found| name(&mut config, &found)) {
+            let fetched = voters::fetch(&options, hello(&config), &address).await;
+            match fetched.and_then(|found| name(&mut config, &found)) {
                 Ok(()) => return Ok(config),
                 Err(reason) => refusals.push(format!("{server}: {reason}")),
             }
@@ -99,7 +99,7 @@ mod tests {
     use dohle_zab::Voter;
 
     #[test]
-    fn a_server_that_asks_becomes_neither_a_voter_nor_one_that_is_alone() {
+    fn a_node_that_fetches_the_voters_is_neither_voter_nor_standalone() {
         let one = (NodeId(1), Voter::at("::1", 9093));
         let two = (NodeId(2), Voter::at("two", 9094));
         let unknown = (NodeId(3), Voter::default());

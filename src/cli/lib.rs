@@ -349,8 +349,8 @@ fn serve(config: BrokerConfig) -> Result<(), String> {
     if !surroundings.is_empty() {
         dohle_base::info!("options set by KAFKA_* environment variables: {surroundings}");
     }
-    for doubt in broker::doubts(&config) {
-        dohle_base::warn!("{doubt}");
+    for warning in broker::startup_warnings(&config) {
+        dohle_base::warn!("{warning}");
     }
     for line in kafka_only::explain(config.without_effect()) {
         dohle_base::info!("option has no effect: {line}");
@@ -559,15 +559,15 @@ mod tests {
             let address = socket.local_addr().unwrap();
             let node = std::thread::spawn(move || {
                 let (mut stream, _) = socket.accept().unwrap();
-                let mut asked = Vec::new();
-                while !asked.ends_with(b"\r\n\r\n") {
+                let mut request = Vec::new();
+                while !request.ends_with(b"\r\n\r\n") {
                     let mut byte = [0];
                     stream.read_exact(&mut byte).unwrap();
-                    asked.push(byte[0]);
+                    request.push(byte[0]);
                 }
                 let response = format!("HTTP/1.1 {status}\r\n\r\n{{}}");
                 stream.write_all(response.as_bytes()).unwrap();
-                String::from_utf8(asked).unwrap()
+                String::from_utf8(request).unwrap()
             });
             let set = [format!("http.listen={address}")];
             let config = config::load(None, &set).unwrap();

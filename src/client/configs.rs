@@ -26,7 +26,7 @@ impl Client {
             let request = DescribeConfigsRequest::default()
                 .with_resources(vec![described])
                 .with_include_synonyms(true);
-            let response = self.ask(to, &request).await?;
+            let response = self.call(to, &request).await?;
             let mut configs = Vec::new();
             for result in response.results {
                 if let Some(refusal) =

@@ -220,7 +220,7 @@ impl Connection {
         }
     }
 
-    pub async fn ask<R: Request>(
+    pub async fn call<R: Request>(
         &mut self,
         request: &R,
         version: i16,
@@ -229,8 +229,8 @@ impl Connection {
         decode::<R>(self.exchange(request).await?, version)
     }
 
-    /// Like `ask`, but also sends the frames from `notices` while it waits. The broker must not respond to them.
-    pub async fn ask_with_notices<R: Request>(
+    /// Like `call`, but also sends the frames from `notices` while it waits. The broker must not respond to them.
+    pub async fn call_with_notices<R: Request>(
         &mut self,
         request: &R,
         version: i16,
@@ -245,7 +245,7 @@ impl Connection {
     }
 
     /// Sends a request that has no response: Produce with `acks=0`.
-    pub async fn tell<R: Request>(
+    pub async fn send_one_way<R: Request>(
         &mut self,
         request: &R,
         version: i16,
@@ -430,7 +430,7 @@ mod tests {
         let (sender, notices) = tokio::sync::mpsc::unbounded_channel();
         sender.send(Bytes::from(vec![1; 1000])).unwrap();
         let request = dohle_protocol::messages::ApiVersionsRequest::default();
-        let response = connection.ask_with_notices(&request, 0, notices);
+        let response = connection.call_with_notices(&request, 0, notices);
         let served = async {
             let mut received = [0; 14 + 1000];
             broker.read_exact(&mut received[..15]).await.unwrap();

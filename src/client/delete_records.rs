@@ -49,7 +49,7 @@ pub async fn delete_before(
         let request = DeleteRecordsRequest::default()
             .with_topics(topics)
             .with_timeout_ms(TIMEOUT_MS);
-        for topic in client.ask(To::Broker(leader), &request).await?.topics {
+        for topic in client.call(To::Broker(leader), &request).await?.topics {
             for result in topic.partitions {
                 let partition = TopicPartition::new(topic.name.as_str(), result.partition_index);
                 let refused = Refusal::of(result.error_code, None);

@@ -131,7 +131,7 @@ impl Client {
 
     async fn list_groups(&self, coordinator: i32) -> Result<Vec<ListedGroup>, ClientError> {
         let request = ListGroupsRequest::default();
-        let response = self.ask(To::Broker(coordinator), &request).await?;
+        let response = self.call(To::Broker(coordinator), &request).await?;
         if let Some(refusal) = Refusal::of(response.error_code, None) {
             return Err(refusal.about(format!("listing groups on broker {coordinator}")));
         }
@@ -151,7 +151,7 @@ impl Client {
             let request = FindCoordinatorRequest::default().with_key(text(group));
             let deadline = Instant::now() + COORDINATOR_WITHIN;
             loop {
-                let response = self.ask(To::Any, &request).await?;
+                let response = self.call(To::Any, &request).await?;
                 let message = response.error_message.as_deref();
                 match Refusal::of(response.error_code, message) {
                     None => return Ok(response.node_id.0),
@@ -212,7 +212,7 @@ impl Client {
         coordinator: i32,
     ) -> Result<Option<Group>, ClientError> {
         let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![group_id(name)]);
-        let response = match self.ask(To::Broker(coordinator), &request).await {
+        let response = match self.call(To::Broker(coordinator), &request).await {
             Err(ClientError::Unsupported { .. }) => return Ok(None),
             response => response?,
         };
@@ -244,11 +244,11 @@ impl Client {
             group_ids: vec![group_id(name)],
             ..StreamsGroupDescribeRequest::default()
         };
-        let response = self.ask(To::Broker(coordinator), &request).await.ok()?;
+        let response = self.call(To::Broker(coordinator), &request).await.ok()?;
         let group = response
             .groups
             .into_iter()
-            .find(|listed_group| listed_group.error_code == 0)?;
+            .find(|group| group.error_code == 0)?;
         let topology = group.topology?.subtopologies?;
         let members = group.members.into_iter().map(|member| GroupMember {
             id: member.member_id.to_string(),
@@ -280,11 +280,11 @@ impl Client {
                 group_ids: vec![group_id(&group.group)],
                 ..StreamsGroupDescribeRequest::default()
             };
-            let response = self.ask(To::Broker(group.coordinator), &request).await?;
+            let response = self.call(To::Broker(group.coordinator), &request).await?;
             let topologies = response
                 .groups
                 .iter()
-                .filter_map(|listed_group| listed_group.topology.as_ref());
+                .filter_map(|group| group.topology.as_ref());
             let parts = topologies.flat_map(|topology| topology.subtopologies.iter().flatten());
             let sources = parts.flat_map(|part| &part.source_topics);
             let sources: BTreeSet<&str> = sources.map(|name| name.as_str()).collect();
@@ -306,7 +306,7 @@ impl Client {
         coordinator: i32,
     ) -> Result<Group, ClientError> {
         let request = DescribeGroupsRequest::default().with_groups(vec![group_id(name)]);
-        let response = self.ask(To::Broker(coordinator), &request).await?;
+        let response = self.call(To::Broker(coordinator), &request).await?;
         let group = response.groups.into_iter().next();
         let group = group.ok_or_else(|| {
             ClientError::Other(format!("group {name}: missing from the broker's response"))
@@ -355,7 +355,7 @@ impl Client {
                 require_stable: stable,
                 ..OffsetFetchRequest::default()
             };
-            let response = self.ask(To::Broker(coordinator), &request).await?;
+            let response = self.call(To::Broker(coordinator), &request).await?;
             if let Some(refusal) = Refusal::of(response.error_code, None) {
                 return Err(refusal.about(format!("group {name}")));
             }
@@ -454,7 +454,7 @@ impl Client {
                 ..OffsetCommitRequest::default()
             };
             let coordinator = self.coordinator(group).await?;
-            let response = self.ask(To::Broker(coordinator), &request).await?;
+            let response = self.call(To::Broker(coordinator), &request).await?;
             for topic in response.topics {
                 for state in topic.partitions {
                     if let Some(refusal) = Refusal::of(state.error_code, None) {
@@ -487,7 +487,7 @@ impl Client {
             groups_names: vec![group_id(group)],
             ..DeleteGroupsRequest::default()
         };
-        let response = self.ask(To::Broker(coordinator), &request).await?;
+        let response = self.call(To::Broker(coordinator), &request).await?;
         let mut results = response.results.iter();
         let refused = results
             .find_map(|result| Refusal::of(result.error_code, result.error_message.as_deref()));

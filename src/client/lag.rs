@@ -168,7 +168,7 @@ async fn share_offsets(
         groups: vec![group],
         ..Default::default()
     };
-    let response = client.ask(To::Broker(coordinator), &request).await?;
+    let response = client.call(To::Broker(coordinator), &request).await?;
     let mut partitions = PartitionLags::new();
     for group in response.groups {
         if let Some(refusal) = Refusal::of(group.error_code, group.error_message.as_deref()) {

@@ -36,6 +36,7 @@ pub mod record_filter;
 pub mod record_format;
 pub mod record_json;
 mod records;
+mod released;
 mod share_groups;
 pub mod tls_io;
 mod topics;
@@ -191,27 +192,27 @@ impl Client {
     }
 
     /// Sends one request and returns its response. The connection is kept for reuse.
-    pub async fn ask<R: Request>(&self, to: To, request: &R) -> Result<R::Response, ClientError> {
+    pub async fn call<R: Request>(&self, to: To, request: &R) -> Result<R::Response, ClientError> {
         let link = self.link(to).await?;
         let version = link.version::<R>()?;
-        self.ask_over(link, request, version).await
+        self.call_over(link, request, version).await
     }
 
-    /// Like `ask`, but uses the newest common version. The request must identify topics by both name and id. Also returns the version, which
+    /// Like `call`, but uses the newest common version. The request must identify topics by both name and id. Also returns the version, which
     /// determines the fields in the response.
-    pub async fn ask_by_ids<R: Request>(
+    pub async fn call_with_topic_ids<R: Request>(
         &self,
         to: To,
         request: &R,
     ) -> Result<(i16, R::Response), ClientError> {
         let link = self.link(to).await?;
         let version = link.supported(link.versions.newest_of_all(R::KEY))?;
-        let response = self.ask_over(link, request, version).await?;
+        let response = self.call_over(link, request, version).await?;
         Ok((version, response))
     }
 
     /// Uses at most version `max`, for APIs whose newer versions have different semantics.
-    async fn ask_up_to<R: Request>(
+    async fn call_up_to<R: Request>(
         &self,
         to: To,
         request: &R,
@@ -219,11 +220,11 @@ impl Client {
     ) -> Result<R::Response, ClientError> {
         let link = self.link(to).await?;
         let version = link.supported(link.versions.newest_up_to(R::KEY, max))?;
-        self.ask_over(link, request, version).await
+        self.call_over(link, request, version).await
     }
 
     /// Extends the timeout by `longer`, for a request that waits for other clients.
-    async fn ask_with_extra_time<R: Request>(
+    async fn call_with_extra_time<R: Request>(
         &self,
         to: To,
         request: &R,
@@ -232,19 +233,19 @@ impl Client {
         let link = self.link(to).await?;
         let version = link.version::<R>()?;
         let within = self.options.answer_within + longer;
-        self.ask_within(link, request, version, within).await
+        self.call_with_timeout(link, request, version, within).await
     }
 
-    fn ask_over<R: Request>(
+    fn call_over<R: Request>(
         &self,
         link: Link,
         request: &R,
         version: i16,
     ) -> impl Future<Output = Result<R::Response, ClientError>> {
-        self.ask_within(link, request, version, self.options.answer_within)
+        self.call_with_timeout(link, request, version, self.options.answer_within)
     }
 
-    async fn ask_within<R: Request>(
+    async fn call_with_timeout<R: Request>(
         &self,
         mut link: Link,
         request: &R,
@@ -261,10 +262,10 @@ impl Client {
     }
 
     /// Sends a request that has no response: Produce with `acks=0`.
-    async fn tell<R: Request>(&self, to: To, request: &R) -> Result<(), ClientError> {
+    async fn send_one_way<R: Request>(&self, to: To, request: &R) -> Result<(), ClientError> {
         let mut link = self.link(to).await?;
         let version = link.version::<R>()?;
-        let sent = link.connection.tell(request, version).await;
+        let sent = link.connection.send_one_way(request, version).await;
         sent.map_err(|error| link.failed(error))?;
         self.keep(link);
         Ok(())
@@ -348,7 +349,7 @@ impl Client {
     }
 
     /// Whether the bootstrap address belongs to a controller, in which case no broker can be queried.
-    pub async fn asks_controllers(&self) -> Result<bool, ClientError> {
+    pub async fn is_connected_to_controller(&self) -> Result<bool, ClientError> {
         self.controller().await?;
         Ok(self.brokers.lock().are_controllers)
     }
@@ -408,7 +409,7 @@ impl Client {
             client_software_version: StrBytes::from_static_str(env!("CARGO_PKG_VERSION")),
             ..ApiVersionsRequest::default()
         };
-        let response = connection.ask(&request, API_VERSIONS_VERSION).await;
+        let response = connection.call(&request, API_VERSIONS_VERSION).await;
         let response = response.map_err(failed)?;
         if let Some(login) = &self.options.login {
             let registered = local.map_or(address, |local| &local.address);
@@ -442,7 +443,7 @@ impl Client {
                 self.controllers(link).await?
             } else {
                 let version = link.version::<MetadataRequest>()?;
-                self.ask_over(link, &request, version).await?
+                self.call_over(link, &request, version).await?
             };
             let brokers = response.brokers.iter().filter_map(|broker| {
                 let port = u16::try_from(broker.port).ok()?;
@@ -465,7 +466,7 @@ impl Client {
         const CONTROLLERS: i8 = 2;
         let version = link.version::<DescribeClusterRequest>()?;
         let request = DescribeClusterRequest::default().with_endpoint_type(CONTROLLERS);
-        let response = self.ask_over(link, &request, version).await?;
+        let response = self.call_over(link, &request, version).await?;
         if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
             return Err(refusal.about("listing the controllers"));
         }
@@ -489,9 +490,9 @@ impl Client {
         let Some((id, brokers)) = &self.apart_from else {
             return Ok(());
         };
-        let is_told =
+        let is_advertised =
             |address: &Address| addresses.values().any(|advertised| advertised == address);
-        if cluster_id == Some(id.as_str()) && brokers.iter().flatten().any(is_told) {
+        if cluster_id == Some(id.as_str()) && brokers.iter().flatten().any(is_advertised) {
             let named: Vec<String> = self.options.bootstrap.iter().map(shown).collect();
             return Err(ClientError::Other(format!(
                 "{} points to this cluster itself, or this cluster advertises that address (advertised.listeners)",
@@ -500,7 +501,7 @@ impl Client {
         }
         // Fail only if all addresses of a broker conflict. One conflicting listener is allowed, because it may be configured in advance for when this cluster
         // takes over the host name.
-        let mut hidden = brokers.iter().filter(|own| own.iter().all(is_told));
+        let mut hidden = brokers.iter().filter(|own| own.iter().all(is_advertised));
         match hidden.find_map(|own| own.first()) {
             Some(address) => Err(ClientError::Other(format!(
                 "this cluster advertises {}, which is the address of a broker in the other cluster, so clients would connect to \
@@ -515,7 +516,7 @@ impl Client {
     pub fn live_brokers(&self) -> BoxFuture<'_, Result<Vec<MetadataResponseBroker>, ClientError>> {
         Box::pin(async move {
             let mut brokers = self.metadata(Some(&[]), false).await?.brokers;
-            let described = self.ask(To::Any, &DescribeClusterRequest::default()).await;
+            let described = self.call(To::Any, &DescribeClusterRequest::default()).await;
             if let Some(live) = described.ok().filter(|described| described.error_code == 0) {
                 brokers.retain(|broker| {
                     live.brokers

@@ -10,7 +10,7 @@ use dohle_protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
 impl Client {
     /// Includes the partitions. Brokers before 3.3 do not report disk sizes.
     pub async fn log_dirs(&self, broker: i32) -> Result<Vec<DescribeLogDirsResult>, ClientError> {
-        self.ask_log_dirs(broker, None).await
+        self.describe_log_dirs(broker, None).await
     }
 
     /// Only the directories, without their partitions.
@@ -18,10 +18,10 @@ impl Client {
         &self,
         broker: i32,
     ) -> Result<Vec<DescribeLogDirsResult>, ClientError> {
-        self.ask_log_dirs(broker, Some(Vec::new())).await
+        self.describe_log_dirs(broker, Some(Vec::new())).await
     }
 
-    fn ask_log_dirs(
+    fn describe_log_dirs(
         &self,
         broker: i32,
         topics: Option<Vec<DescribableLogDirTopic>>,
@@ -31,7 +31,7 @@ impl Client {
                 topics,
                 ..DescribeLogDirsRequest::default()
             };
-            let response = self.ask(To::Broker(broker), &request).await?;
+            let response = self.call(To::Broker(broker), &request).await?;
             match Refusal::of(response.error_code, None) {
                 Some(refusal) => Err(refusal.about(format!("broker {broker}"))),
                 None => Ok(response.results),

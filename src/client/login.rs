@@ -128,7 +128,7 @@ async fn choose(connection: &mut Connection, mechanism: &'static str) -> Result<
     const VERSION: i16 = 1;
     let request =
         SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str(mechanism));
-    let response = connection.ask(&request, VERSION).await?;
+    let response = connection.call(&request, VERSION).await?;
     if response.error_code == 0 {
         return Ok(());
     }
@@ -148,7 +148,7 @@ async fn send(connection: &mut Connection, token: Vec<u8>) -> Result<Vec<u8>, Lo
     // Brokers support version 2 from Kafka 2.5 on.
     const VERSION: i16 = 2;
     let request = SaslAuthenticateRequest::default().with_auth_bytes(token.into());
-    let response = connection.ask(&request, VERSION).await?;
+    let response = connection.call(&request, VERSION).await?;
     match response.error_code {
         0 => {
             connection.logged_in_for(response.session_lifetime_ms);

@@ -29,7 +29,7 @@ const REBALANCE_MS: i32 = 300_000;
 const BEAT_EVERY: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Fail with the last error if no coordinator responds for this long.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const ASSIGNOR: &str = "range";
 /// The last LeaveGroup version that names a single member instead of a list.
 const LEAVE_VERSION: i16 = 2;
@@ -108,7 +108,7 @@ impl<'a> Member<'a> {
                 match self.join_once(topics).await {
                     Err(error) if needs_rejoin(&error) => failing = None,
                     Err(error) if error.is_retriable() => {
-                        if failing.get_or_insert_with(Instant::now).elapsed() > GIVE_UP_AFTER {
+                        if failing.get_or_insert_with(Instant::now).elapsed() > RETRY_TIMEOUT {
                             return Err(error);
                         }
                         sleep(RETRY_AFTER).await;
@@ -139,7 +139,7 @@ impl<'a> Member<'a> {
             .with_protocols(vec![protocol.with_metadata(subscription(topics))]);
         let joined = self
             .client
-            .ask_with_extra_time(to, &request, longer)
+            .call_with_extra_time(to, &request, longer)
             .await?;
         if !joined.member_id.is_empty() {
             self.id = joined.member_id;
@@ -155,7 +155,7 @@ impl<'a> Member<'a> {
             .with_assignments(self.assignments(joined.members).await?);
         let synced = self
             .client
-            .ask_with_extra_time(to, &request, longer)
+            .call_with_extra_time(to, &request, longer)
             .await?;
         self.check(synced.error_code)?;
         self.beat = Instant::now();
@@ -216,7 +216,7 @@ impl<'a> Member<'a> {
                 .with_member_id(self.id.clone());
             let response = self
                 .client
-                .ask(To::Broker(self.coordinator), &request)
+                .call(To::Broker(self.coordinator), &request)
                 .await;
             match response.and_then(|response| self.check(response.error_code)) {
                 Ok(()) => Ok(true),
@@ -253,7 +253,7 @@ impl<'a> Member<'a> {
             .with_group_id(self.group)
             .with_member_id(self.id);
         let to = To::Broker(self.coordinator);
-        let _ = self.client.ask_up_to(to, &request, LEAVE_VERSION).await;
+        let _ = self.client.call_up_to(to, &request, LEAVE_VERSION).await;
     }
 }
 

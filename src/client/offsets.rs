@@ -146,7 +146,7 @@ impl Client {
             }
             let requests = by_leader.into_iter().map(|(leader, partitions)| {
                 let request = list_offsets_request(&partitions, when, replica_id, committed);
-                async move { (partitions, self.ask(To::Broker(leader), &request).await) }
+                async move { (partitions, self.call(To::Broker(leader), &request).await) }
             });
             for (partitions, response) in join_all(requests).await {
                 // Report an error only for this broker's partitions, because the other brokers' results are still useful.

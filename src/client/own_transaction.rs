@@ -22,7 +22,7 @@ const END_VERSION: i16 = 4;
 const TIMEOUT_MS: i32 = 60_000;
 /// The retry delay is short, because the previous transaction completes within a few milliseconds.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
-const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Transactions {
     pub(crate) id: TransactionalId,
@@ -39,17 +39,17 @@ async fn settled<R: kafka_protocol::protocol::Request>(
     version: i16,
     code: fn(&R::Response) -> i16,
 ) -> Result<R::Response, ClientError> {
-    let deadline = Instant::now() + GIVE_UP_AFTER;
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
-        let asked = async {
+        let attempt = async {
             let to = To::Broker(client.transaction_coordinator(id).await?);
-            let response = client.ask_up_to(to, request, version).await?;
+            let response = client.call_up_to(to, request, version).await?;
             let refusal = Refusal::of(code(&response), None);
             refusal.map_or(Ok(response), |refusal| {
                 Err(refusal.about(format!("transaction {id}")))
             })
         };
-        match asked.await {
+        match attempt.await {
             Err(error) if error.is_retriable() && Instant::now() < deadline => {}
             response => return response,
         }

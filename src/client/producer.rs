@@ -140,7 +140,7 @@ impl<'a> Producer<'a> {
     }
 
     /// `waits` is called with the reason if records are still being retried after a few seconds.
-    pub fn telling(self, waits: fn(&ClientError)) -> Self {
+    pub fn on_slow_retry(self, waits: fn(&ClientError)) -> Self {
         Self {
             waits: Some(waits),
             ..self
@@ -163,7 +163,7 @@ impl<'a> Producer<'a> {
 
     /// Sends the partition's next batch with this producer id and sequence number. A broker accepts the batch only if its log contains that
     /// producer's preceding batches and no later one.
-    pub fn go_on_as(&mut self, partition: i32, id: ProducerId, sequence: i32) {
+    pub fn resume_as(&mut self, partition: i32, id: ProducerId, sequence: i32) {
         self.taken_over.insert(partition, id);
         self.sequences.insert(partition, sequence);
     }
@@ -205,7 +205,7 @@ impl<'a> Producer<'a> {
     fn learn(&mut self, topic: &MetadataResponseTopic) {
         let partitions = topic.partitions.iter();
         self.leaders = partitions
-            .map(|state| (state.partition_index, state.leader_id.0))
+            .map(|partition| (partition.partition_index, partition.leader_id.0))
             .collect();
     }
 
@@ -218,7 +218,7 @@ impl<'a> Producer<'a> {
                 .with_transaction_timeout_ms(i32::MAX);
             let deadline = Instant::now() + DELIVER_WITHIN;
             loop {
-                let response = self.client.ask(To::Any, &request).await?;
+                let response = self.client.call(To::Any, &request).await?;
                 let Some(refusal) = Refusal::of(response.error_code, None) else {
                     let epoch = ProducerEpoch(response.producer_epoch);
                     return Ok(Some((ProducerId(response.producer_id.0), epoch)));
@@ -346,12 +346,12 @@ impl<'a> Producer<'a> {
                 }
                 let to = To::Broker(leader);
                 let response = match options.acks {
-                    Acks::None => client.tell(to, &request).await.map(|()| None),
+                    Acks::None => client.send_one_way(to, &request).await.map(|()| None),
                     _ if request.transactional_id.is_some() => client
-                        .ask_up_to(to, &request, PRODUCE_VERSION)
+                        .call_up_to(to, &request, PRODUCE_VERSION)
                         .await
                         .map(Some),
-                    _ => client.ask(to, &request).await.map(Some),
+                    _ => client.call(to, &request).await.map(Some),
                 };
                 (partitions, response)
             }

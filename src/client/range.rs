@@ -88,7 +88,7 @@ impl Client {
             let count = topic.partitions.len();
             let states = topic.partitions.iter();
             let all: BTreeMap<i32, i32> = states
-                .map(|state| (state.partition_index, state.leader_id.0))
+                .map(|partition| (partition.partition_index, partition.leader_id.0))
                 .collect();
             if let Some(missing) = partitions.iter().find(|index| !all.contains_key(index)) {
                 return Err(ClientError::Other(format!(

@@ -27,7 +27,7 @@ const MAX_PARTITION_BYTES: i32 = 1 << 20;
 /// The delay between leader lookups.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// Fail with the last error if no fetch succeeds for this long.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The read position in a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub struct Reader<'a> {
     /// The order of the partitions in fetch requests. The most recently read partition comes last, so that every partition gets a turn although the
     /// response size is limited.
     turns: Vec<TopicPartition>,
-    asked: FuturesUnordered<Pin<Box<dyn Future<Output = FetchOutcome> + Send + 'a>>>,
+    in_flight: FuturesUnordered<Pin<Box<dyn Future<Output = FetchOutcome> + Send + 'a>>>,
     busy: Vec<i32>,
     /// When the current series of failures began.
     failing: Option<Instant>,
@@ -109,7 +109,7 @@ impl<'a> Reader<'a> {
             max_bytes: MAX_BYTES,
             turns: positions.keys().cloned().collect(),
             positions,
-            asked: FuturesUnordered::new(),
+            in_flight: FuturesUnordered::new(),
             busy: Vec::new(),
             failing: None,
         }
@@ -138,8 +138,8 @@ impl<'a> Reader<'a> {
     #[expect(clippy::should_implement_trait, reason = "it returns a future")]
     pub fn next(&mut self) -> BoxFuture<'_, Result<Vec<Read>, ClientError>> {
         Box::pin(async move {
-            self.ask_all();
-            let Some((leader, response)) = self.asked.next().await else {
+            self.send_fetches();
+            let Some((leader, response)) = self.in_flight.next().await else {
                 // The remaining partitions have no leader.
                 let refusal = Refusal {
                     code: ErrorCode::LeaderNotAvailable,
@@ -157,7 +157,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn ask_all(&mut self) {
+    fn send_fetches(&mut self) {
         let mut by_leader: BTreeMap<i32, Vec<(&TopicPartition, i64)>> = BTreeMap::new();
         for partition in &self.turns {
             let Some(position) = self.positions.get(partition) else {
@@ -165,16 +165,16 @@ impl<'a> Reader<'a> {
             };
             let is_wanted = position.next < position.until && position.leader >= 0;
             if is_wanted && !self.busy.contains(&position.leader) {
-                let asked = by_leader.entry(position.leader).or_default();
-                asked.push((partition, position.next));
+                let offsets = by_leader.entry(position.leader).or_default();
+                offsets.push((partition, position.next));
             }
         }
         for (leader, partitions) in by_leader {
             let request = fetch_request(&partitions, self.max_bytes, self.committed);
             let client = self.client;
             self.busy.push(leader);
-            self.asked.push(Box::pin(async move {
-                (leader, client.ask(To::Broker(leader), &request).await)
+            self.in_flight.push(Box::pin(async move {
+                (leader, client.call(To::Broker(leader), &request).await)
             }));
         }
     }
@@ -224,7 +224,7 @@ impl<'a> Reader<'a> {
     /// (`is_withheld`), or after an unclean election has truncated the log.
     fn wait_for_remaining(&mut self, is_withheld: bool) -> Result<Vec<Read>, ClientError> {
         let since = *self.failing.get_or_insert_with(Instant::now);
-        match since.elapsed() > GIVE_UP_AFTER {
+        match since.elapsed() > RETRY_TIMEOUT {
             true if is_withheld => Err(ClientError::Other(
                 "timed out waiting for the remaining records; if the topic is tiered, run `dohle explain` to check the object store".to_owned(),
             )),
@@ -277,7 +277,7 @@ impl<'a> Reader<'a> {
     /// Refreshes the leaders after a failure.
     async fn refresh_leaders(&mut self, error: ClientError) -> Result<Vec<Read>, ClientError> {
         let since = *self.failing.get_or_insert_with(Instant::now);
-        if !error.is_retriable() || since.elapsed() > GIVE_UP_AFTER {
+        if !error.is_retriable() || since.elapsed() > RETRY_TIMEOUT {
             return Err(error);
         }
         sleep(RETRY_BACKOFF).await;

@@ -104,7 +104,7 @@ fn visit(
 
 /// Tracks which producers are in an aborted transaction as batches are read.
 struct Aborted {
-    is_asked: bool,
+    is_read_committed: bool,
     /// Upcoming aborted transactions, in descending order of first offset.
     ahead: Vec<(i64, i64)>,
     open: BTreeSet<i64>,
@@ -118,7 +118,7 @@ impl Aborted {
             .collect();
         ahead.sort_unstable_by(|a, b| b.cmp(a));
         Self {
-            is_asked: fetched.committed,
+            is_read_committed: fetched.committed,
             ahead,
             open: BTreeSet::new(),
         }
@@ -132,12 +132,14 @@ impl Aborted {
     }
 
     fn has(&self, batch: &BatchHeader) -> bool {
-        self.is_asked && batch.is_transactional() && self.open.contains(&batch.producer_id.0)
+        self.is_read_committed
+            && batch.is_transactional()
+            && self.open.contains(&batch.producer_id.0)
     }
 
     /// Handles a marker. The producer's later records belong to another transaction.
     fn end(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), BatchError> {
-        if self.is_asked
+        if self.is_read_committed
             && self.open.contains(&header.producer_id.0)
             && EndTxnMarker::of_batch(batch)?.is_some_and(|marker| !marker.committed)
         {
@@ -209,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn records_come_from_the_offset_on_that_was_asked_for() {
+    fn records_start_at_the_requested_offset() {
         let log = || vec![batch(0, 3, None), batch(3, 3, None)];
         assert_eq!(read(&fetched(log(), 0, &[])), ((0..6).collect(), 6));
         assert_eq!(read(&fetched(log(), 4, &[])), (vec![4, 5], 6));

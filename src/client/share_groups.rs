@@ -72,7 +72,7 @@ impl Client {
         let coordinator = self.coordinator(name).await?;
         let request =
             ShareGroupDescribeRequest::default().with_group_ids(vec![GroupId(text(name))]);
-        let response = match self.ask(To::Broker(coordinator), &request).await {
+        let response = match self.call(To::Broker(coordinator), &request).await {
             Err(ClientError::Unsupported { .. }) => return Ok(None),
             response => response?,
         };
@@ -111,7 +111,7 @@ impl Client {
         name: &str,
         coordinator: i32,
     ) -> Result<BTreeMap<TopicPartition, SharePosition>, ClientError> {
-        Ok(self.ask_for_positions(name, coordinator).await?.0)
+        Ok(self.fetch_positions(name, coordinator).await?.0)
     }
 
     /// The group's start offsets, for callers that must not miss a partition: an omitted partition is an error. A group that does not exist has
@@ -121,7 +121,7 @@ impl Client {
         name: &str,
         coordinator: i32,
     ) -> Result<BTreeMap<TopicPartition, i64>, ClientError> {
-        match self.ask_for_positions(name, coordinator).await {
+        match self.fetch_positions(name, coordinator).await {
             Ok((all, None)) => Ok(all.into_iter().map(|(key, at)| (key, at.start)).collect()),
             Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => Ok(BTreeMap::new()),
             Ok((_, Some(error))) | Err(error) => Err(error),
@@ -129,7 +129,7 @@ impl Client {
     }
 
     /// Also returns the reason if a partition is omitted.
-    fn ask_for_positions<'a>(
+    fn fetch_positions<'a>(
         &'a self,
         name: &'a str,
         coordinator: i32,
@@ -145,7 +145,7 @@ impl Client {
                 ..Default::default()
             };
             let (mut positions, mut left_out) = (Positions::new(), None);
-            for group in self.ask(To::Broker(coordinator), &request).await?.groups {
+            for group in self.call(To::Broker(coordinator), &request).await?.groups {
                 check(name, group.error_code, group.error_message.as_deref())?;
                 for topic in group.topics {
                     let topic_name: Arc<str> = topic.topic_name.as_str().into();
@@ -194,7 +194,7 @@ impl Client {
                 .with_group_id(GroupId(text(name)))
                 .with_topics(topics.collect());
             let coordinator = self.coordinator(name).await?;
-            let response = self.ask(To::Broker(coordinator), &request).await?;
+            let response = self.call(To::Broker(coordinator), &request).await?;
             check(name, response.error_code, response.error_message.as_deref())?;
             for topic in &response.responses {
                 for partition_result in &topic.partitions {

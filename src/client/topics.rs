@@ -40,7 +40,7 @@ impl Client {
                 .with_topics(requested.collect())
                 .with_response_partition_limit(PAGE);
             loop {
-                let response = match self.ask(To::Any, &request).await {
+                let response = match self.call(To::Any, &request).await {
                     Err(ClientError::Unsupported { .. }) => return self.by_metadata(names).await,
                     response => response?,
                 };
@@ -74,14 +74,16 @@ impl Client {
             if let Some(refusal) = Refusal::of(topic.error_code, None) {
                 return Err(refusal.about(format!("topic {name}")));
             }
-            topic.partitions.sort_by_key(|state| state.partition_index);
-            let partitions = topic.partitions.into_iter().map(|state| {
+            topic
+                .partitions
+                .sort_by_key(|partition| partition.partition_index);
+            let partitions = topic.partitions.into_iter().map(|partition| {
                 DescribeTopicPartitionsResponsePartition::default()
-                    .with_partition_index(state.partition_index)
-                    .with_leader_id(state.leader_id)
-                    .with_replica_nodes(state.replica_nodes)
-                    .with_isr_nodes(state.isr_nodes)
-                    .with_offline_replicas(state.offline_replicas)
+                    .with_partition_index(partition.partition_index)
+                    .with_leader_id(partition.leader_id)
+                    .with_replica_nodes(partition.replica_nodes)
+                    .with_isr_nodes(partition.isr_nodes)
+                    .with_offline_replicas(partition.offline_replicas)
                     .with_eligible_leader_replicas(None)
                     .with_last_known_elr(None)
             });

@@ -37,7 +37,7 @@ impl Client {
             let mut found = Vec::new();
             for broker in self.live_brokers().await? {
                 let id = broker.node_id.0;
-                let response = self.ask(To::Broker(id), request).await?;
+                let response = self.call(To::Broker(id), request).await?;
                 if let Some(refusal) = Refusal::of(response.error_code, None) {
                     return Err(refusal.about(format!("listing transactions on broker {id}")));
                 }
@@ -58,7 +58,7 @@ impl Client {
             let request = FindCoordinatorRequest::default()
                 .with_key(text(id))
                 .with_key_type(TRANSACTION);
-            let found = self.ask(To::Any, &request).await?;
+            let found = self.call(To::Any, &request).await?;
             match Refusal::of(found.error_code, found.error_message.as_deref()) {
                 Some(refusal) => Err(refusal.about(id)),
                 None => Ok(found.node_id.0),
@@ -92,7 +92,7 @@ impl Client {
         let coordinator = self.transaction_coordinator(id).await?;
         let request = DescribeTransactionsRequest::default()
             .with_transactional_ids(vec![TransactionalId(text(id))]);
-        let response = self.ask(To::Broker(coordinator), &request).await?;
+        let response = self.call(To::Broker(coordinator), &request).await?;
         let state = response.transaction_states.into_iter().next();
         let state = state.ok_or_else(|| {
             ClientError::Other(format!(
@@ -113,7 +113,7 @@ impl Client {
     ) -> BoxFuture<'a, Result<Producers, ClientError>> {
         Box::pin(async move {
             let leaders = self.leaders_of(partitions.iter()).await?;
-            let mut asked: BTreeMap<i32, BTreeMap<&str, Vec<i32>>> = BTreeMap::new();
+            let mut by_broker: BTreeMap<i32, BTreeMap<&str, Vec<i32>>> = BTreeMap::new();
             for partition in partitions {
                 let leader = leaders.get(partition).copied();
                 let Some(at) = broker.or(leader.filter(|leader| *leader >= 0)) else {
@@ -123,18 +123,18 @@ impl Client {
                     };
                     return Err(Refusal { code, told: None }.about(partition));
                 };
-                let topics = asked.entry(at).or_default();
+                let topics = by_broker.entry(at).or_default();
                 let indexes = topics.entry(&partition.topic).or_default();
                 indexes.push(partition.partition.0);
             }
             let mut found = Producers::new();
-            for (broker, topics) in asked {
+            for (broker, topics) in by_broker {
                 let topics = topics.into_iter().map(|(topic, indexes)| {
                     let topic = TopicRequest::default().with_name(TopicName(text(topic)));
                     topic.with_partition_indexes(indexes)
                 });
                 let request = DescribeProducersRequest::default().with_topics(topics.collect());
-                for topic in self.ask(To::Broker(broker), &request).await?.topics {
+                for topic in self.call(To::Broker(broker), &request).await?.topics {
                     for state in topic.partitions {
                         let index = state.partition_index;
                         let partition = TopicPartition::new(topic.name.as_str(), index);

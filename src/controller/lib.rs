@@ -13,6 +13,7 @@ pub mod links;
 pub mod partitions;
 pub mod records;
 pub mod recovery;
+mod released;
 pub mod security;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod testing;

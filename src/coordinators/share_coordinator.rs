@@ -134,10 +134,10 @@ impl ShareCoordinators {
             }
         }
         if !deleted.is_empty() {
-            self.shards.tell_all(&Command::DeleteTopics(deleted));
+            self.shards.broadcast(&Command::DeleteTopics(deleted));
         }
         if !delta.topics.is_empty() {
-            self.shards.tell_all(&Command::Metadata(Arc::clone(image)));
+            self.shards.broadcast(&Command::Metadata(Arc::clone(image)));
         }
     }
 

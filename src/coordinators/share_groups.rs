@@ -15,7 +15,7 @@ use dohle_controller::topics::CONSUMER_OFFSETS;
 use dohle_group::command::{Reply, Request};
 use dohle_group::consumer::TopicPartitions;
 use dohle_group::share::command::{InitializeState, ShareReply, ShareRequest};
-use dohle_group::share::coordinator::{Asked, Refused, ShareKey};
+use dohle_group::share::coordinator::{Refused, ShareKey, StateOperation};
 use dohle_group::share::session::{Place, SessionKey};
 use dohle_protocol::messages::{ShareGroupDescribeRequest, StrBytes};
 
@@ -42,7 +42,7 @@ impl ShareContext {
     async fn for_each_partition(
         &self,
         group: &Arc<str>,
-        operations: Vec<(Place, Asked)>,
+        operations: Vec<(Place, StateOperation)>,
     ) -> OfPlaces {
         let operations = operations
             .into_iter()
@@ -66,7 +66,7 @@ impl ShareContext {
         } = initialize;
         let operations = partitions.iter().flat_map(|(topic, offsets)| {
             offsets.iter().map(|(index, start_offset)| {
-                let operations = Asked::Initialize {
+                let operations = StateOperation::Initialize {
                     state_epoch: *state_epoch,
                     start_offset: *start_offset,
                 };
@@ -119,7 +119,9 @@ impl ShareContext {
     ) -> OfPlaces {
         let places = partitions.iter();
         let places = places.flat_map(|(topic, all)| all.iter().map(|index| (*topic, *index)));
-        let operations = places.map(|place| (place, Asked::Delete)).collect();
+        let operations = places
+            .map(|place| (place, StateOperation::Delete))
+            .collect();
         let deleted = self.for_each_partition(group, operations).await;
         let failed: BTreeSet<TopicId> = deleted
             .iter()
@@ -172,7 +174,7 @@ impl ShareContext {
             return false;
         }
         // Use state epoch 0. Group epochs are higher, so this request cannot replace state that the group coordinator has initialized meanwhile.
-        let initialize = Asked::Initialize {
+        let initialize = StateOperation::Initialize {
             state_epoch: 0,
             start_offset: -1,
         };
@@ -207,10 +209,10 @@ impl ShareContext {
             });
             return Some(places.collect());
         }
-        self.ask_for_assignment(coordinator, group, member).await
+        self.fetch_assignment(coordinator, group, member).await
     }
 
-    async fn ask_for_assignment(
+    async fn fetch_assignment(
         &self,
         to: NodeId,
         group: &str,
@@ -218,7 +220,7 @@ impl ShareContext {
     ) -> Option<BTreeSet<Place>> {
         let group = StrBytes::from_string(group.to_owned());
         let request = ShareGroupDescribeRequest::default().with_group_ids(vec![group.into()]);
-        let answer = self.cluster.ask_broker(to, &request).await.ok()?;
+        let answer = self.cluster.call_broker(to, &request).await.ok()?;
         let group = answer
             .groups
             .first()

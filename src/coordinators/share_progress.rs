@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use crate::ShareContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId};
-use dohle_group::share::coordinator::{Answer, Asked, ShareKey, Summary};
+use dohle_group::share::coordinator::{Answer, ShareKey, StateOperation, Summary};
 use dohle_group::share::session::Place;
 use dohle_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use dohle_protocol::messages::{BrokerId, ListOffsetsRequest, StrBytes};
@@ -95,7 +95,8 @@ impl ShareContext {
 
     /// Also returns whether the share partition is unused.
     async fn share_summary(&self, key: &ShareKey) -> Option<(Summary, bool)> {
-        let Ok(Answer::Summary(mut summary)) = self.share_state(key, Asked::Summary).await else {
+        let Ok(Answer::Summary(mut summary)) = self.share_state(key, StateOperation::Summary).await
+        else {
             return None;
         };
         if summary.start_offset == UNKNOWN || summary.complete != -1 {
@@ -103,7 +104,7 @@ impl ShareContext {
         }
         // State that Kafka 4.1 wrote also lacks the delivery complete count, so check that there are no state batches either.
         let state = self
-            .share_state(key, Asked::Read { leader_epoch: -1 })
+            .share_state(key, StateOperation::Read { leader_epoch: -1 })
             .await;
         let is_unused = matches!(state, Ok(Answer::State(state)) if state.batches.is_empty());
         if is_unused {
@@ -118,17 +119,16 @@ impl ShareContext {
         let mut elsewhere: BTreeMap<NodeId, Vec<(Place, Arc<str>)>> = BTreeMap::new();
         for (topic, index) in places {
             let known = image.topic_by_id(topic);
-            let leader = known.and_then(|topic_activity| {
-                image.partition(&topic_activity.name, PartitionId(index))
-            });
+            let leader = known
+                .and_then(|topic_image| image.partition(&topic_image.name, PartitionId(index)));
             match (known, leader.map(|state| state.leader)) {
                 (Some(known), Some(leader)) if leader == self.cluster.id => {
                     let end = self.local_end(&known.name, PartitionId(index));
                     ends.insert((topic, index), end);
                 }
                 (Some(known), Some(leader)) if leader.0 >= 0 => {
-                    let asked = elsewhere.entry(leader).or_default();
-                    asked.push(((topic, index), known.name.clone()));
+                    let on_leader = elsewhere.entry(leader).or_default();
+                    on_leader.push(((topic, index), known.name.clone()));
                 }
                 (Some(_), Some(_)) => {
                     ends.insert((topic, index), Err(ErrorCode::LeaderNotAvailable));
@@ -138,8 +138,8 @@ impl ShareContext {
                 }
             }
         }
-        let asked = elsewhere.into_iter();
-        let answers = asked.map(async |(leader, places)| self.ends_at(leader, &places).await);
+        let by_leader = elsewhere.into_iter();
+        let answers = by_leader.map(async |(leader, places)| self.ends_at(leader, &places).await);
         ends.extend(join_all(answers).await.into_iter().flatten());
         ends
     }
@@ -172,7 +172,7 @@ impl ShareContext {
             topics: topics.collect(),
             ..Default::default()
         };
-        let answer = self.cluster.ask_broker(leader, &request).await;
+        let answer = self.cluster.call_broker(leader, &request).await;
         let topics = answer.map(|answer| answer.topics).unwrap_or_default();
         let found = topics.iter().flat_map(|topic| {
             let partitions = topic.partitions.iter();

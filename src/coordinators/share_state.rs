@@ -17,7 +17,7 @@ use dohle_base::types::NodeId;
 use dohle_controller::topics::SHARE_GROUP_STATE;
 use dohle_ensemble::peers::request_batcher::RequestBatcher;
 use dohle_group::share::coordinator::{
-    Answer, Asked, ReadState, Reply, Request, ShareKey, Summary, Write,
+    Answer, ReadState, Reply, Request, ShareKey, StateOperation, Summary, Write,
 };
 use dohle_group::share::partition::{DeliveryState, StateBatch};
 use dohle_protocol::messages::{
@@ -31,7 +31,8 @@ use dohle_protocol::messages::{
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// Batches requests of the same group and kind.
-pub(crate) type StateRequests = RequestBatcher<(Arc<str>, Discriminant<Asked>), Request, Reply>;
+pub(crate) type StateRequests =
+    RequestBatcher<(Arc<str>, Discriminant<StateOperation>), Request, Reply>;
 
 /// Whether a retry may succeed shortly, possibly at another coordinator.
 fn is_retriable(error: ErrorCode) -> bool {
@@ -45,12 +46,12 @@ fn is_retriable(error: ErrorCode) -> bool {
 }
 
 impl ShareContext {
-    pub async fn share_state(&self, key: &ShareKey, operation: Asked) -> Reply {
+    pub async fn share_state(&self, key: &ShareKey, operation: StateOperation) -> Reply {
         let within_ms = self.cluster.config().share_coordinator_write_timeout_ms;
         let within = Duration::from_millis(u64::try_from(within_ms).unwrap_or(0));
         let deadline = Instant::now() + within;
         loop {
-            let reply = self.ask_share_coordinator(key, operation.clone()).await;
+            let reply = self.call_share_coordinator(key, operation.clone()).await;
             match &reply {
                 Err(refused) if is_retriable(refused.error) && Instant::now() < deadline => {
                     tokio::time::sleep(RETRY_AFTER).await;
@@ -60,7 +61,7 @@ impl ShareContext {
         }
     }
 
-    async fn ask_share_coordinator(&self, key: &ShareKey, operation: Asked) -> Reply {
+    async fn call_share_coordinator(&self, key: &ShareKey, operation: StateOperation) -> Reply {
         let created = make_internal_topic(&self.replicas, SHARE_GROUP_STATE).await;
         created.map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
         let index = self.share_coordinators.partition_of(&key.to_text());
@@ -77,26 +78,26 @@ impl ShareContext {
             NodeId::NONE => Err(ErrorCode::CoordinatorNotAvailable.into()),
             to if to == self.cluster.id => self.share_coordinators.request(request).await,
             to => {
-                let send = |all| self.ask_for_share_states(to, all);
-                let reply = self.state_requests.ask(to, kind, request, send).await;
+                let send = |all| self.send_state_requests(to, all);
+                let reply = self.state_requests.submit(to, kind, request, send).await;
                 reply.unwrap_or(Err(ErrorCode::NetworkException.into()))
             }
         }
     }
 
     /// All requests must be of the same group and kind. Returns no replies if the broker does not respond.
-    async fn ask_for_share_states(&self, to: NodeId, all: Vec<Request>) -> Vec<Reply> {
+    async fn send_state_requests(&self, to: NodeId, all: Vec<Request>) -> Vec<Reply> {
         let Some(first) = all.first() else {
             return Vec::new();
         };
         let group_id = StrBytes::from_string(first.key.group.to_string());
         let all = all.as_slice();
-        macro_rules! ask {
+        macro_rules! call {
             ($request:ident, $topic:ident, $reply:expr) => {{
                 let mut request = $request::default();
                 request.group_id = group_id;
                 request.topics = all.iter().filter_map($topic).collect();
-                self.cluster.ask_broker(to, &request).await.map(|answer| {
+                self.cluster.call_broker(to, &request).await.map(|answer| {
                     let results = answer.results.into_iter();
                     let results = results.flat_map(|topic| topic.partitions);
                     results.map($reply).collect::<Vec<Reply>>()
@@ -104,21 +105,21 @@ impl ShareContext {
             }};
         }
         let replies = match first.asked {
-            Asked::Initialize { .. } => {
-                ask!(
+            StateOperation::Initialize { .. } => {
+                call!(
                     InitializeShareGroupStateRequest,
                     to_initialize,
                     |partition| { done(partition.error_code) }
                 )
             }
-            Asked::Read { .. } => ask!(ReadShareGroupStateRequest, to_read, state_of),
-            Asked::Write(_) => ask!(WriteShareGroupStateRequest, to_write, |partition| {
+            StateOperation::Read { .. } => call!(ReadShareGroupStateRequest, to_read, state_of),
+            StateOperation::Write(_) => call!(WriteShareGroupStateRequest, to_write, |partition| {
                 done(partition.error_code)
             }),
-            Asked::Delete => ask!(DeleteShareGroupStateRequest, to_delete, |partition| {
+            StateOperation::Delete => call!(DeleteShareGroupStateRequest, to_delete, |partition| {
                 done(partition.error_code)
             }),
-            Asked::Summary => ask!(
+            StateOperation::Summary => call!(
                 ReadShareGroupStateSummaryRequest,
                 summary_requests,
                 |partition| {
@@ -145,7 +146,7 @@ fn to_initialize(
         asked: operation,
     }: &Request,
 ) -> Option<initialize::InitializeStateData> {
-    let Asked::Initialize {
+    let StateOperation::Initialize {
         state_epoch,
         start_offset,
     } = *operation
@@ -166,7 +167,7 @@ fn to_read(
         asked: operation,
     }: &Request,
 ) -> Option<read::ReadStateData> {
-    let Asked::Read { leader_epoch } = *operation else {
+    let StateOperation::Read { leader_epoch } = *operation else {
         return None;
     };
     let partition = read::PartitionData::default()
@@ -182,7 +183,7 @@ fn to_write(
         asked: operation,
     }: &Request,
 ) -> Option<write::WriteStateData> {
-    let Asked::Write(state) = operation else {
+    let StateOperation::Write(state) = operation else {
         return None;
     };
     Some(write::WriteStateData {
@@ -219,7 +220,7 @@ fn to_delete(
 ) -> Option<delete::DeleteStateData> {
     let partition = delete::PartitionData::default().with_partition(key.partition);
     let topic = delete::DeleteStateData::default().with_topic_id(key.topic.0);
-    matches!(operation, Asked::Delete).then(|| topic.with_partitions(vec![partition]))
+    matches!(operation, StateOperation::Delete).then(|| topic.with_partitions(vec![partition]))
 }
 
 fn summary_requests(
@@ -233,7 +234,7 @@ fn summary_requests(
         leader_epoch: -1,
         ..summary::PartitionData::default()
     };
-    matches!(operation, Asked::Summary).then(|| summary::ReadStateSummaryData {
+    matches!(operation, StateOperation::Summary).then(|| summary::ReadStateSummaryData {
         topic_id: key.topic.0,
         partitions: vec![partition],
         ..summary::ReadStateSummaryData::default()

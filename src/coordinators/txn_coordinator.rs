@@ -123,7 +123,7 @@ impl TxnCoordinators {
     ) -> Arc<Self> {
         let shards = LedShards::new(me, config, partitions);
         Arc::new(Self {
-            begun: Mutex::new(Some(shards.tell_of_begun())),
+            begun: Mutex::new(Some(shards.subscribe_to_activations())),
             shards,
         })
     }
@@ -153,7 +153,7 @@ impl TxnCoordinators {
         }
         if begins || delta.features {
             let version = image.feature(TRANSACTION_VERSION);
-            self.shards.tell_all(&Command::TransactionVersion(version));
+            self.shards.broadcast(&Command::TransactionVersion(version));
         }
     }
 

@@ -125,7 +125,7 @@ async fn send_to(context: &TxnContext, leader: NodeId, markers: &[Marker]) -> Ve
         markers: markers.iter().map(to_request_marker).collect(),
         ..WriteTxnMarkersRequest::default()
     };
-    let answer = match context.cluster.ask_broker(leader, &request).await {
+    let answer = match context.cluster.call_broker(leader, &request).await {
         Ok(answer) => answer,
         Err(error) => {
             dohle_base::debug!(leader = leader.0, %error, "failed to send transaction markers; retrying");

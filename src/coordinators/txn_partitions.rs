@@ -55,12 +55,12 @@ impl TxnContext {
         unverified: &[Unverified],
     ) -> Vec<ErrorCode> {
         let names = unverified.iter().map(|pending| name_of(&pending.partition));
-        let is_asked = writer.joins
+        let needs_coordinator = writer.joins
             || self
                 .cluster
                 .config()
                 .transaction_partition_verification_enable;
-        let answers = match is_asked {
+        let answers = match needs_coordinator {
             true => {
                 let add = AddPartitions {
                     transactional_id: Arc::clone(&writer.transactional_id),
@@ -131,7 +131,7 @@ impl TxnContext {
             .with_verify_only(add.verify_only)
             .with_topics(topics_of(&add.partitions));
         let request = AddPartitionsToTxnRequest::default().with_transactions(vec![transaction]);
-        let answer = self.cluster.ask_broker(coordinator, &request).await;
+        let answer = self.cluster.call_broker(coordinator, &request).await;
         let answer = answer.map_err(|error| {
             dohle_base::debug!(%coordinator, %error, "request to the transaction coordinator failed");
             ErrorCode::NetworkException

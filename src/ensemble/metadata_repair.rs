@@ -58,7 +58,8 @@ pub fn run<E: From<OpenError> + From<ZabPeerError>>(
         return Ok(());
     };
     metrics.metadata_damaged("files");
-    let resynchronizes = has_peers && (inspection.doubt.is_some() || inspection.is_promise_lost);
+    let resynchronizes =
+        has_peers && (inspection.suspected_loss.is_some() || inspection.is_promise_lost);
     for finding in &inspection.findings {
         let (file, cause, kept_in) = (finding.path.display(), &finding.why, quarantine.display());
         match resynchronizes {

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_that_reached_a_slow_leader_keeps_waiting() {
+    async fn a_request_that_reached_a_slow_leader_continues_to_wait() {
         let wait = QuorumWait::for_client_change();
         let slow = async {
             tokio::time::sleep(SILENCE * 3).await;

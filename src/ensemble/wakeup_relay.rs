@@ -18,12 +18,12 @@ pub(crate) struct WakeupRelay<T> {
 }
 
 impl<T: Send + 'static> WakeupRelay<T> {
-    /// Spawns a task on the caller's runtime that calls `hear` for each item, in order.
-    pub(crate) fn start(hear: impl FnMut(T) + Send + 'static) -> io::Result<Self> {
+    /// Spawns a task on the caller's runtime that calls `handler` for each item, in order.
+    pub(crate) fn start(handler: impl FnMut(T) + Send + 'static) -> io::Result<Self> {
         let (reader, pipe) = io::pipe()?;
         let reader = Receiver::from_owned_fd(OwnedFd::from(reader))?;
         let queue = Arc::default();
-        tokio::spawn(listen(reader, Arc::clone(&queue), hear));
+        tokio::spawn(listen(reader, Arc::clone(&queue), handler));
         Ok(Self { queue, pipe })
     }
 
@@ -48,14 +48,14 @@ impl<T: Send + 'static> WakeupRelay<T> {
     }
 }
 
-async fn listen<T>(mut pipe: Receiver, queue: Arc<Mutex<Vec<T>>>, mut hear: impl FnMut(T)) {
+async fn listen<T>(mut pipe: Receiver, queue: Arc<Mutex<Vec<T>>>, mut handler: impl FnMut(T)) {
     use tokio::io::AsyncReadExt;
     let mut rings = [0; 64];
     loop {
         let rung = pipe.read(&mut rings).await;
         // The last items were queued before the pipe was closed, so deliver them before exiting.
         let items = std::mem::take(&mut *queue.lock());
-        items.into_iter().for_each(&mut hear);
+        items.into_iter().for_each(&mut handler);
         if !matches!(rung, Ok(1..)) {
             return;
         }

@@ -37,7 +37,7 @@ const SLOW_MS: f64 = 100.0;
 const ENOUGH_MS: f64 = 1_500.0;
 
 /// The message when there are no findings.
-pub fn well(id: i32) -> String {
+pub fn healthy_summary(id: i32) -> String {
     format!("broker {id} is up, and its replicas are in sync")
 }
 

@@ -4,7 +4,7 @@ use super::Finding;
 use crate::diagnostics::ClientActivity;
 
 /// The message when there are no findings.
-pub fn well(client: &str) -> String {
+pub fn healthy_summary(client: &str) -> String {
     format!("{client} is not throttled by any quota")
 }
 

@@ -10,7 +10,7 @@ use crate::partition::PartitionFacts;
 pub const PARTITIONS: usize = 10;
 
 /// The message when there are no findings.
-pub const WELL: &str = "no problems found with brokers, disks or partitions";
+pub const HEALTHY_SUMMARY: &str = "no problems found with brokers, disks or partitions";
 
 /// `disks` has the findings of `disk::explain`.
 pub fn explain(

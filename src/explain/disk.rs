@@ -64,7 +64,7 @@ impl DirFacts {
 }
 
 /// The message when there are no findings. It summarizes the contents of each directory.
-pub fn well(dirs: &[DirFacts]) -> String {
+pub fn healthy_summary(dirs: &[DirFacts]) -> String {
     let lines = dirs.iter().map(|dir| {
         let mut line = format!("\n  {} on broker {}", dir.path, dir.broker);
         if let Some(used) = dir.used_percent() {
@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn disk_usage_is_reported_before_the_disk_is_full() {
-        let description = well(&[dir(60, &[("a", 2), ("logs", 30)])]);
+        let description = healthy_summary(&[dir(60, &[("a", 2), ("logs", 30)])]);
         assert!(
             description.ends_with("/d on broker 1: 40% full, logs 30 GiB, a 2.0 GiB"),
             "{description}"

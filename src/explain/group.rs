@@ -156,7 +156,11 @@ impl GroupFacts {
     /// Members whose lag is not explained by a transaction or a quota.
     fn unexplained(&self) -> impl Iterator<Item = (usize, Progress)> {
         let mut by_member: BTreeMap<usize, Progress> = BTreeMap::new();
-        for state in self.partitions.iter().filter(|state| !state.is_held_back()) {
+        for state in self
+            .partitions
+            .iter()
+            .filter(|partition| !partition.is_held_back())
+        {
             if let Some(member) = state.member {
                 let sum = by_member.entry(member).or_default();
                 sum.lag += state.lag();
@@ -283,12 +287,12 @@ fn not_ready(facts: &GroupFacts) -> Finding {
 }
 
 /// The message when there are no findings.
-pub fn well(facts: &GroupFacts) -> String {
+pub fn healthy_summary(facts: &GroupFacts) -> String {
     let (group, mut all) = (&facts.group, facts.partitions.iter());
-    if all.all(|state| state.committed[1].is_none()) {
+    if all.all(|partition| partition.committed[1].is_none()) {
         return format!("{group} has committed no offsets, so its lag is unknown");
     }
-    let unknown = partition_names(facts, |state| state.known_lag().is_none());
+    let unknown = partition_names(facts, |partition| partition.known_lag().is_none());
     if !unknown.is_empty() {
         return format!(
             "the lag of {group} is {}: the group has no offset for {} yet",
@@ -306,9 +310,14 @@ pub fn well(facts: &GroupFacts) -> String {
 }
 
 fn partition_names(facts: &GroupFacts, select: fn(&PartitionFacts) -> bool) -> Vec<String> {
-    let mut selected = facts.partitions.iter().filter(|state| select(state));
+    let mut selected = facts
+        .partitions
+        .iter()
+        .filter(|partition| select(partition));
     let named = selected.by_ref().take(NAMED_PARTITIONS);
-    let mut names: Vec<String> = named.map(|state| state.partition.to_string()).collect();
+    let mut names: Vec<String> = named
+        .map(|partition| partition.partition.to_string())
+        .collect();
     let more = selected.count();
     names.extend((more > 0).then(|| format!("{more} more")));
     names
@@ -316,13 +325,19 @@ fn partition_names(facts: &GroupFacts, select: fn(&PartitionFacts) -> bool) -> V
 
 fn without_commit(facts: &GroupFacts) -> Option<Finding> {
     let names = partition_names(facts, PartitionFacts::lacks_commit);
-    let partitions = facts.partitions.iter().filter(|state| state.lacks_commit());
-    let evidence = partitions.take(NAMED_PARTITIONS).map(|state| {
-        let owner = state
+    let partitions = facts
+        .partitions
+        .iter()
+        .filter(|partition| partition.lacks_commit());
+    let evidence = partitions.take(NAMED_PARTITIONS).map(|partition| {
+        let owner = partition
             .member
             .map_or_else(|| "no member".to_owned(), |at| facts.member(at));
-        let end = state.end[1].unwrap_or_default();
-        format!("{}: end offset {end}, assigned to {owner}", state.partition)
+        let end = partition.end[1].unwrap_or_default();
+        format!(
+            "{}: end offset {end}, assigned to {owner}",
+            partition.partition
+        )
     });
     (!names.is_empty()).then(|| Finding {
         cause: format!(
@@ -340,8 +355,10 @@ fn without_leader(facts: &GroupFacts) -> Option<Finding> {
     let lost = facts
         .partitions
         .iter()
-        .filter(|state| state.end[1].is_none());
-    let lost: Vec<String> = lost.map(|state| state.partition.to_string()).collect();
+        .filter(|partition| partition.end[1].is_none());
+    let lost: Vec<String> = lost
+        .map(|partition| partition.partition.to_string())
+        .collect();
     let first = lost.first()?.clone();
     Some(Finding {
         cause: format!(
@@ -392,21 +409,26 @@ fn rebalancing(facts: &GroupFacts) -> Finding {
 }
 
 fn held_back(facts: &GroupFacts) -> Option<Finding> {
-    let held = || facts.partitions.iter().filter(|state| state.is_held_back());
+    let held = || {
+        facts
+            .partitions
+            .iter()
+            .filter(|partition| partition.is_held_back())
+    };
     let holders: BTreeSet<&str> = held()
-        .filter_map(|state| state.held_by.as_deref())
+        .filter_map(|partition| partition.held_by.as_deref())
         .collect();
     let holders: Vec<String> = holders.into_iter().map(str::to_owned).collect();
     let whose = match holders.is_empty() {
         true => "an open transaction".to_owned(),
         false => format!("the open transaction of {}", listed(&holders)),
     };
-    let lines = held().map(|state| {
-        let [_, end] = state.end;
+    let lines = held().map(|partition| {
+        let [_, end] = partition.end;
         format!(
             "{}: last stable offset {}, end offset {}",
-            state.partition,
-            state.last_stable.unwrap_or(0),
+            partition.partition,
+            partition.last_stable.unwrap_or(0),
             end.unwrap_or(0)
         )
     });
@@ -426,8 +448,8 @@ fn throttled(facts: &GroupFacts) -> Vec<Finding> {
     let behind = facts
         .partitions
         .iter()
-        .filter(|state| state.overdue() > ALWAYS);
-    let behind: BTreeSet<usize> = behind.filter_map(|state| state.member).collect();
+        .filter(|partition| partition.overdue() > ALWAYS);
+    let behind: BTreeSet<usize> = behind.filter_map(|partition| partition.member).collect();
     let held = behind.into_iter().filter(|at| facts.idle_samples(*at) > 0);
     let finding = |at| Finding {
         cause: format!(
@@ -471,9 +493,15 @@ fn slow_member(facts: &GroupFacts, member: usize, sum: &Progress) -> Finding {
 
 fn skewed(facts: &GroupFacts) -> Option<Finding> {
     let all = facts.lag();
-    let most = facts.partitions.iter().max_by_key(|state| state.lag())?;
+    let most = facts
+        .partitions
+        .iter()
+        .max_by_key(|partition| partition.lag())?;
     let is_alone = facts.partitions.len() > 1 && most.lag() * 100 >= all * SKEWED;
-    let others = facts.partitions.iter().filter(|state| *state != most);
+    let others = facts
+        .partitions
+        .iter()
+        .filter(|partition| *partition != most);
     let others: i64 = others.map(PartitionFacts::written).sum();
     // This partition receives more records than all others combined, and its consumer is active.
     (is_alone && most.written() > others && most.read() > 0).then(|| Finding {
@@ -495,7 +523,7 @@ fn idle_members(facts: &GroupFacts) -> Option<Finding> {
     let busy: BTreeSet<usize> = facts
         .partitions
         .iter()
-        .filter_map(|state| state.member)
+        .filter_map(|partition| partition.member)
         .collect();
     let idle = facts.members.len().saturating_sub(busy.len());
     let who = match idle {

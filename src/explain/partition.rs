@@ -72,8 +72,8 @@ fn outages(facts: &PartitionFacts, ids: &[i32]) -> (Vec<String>, Vec<String>) {
 }
 
 /// The message when there are no findings.
-pub fn well(asked: &str) -> String {
-    format!("{asked} has a leader, and all of its replicas are in sync")
+pub fn healthy_summary(name: &str) -> String {
+    format!("{name} has a leader, and all of its replicas are in sync")
 }
 
 fn without_leader(facts: &PartitionFacts) -> Finding {

@@ -35,7 +35,7 @@ pub struct RetentionFacts {
 const CLOCKS_MS: i64 = 60_000;
 
 /// The message when there are no findings.
-pub fn well(topic: &str) -> String {
+pub fn healthy_summary(topic: &str) -> String {
     format!("{topic} has no records older than its retention period")
 }
 
@@ -74,10 +74,14 @@ pub fn explain(facts: &RetentionFacts) -> Vec<Finding> {
 /// Every record has expired, but the broker's retention check has not run yet.
 fn due(facts: &RetentionFacts) -> Option<Finding> {
     let all = facts.partitions.iter();
-    let due = all.filter(|state| state.first_kept.is_none() && state.end > state.start);
+    let due =
+        all.filter(|partition| partition.first_kept.is_none() && partition.end > partition.start);
     let (names, evidence): (Vec<String>, Vec<String>) = due
-        .map(|state| {
-            let (name, old) = (state.partition.to_string(), state.end - state.start);
+        .map(|partition| {
+            let (name, old) = (
+                partition.partition.to_string(),
+                partition.end - partition.start,
+            );
             let line = format!("{name}: expired records: {old}");
             (name, line)
         })
@@ -94,9 +98,9 @@ fn due(facts: &RetentionFacts) -> Option<Finding> {
 
 /// A record with a future timestamp blocks the deletion of all later records until it expires.
 fn future_timestamp(facts: &RetentionFacts) -> Option<Finding> {
-    let future = facts.partitions.iter().filter_map(|state| {
-        let (offset, time) = state.newest.or(state.first_kept)?;
-        (time > facts.now_ms + CLOCKS_MS).then_some((state, offset, time))
+    let future = facts.partitions.iter().filter_map(|partition| {
+        let (offset, time) = partition.newest.or(partition.first_kept)?;
+        (time > facts.now_ms + CLOCKS_MS).then_some((partition, offset, time))
     });
     let future: Vec<_> = future.collect();
     let (first, offset, time) = future.first()?;
@@ -125,10 +129,10 @@ fn future_timestamp(facts: &RetentionFacts) -> Option<Finding> {
 
 /// Expired records that share a segment with an unexpired one.
 fn young_segments(facts: &RetentionFacts) -> Option<Finding> {
-    let held = facts.partitions.iter().filter_map(|state| {
-        let (offset, time) = state.first_kept?;
-        let is_held = offset > state.start && time <= facts.now_ms + CLOCKS_MS;
-        is_held.then_some((state, offset, time))
+    let held = facts.partitions.iter().filter_map(|partition| {
+        let (offset, time) = partition.first_kept?;
+        let is_held = offset > partition.start && time <= facts.now_ms + CLOCKS_MS;
+        is_held.then_some((partition, offset, time))
     });
     let held: Vec<_> = held.collect();
     let (first, offset, time) = held.first()?;
@@ -198,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn the_record_that_keeps_the_others_is_named() {
+    fn the_record_that_blocks_retention_is_named() {
         let table = [
             (facts("delete", DAY, Some((100, NOW - 5))), ""),
             (

@@ -21,6 +21,7 @@ mod offset_store;
 mod offsets;
 mod partition;
 pub mod records;
+mod released;
 mod server_assigned;
 mod shard;
 pub mod share;

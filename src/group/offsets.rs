@@ -55,8 +55,8 @@ pub(crate) fn validate_txn_commit(
     request: &OffsetCommit,
 ) -> Result<(), ErrorCode> {
     let instance_id = request.group_instance_id.as_deref();
-    let names_nobody = request.member_id.is_empty() && instance_id.is_none();
-    if request.generation < 0 && (names_nobody || group.is(State::Empty)) {
+    let is_anonymous = request.member_id.is_empty() && instance_id.is_none();
+    if request.generation < 0 && (is_anonymous || group.is(State::Empty)) {
         return Ok(());
     }
     group.validate_member(&request.member_id, instance_id)?;

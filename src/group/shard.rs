@@ -426,7 +426,7 @@ impl GroupCoordinatorShard {
     }
 
     fn list(&self, hard: &GroupCoordinatorState, request: &ListGroups) -> Vec<ListedGroup> {
-        let asked = |filter: &[Arc<str>], name: &str| {
+        let passes = |filter: &[Arc<str>], name: &str| {
             filter.is_empty()
                 || filter
                     .iter()
@@ -437,8 +437,8 @@ impl GroupCoordinatorShard {
             .chain(hard.consumer_groups().iter().map(listed))
             .chain(hard.share_groups().iter().map(listed))
             .chain(hard.streams_groups().iter().map(listed))
-            .filter(|group| asked(&request.states, group.state))
-            .filter(|group| asked(&request.types, group.group_type))
+            .filter(|group| passes(&request.states, group.state))
+            .filter(|group| passes(&request.types, group.group_type))
             .collect()
     }
 

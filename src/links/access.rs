@@ -198,7 +198,7 @@ async fn acls(client: &Client, found: &mut SourceAccess) -> Result<(), ClientErr
         .with_host_filter(None)
         .with_operation(ANY)
         .with_permission_type(ANY);
-    let response = client.ask(To::Any, &request).await?;
+    let response = client.call(To::Any, &request).await?;
     match Refusal::of(response.error_code, response.error_message.as_deref()) {
         None => {}
         // The source cluster has no authorizer.
@@ -206,9 +206,9 @@ async fn acls(client: &Client, found: &mut SourceAccess) -> Result<(), ClientErr
         Some(refusal) => {
             // Listing all groups needs the same permission as listing ACLs, so the link cannot see every group either.
             if refusal.code == ErrorCode::ClusterAuthorizationFailed {
-                let told =
+                let note =
                     "groups: only groups that the link's user is authorized to describe are copied";
-                found.by_hand.push(told.to_owned());
+                found.by_hand.push(note.to_owned());
             }
             return Err(refusal.about("ACLs"));
         }
@@ -238,7 +238,7 @@ async fn acls(client: &Client, found: &mut SourceAccess) -> Result<(), ClientErr
 
 async fn quotas(client: &Client, found: &mut SourceAccess) -> Result<(), ClientError> {
     let request = DescribeClientQuotasRequest::default();
-    let response = client.ask(To::Any, &request).await?;
+    let response = client.call(To::Any, &request).await?;
     if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
         return Err(refusal.about("quotas"));
     }
@@ -263,7 +263,7 @@ async fn quotas(client: &Client, found: &mut SourceAccess) -> Result<(), ClientE
 async fn users(node: &Node, client: &Client, found: &mut SourceAccess) -> Result<(), ClientError> {
     // An empty list also means all users. With a null list, Kafka fails while denying the request, and never responds.
     let request = DescribeUserScramCredentialsRequest::default().with_users(Some(Vec::new()));
-    let response = client.ask(To::Any, &request).await?;
+    let response = client.call(To::Any, &request).await?;
     if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
         return Err(refusal.about("SCRAM users"));
     }
@@ -272,8 +272,8 @@ async fn users(node: &Node, client: &Client, found: &mut SourceAccess) -> Result
     let here: BTreeSet<(&str, i8)> = here.map(|(user, by, _)| (user, by.code())).collect();
     for result in response.results.iter().filter(|of| of.error_code == 0) {
         let user = result.user.as_str();
-        let told = result.credential_infos.iter();
-        for mechanism in told.filter_map(|info| ScramMechanism::from_code(info.mechanism)) {
+        let credentials = result.credential_infos.iter();
+        for mechanism in credentials.filter_map(|info| ScramMechanism::from_code(info.mechanism)) {
             if !here.contains(&(user, mechanism.code())) {
                 found.by_hand.push(format!(
                     "{user}: passwords cannot be read from Kafka; run dohle users set {user} --mechanism {}",
@@ -292,8 +292,8 @@ async fn share_groups(client: &Client, found: &mut SourceAccess) -> Result<(), C
     let Some(first) = groups.first() else {
         return Ok(());
     };
-    let asked = client.share_offsets(&first.group, first.coordinator).await;
-    if asked.is_err_and(|error| error.is_unsupported()) {
+    let offsets = client.share_offsets(&first.group, first.coordinator).await;
+    if offsets.is_err_and(|error| error.is_unsupported()) {
         found.by_hand.extend(groups.iter().map(|group| {
             let name = &group.group;
             format!(
@@ -311,7 +311,7 @@ async fn options(
     found: &mut SourceAccess,
 ) -> Result<(), ClientError> {
     let request = ListConfigResourcesRequest::default();
-    let response = match client.ask(To::Any, &request).await {
+    let response = match client.call(To::Any, &request).await {
         // A Kafka release this old has neither group configs nor client metrics subscriptions.
         Err(error) if error.is_unsupported() => return Ok(()),
         response => response?,

@@ -147,7 +147,7 @@ impl Copying {
                 self.follow(&image);
                 self.image = Some(image);
             }
-            self.ask_all();
+            self.send_fetches();
             tokio::select! {
                 Some((broker, response)) = self.answers.next() => match response {
                     Ok((version, response)) => self.take(broker, version, response).await,
@@ -170,7 +170,7 @@ impl Copying {
 
     fn lose(&mut self, broker: i32, error: &ClientError) {
         if let Some(lost) = self.brokers.get_mut(&broker) {
-            (lost.is_asked, lost.client) = (false, None);
+            (lost.is_fetching, lost.client) = (false, None);
             lost.fails = Some(error.to_string());
             lost.fetcher.begin_again();
             let now = monotonic_clock();
@@ -187,8 +187,8 @@ impl Copying {
         // Read the local metadata first, so that a topic created between the two reads is not reported as deleted on the source.
         let image = self.node.metadata();
         self.source = Source::fetch_all(&self.client).await?;
-        let asked = self.brokers.values().filter(|of| !of.fetcher.is_empty());
-        let brokers = asked.filter_map(|broker| broker.fails.clone());
+        let active = self.brokers.values().filter(|of| !of.fetcher.is_empty());
+        let brokers = active.filter_map(|broker| broker.fails.clone());
         let partitions = self.followed.values().filter_map(|of| of.fails.clone());
         let mut fails: BTreeSet<String> = brokers.chain(partitions).collect();
         fails.extend(self.not_led(&image));
@@ -314,31 +314,34 @@ impl Copying {
         self.followed.insert(key, followed);
     }
 
-    fn ask_all(&mut self) {
+    fn send_fetches(&mut self) {
         let (rate, now) = (self.node.config().link_throttled_rate, monotonic_clock());
         let Some(granted) = self.allowance.grant(rate, now) else {
             return;
         };
         let max_bytes = i32::try_from(granted).map_or(MAX_BYTES, |bytes| bytes.min(MAX_BYTES));
-        let mut asked = Vec::new();
+        let mut fetches = Vec::new();
         for (id, broker) in &mut self.brokers {
-            if !broker.is_asked
+            if !broker.is_fetching
                 && broker.quota.allows_fetch(now)
                 && let Some(next) = broker.fetcher.next_fetch(now)
             {
-                broker.is_asked = true;
+                broker.is_fetching = true;
                 let connect = || Arc::new(self.client.with_own_connections());
-                asked.push((
+                fetches.push((
                     *id,
                     next,
                     Arc::clone(broker.client.get_or_insert_with(connect)),
                 ));
             }
         }
-        for (id, next, client) in asked {
+        for (id, next, client) in fetches {
             let request = self.request(next).with_max_bytes(max_bytes);
             self.answers.push(Box::pin(async move {
-                (id, client.ask_by_ids(To::Broker(id), &request).await)
+                (
+                    id,
+                    client.call_with_topic_ids(To::Broker(id), &request).await,
+                )
             }));
         }
     }
@@ -359,20 +362,20 @@ impl Copying {
         let bytes = all.map(|data| data.records.as_ref().map_or(0, |records| records.len()));
         self.allowance.spend(bytes.sum());
         let is_same = version >= BY_IDS || self.names_mean_the_same(&response).await;
-        let Some(asked) = self.brokers.get_mut(&broker) else {
+        let Some(source_broker) = self.brokers.get_mut(&broker) else {
             return;
         };
-        (asked.is_asked, asked.fails) = (false, None);
-        asked
+        (source_broker.is_fetching, source_broker.fails) = (false, None);
+        source_broker
             .quota
             .on_response(response.throttle_time_ms, monotonic_clock());
         if response.error_code != 0 || !is_same {
             // The session was evicted, or a topic was recreated.
-            asked.fetcher.begin_again();
+            source_broker.fetcher.begin_again();
             self.refresh_soon();
             return;
         }
-        asked.fetcher.answered(response.session_id);
+        source_broker.fetcher.answered(response.session_id);
         let mut work = Work::default();
         for topic in response.responses {
             let here = match version >= BY_IDS {
@@ -382,8 +385,8 @@ impl Copying {
             for data in topic.partitions {
                 let key = here.map(|here| (here, PartitionId(data.partition_index)));
                 // The partition's leader on the source may have changed since this fetch was sent.
-                let asked_of = key.and_then(|key| Some(self.followed.get(&key)?.leader.0));
-                if let Some(key) = key.filter(|_| asked_of == Some(broker)) {
+                let leader = key.and_then(|key| Some(self.followed.get(&key)?.leader.0));
+                if let Some(key) = key.filter(|_| leader == Some(broker)) {
                     self.take_partition(key, data, &mut work);
                 }
             }
@@ -497,7 +500,8 @@ impl Copying {
             return;
         };
         let broker = self.brokers.get(&followed.leader.0);
-        let Some(requested) = broker.and_then(|broker| broker.fetcher.asked(key)) else {
+        let Some(requested) = broker.and_then(|broker| broker.fetcher.requested_position(key))
+        else {
             return;
         };
         let partition = &followed.partition;

@@ -38,10 +38,10 @@ pub(super) async fn run(node: Arc<Node>) {
 
 async fn check_import(node: &Node, image: &MetadataImage) -> Result<(), String> {
     let wanted: Vec<(&str, i16)> = image.links().wanted_copies().collect();
-    let at_once = node.config().auto_rebalance_partitions_at_once;
-    if let Some(command) = missing_copies(image, &wanted, usize::try_from(at_once).unwrap_or(1)) {
-        let asked = node.submit(command).await;
-        asked.map_err(|error| error.to_string())?;
+    let max_moves = node.config().auto_rebalance_partitions_at_once;
+    if let Some(command) = missing_copies(image, &wanted, usize::try_from(max_moves).unwrap_or(1)) {
+        let submitted = node.submit(command).await;
+        submitted.map_err(|error| error.to_string())?;
     }
     for (name, count) in wanted {
         if has_copies(image, name, count) {

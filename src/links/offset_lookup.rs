@@ -16,7 +16,7 @@ use dohle_replication::mirrored_commits;
 use dohle_runtime::Node;
 
 /// The number of groups that are queried concurrently.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_LOOKUPS: usize = 8;
 /// The name prefix of the groups that record the progress of a reverse link.
 pub(super) const NOTES: &str = "dohle-link-";
 
@@ -148,7 +148,7 @@ pub(super) async fn groups(client: &Client) -> Result<Vec<ListedGroup>, ClientEr
 pub(super) async fn check_coordinators(client: &Client) -> Result<(), ClientError> {
     let kept = client.metadata(Some(&[CONSUMER_OFFSETS]), false).await?;
     let mut states = kept.topics.iter().flat_map(|topic| &topic.partitions);
-    if states.all(|state| state.leader_id.0 >= 0) {
+    if states.all(|partition| partition.leader_id.0 >= 0) {
         return Ok(());
     }
     let refusal = Refusal {
@@ -192,7 +192,7 @@ pub(super) async fn position(
 pub(super) async fn may_list_all_groups(client: &Client) -> Result<bool, ClientError> {
     let request =
         DescribeClusterRequest::default().with_include_cluster_authorized_operations(true);
-    let operations = match client.ask(To::Any, &request).await {
+    let operations = match client.call(To::Any, &request).await {
         Err(error) if error.is_unsupported() => return Ok(true),
         response => response?.cluster_authorized_operations,
     };
@@ -221,12 +221,15 @@ pub(super) async fn all_positions(
     groups: Vec<ListedGroup>,
     stable: bool,
 ) -> Vec<(ListedGroup, Result<Positions, ClientError>)> {
-    let mut asked = Vec::new();
+    let mut lookups = Vec::new();
     for group in groups {
-        asked.push(async move {
+        lookups.push(async move {
             let found = position(client, &group, stable).await;
             (group, found)
         });
     }
-    stream::iter(asked).buffered(AT_ONCE).collect().await
+    stream::iter(lookups)
+        .buffered(MAX_CONCURRENT_LOOKUPS)
+        .collect()
+        .await
 }

@@ -445,7 +445,7 @@ impl<'a> Writing<'a> {
             let generation = self.history.generations.get(partition).copied();
             let id = promotion.producer(generation.unwrap_or(0));
             let sequence = reverse_link::sequence(promotion.own_from, before);
-            producer.go_on_as(partition.partition.0, id, sequence);
+            producer.resume_as(partition.partition.0, id, sequence);
             sent.push((partition, before, add(producer, fetched, round)?));
         }
         let mut placed = Vec::new();

@@ -45,8 +45,8 @@ impl Source {
                 continue;
             };
             let mut partitions = topic.partitions;
-            partitions.sort_by_key(|state| state.partition_index);
-            let is_whole = partitions.iter().map(|state| state.partition_index);
+            partitions.sort_by_key(|partition| partition.partition_index);
+            let is_whole = partitions.iter().map(|partition| partition.partition_index);
             // A topic that is still being created may not list all its partitions.
             if topic.error_code != 0
                 || partitions.is_empty()
@@ -55,9 +55,12 @@ impl Source {
                 continue;
             }
             let leaders = partitions.iter();
-            let leaders = leaders.map(|state| (state.leader_id.0, LeaderEpoch(state.leader_epoch)));
+            let leaders = leaders
+                .map(|partition| (partition.leader_id.0, LeaderEpoch(partition.leader_epoch)));
             // A partition temporarily has extra replicas during a reassignment.
-            let replicas = partitions.iter().map(|state| state.replica_nodes.len());
+            let replicas = partitions
+                .iter()
+                .map(|partition| partition.replica_nodes.len());
             let found = Topic {
                 id: TopicId(topic.topic_id),
                 leaders: leaders.collect(),

@@ -20,7 +20,7 @@ pub(super) struct SourceBroker {
     /// have changed.
     pub(super) client: Option<Arc<Client>>,
     /// A fetch is in flight.
-    pub(super) is_asked: bool,
+    pub(super) is_fetching: bool,
     /// The error of the last fetch.
     pub(super) fails: Option<String>,
 }

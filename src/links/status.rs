@@ -96,38 +96,38 @@ pub(super) async fn of(service: &ClusterLinks, node: &Node) -> Vec<LinkStatus> {
         return known.clone();
     }
     let image = node.metadata();
-    let mut asked = Vec::new();
+    let mut queries = Vec::new();
     for link in image.links().links() {
-        asked.push(of_link(service, node, link));
+        queries.push(of_link(service, node, link));
     }
-    let all = futures_util::future::join_all(asked).await;
+    let all = futures_util::future::join_all(queries).await;
     *shown = Some((Instant::now(), image.applied(), all.clone()));
     all
 }
 
 async fn of_link(service: &ClusterLinks, node: &Node, link: &Link) -> LinkStatus {
-    let asked = tokio::time::timeout(RESPONSE_TIMEOUT, ask(service, node, link)).await;
+    let topic_ends = tokio::time::timeout(RESPONSE_TIMEOUT, fetch_ends(service, node, link)).await;
     let silent = || {
         Err(format!(
             "source cluster {} is not responding",
             link.bootstrap
         ))
     };
-    let asked = asked.unwrap_or_else(|_| silent());
+    let topic_ends = topic_ends.unwrap_or_else(|_| silent());
     let image = node.metadata();
     let mut shown = LinkStatus {
         name: link.name.clone(),
         from: link.bootstrap.clone(),
         topics_wanted: link.topics.clone(),
         returns: link.returns,
-        errors: asked.as_ref().err().into_iter().cloned().collect(),
+        errors: topic_ends.as_ref().err().into_iter().cloned().collect(),
         ..LinkStatus::default()
     };
     for broker in image.brokers().filter(|broker| broker.is_active()) {
         let is_own = broker.id == node.id && service.state.is_running.load(Ordering::Relaxed);
         let own = is_own.then(|| service.state.notes_of(&link.name));
-        let told = || image.links().notes(&link.name, broker.id).to_vec();
-        for note in own.unwrap_or_else(told) {
+        let reported = || image.links().notes(&link.name, broker.id).to_vec();
+        for note in own.unwrap_or_else(reported) {
             let (list, text) = match note {
                 Note::Fails(text) => (&mut shown.errors, text),
                 Note::Waits(text) => (&mut shown.waiting, text),
@@ -138,9 +138,9 @@ async fn of_link(service: &ClusterLinks, node: &Node, link: &Link) -> LinkStatus
             }
         }
     }
-    let asked = asked.ok();
-    if let Some(asked) = &asked {
-        let absent = absent(&image, link, &asked.source.topics());
+    let topic_ends = topic_ends.ok();
+    if let Some(topic_ends) = &topic_ends {
+        let absent = absent(&image, link, &topic_ends.source.topics());
         let taken = absent
             .taken
             .iter()
@@ -148,11 +148,13 @@ async fn of_link(service: &ClusterLinks, node: &Node, link: &Link) -> LinkStatus
         shown.remarks.extend(taken);
         shown.coming = Some(absent.coming);
         if link.writes_back() {
-            shown.remarks.extend(left_behind(&image, &asked.source));
+            shown
+                .remarks
+                .extend(left_behind(&image, &topic_ends.source));
         }
     }
     for topic in image.links().topics_of(&link.name) {
-        let mut status = of_topic(&image, topic, asked.as_ref());
+        let mut status = of_topic(&image, topic, topic_ends.as_ref());
         // Report a lasting sealing blocker as a trouble of the topic. A forced promotion and a deletion print the troubles, but do not wait for sealing.
         match sealing::blocker(&image, topic) {
             Some(blocker @ Blocker::NotSealed(_)) => shown.waiting.push(blocker.to_string()),
@@ -172,7 +174,7 @@ async fn of_link(service: &ClusterLinks, node: &Node, link: &Link) -> LinkStatus
     shown
 }
 
-async fn ask(service: &ClusterLinks, node: &Node, link: &Link) -> Result<TopicEnds, String> {
+async fn fetch_ends(service: &ClusterLinks, node: &Node, link: &Link) -> Result<TopicEnds, String> {
     let client = service.source_client(&node.metadata(), link)?;
     let to_message = |error: ClientError| error.to_string();
     let source = Source::fetch_all(&client).await.map_err(to_message)?;
@@ -244,7 +246,11 @@ fn has_raced(topic: &LinkedTopic, key: &TopicPartition, written: Written) -> boo
     })
 }
 
-fn of_topic(image: &MetadataImage, topic: &LinkedTopic, asked: Option<&TopicEnds>) -> TopicStatus {
+fn of_topic(
+    image: &MetadataImage,
+    topic: &LinkedTopic,
+    topic_ends: Option<&TopicEnds>,
+) -> TopicStatus {
     let partitions = image.topic(&topic.name).map_or(0, |t| t.partition_count());
     let keys = (0..).take(partitions);
     let keys = keys.map(|index| TopicPartition::new(topic.name.as_str(), index));
@@ -262,28 +268,28 @@ fn of_topic(image: &MetadataImage, topic: &LinkedTopic, asked: Option<&TopicEnds
         troubles: troubles.collect(),
         stopped: topic.why_stopped().filter(|_| !is_own),
     };
-    let Some(asked) = asked else {
+    let Some(topic_ends) = topic_ends else {
         return shown;
     };
     if !is_own {
-        let lag = |key| Some((asked.there.get(key)?.end - asked.here.get(key)?).max(0));
+        let lag = |key| Some((topic_ends.there.get(key)?.end - topic_ends.here.get(key)?).max(0));
         // If mirroring has stopped, the source's offsets refer to different records.
         if shown.stopped.is_none() {
             shown.lag = keys.iter().map(lag).sum();
-            let gone = is_at_source(topic, &asked.source).err();
+            let gone = is_at_source(topic, &topic_ends.source).err();
             shown.troubles.extend(gone);
         }
         return shown;
     }
     let written = |key: &TopicPartition| {
-        let noted = asked
+        let noted = topic_ends
             .noted
             .as_ref()
             .and_then(|noted| noted.get(key).copied());
         noted.or(topic.own_from(key.partition).map(Written::at_promotion))
     };
-    let left = |key: &TopicPartition| Some((asked.here.get(key)? - written(key)?.here).max(0));
-    if asked.noted.is_some() {
+    let left = |key: &TopicPartition| Some((topic_ends.here.get(key)? - written(key)?.here).max(0));
+    if topic_ends.noted.is_some() {
         shown.to_return = keys.iter().map(left).sum();
     }
     let link = image.links().link(&topic.link);
@@ -293,7 +299,7 @@ fn of_topic(image: &MetadataImage, topic: &LinkedTopic, asked: Option<&TopicEnds
         .iter()
         .filter(|key| !writes_back || left(key) == Some(0))
     {
-        let ends = asked.there.get(key).zip(written(key));
+        let ends = topic_ends.there.get(key).zip(written(key));
         // Skip a race with another producer that is already reported. Some of the records beyond the checkpoint then came from this cluster.
         let ends = ends.filter(|(_, from)| !has_raced(topic, key, *from));
         if let Some((there, from)) = ends.filter(|(source_end, from)| source_end.end > from.there) {

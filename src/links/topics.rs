@@ -34,7 +34,7 @@ const OPTIONS_EVERY: Duration = Duration::from_secs(10);
 /// The pause between polls is this multiple of a poll's duration, so many topics are polled less often.
 const LOOKING_SHARE: u32 = 4;
 /// The most topics per request to the source, and the most concurrent controller commands.
-const AT_ONCE: usize = 200;
+const BATCH_SIZE: usize = 200;
 
 /// The config source of a value that is set neither on the topic nor as a default of the source cluster.
 const DEFAULT: i8 = 5;
@@ -169,7 +169,7 @@ async fn mirror_changes(
     }
     let mut notes = Vec::new();
     let options = describe(client, &names, &mut notes).await?;
-    let mut asked = Vec::new();
+    let mut requests = Vec::new();
     for mut command in commands {
         let mut about = String::new();
         if let LinkCommand::MirrorTopic(topic) = &mut command {
@@ -180,12 +180,12 @@ async fn mirror_changes(
             topic.configs = options.entries();
             about = format!("cannot create mirror topic {}: ", topic.name);
         }
-        asked.push(async move {
+        requests.push(async move {
             let refused = submit(node, command).await.err()?;
             Some(Note::Fails(about + &refused))
         });
     }
-    let refused: Vec<Option<Note>> = stream::iter(asked).buffered(AT_ONCE).collect().await;
+    let refused: Vec<Option<Note>> = stream::iter(requests).buffered(BATCH_SIZE).collect().await;
     notes.extend(refused.into_iter().flatten());
     Ok(notes)
 }
@@ -242,7 +242,7 @@ async fn describe(
     notes: &mut Vec<Note>,
 ) -> Result<BTreeMap<String, Options>, ClientError> {
     let mut found = BTreeMap::new();
-    for names in names.chunks(AT_ONCE) {
+    for names in names.chunks(BATCH_SIZE) {
         let mut resources = Vec::new();
         for name in names {
             let resource = DescribeConfigsResource::default()
@@ -252,7 +252,7 @@ async fn describe(
             resources.push(resource);
         }
         let request = DescribeConfigsRequest::default().with_resources(resources);
-        for result in client.ask(To::Any, &request).await?.results {
+        for result in client.call(To::Any, &request).await?.results {
             let name = result.resource_name.to_string();
             match Refusal::of(result.error_code, result.error_message.as_deref()) {
                 None => drop(found.insert(name, Options::of(&result))),
@@ -278,7 +278,7 @@ mod tests {
         const DYNAMIC: i8 = 1;
         const OF_ALL_BROKERS: i8 = 3;
         const STATIC: i8 = 4;
-        let told = [
+        let entries = [
             ("cleanup.policy", "compact", DYNAMIC),
             ("retention.ms", "604800000", DEFAULT),
             ("segment.ms", "604800000", DEFAULT),
@@ -288,7 +288,7 @@ mod tests {
             ("message.format.version", "2.8-IV1", DYNAMIC),
             ("leader.replication.throttled.replicas", "", DEFAULT),
         ];
-        let configs = told.map(|(name, value, source)| {
+        let configs = entries.map(|(name, value, source)| {
             DescribeConfigsResourceResult::default()
                 .with_name(StrBytes::from_static_str(name))
                 .with_value(Some(StrBytes::from_static_str(value)))

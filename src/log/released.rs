@@ -6,7 +6,7 @@ use std::io;
 
 use dohle_base::types::{Offset, TimestampMs};
 
-use crate::{FilesToDelete, LogManager, PartitionLog, TimestampOffset};
+use crate::{AppendError, FilesToDelete, LogManager, PartitionLog, TimestampOffset};
 
 impl LogManager {
     /// Deletes the renamed files whose delay has expired.
@@ -18,6 +18,10 @@ impl LogManager {
 }
 
 impl PartitionLog {
+    pub fn may_go_on_cleaning(&self) -> bool {
+        self.may_continue_cleaning()
+    }
+
     pub fn delete_old_segments(
         &mut self,
         bound: Offset,
@@ -46,5 +50,11 @@ impl PartitionLog {
     pub fn offset_of_max_timestamp(&mut self) -> io::Result<Option<TimestampOffset>> {
         let search = self.search_latest()?;
         search.map_or(Ok(None), |search| search.run())
+    }
+}
+
+impl AppendError {
+    pub fn tells_log_start(&self) -> bool {
+        self.reports_log_start()
     }
 }

@@ -158,7 +158,7 @@ impl crate::cleaner::CleaningHost for TestHost<'_> {
     fn pace(&self, _bytes: usize) -> Result<(), crate::cleaner::CleanError> {
         let mut log = self.log.borrow_mut();
         (self.on_step)(&mut log);
-        if log.may_go_on_cleaning() {
+        if log.may_continue_cleaning() {
             Ok(())
         } else {
             Err(crate::cleaner::CleanError::Aborted)

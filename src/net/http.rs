@@ -520,12 +520,12 @@ mod tests {
 
     impl Served {
         /// Returns the status, the headers and the body.
-        async fn ask(&self, method: &str, path: &str) -> (u16, String, String) {
-            self.ask_with(method, path, "").await
+        async fn call(&self, method: &str, path: &str) -> (u16, String, String) {
+            self.call_with(method, path, "").await
         }
 
-        /// Like `ask`, with additional request headers.
-        async fn ask_with(&self, method: &str, path: &str, more: &str) -> (u16, String, String) {
+        /// Like `call`, with additional request headers.
+        async fn call_with(&self, method: &str, path: &str, more: &str) -> (u16, String, String) {
             let mut stream = TcpStream::connect(self.address).await.unwrap();
             let request =
                 format!("{method} {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{more}\r\n");
@@ -538,7 +538,7 @@ mod tests {
         }
 
         async fn status(&self, method: &str, path: &str) -> u16 {
-            self.ask(method, path).await.0
+            self.call(method, path).await.0
         }
     }
 
@@ -551,7 +551,7 @@ mod tests {
             (Phase::ShuttingDown, 503, "\"shutting down\""),
         ] {
             served.state.readiness.enter(phase);
-            let (code, head, body) = served.ask("GET", "/health/ready").await;
+            let (code, head, body) = served.call("GET", "/health/ready").await;
             assert_eq!(code, status, "{body}");
             assert!(head.contains("content-type: application/json") && body.contains(word));
             assert_eq!(served.status("GET", "/health/reads").await, status);
@@ -573,7 +573,7 @@ mod tests {
         for (token, status) in [("hus", 401), ("hush", 200)] {
             let line = format!("Authorization: bearer {token}\r\n");
             let started = Instant::now();
-            assert_eq!(served.ask_with("PUT", path, &line).await.0, status);
+            assert_eq!(served.call_with("PUT", path, &line).await.0, status);
             let is_late = started.elapsed() >= Duration::from_millis(300);
             assert!(is_late || status == 200, "who guesses gets on slowly");
         }
@@ -600,7 +600,7 @@ mod tests {
     #[tokio::test]
     async fn metrics_are_shown_as_prometheus_reads_them() {
         let served = start().await;
-        let (code, head, body) = served.ask("GET", "/metrics").await;
+        let (code, head, body) = served.call("GET", "/metrics").await;
         assert_eq!(code, 200);
         assert!(
             head.contains("content-type: text/plain; version=0.0.4"),
@@ -652,7 +652,7 @@ mod tests {
         ] {
             let login = user.map(|user| format!("Authorization: {}\r\n", basic(user, "p")));
             let login = login.unwrap_or_default();
-            let (code, _, body) = served.ask_with(method, "/new", &login).await;
+            let (code, _, body) = served.call_with(method, "/new", &login).await;
             let outcome = (code, body.contains("secret"));
             assert_eq!(outcome, (status, is_named), "{method} {user:?}");
         }
@@ -692,14 +692,14 @@ mod tests {
     async fn the_token_opens_protected_metrics_even_before_the_node_has_joined() {
         let served = start_with(&["http.metrics.login.required=true", "http.token=hush"]).await;
         let token = "Authorization: Bearer hush\r\n";
-        assert_eq!(served.ask_with("GET", "/metrics", token).await.0, 200);
+        assert_eq!(served.call_with("GET", "/metrics", token).await.0, 200);
         assert_eq!(served.status("GET", "/metrics").await, 503);
     }
 
     #[tokio::test]
     async fn the_first_page_leads_to_the_others() {
         let served = start().await;
-        let (code, head, body) = served.ask("GET", "/").await;
+        let (code, head, body) = served.call("GET", "/").await;
         assert!(
             code == 200 && head.contains("content-type: text/html"),
             "{head}"
@@ -725,7 +725,7 @@ mod tests {
             200
         );
         assert_eq!(net(), "DEBUG");
-        let (_, _, listed) = served.ask("GET", "/loggers").await;
+        let (_, _, listed) = served.call("GET", "/loggers").await;
         assert!(listed.contains("dohle::net DEBUG\n") && listed.contains("root INFO\n"));
         for (method, path, status) in [
             ("PUT", "/loggers/dohle::net?level=loud", 400),

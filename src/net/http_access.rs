@@ -140,7 +140,7 @@ pub struct Access {
     /// Set once the node has its metadata.
     known: OnceLock<KnownCredentials>,
     /// Limits a flood of password checks to one core.
-    at_once: Arc<Semaphore>,
+    password_checks: Arc<Semaphore>,
 }
 
 /// Why a request may not change anything.
@@ -177,7 +177,7 @@ impl Access {
             is_tls: config.http_tls,
             is_reached: !config.listeners.iter().all(is_local_only),
             known: OnceLock::new(),
-            at_once: Arc::new(Semaphore::new(1)),
+            password_checks: Arc::new(Semaphore::new(1)),
         }
     }
 
@@ -214,12 +214,12 @@ impl Access {
         from: IpAddr,
         operation: Operation,
     ) -> Result<Visitor, Refused> {
-        let are_asked = || {
+        let brokers_authenticate = || {
             self.known
                 .get()
                 .is_some_and(|known| known.users.are_asked())
         };
-        if self.is_open() && !(self.has_no_clients && are_asked()) {
+        if self.is_open() && !(self.has_no_clients && brokers_authenticate()) {
             return Ok(Visitor::Unrestricted);
         }
         let knows_users = self.is_guarded && !self.has_no_clients;
@@ -240,8 +240,8 @@ impl Access {
     pub async fn visitor(&self, shown: Shown, from: IpAddr) -> Result<Visitor, Refused> {
         let known = self.known.get().ok_or(Refused::TooSoon)?;
         let is_local = from.to_canonical().is_loopback();
-        let are_asked_elsewhere = self.has_no_clients && known.users.are_asked();
-        if self.is_guarded || known.users.are_asked_here() || are_asked_elsewhere {
+        let brokers_authenticate = self.has_no_clients && known.users.are_asked();
+        if self.is_guarded || known.users.are_asked_here() || brokers_authenticate {
             return self.log_in(shown, from, !self.has_no_clients).await;
         }
         match self.is_reached || is_local {
@@ -358,7 +358,7 @@ impl Access {
             _ => return Err(Refused::ShowsNothing),
         };
         let known = self.known.get().ok_or(Refused::TooSoon)?;
-        let place = Arc::clone(&self.at_once).acquire_owned().await;
+        let place = Arc::clone(&self.password_checks).acquire_owned().await;
         let (users, name) = (Arc::clone(&known.users), user.clone());
         let knows = tokio::task::spawn_blocking(move || {
             let knows = match users.know(&name, &password) {
@@ -413,11 +413,12 @@ impl Access {
 
 /// Whether Kafka clients must authenticate, while the HTTP listener requires no certificate.
 fn is_weaker_than_listeners(config: &BrokerConfig) -> bool {
-    let needs = |asks: ClientAuth| asks == ClientAuth::Required;
-    let ask = config.http_tls && needs(config.for_listener(PAGES, None).ssl_client_auth);
+    let needs = |client_auth: ClientAuth| client_auth == ClientAuth::Required;
+    let requires_certificate =
+        config.http_tls && needs(config.for_listener(PAGES, None).ssl_client_auth);
     // In earlier releases, `ssl.client.auth` made the HTTP listener require a certificate, regardless of the Kafka listeners.
-    let asked = config.http_tls && needs(config.ssl_client_auth);
-    !ask && (asked || config.knows_its_clients())
+    let required_by_default = config.http_tls && needs(config.ssl_client_auth);
+    !requires_certificate && (required_by_default || config.knows_its_clients())
 }
 
 fn is_local_only(listener: &Listener) -> bool {
@@ -622,7 +623,7 @@ mod tests {
 
     /// Alice may alter the cluster, and Bob only its configs. The brokers authenticate either all clients or none.
     struct Two {
-        are_asked: bool,
+        authenticates: bool,
     }
 
     impl Users for Two {
@@ -630,7 +631,7 @@ mod tests {
             ["alice", "bob"].contains(&user) && password == "p"
         }
         fn are_asked(&self) -> bool {
-            self.are_asked
+            self.authenticates
         }
         fn allow(&self, principal: &Principal, _: IpAddr, operation: Operation) -> bool {
             principal.name() == "alice" || operation == Operation::AlterConfigs
@@ -649,15 +650,15 @@ mod tests {
         Shown::Bearer(token.to_owned())
     }
 
-    async fn told(set: &[&str], shown: Shown, from: &str) -> Result<(), Refused> {
+    async fn check_access(set: &[&str], shown: Shown, from: &str) -> Result<(), Refused> {
         let dir = tempfile::tempdir().unwrap();
         private::create_dir(&dir.path().join(ZAB_DIR)).unwrap();
-        let are_asked = set.contains(&"brokers ask");
+        let authenticates = set.contains(&"brokers ask");
         let set = set.iter().filter(|option| option.contains('='));
         let set: Vec<String> = set.map(|option| (*option).to_owned()).collect();
         let access = Access::new(&dohle_base::config::load(None, &set).unwrap());
         access
-            .begin(dir.path(), Arc::new(Two { are_asked }))
+            .begin(dir.path(), Arc::new(Two { authenticates }))
             .unwrap();
         let owners = std::fs::read_to_string(path_of_owners_token(dir.path())).unwrap();
         let shown = if shown == bearer("owner's") {
@@ -729,8 +730,8 @@ mod tests {
     #[tokio::test]
     async fn links_have_the_same_access_rules_as_the_console() {
         /// Whether clients authenticate at this node, or only at the brokers.
-        struct Asked(bool, bool);
-        impl Users for Asked {
+        struct Authenticating(bool, bool);
+        impl Users for Authenticating {
             fn know(&self, _: &str, _: &str) -> bool {
                 false
             }
@@ -748,19 +749,19 @@ mod tests {
         let reached = &["listeners=PLAINTEXT://h:1"][..];
         let local = &["listeners=PLAINTEXT://localhost:1"][..];
         let votes = &["process.roles=controller", "ensemble.voters=1@h:1"][..];
-        for (set, asked, from, is_open) in [
-            (reached, Asked(false, false), there, true),
-            (reached, Asked(true, true), there, false),
-            (local, Asked(false, false), here, true),
-            (local, Asked(false, false), there, false),
-            (votes, Asked(false, false), here, true),
-            (votes, Asked(false, true), here, false),
+        for (set, users, from, is_open) in [
+            (reached, Authenticating(false, false), there, true),
+            (reached, Authenticating(true, true), there, false),
+            (local, Authenticating(false, false), here, true),
+            (local, Authenticating(false, false), there, false),
+            (votes, Authenticating(false, false), here, true),
+            (votes, Authenticating(false, true), here, false),
         ] {
             let dir = tempfile::tempdir().unwrap();
             private::create_dir(&dir.path().join(ZAB_DIR)).unwrap();
             let set: Vec<String> = set.iter().map(|option| (*option).to_owned()).collect();
             let access = Access::new(&dohle_base::config::load(None, &set).unwrap());
-            access.begin(dir.path(), Arc::new(asked)).unwrap();
+            access.begin(dir.path(), Arc::new(users)).unwrap();
             let from = from.parse().unwrap();
             let shows = access.visitor(Shown::Nothing, from).await.is_ok();
             let links = access.check_data(Shown::Nothing, from).await.is_ok();
@@ -777,7 +778,7 @@ mod tests {
         let token = &["http.token=hush"][..];
         let tls = &[STANDARD, "http.tls=true"][..];
         let certified = &["ssl.client.auth=required", "http.tls=true"][..];
-        let asks_itself = &[
+        let with_client_auth = &[
             "ssl.client.auth=required",
             "http.tls=true",
             "listener.name.http.ssl.client.auth=required",
@@ -854,7 +855,7 @@ mod tests {
             (tls, Shown::Nothing, THERE, Err(Refused::ShowsNothing)),
             (certified, Shown::Nothing, HERE, Err(Refused::ShowsNothing)),
             (certified, bearer("owner's"), HERE, Ok(())),
-            (asks_itself, Shown::Nothing, THERE, Ok(())),
+            (with_client_auth, Shown::Nothing, THERE, Ok(())),
             (with_token, bearer("hush"), THERE, Ok(())),
             (with_token, bearer("hus"), HERE, Err(Refused::WrongToken)),
             (with_token, login("alice", "p"), HERE, Ok(())),
@@ -863,7 +864,11 @@ mod tests {
             (token, login("alice", "p"), HERE, Err(Refused::NeedsToken)),
         ];
         for (at, (set, shown, from, expected)) in table.into_iter().enumerate() {
-            assert_eq!(told(set, shown, from).await, expected, "{at}: {set:?}");
+            assert_eq!(
+                check_access(set, shown, from).await,
+                expected,
+                "{at}: {set:?}"
+            );
         }
     }
 
@@ -1000,7 +1005,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_disconnect_keeps_its_permit_until_the_password_check_ends() {
+    async fn a_disconnected_client_holds_its_permit_until_the_password_check_ends() {
         let dir = tempfile::tempdir().unwrap();
         private::create_dir(&dir.path().join(ZAB_DIR)).unwrap();
         let access = Access::new(&dohle_base::config::load(None, &[STANDARD.to_owned()]).unwrap());
@@ -1012,17 +1017,17 @@ mod tests {
             .begin(dir.path(), Arc::new(Slow { begun, end }))
             .unwrap();
         let own = Arc::clone(&access);
-        let asked = tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             let localhost = core::net::Ipv4Addr::LOCALHOST.into();
             own.check(login("alice", "p"), localhost, Operation::Alter)
                 .await
         });
         let has_begun = tokio::task::spawn_blocking(move || has_begun.recv());
         has_begun.await.unwrap().unwrap();
-        asked.abort();
-        assert!(asked.await.unwrap_err().is_cancelled());
-        assert_eq!(access.at_once.available_permits(), 0);
+        task.abort();
+        assert!(task.await.unwrap_err().is_cancelled());
+        assert_eq!(access.password_checks.available_permits(), 0);
         ends.send(()).unwrap();
-        assert!(access.at_once.acquire().await.is_ok());
+        assert!(access.password_checks.acquire().await.is_ok());
     }
 }

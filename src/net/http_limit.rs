@@ -41,8 +41,8 @@ impl<L: Listener> Listener for Limited<L> {
             // Let the evicted connection close before the next one is accepted.
             tokio::task::yield_now().await;
         }
-        let (keeps, place) = oneshot::channel();
-        self.open.push_back(keeps);
+        let (eviction, place) = oneshot::channel();
+        self.open.push_back(eviction);
         (
             Admitted {
                 stream,

@@ -18,7 +18,7 @@ use dohle_audit_events::{Actor, Via};
 use dohle_runtime::hooks::Hooks;
 
 /// The limit on concurrent handshakes. Further clients wait in the socket's backlog.
-const AT_ONCE: usize = 64;
+const MAX_CONCURRENT_HANDSHAKES: usize = 64;
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 type TlsConnection = (TlsStream<TcpStream>, Peer);
@@ -35,7 +35,7 @@ impl HttpsListener {
         hooks: Arc<Hooks>,
     ) -> io::Result<Self> {
         let address = socket.local_addr()?;
-        let (sender, completed_handshakes) = mpsc::channel(AT_ONCE);
+        let (sender, completed_handshakes) = mpsc::channel(MAX_CONCURRENT_HANDSHAKES);
         tokio::spawn(tls_handshake(socket, security, hooks, sender));
         Ok(Self {
             address,
@@ -51,7 +51,7 @@ async fn tls_handshake(
     hooks: Arc<Hooks>,
     shaken: mpsc::Sender<TlsConnection>,
 ) {
-    let places = Arc::new(Semaphore::new(AT_ONCE));
+    let places = Arc::new(Semaphore::new(MAX_CONCURRENT_HANDSHAKES));
     while let Ok(place) = Arc::clone(&places).acquire_owned().await {
         let accepted = tokio::select! {
             accepted = socket.accept() => accepted,

@@ -333,12 +333,12 @@ impl Listener {
             // The local address is unavailable only if the client has disconnected.
             here: here.unwrap_or(peer.ip()),
         };
-        let broker_hosts = match BrokerHosts::told(&config, meeting, Networks::now) {
+        let broker_hosts = match BrokerHosts::for_connection(&config, meeting, Networks::now) {
             // The ensemble port is not part of any broker registration, so use the address that the client reached.
             BrokerHosts::Registered if matches!(self.socket, ConnectionSource::Ensemble(_)) => {
                 BrokerHosts::Reached(self.node.id, meeting.here)
             }
-            told => told,
+            hosts => hosts,
         };
         let node = Arc::clone(&self.node);
         let (listener, security) = (Arc::clone(&self.name), Arc::clone(&self.security));

@@ -670,7 +670,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_keeps_its_mechanisms() {
+    fn a_listener_preserves_its_mechanisms() {
         const LISTENER: &str = "SASL_PLAINTEXT";
         let config = |mechanisms: &str| {
             let mut config = BrokerConfig::default();

@@ -207,11 +207,11 @@ impl Authority {
             return Ok(false);
         }
         self.lacks_key.store(false, Ordering::Relaxed);
-        let asked = self.fetch_now();
+        let fetched = self.fetch_now();
         self.schedule
             .lock()
-            .on_answer(monotonic_clock(), asked.is_ok());
-        asked
+            .on_answer(monotonic_clock(), fetched.is_ok());
+        fetched
     }
 
     fn fetch_now(&self) -> Result<bool, String> {

@@ -50,7 +50,7 @@ mod tests {
     use kafka_protocol::protocol::Encodable;
 
     /// Returns the response bytes and the throttle time after throttling `answer` by `ms`.
-    fn told<M: Encodable>(key: i16, version: i16, answer: &M, ms: u64) -> (Vec<u8>, u64) {
+    fn throttled<M: Encodable>(key: i16, version: i16, answer: &M, ms: u64) -> (Vec<u8>, u64) {
         let api = api::find(key).unwrap();
         let mut response = api::answer(api, version, 7, answer).unwrap();
         throttle(api, version, &mut response, ms);
@@ -64,21 +64,28 @@ mod tests {
     fn a_response_reports_the_throttle_time() {
         for version in [3, 9, 12] {
             let expected = MetadataResponse::default().with_throttle_time_ms(500);
-            let expected = told(3, version, &expected, 0).0;
+            let expected = throttled(3, version, &expected, 0).0;
             let answer = MetadataResponse::default();
-            assert_eq!(told(3, version, &answer, 500), (expected, 500), "{version}");
+            assert_eq!(
+                throttled(3, version, &answer, 500),
+                (expected, 500),
+                "{version}"
+            );
         }
         // In a Produce response, the throttle time follows the results. An existing longer throttle time is kept.
         let answer = ProduceResponse::default().with_throttle_time_ms(700);
-        assert_eq!(told(0, 9, &answer, 500), (told(0, 9, &answer, 0).0, 700));
+        assert_eq!(
+            throttled(0, 9, &answer, 500),
+            (throttled(0, 9, &answer, 0).0, 700)
+        );
         // Old versions have no throttle time field.
-        assert_eq!(told(3, 0, &MetadataResponse::default(), 500).1, 500);
+        assert_eq!(throttled(3, 0, &MetadataResponse::default(), 500).1, 500);
     }
 
     #[test]
     fn creating_partitions_throttles_for_the_reported_time() {
         let answer = CreateTopicsResponse::default().with_throttle_time_ms(300);
-        assert_eq!(told(19, 7, &answer, 0).1, 300);
-        assert_eq!(told(19, 7, &answer, 500).1, 500);
+        assert_eq!(throttled(19, 7, &answer, 0).1, 300);
+        assert_eq!(throttled(19, 7, &answer, 500).1, 500);
     }
 }

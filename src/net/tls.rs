@@ -320,12 +320,13 @@ fn refused_broker(believed: &ClientCertificates, keys: &ServerKeys) -> Option<St
 
 /// Checks each option separately, so that one error does not hide another.
 pub(crate) fn faults(options: &BrokerOptions, visitors: ListenerUsers) -> Vec<TlsError> {
-    let asks = options.ssl_client_auth != ClientAuth::None;
+    let requests_certificate = options.ssl_client_auth != ClientAuth::None;
     let parts = [
         versions(options).err(),
         provider(options).err(),
         ServerKeys::of(options).err(),
-        asks.then(|| client_certificates(options, visitors, Vec::new()).err())
+        requests_certificate
+            .then(|| client_certificates(options, visitors, Vec::new()).err())
             .flatten(),
     ];
     let mut faults: Vec<TlsError> = parts.into_iter().flatten().collect();

@@ -253,7 +253,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_compressed_comes_back(input: Vec<u8>, repeat in 0usize..200) {
+        fn compression_round_trips(input: Vec<u8>, repeat in 0usize..200) {
             let input = input.repeat(repeat);
             for codec in Compression::ALL {
                 let bytes = compressed(codec, &input);

@@ -174,8 +174,8 @@ fn records_of(header: &BatchHeader, bytes: &[u8]) {
     if header.records_count > 100_000 {
         return;
     }
-    let mut told = WalkResult::new(header);
-    let walked = walk_records(bytes, header, LIMIT, &mut told);
+    let mut sink = WalkResult::new(header);
+    let walked = walk_records(bytes, header, LIMIT, &mut sink);
     let decoded = Records::new(bytes, LIMIT);
     let decoded = match &decoded {
         Ok(records) => records.iter().collect::<Result<Vec<_>, _>>(),
@@ -183,8 +183,8 @@ fn records_of(header: &BatchHeader, bytes: &[u8]) {
     };
     match (&walked, &decoded) {
         (Ok(()), Ok(records)) => {
-            assert_eq!(told.shapes.len(), records.len());
-            for (shape, record) in told.shapes.iter().zip(records) {
+            assert_eq!(sink.shapes.len(), records.len());
+            for (shape, record) in sink.shapes.iter().zip(records) {
                 let len = |bytes: Option<&[u8]>| bytes.map_or(-1, |bytes| bytes.len() as i32);
                 let offset = header
                     .base_offset
@@ -199,8 +199,8 @@ fn records_of(header: &BatchHeader, bytes: &[u8]) {
                 assert_eq!(len(record.value), shape.value_size.max(-1));
             }
             let sizes: usize = records.iter().map(|record| record.size_in_bytes).sum();
-            assert!(told.bytes <= sizes);
-            let Ok(anew) = told.rebuilt.build() else {
+            assert!(sink.bytes <= sizes);
+            let Ok(anew) = sink.rebuilt.build() else {
                 return;
             };
             let read = Records::new(&anew, LIMIT + HEADER_BYTES).unwrap();

@@ -1,7 +1,8 @@
 //! `dohle::broker` of release 0.1.
 
 pub use dohle_broker::{
-    BoundListener, Broker, BrokerError, Findings, check, doubts, examine, reason, start,
+    BoundListener, Broker, BrokerError, Findings, check, examine, reason, start,
+    startup_warnings as doubts,
 };
 
 pub mod import {

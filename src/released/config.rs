@@ -7,8 +7,8 @@ pub use dohle_base::config::{
     GroupConfig, HostPort, InvalidConfig, LISTENER_PREFIX, Listener, LogFormat, LoginModule,
     MigrationPolicy, OptionSpec, Origin, PAGES, Password, ProtocolMap, ReplicaSelector,
     SecurityProtocol, TOPIC_OPTIONS, ThrottledReplicas, TimestampType, TokenJudge, TopicConfig,
-    TopicPattern, Unit, UpdateMode, Valid, client_options, doubts, examine, follows,
-    option_of_listener,
+    TopicPattern, Unit, UpdateMode, Valid, client_options, examine, follows, option_of_listener,
+    warnings as doubts,
 };
 pub use dohle_broker::released::BROKER_OPTIONS;
 

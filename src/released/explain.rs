@@ -3,15 +3,17 @@
 pub use dohle_explain::{Answer, Finding};
 
 pub mod broker {
-    pub use dohle_explain::broker::{BrokerFacts, State, explain, well, without_quorum};
+    pub use dohle_explain::broker::{
+        BrokerFacts, State, explain, healthy_summary as well, without_quorum,
+    };
 }
 
 pub mod client {
-    pub use dohle_explain::client::{explain, well};
+    pub use dohle_explain::client::{explain, healthy_summary as well};
 }
 
 pub mod cluster {
-    pub use dohle_explain::cluster::{PARTITIONS, WELL};
+    pub use dohle_explain::cluster::{HEALTHY_SUMMARY as WELL, PARTITIONS};
 
     use std::collections::BTreeMap;
 
@@ -30,7 +32,7 @@ pub mod cluster {
 }
 
 pub mod disk {
-    pub use dohle_explain::disk::{DirFacts, NAMED, TopicFacts, well};
+    pub use dohle_explain::disk::{DirFacts, NAMED, TopicFacts, healthy_summary as well};
 
     use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +47,7 @@ pub mod disk {
 pub mod group {
     pub use dohle_explain::group::{
         GroupFacts, MemberFacts, NOT_READY, PartitionFacts, RECENT_MS, explain, explain_shared,
-        well,
+        healthy_summary as well,
     };
 }
 
@@ -56,9 +58,11 @@ pub mod inside {
 }
 
 pub mod partition {
-    pub use dohle_explain::partition::{PartitionFacts, explain, well};
+    pub use dohle_explain::partition::{PartitionFacts, explain, healthy_summary as well};
 }
 
 pub mod retention {
-    pub use dohle_explain::retention::{PartitionFacts, RetentionFacts, explain, well};
+    pub use dohle_explain::retention::{
+        PartitionFacts, RetentionFacts, explain, healthy_summary as well,
+    };
 }

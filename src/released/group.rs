@@ -65,9 +65,10 @@ pub mod share {
 
     pub mod coordinator {
         pub use dohle_group::share::coordinator::{
-            Answer, Asked, Change, Command, ReadState, Record, RecordError, Refused, Reply,
-            Request, ShareCoordinator, ShareCoordinatorConfig, ShareCoordinatorShard,
-            ShareCoordinatorState, ShareKey, ShareState, Snapshot, Summary, Update, Write, merged,
+            Answer, Change, Command, ReadState, Record, RecordError, Refused, Reply, Request,
+            ShareCoordinator, ShareCoordinatorConfig, ShareCoordinatorShard, ShareCoordinatorState,
+            ShareKey, ShareState, Snapshot, StateOperation as Asked, Summary, Update, Write,
+            merged,
         };
     }
 

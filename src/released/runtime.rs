@@ -10,7 +10,8 @@ pub mod balancer {
 
 pub mod broker_connection {
     pub use dohle_runtime::peers::broker_connection::{
-        Asks, BrokerConnection, Caller, ConnectionError, OwnKeys, client_of_cluster, client_tls,
+        BrokerConnection, Caller, ConnectionError, InterBrokerRequest as Asks, OwnKeys,
+        client_of_cluster, client_tls,
     };
 }
 
@@ -393,7 +394,7 @@ pub mod zab_link {
     }
 
     pub mod voters {
-        pub use dohle_runtime::ensemble::zab_link::voters::ask;
+        pub use dohle_runtime::ensemble::zab_link::voters::fetch as ask;
     }
 }
 

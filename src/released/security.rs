@@ -4,8 +4,8 @@ pub use dohle_security::{Authorizer, Operation, Principal, ResourceType, USER};
 
 pub mod acl {
     pub use dohle_security::acl::{
-        Acl, AclCodes, AclFilter, AclSet, Asked, PatternFilter, PatternType, Permission, Verdict,
-        WILDCARD, is_host,
+        AccessRequest as Asked, Acl, AclCodes, AclFilter, AclSet, PatternFilter, PatternType,
+        Permission, Verdict, WILDCARD, is_host,
     };
 }
 
@@ -107,7 +107,7 @@ pub mod peer_login {
 }
 
 pub mod principal_mapping {
-    pub use dohle_security::principal_mapping::{PrincipalMapping, doubts};
+    pub use dohle_security::principal_mapping::{PrincipalMapping, warnings as doubts};
 }
 
 pub mod quota {
@@ -153,7 +153,7 @@ pub mod signature {
 }
 
 pub mod subject {
-    pub use dohle_security::subject::{is_well_spelt, name, respelt};
+    pub use dohle_security::subject::{is_canonical as is_well_spelt, name, respelt};
 }
 
 pub mod token_bucket {

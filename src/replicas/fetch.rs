@@ -231,7 +231,7 @@ fn check_truncation(
 ) -> FetchResult {
     if let Some((_, cut)) = outcome.diverging {
         let requested = &target.request;
-        if FollowerAlert::of(requested.log_start_offset) == Some(FollowerAlert::KeepsCommitted) {
+        if FollowerAlert::of(requested.log_start_offset) == Some(FollowerAlert::RefusesTruncation) {
             partition.on_truncation_refused(replica.node);
         }
         let theirs = (requested.last_fetched_epoch, requested.fetch_offset);

@@ -53,7 +53,7 @@ async fn change(replicas: &Replicas, batch: &[Arc<Partition>]) -> bool {
     };
     let (mut requested, mut partitions) = (Vec::new(), Vec::new());
     for partition in batch {
-        if let Some(wanted) = partition.ask_for_isr(|node| image.is_active(node)) {
+        if let Some(wanted) = partition.propose_isr(|node| image.is_active(node)) {
             partitions.push(in_command(partition, wanted));
             requested.push(partition);
         }

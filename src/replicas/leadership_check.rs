@@ -65,12 +65,12 @@ impl Replicas {
             }
             led.insert(name, epoch);
         }
-        let asked = by_successor.into_iter().map(async |(successor, asked)| {
-            let confirmed = self.query_successor(successor, &asked).await;
-            let names = asked.into_keys();
+        let queries = by_successor.into_iter().map(async |(successor, queries)| {
+            let confirmed = self.query_successor(successor, &queries).await;
+            let names = queries.into_keys();
             names.filter(|name| !confirmed.contains(name)).collect()
         });
-        let unconfirmed: Vec<Vec<TopicPartition>> = join_all(asked).await;
+        let unconfirmed: Vec<Vec<TopicPartition>> = join_all(queries).await;
         for name in unconfirmed.iter().flatten() {
             led.remove(name);
         }
@@ -86,7 +86,7 @@ impl Replicas {
         let request = question(self.cluster.id, requested);
         let answer = tokio::time::timeout(
             RESPONSE_TIMEOUT,
-            self.cluster.ask_broker(successor, &request),
+            self.cluster.call_broker(successor, &request),
         )
         .await;
         let Ok(Ok(answer)) = answer else {
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_asked_as_a_replica_under_the_epoch_of_each() {
+    fn the_query_is_sent_as_a_replica_with_each_partitions_epoch() {
         let requested = [("a", 0, 5), ("a", 1, 6), ("b", 0, 7)];
         let requested = requested
             .map(|(topic, index, epoch)| (TopicPartition::new(topic, index), LeaderEpoch(epoch)));

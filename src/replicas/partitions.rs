@@ -331,7 +331,7 @@ impl Partitions {
             }
         }
         if has_one_gone || has_lost_disk {
-            self.all().iter().for_each(Partition::go_on_without);
+            self.all().iter().for_each(Partition::on_broker_gone);
         }
         self.apply_configs(image, delta, &configs, |_, _| true);
     }
@@ -479,7 +479,7 @@ impl Partitions {
         self.release_name(&name);
         let log_config = LogConfig::from(&*config);
         let found = self.found_log(&name, topic.id, state, now)?;
-        let doubt = self.doubt_of(&name, topic.id, found.as_ref());
+        let confidence = self.confidence_in(&name, topic.id, found.as_ref());
         let (log, high_watermark) = match found {
             Some(mut found) => {
                 found.log.set_config(log_config);
@@ -496,7 +496,7 @@ impl Partitions {
             .ok_or_else(|| io::Error::other("the log is outside all configured log directories"))?;
         let counters = Arc::clone(&self.table.write().topic(topic).counters);
         let partition = Arc::new(Partition::new(log, config, counters, place, high_watermark));
-        partition.doubt(doubt);
+        partition.set_confidence(confidence);
         partition.set_tier(configs.image.tier((topic.id, index)), &self.remote_log);
         partition.report_damage_to(&self.repairs);
         self.continue_move(&name, &partition, now);

@@ -5,13 +5,15 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, TimestampMs};
 use dohle_replication::fetcher::{FollowedPartition, Position};
 use dohle_replication::quota::Throttled;
 use dohle_replication::replicas::FollowerFetch;
+use dohle_replication::trust::LogConfidence;
 
 use crate::partition::Partition;
 use crate::partition::following::{FollowError, FromLeader, OnDisk};
+use crate::partition::leading::WantedIsr;
 use crate::partitions::Partitions;
 use crate::storage::checkpoints::Beginning;
 
@@ -22,6 +24,18 @@ impl Partitions {
 }
 
 impl Partition {
+    pub fn ask_for_isr(&self, may_join: impl Fn(NodeId) -> bool) -> Option<WantedIsr> {
+        self.propose_isr(may_join)
+    }
+
+    pub fn go_on_without(self: &Arc<Self>) {
+        self.on_broker_gone();
+    }
+
+    pub fn doubt(&self, confidence: LogConfidence) {
+        self.set_confidence(confidence);
+    }
+
     pub fn append_from_leader(
         self: &Arc<Self>,
         sent: FromLeader<'_>,

@@ -121,7 +121,7 @@ mod tests {
     fn a_partition_that_returned_records_is_read_last() {
         let (mut active, mut session) = (ActivePartitions::default(), session(3));
         assert_eq!(read(&mut active, &session, 0), [0, 1, 2]);
-        session.tell(&key(0), WITH_RECORDS);
+        session.update_partition(&key(0), WITH_RECORDS);
         assert_eq!(read(&mut active, &session, 1), [1, 2, 0]);
     }
 }

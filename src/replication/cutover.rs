@@ -96,16 +96,16 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// Like `look`, for ends that were read at some time between `asked_at` and `now`.
+    /// Like `look`, for ends that were read at some time between `queried_at` and `now`.
     pub(crate) fn observe(
         &mut self,
         source: &[SourceEnd],
         local_ends: &[i64],
-        asked_at: Tick,
+        queried_at: Tick,
         now: Tick,
     ) -> Progress {
         self.started.get_or_insert(now);
-        let delay_ms = now.0.saturating_sub(asked_at.0);
+        let delay_ms = now.0.saturating_sub(queried_at.0);
         match look(&mut self.seen, source, local_ends, now) {
             // A slow response does not count as quiet time.
             Progress::Complete { closed_ms, .. } if closed_ms < QUIET_MS + delay_ms => {

@@ -74,7 +74,7 @@ impl Cached {
     }
 
     /// Records the new state, and returns whether the response must include this partition.
-    fn tell(&mut self, state: FetchedState) -> bool {
+    fn update_partition(&mut self, state: FetchedState) -> bool {
         let news = state.has_records
             || state.has_error
             || state.must_tell
@@ -146,14 +146,14 @@ impl FetchSession {
     }
 
     /// Whether the response must include this partition.
-    pub fn tell(&mut self, key: &FetchKey, state: FetchedState) -> bool {
+    pub fn update_partition(&mut self, key: &FetchKey, state: FetchedState) -> bool {
         match self.partitions.get_mut(key) {
             Some(cached) => {
                 if state.has_records {
                     self.last_turn += 1;
                     cached.turn = self.last_turn;
                 }
-                cached.tell(state)
+                cached.update_partition(state)
             }
             None => true,
         }
@@ -329,7 +329,7 @@ impl SessionCache {
             .into_iter()
             .map(|(key, request, state)| {
                 let mut cached = Cached::new(request, 0);
-                cached.tell(state);
+                cached.update_partition(state);
                 (key, cached)
             })
             .collect();
@@ -439,7 +439,7 @@ mod tests {
         (FetchTopic::Name(name.into()), partition)
     }
 
-    fn ask(offset: i64) -> FetchPartition {
+    fn fetch_at(offset: i64) -> FetchPartition {
         FetchPartition {
             fetch_offset: Offset(offset),
             max_bytes: 1000,
@@ -486,7 +486,7 @@ mod tests {
     fn open(cache: &mut SessionCache, names: &[&str], now: i64) -> i32 {
         let answered = names
             .iter()
-            .map(|name| (key(name, 0), ask(0), state(5, false)))
+            .map(|name| (key(name, 0), fetch_at(0), state(5, false)))
             .collect();
         cache.open(answered, CONSUMER, 77, TimestampMs(now))
     }
@@ -510,17 +510,17 @@ mod tests {
         let mut cache = SessionCache::new(10);
         let id = open(&mut cache, &["a", "b"], 0);
         let mut session = incremental(cache.begin_fetch(request(id, 1, vec![]), TimestampMs(1)));
-        assert!(!session.tell(&key("a", 0), state(5, false)));
-        assert!(session.tell(&key("b", 0), state(6, false)));
-        assert!(!session.tell(&key("b", 0), state(6, false)));
-        assert!(session.tell(&key("a", 0), state(5, true)));
+        assert!(!session.update_partition(&key("a", 0), state(5, false)));
+        assert!(session.update_partition(&key("b", 0), state(6, false)));
+        assert!(!session.update_partition(&key("b", 0), state(6, false)));
+        assert!(session.update_partition(&key("a", 0), state(5, true)));
         let failed = FetchedState {
             has_error: true,
             ..state(6, false)
         };
-        assert!(session.tell(&key("b", 0), failed));
+        assert!(session.update_partition(&key("b", 0), failed));
         // The state from before the error is sent again after it.
-        assert!(session.tell(&key("b", 0), state(6, false)));
+        assert!(session.update_partition(&key("b", 0), state(6, false)));
         cache.finish(session);
         assert_eq!(cache.len(), 1);
     }
@@ -560,12 +560,16 @@ mod tests {
     fn a_session_forgets_and_learns_partitions_and_ends_with_the_last() {
         let mut cache = SessionCache::new(10);
         let id = open(&mut cache, &["a", "b"], 0);
-        let mut change = request(id, 1, vec![(key("c", 1), ask(9)), (key("b", 0), ask(4))]);
+        let mut change = request(
+            id,
+            1,
+            vec![(key("c", 1), fetch_at(9)), (key("b", 0), fetch_at(4))],
+        );
         change.forgotten = vec![key("a", 0)];
         let session = incremental(cache.begin(change, TimestampMs(1)));
         let read: Vec<_> = session
             .partitions()
-            .map(|(key, ask)| (key.clone(), ask.fetch_offset.0))
+            .map(|(key, partition)| (key.clone(), partition.fetch_offset.0))
             .collect();
         assert_eq!(read, [(key("b", 0), 4), (key("c", 1), 9)]);
         cache.finish(session);
@@ -584,8 +588,8 @@ mod tests {
         let mut cache = SessionCache::new(10);
         let id = open(&mut cache, &["a", "b", "c"], 0);
         let mut session = incremental(cache.begin(request(id, 1, vec![]), TimestampMs(1)));
-        session.tell(&key("a", 0), state(9, true));
-        session.tell(&key("b", 0), state(9, true));
+        session.update_partition(&key("a", 0), state(9, true));
+        session.update_partition(&key("b", 0), state(9, true));
         cache.finish(session);
         let next = cache.begin(request(id, 2, vec![]), TimestampMs(2));
         let next = incremental(next);
@@ -606,14 +610,14 @@ mod tests {
             let mut session = incremental(begun);
             let order: Vec<_> = session.partitions().map(|(key, _)| key.clone()).collect();
             let mut left = 10;
-            for (at, asked) in order.iter().enumerate() {
+            for (at, expected) in order.iter().enumerate() {
                 let (name, size) = sizes
                     .into_iter()
-                    .find(|(name, _)| *asked == key(name, 0))
+                    .find(|(name, _)| *expected == key(name, 0))
                     .unwrap();
                 let fits = at == 0 || size <= left;
                 left -= if fits { size } else { 0 };
-                session.tell(asked, state(9, fits));
+                session.update_partition(expected, state(9, fits));
                 *served.entry(name).or_insert(0) += i32::from(fits);
             }
             cache.finish(session);
@@ -626,7 +630,7 @@ mod tests {
         let mut cache = SessionCache::new(10);
         let id = open(&mut cache, &["a"], 0);
         let closed = cache.begin_fetch(
-            request(id, FINAL_EPOCH, vec![(key("a", 0), ask(1))]),
+            request(id, FINAL_EPOCH, vec![(key("a", 0), fetch_at(1))]),
             TimestampMs(1),
         );
         assert!(matches!(closed, Begun::Sessionless(p) if p.len() == 1));
@@ -647,7 +651,7 @@ mod tests {
         assert_eq!(open(&mut cache, &["d", "e", "f"], 20), 0);
         // A follower evicts the smallest consumer session.
         let follower = cache.open(
-            vec![(key("z", 0), ask(0), state(0, false))],
+            vec![(key("z", 0), fetch_at(0), state(0, false))],
             FOLLOWER,
             1,
             TimestampMs(30),

@@ -111,7 +111,7 @@ impl Fetcher {
     }
 
     /// The position that was last sent to the leader.
-    pub fn asked(&self, partition: FollowedPartition) -> Option<Position> {
+    pub fn requested_position(&self, partition: FollowedPartition) -> Option<Position> {
         self.followed.get(&partition)?.session_position
     }
 
@@ -271,7 +271,7 @@ mod tests {
     }
 
     /// The session epoch, the listed partitions, and the forgotten partitions.
-    fn said(next: Option<NextFetch>) -> Option<(i32, Vec<i32>, Vec<i32>)> {
+    fn summary(next: Option<NextFetch>) -> Option<(i32, Vec<i32>, Vec<i32>)> {
         let next = next?;
         let named = next.partitions.iter().map(|((_, index), _)| index.0);
         let forgotten = next.forgotten.iter().map(|(_, index)| index.0);
@@ -285,13 +285,13 @@ mod tests {
         fetcher.follow(partition(1), at(0));
         fetcher.follow(partition(2), at(0));
         assert_eq!(
-            said(fetcher.next_fetch(Tick(0))),
+            summary(fetcher.next_fetch(Tick(0))),
             Some((0, vec![1, 2], vec![]))
         );
         fetcher.answered(77);
         fetcher.follow(partition(2), at(9));
         assert_eq!(
-            said(fetcher.next_fetch(Tick(0))),
+            summary(fetcher.next_fetch(Tick(0))),
             Some((1, vec![2], vec![]))
         );
         fetcher.answered(77);
@@ -299,7 +299,7 @@ mod tests {
         fetcher.follow(partition(2), at(9));
         fetcher.unfollow(partition(1));
         assert_eq!(
-            said(fetcher.next_fetch(Tick(0))),
+            summary(fetcher.next_fetch(Tick(0))),
             Some((2, vec![], vec![1]))
         );
         fetcher.answered(77);
@@ -330,7 +330,7 @@ mod tests {
                 assert_eq!(fetcher.realign(partition(1), log), is_stale);
                 assert!(!fetcher.realign(partition(2), log), "not followed");
                 fetcher.next_fetch(Tick(100));
-                assert_eq!(fetcher.asked(partition(1)), Some(log));
+                assert_eq!(fetcher.requested_position(partition(1)), Some(log));
             }
         }
     }
@@ -344,13 +344,13 @@ mod tests {
         fetcher.answered(5);
         fetcher.refused(partition(1), Tick(0));
         assert_eq!(
-            said(fetcher.next_fetch(Tick(9))),
+            summary(fetcher.next_fetch(Tick(9))),
             Some((1, vec![], vec![1]))
         );
         fetcher.answered(5);
         assert_eq!(fetcher.next_deadline(), Some(Tick(10)));
         assert_eq!(
-            said(fetcher.next_fetch(Tick(10))),
+            summary(fetcher.next_fetch(Tick(10))),
             Some((2, vec![1], vec![]))
         );
         fetcher.answered(5);
@@ -361,7 +361,7 @@ mod tests {
         assert_eq!(fetcher.next_deadline(), None);
         // The partition was forgotten and added again before the next request.
         assert_eq!(
-            said(fetcher.next_fetch(Tick(11))),
+            summary(fetcher.next_fetch(Tick(11))),
             Some((3, vec![1], vec![]))
         );
     }
@@ -378,9 +378,9 @@ mod tests {
         fetcher.answered(5);
         fetcher.refused(partition(1), Tick(0));
         assert_eq!(fetcher.next_deadline(), None);
-        let asked = fetcher.next_fetch(Tick(0));
+        let fetch = fetcher.next_fetch(Tick(0));
         assert_eq!(
-            asked.map(|asked| asked.partitions),
+            fetch.map(|fetch| fetch.partitions),
             Some(vec![(partition(1), next)])
         );
         // The leader does not know the new epoch yet.
@@ -403,13 +403,13 @@ mod tests {
         fetcher.hold_back(partition(2), Tick(700));
         assert_eq!(behind(&fetcher), [3]);
         assert_eq!(
-            said(fetcher.next_fetch(Tick(699))),
+            summary(fetcher.next_fetch(Tick(699))),
             Some((1, vec![], vec![2]))
         );
         fetcher.answered(5);
         assert_eq!(fetcher.next_deadline(), Some(Tick(700)));
         assert_eq!(
-            said(fetcher.next_fetch(Tick(700))),
+            summary(fetcher.next_fetch(Tick(700))),
             Some((2, vec![2], vec![]))
         );
     }
@@ -425,7 +425,7 @@ mod tests {
         fetcher.unfollow(partition(2));
         assert_eq!(fetcher.next_fetch(Tick(0)), None);
         assert_eq!(
-            said(fetcher.next_fetch(Tick(10))),
+            summary(fetcher.next_fetch(Tick(10))),
             Some((1, vec![1], vec![2]))
         );
     }
@@ -453,7 +453,7 @@ mod tests {
                 false => (1, vec![], vec![1]),
             };
             assert_eq!(
-                said(fetcher.next_fetch(Tick(0))),
+                summary(fetcher.next_fetch(Tick(0))),
                 Some(expected),
                 "{changes}"
             );
@@ -468,11 +468,11 @@ mod tests {
         }
         fetcher.next_fetch(Tick(0));
         fetcher.answered(0);
-        assert_eq!(fetcher.asked(partition(1)), Some(at(0)));
+        assert_eq!(fetcher.requested_position(partition(1)), Some(at(0)));
         fetcher.moved(partition(1), at(5));
         fetcher.moved(partition(2), at(0));
         assert_eq!(
-            said(fetcher.next_fetch(Tick(0))),
+            summary(fetcher.next_fetch(Tick(0))),
             Some((0, vec![2, 3, 1], vec![]))
         );
     }
@@ -488,13 +488,13 @@ mod tests {
         fetcher.refused(partition(2), Tick(0));
         fetcher.begin_again();
         assert_eq!(
-            said(fetcher.next_fetch(Tick(1))),
+            summary(fetcher.next_fetch(Tick(1))),
             Some((0, vec![1, 3], vec![]))
         );
         // A leader without a session gets all partitions in every request.
         fetcher.answered(0);
         assert_eq!(
-            said(fetcher.next_fetch(Tick(10))),
+            summary(fetcher.next_fetch(Tick(10))),
             Some((0, vec![1, 2, 3], vec![]))
         );
     }

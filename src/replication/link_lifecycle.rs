@@ -64,7 +64,7 @@ struct Context<'a> {
     image: &'a MetadataImage,
     link: &'a Link,
     /// When the last query was issued. Its response describes some moment between then and `now`.
-    asked_at: Tick,
+    queried_at: Tick,
     now: Tick,
     blockers: &'a mut Vec<Blocker>,
 }
@@ -113,7 +113,7 @@ pub struct LifeCycle {
     steps: Steps,
     /// The step whose round is in progress or starts next.
     current: usize,
-    asked_at: Tick,
+    queried_at: Tick,
     found: Vec<Blocker>,
 }
 
@@ -124,7 +124,7 @@ impl LifeCycle {
             node,
             steps: Steps::default(),
             current: 0,
-            asked_at: Tick(0),
+            queried_at: Tick(0),
             found: Vec::new(),
         }
     }
@@ -146,7 +146,7 @@ impl LifeCycle {
             let mut context = Context {
                 image,
                 link,
-                asked_at: self.asked_at,
+                queried_at: self.queried_at,
                 now,
                 blockers: &mut self.found,
             };
@@ -175,7 +175,7 @@ impl LifeCycle {
                 Some(response) => slot.step.on_response(response, &mut context),
             };
             if action != Action::Wait {
-                self.asked_at = now;
+                self.queried_at = now;
                 return action;
             }
             slot.blockers = std::mem::take(&mut self.found);

@@ -44,12 +44,16 @@ pub fn to_copy(seen: &Forward<'_>) -> Option<Commit> {
     let source = seen.source;
     let offset = source.offset.min(seen.common);
     // Keep the source's leader epoch only if it is safe: Java consumers ignore a leader whose epoch is lower than the committed one.
-    let keeps_epoch = offset == source.offset
+    let is_epoch_valid = offset == source.offset
         && !seen.is_promoted
         && source.leader_epoch <= seen.partition_epoch.0;
     let wanted = Commit {
         offset,
-        leader_epoch: if keeps_epoch { source.leader_epoch } else { -1 },
+        leader_epoch: if is_epoch_valid {
+            source.leader_epoch
+        } else {
+            -1
+        },
         metadata: Arc::clone(&source.metadata),
     };
     let is_copied = match seen.here.filter(|local| local.offset == offset) {

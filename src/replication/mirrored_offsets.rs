@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_goes_on_where_it_was() {
+    fn a_group_resumes_at_its_previous_position() {
         let (no, at) = (None, Some);
         // Inputs: the source offset now and before, and the local offset. Results: for a group that is unused here, before and after the
         // topic's promotion, and then the same for a group that is used here.

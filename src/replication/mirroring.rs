@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_kept_and_a_new_one_holds_at_once() {
+    fn the_rate_is_enforced_and_a_change_applies_immediately() {
         // Instant responses of one megabyte, with a check every 50 ms.
         for rate in [100_000, 5_000_000, 300_000_000] {
             let (mut allowance, mut copied) = (Allowance::default(), 0);

@@ -118,7 +118,7 @@ impl Limit {
 /// The pacer of one connection.
 #[derive(Debug, Default)]
 pub struct Pace {
-    asked: Tick,
+    requested_at: Tick,
     burst: Option<Burst>,
     limit: Option<Limit>,
     suspended_until: Tick,
@@ -127,7 +127,7 @@ pub struct Pace {
 impl Pace {
     /// Handles a fetch request. Returns `None` if the response is not paced.
     pub fn on_fetch(&mut self, now: Tick) -> Option<Paced> {
-        self.asked = now;
+        self.requested_at = now;
         let burst = self.burst?;
         let gap_ms = now.0.saturating_sub(burst.last_reply.0);
         if gap_ms >= PAUSE_MS.start {
@@ -152,11 +152,11 @@ impl Pace {
             return;
         }
         let burst = self.burst.get_or_insert(Burst {
-            began: self.asked,
+            began: self.requested_at,
             last_reply: now,
             bytes: 0.0,
             records: 0.0,
-            marks: [(self.asked, 0.0); 2],
+            marks: [(self.requested_at, 0.0); 2],
         });
         let [_, newer] = burst.marks;
         if now.0 >= newer.0.0 + MARK_EVERY_MS {

@@ -3,12 +3,19 @@
 //! They belong in the facade of the `dohle` crate, but Rust allows inherent methods only in the crate of their type.
 
 use dohle_base::state_machine::Tick;
-use dohle_base::types::{Offset, TimestampMs};
+use dohle_base::types::{NodeId, Offset, TimestampMs};
 
-use crate::fetch_session::{Begun, SessionCache, SessionRequest};
+use crate::fetch_session::{
+    Begun, FetchKey, FetchSession, FetchedState, SessionCache, SessionRequest,
+};
+use crate::fetcher::{Fetcher, FollowedPartition, Position};
 use crate::replicas::{FollowerFetch, Replicas};
 
 impl Replicas {
+    pub fn asked(&mut self, isr: &[(NodeId, i64)]) {
+        self.on_isr_requested(isr);
+    }
+
     pub fn on_fetch(&mut self, fetch: FollowerFetch, leader_end: Offset, now: Tick) -> bool {
         self.on_pipelined_fetch(fetch, None, leader_end, now)
     }
@@ -22,5 +29,17 @@ impl SessionCache {
             session.rotate_partitions();
         }
         begun
+    }
+}
+
+impl FetchSession {
+    pub fn tell(&mut self, key: &FetchKey, state: FetchedState) -> bool {
+        self.update_partition(key, state)
+    }
+}
+
+impl Fetcher {
+    pub fn asked(&self, partition: FollowedPartition) -> Option<Position> {
+        self.requested_position(partition)
     }
 }

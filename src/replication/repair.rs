@@ -23,19 +23,19 @@ pub enum FollowerAlert {
     /// The follower asks to stay outside the ISR.
     Damaged,
     /// The follower was told to truncate committed records, and refuses.
-    KeepsCommitted,
+    RefusesTruncation,
 }
 
 impl FollowerAlert {
     pub fn as_log_start(self) -> Offset {
         match self {
             Self::Damaged => Offset(i64::MAX),
-            Self::KeepsCommitted => Offset(i64::MAX - 1),
+            Self::RefusesTruncation => Offset(i64::MAX - 1),
         }
     }
 
     pub fn of(log_start: Offset) -> Option<Self> {
-        let all = [Self::Damaged, Self::KeepsCommitted];
+        let all = [Self::Damaged, Self::RefusesTruncation];
         all.into_iter()
             .find(|alert| alert.as_log_start() == log_start)
     }
@@ -71,7 +71,7 @@ pub struct Repair {
     retry_ms: i64,
     is_attempting: bool,
     /// The end of the grace period. A leader whose request to step down was refused asks again after another grace period.
-    keeps_role_until: Tick,
+    grace_ends_at: Tick,
     /// The damage that the last completed attempt could not repair, and why.
     shortfall: Option<Shortfall>,
     error: Option<String>,
@@ -86,7 +86,7 @@ impl Repair {
             next_attempt: now,
             retry_ms: FIRST_RETRY_MS,
             is_attempting: false,
-            keeps_role_until: now.plus_ms(GRACE_MS),
+            grace_ends_at: now.plus_ms(GRACE_MS),
             shortfall: None,
             error: None,
             must_stay_out_of_isr: false,
@@ -152,7 +152,7 @@ impl Repair {
         }
         if self.status() == RepairStatus::NoCopy && before != RepairStatus::NoCopy {
             // End the grace period now. Waiting cannot help, and followers that are stuck at the damage would drop out of the ISR meanwhile.
-            self.keeps_role_until = now;
+            self.grace_ends_at = now;
         }
         self.next_attempt = now.plus_ms(self.retry_ms);
         let longest = match self.status() {
@@ -174,14 +174,14 @@ impl Repair {
             ..RepairActions::default()
         };
         let (leader, is_in_sync) = (partition.leader, partition.isr.contains(&me));
-        let is_overdue = now >= self.keeps_role_until;
+        let is_overdue = now >= self.grace_ends_at;
         self.must_stay_out_of_isr =
             leader != me && self.may_have_intact_copy(leader) && (is_overdue || !is_in_sync);
         let is_better = |node: &NodeId| *node != me && self.may_have_intact_copy(*node);
         self.has_better_replica =
             partition.isr.iter().any(is_better) || partition.elr().iter().any(is_better);
         if leader == me && is_overdue && self.has_better_replica {
-            self.keeps_role_until = now.plus_ms(GRACE_MS);
+            self.grace_ends_at = now.plus_ms(GRACE_MS);
             actions.yield_leadership = true;
         }
         let is_unreplicated = self.error.is_none() && self.shortfall == Some(Shortfall::default());
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_yields_at_once_if_no_replica_has_the_damaged_records() {
+    fn a_leader_yields_immediately_if_no_replica_has_the_damaged_records() {
         let mut repair = after(Shortfall::default());
         assert!(
             repair

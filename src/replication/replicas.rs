@@ -378,7 +378,7 @@ impl Replicas {
     }
 
     /// Records that this ISR was requested from the controller.
-    pub fn asked(&mut self, isr: &[(NodeId, i64)]) {
+    pub fn on_isr_requested(&mut self, isr: &[(NodeId, i64)]) {
         let before = self.pending_isr.take().unwrap_or(NodeList::EMPTY);
         let wanted = isr.iter().map(|(node, _)| *node);
         let others = wanted.filter(|node| !before.contains(node));

@@ -315,7 +315,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_group_goes_on_with_the_same_record() {
+    fn a_group_resumes_at_the_same_record() {
         use Translation::{CountFrom, CountTo, Known};
         let written = at(150, 140);
         let table = [

@@ -38,7 +38,7 @@ pub enum Elected {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Trust {
-    doubt: LogConfidence,
+    confidence: LogConfidence,
     yields: bool,
     refusals: u8,
     /// When this leader first acknowledged an unreplicated record in this leadership term.
@@ -46,37 +46,37 @@ pub struct Trust {
 }
 
 impl Trust {
-    pub fn new(doubt: LogConfidence) -> Self {
+    pub fn new(confidence: LogConfidence) -> Self {
         Self {
-            doubt,
+            confidence,
             ..Self::default()
         }
     }
 
     /// Starts a leadership term. `elected` is `None` if another replica leads.
     pub fn on_reign(&mut self, elected: Option<Elected>) {
-        *self = Self::new(match (elected, self.doubt) {
+        *self = Self::new(match (elected, self.confidence) {
             (Some(Elected::AsItIs), _) => LogConfidence::None,
             (Some(Elected::ByItsMemory), LogConfidence::Short(_)) => LogConfidence::Unproven,
-            (_, doubt) => doubt,
+            (_, confidence) => confidence,
         });
-        self.yields = elected.is_some() && matches!(self.doubt, LogConfidence::Short(_));
+        self.yields = elected.is_some() && matches!(self.confidence, LogConfidence::Short(_));
     }
 
     /// Why this leader serves no requests, and asks the controller to elect another.
     pub fn yields(&self) -> Option<Lack> {
-        self.yields.then_some(match self.doubt {
+        self.yields.then_some(match self.confidence {
             LogConfidence::Short(_) => Lack::Certain,
             LogConfidence::Unproven | LogConfidence::None => Lack::Suspected,
         })
     }
 
-    pub fn is_in_doubt(&self) -> bool {
-        self.doubt != LogConfidence::None
+    pub fn is_unconfirmed(&self) -> bool {
+        self.confidence != LogConfidence::None
     }
 
     pub fn on_answered_alone(&mut self, now: impl FnOnce() -> Tick) {
-        if self.doubt != LogConfidence::None {
+        if self.confidence != LogConfidence::None {
             self.unreplicated_since.get_or_insert_with(now);
         }
     }
@@ -85,7 +85,7 @@ impl Trust {
     pub fn on_heir_ahead(&mut self, now: Tick) {
         let since = self.unreplicated_since;
         let is_early = since.is_none_or(|since| now < since.plus_ms(ALONE_FOR_MS));
-        self.yields |= self.doubt != LogConfidence::None && is_early;
+        self.yields |= self.confidence != LogConfidence::None && is_early;
     }
 
     /// Reports that this leader's log is damaged, or that an eligible replica has committed records that this leader lacks.
@@ -95,7 +95,7 @@ impl Trust {
 
     /// Reports that this follower has removed records up to `end` that it had acknowledged.
     pub fn on_discarded(&mut self, end: Offset) {
-        self.doubt = LogConfidence::Short(end);
+        self.confidence = LogConfidence::Short(end);
     }
 
     /// The controller has responded, but this replica still leads. If it only suspected a loss, it resumes serving until it has a new reason to resign.
@@ -104,7 +104,7 @@ impl Trust {
             self.yields = false;
             self.refusals = self.refusals.saturating_add(1);
             if self.refusals >= ATTEMPTS {
-                self.doubt = LogConfidence::None;
+                self.confidence = LogConfidence::None;
             }
         }
     }
@@ -112,9 +112,9 @@ impl Trust {
     /// Handles a fetch response from the leader, with or without records. `end` is the resulting log end.
     pub fn on_followed(&mut self, end: Offset, committed: Offset, has_got_records: bool) {
         let lacks =
-            matches!(self.doubt, LogConfidence::Short(owed) if end < owed && has_got_records);
+            matches!(self.confidence, LogConfidence::Short(owed) if end < owed && has_got_records);
         if end >= committed && !lacks {
-            self.doubt = LogConfidence::None;
+            self.confidence = LogConfidence::None;
         }
     }
 }
@@ -125,8 +125,8 @@ mod tests {
 
     const SHORT: LogConfidence = LogConfidence::Short(Offset(100));
 
-    fn leading(doubt: LogConfidence, elected: Elected) -> Trust {
-        let mut trust = Trust::new(doubt);
+    fn leading(confidence: LogConfidence, elected: Elected) -> Trust {
+        let mut trust = Trust::new(confidence);
         trust.on_reign(Some(elected));
         trust
     }
@@ -135,7 +135,7 @@ mod tests {
     fn a_leader_yields_where_it_may_lack_what_was_committed() {
         let (certain, suspected) = (Some(Lack::Certain), Some(Lack::Suspected));
         // The expected result immediately, and after another replica turns out to be ahead.
-        for (doubt, elected, expected) in [
+        for (confidence, elected, expected) in [
             (SHORT, Elected::ByItsDisk, (certain, certain)),
             (SHORT, Elected::ByItsMemory, (None, suspected)),
             (SHORT, Elected::AsItIs, (None, None)),
@@ -147,10 +147,14 @@ mod tests {
             (LogConfidence::Unproven, Elected::AsItIs, (None, None)),
             (LogConfidence::None, Elected::ByItsDisk, (None, None)),
         ] {
-            let mut trust = leading(doubt, elected);
-            let at_once = trust.yields();
+            let mut trust = leading(confidence, elected);
+            let yields_immediately = trust.yields();
             trust.on_heir_ahead(Tick(0));
-            assert_eq!((at_once, trust.yields()), expected, "{doubt:?} {elected:?}");
+            assert_eq!(
+                (yields_immediately, trust.yields()),
+                expected,
+                "{confidence:?} {elected:?}"
+            );
             trust.on_reign(None);
             assert_eq!(trust.yields(), None);
         }
@@ -165,22 +169,22 @@ mod tests {
             trust.on_heir_ahead(Tick(at));
             assert_eq!(trust.yields().is_some(), yields, "{at}");
         }
-        for (doubt, goes_on) in [(LogConfidence::Unproven, true), (SHORT, false)] {
-            let mut trust = leading(doubt, Elected::ByItsDisk);
+        for (confidence, remains_leader) in [(LogConfidence::Unproven, true), (SHORT, false)] {
+            let mut trust = leading(confidence, Elected::ByItsDisk);
             for _ in 0..ATTEMPTS {
                 trust.on_heir_ahead(Tick(0));
                 assert!(trust.yields().is_some());
                 trust.on_refused();
             }
             trust.on_heir_ahead(Tick(0));
-            assert_eq!(trust.yields().is_none(), goes_on, "{doubt:?}");
+            assert_eq!(trust.yields().is_none(), remains_leader, "{confidence:?}");
         }
     }
 
     #[test]
     fn a_replica_that_has_caught_up_is_trusted_again() {
         // The log end, the leader's high watermark, and whether the response had records.
-        for (doubt, (end, committed, has_got), is_trusted) in [
+        for (confidence, (end, committed, has_got), is_trusted) in [
             (LogConfidence::Unproven, (50, 60, true), false),
             (LogConfidence::Unproven, (60, 60, true), true),
             (SHORT, (60, 0, true), false),
@@ -188,9 +192,13 @@ mod tests {
             // The leader has no more records.
             (SHORT, (60, 60, false), true),
         ] {
-            let mut trust = Trust::new(doubt);
+            let mut trust = Trust::new(confidence);
             trust.on_followed(Offset(end), Offset(committed), has_got);
-            assert_eq!(trust == Trust::default(), is_trusted, "{doubt:?} {end}");
+            assert_eq!(
+                trust == Trust::default(),
+                is_trusted,
+                "{confidence:?} {end}"
+            );
         }
     }
 }

@@ -9,6 +9,7 @@ pub mod links;
 pub mod monitoring;
 mod node;
 pub mod peer_requests;
+mod released;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod testing;
 pub mod topic_lists;

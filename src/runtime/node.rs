@@ -23,7 +23,7 @@ use crate::coordinators::{ShareContext, TxnContext};
 use crate::ensemble::zab_peer::{AddVoter, MetadataHandle, Quorum, RemoveVoter, SubmitError};
 use crate::links::Links;
 use crate::monitoring::rates::Rates;
-use crate::peers::broker_connection::{Asks, ConnectionError, OwnKeys};
+use crate::peers::broker_connection::{ConnectionError, InterBrokerRequest, OwnKeys};
 use crate::replicas::Replicas;
 use crate::replicas::leadership_check::Certain;
 use crate::replicas::partition::Partition;
@@ -229,12 +229,12 @@ impl Node {
     }
 
     /// Sends a request to any broker, including this one. Fails after `request.timeout.ms`, or as soon as the broker is fenced or restarts.
-    pub async fn ask_broker<R: Asks>(
+    pub async fn call_broker<R: InterBrokerRequest>(
         &self,
         to: NodeId,
         request: &R,
     ) -> Result<R::Response, ConnectionError> {
-        self.cluster.ask_broker(to, request).await
+        self.cluster.call_broker(to, request).await
     }
 
     /// This node's input to `dohle explain`.
@@ -323,8 +323,8 @@ impl Node {
 
     /// The ensemble, as its leader sees it. Fails quickly without a leader, because the caller may be diagnosing the missing leader.
     pub async fn describe_quorum(&self) -> Result<Quorum, ApiError> {
-        let told = self.metadata.describe_quorum();
-        Ok(self.cluster.wait_briefly(told).await?)
+        let quorum = self.metadata.describe_quorum();
+        Ok(self.cluster.wait_briefly(quorum).await?)
     }
 
     pub async fn add_voter(&self, voter: AddVoter) -> Result<(), ApiError> {

@@ -91,7 +91,7 @@ pub async fn send<R: PeerRequest>(
 ) -> Result<PeerResponse<R::Response>, PeerError> {
     let fields = encode_request(request);
     let request = DescribeClusterRequest::default().with_unknown_tagged_fields(fields);
-    let response = node.ask_broker(to, &request).await?;
+    let response = node.call_broker(to, &request).await?;
     decode_response::<R>(&response.unknown_tagged_fields)
 }
 

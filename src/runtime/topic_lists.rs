@@ -139,7 +139,7 @@ mod tests {
             version: 12,
         };
         let maker = Arc::clone(&node);
-        let doubtful = node
+        let uncached = node
             .topic_list(key.clone(), move |_| {
                 maker.metadata.drop_connection(NodeId(2));
                 TopicList::default()
@@ -147,6 +147,6 @@ mod tests {
             .await;
         let next = node.topic_list(key.clone(), |_| TopicList::default()).await;
         let kept = node.topic_list(key, |_| TopicList::default()).await;
-        assert!(!Arc::ptr_eq(&doubtful, &next) && Arc::ptr_eq(&next, &kept));
+        assert!(!Arc::ptr_eq(&uncached, &next) && Arc::ptr_eq(&next, &kept));
     }
 }

@@ -216,7 +216,7 @@ impl AclFilter {
 
 /// The client and the operation to authorize.
 #[derive(Debug, Clone, Copy)]
-pub struct Asked<'a> {
+pub struct AccessRequest<'a> {
     /// The principal, such as `User:alice`.
     pub principal: &'a str,
     pub host: IpAddr,
@@ -340,7 +340,7 @@ impl AclSet {
     /// A deny ACL overrides all allow ACLs.
     pub(crate) fn verdict_with_groups(
         &self,
-        request: &Asked<'_>,
+        request: &AccessRequest<'_>,
         groups: &UserGroups,
         resource: ResourceType,
         name: &str,
@@ -368,7 +368,7 @@ impl AclSet {
     /// The decision of the ACLs that match `name`, apply to the request, and have a name that starts with `namespace`. `None` if there are none.
     pub(crate) fn decide_within(
         &self,
-        request: &Asked<'_>,
+        request: &AccessRequest<'_>,
         groups: &UserGroups,
         resource: ResourceType,
         namespace: &str,
@@ -388,7 +388,7 @@ impl AclSet {
     /// Whether the operation is allowed on at least one resource of this type, whatever its name.
     pub(crate) fn allows_any_with_groups(
         &self,
-        request: &Asked<'_>,
+        request: &AccessRequest<'_>,
         groups: &UserGroups,
         resource: ResourceType,
     ) -> bool {
@@ -417,7 +417,7 @@ impl AclSet {
 }
 
 /// Whether the ACL matches the request's user or one of the user's groups, its operation and its host.
-fn applies(acl: &Acl, request: &Asked<'_>, groups: &UserGroups) -> bool {
+fn applies(acl: &Acl, request: &AccessRequest<'_>, groups: &UserGroups) -> bool {
     let of_user = acl.principal == ANY_USER
         || acl.principal == request.principal
         || groups.match_acl(&acl.principal);

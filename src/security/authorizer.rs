@@ -9,7 +9,7 @@ use core::net::IpAddr;
 use minicbor::{Decode, Encode};
 
 use super::Principal;
-use crate::acl::{AclSet, Asked, Verdict};
+use crate::acl::{AccessRequest, AclSet, Verdict};
 use dohle_base::config::{AuthorizerClass, BrokerConfig};
 
 macro_rules! codes {
@@ -257,7 +257,7 @@ impl Authorizer {
         &self,
         requester: Requester<'_>,
         operation: Operation,
-        by_acls: impl FnOnce(&Asked<'_>, bool) -> bool,
+        by_acls: impl FnOnce(&AccessRequest<'_>, bool) -> bool,
     ) -> bool {
         let Authorizer::Standard {
             super_users,
@@ -276,7 +276,7 @@ impl Authorizer {
         if has_super_group || super_users.contains(&principal) {
             return true;
         }
-        let request = Asked {
+        let request = AccessRequest {
             principal: &principal,
             host: requester.host,
             operation,

@@ -371,7 +371,7 @@ impl Policies {
         is_last: bool,
     ) -> Result<(), CertificateRejection> {
         let mut own = BTreeSet::new();
-        let mut asked = None;
+        let mut explicit_policy = None;
         for extension in certificate.extensions() {
             match extension.parsed_extension() {
                 ParsedExtension::CertificatePolicies(policies) => {
@@ -382,7 +382,7 @@ impl Policies {
                     );
                 }
                 ParsedExtension::PolicyConstraints(constraints) => {
-                    asked = constraints.require_explicit_policy;
+                    explicit_policy = constraints.require_explicit_policy;
                 }
                 _ => {}
             }
@@ -401,8 +401,12 @@ impl Policies {
             self.needed_in = self.needed_in.map(|left| left.saturating_sub(1));
         }
         // In the last certificate, `requireExplicitPolicy` counts only if its value is 0.
-        let asked = asked.filter(|asked| !is_last || *asked == 0);
-        self.needed_in = [self.needed_in, asked].into_iter().flatten().min();
+        let explicit_policy =
+            explicit_policy.filter(|explicit_policy| !is_last || *explicit_policy == 0);
+        self.needed_in = [self.needed_in, explicit_policy]
+            .into_iter()
+            .flatten()
+            .min();
         match is_last && self.needed_in == Some(0) && has_none(self) {
             true => Err(CertificateRejection::Policy),
             false => Ok(()),

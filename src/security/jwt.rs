@@ -272,11 +272,11 @@ impl<'a> Token<'a> {
         let (header, claims) = signing_input.split_once('.').ok_or(REFUSED)?;
         let header = json(header)?;
         // Critical extensions are not supported (RFC 7515, 4.1.11).
-        let asked = header
+        let has_critical = header
             .get("crit")
-            .is_some_and(|asked| *asked != Value::Array(vec![]));
+            .is_some_and(|has_critical| *has_critical != Value::Array(vec![]));
         let is_plain = header.get("b64") == Some(&Value::Bool(false));
-        if asked || is_plain || !is_text(&header, "kid") {
+        if has_critical || is_plain || !is_text(&header, "kid") {
             return Err("the token's header has unsupported extensions or an invalid kid");
         }
         if text(&header, "cty").is_some_and(|of| of.eq_ignore_ascii_case("JWT")) {

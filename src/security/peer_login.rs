@@ -272,10 +272,10 @@ mod tests {
         assert_eq!(far(&client, (b"a session", b"a session")), "in");
         assert_eq!(far(&client, (b"a session", b"another")), "passed on");
         assert_eq!(far(&other, (b"", b"")), "unheard");
-        let nobody = |_| None;
+        let no_keys = |_| None;
         let there = end(&server, b"");
-        assert!(there.answer(b"short", &theirs, nobody).is_none());
-        let unheard = there.answer(&[0; 36], &theirs, nobody).unwrap();
+        assert!(there.answer(b"short", &theirs, no_keys).is_none());
+        let unheard = there.answer(&[0; 36], &theirs, no_keys).unwrap();
         assert!(unheard.0.is_empty() && unheard.1.is_none());
     }
 
@@ -285,7 +285,7 @@ mod tests {
     fn two_servers_come_to_know_each_other() {
         const CLIENT: usize = 0;
         const SERVER: usize = 1;
-        for (begins, keeps_keys) in (0..16).flat_map(|bits| [(bits, true), (bits, false)]) {
+        for (begins, stores_keys) in (0..16).flat_map(|bits| [(bits, true), (bits, false)]) {
             let mut has = [CLIENT, SERVER]
                 .map(|of| [CLIENT, SERVER].map(|key| begins >> (2 * of + key) & 1 == 1));
             let logs_in = (0..4).any(|_| {
@@ -293,7 +293,7 @@ mod tests {
                     own: has[of][of],
                     others: has[of][1 - of],
                 };
-                let untold = match (known(CLIENT).are_used(), known(SERVER).are_used()) {
+                let unregistered = match (known(CLIENT).are_used(), known(SERVER).are_used()) {
                     (true, _) if has[SERVER][CLIENT] => return true,
                     (false, false) => return true,
                     // The client uses its process key, which the server does not have.
@@ -303,13 +303,13 @@ mod tests {
                 };
                 // A node whose own key is missing registers again without being prompted.
                 let missing = [CLIENT, SERVER].into_iter().filter(|of| !has[*of][*of]);
-                let again: Vec<usize> = missing.chain([untold]).collect();
+                let again: Vec<usize> = missing.chain([unregistered]).collect();
                 for key in again {
-                    has.iter_mut().for_each(|image| image[key] = keeps_keys);
+                    has.iter_mut().for_each(|image| image[key] = stores_keys);
                 }
                 false
             });
-            assert!(logs_in, "{begins:04b} {keeps_keys}");
+            assert!(logs_in, "{begins:04b} {stores_keys}");
         }
     }
 

@@ -71,7 +71,7 @@ impl PrincipalMapping {
 }
 
 /// Warnings about rules that are valid but cannot be intended, such as mapping all clients to one user or rejecting all of them.
-pub fn doubts(text: &str) -> Vec<String> {
+pub fn warnings(text: &str) -> Vec<String> {
     let Ok(grammar) = GRAMMAR.as_ref() else {
         return Vec::new();
     };
@@ -80,15 +80,15 @@ pub fn doubts(text: &str) -> Vec<String> {
             "no rules are defined, so no client can authenticate with a certificate".to_owned(),
         ];
     }
-    let doubts = grammar.rules(text).filter_map(|rule| {
-        let warning = grammar.read(rule).ok()?.doubt()?;
+    let warnings = grammar.rules(text).filter_map(|rule| {
+        let warning = grammar.read(rule).ok()?.warning()?;
         Some(format!("{rule} {warning}"))
     });
-    doubts.collect()
+    warnings.collect()
 }
 
 impl Rule {
-    fn doubt(&self) -> Option<&'static str> {
+    fn warning(&self) -> Option<&'static str> {
         let Self::Pattern {
             pattern,
             replacement,
@@ -246,15 +246,15 @@ mod tests {
             ("RULE:^CN=.*$/$1/", "rejects every client"),
             ("", "no rules are defined"),
         ] {
-            let doubts = doubts(rules);
+            let warnings = warnings(rules);
             assert_eq!(
-                doubts.len(),
+                warnings.len(),
                 usize::from(!expected.is_empty()),
-                "{doubts:?}"
+                "{warnings:?}"
             );
             assert!(
-                doubts.iter().all(|line| line.contains(expected)),
-                "{doubts:?}"
+                warnings.iter().all(|line| line.contains(expected)),
+                "{warnings:?}"
             );
         }
     }

@@ -3,15 +3,20 @@
 //! They belong in the facade of the `dohle` crate, but Rust allows inherent methods only in the crate of their type.
 
 use crate::ResourceType;
-use crate::acl::{AclSet, Asked, Verdict};
+use crate::acl::{AccessRequest, AclSet, Verdict};
 use crate::user_groups::UserGroups;
 
 impl AclSet {
-    pub fn verdict(&self, request: &Asked<'_>, resource: ResourceType, name: &str) -> Verdict {
+    pub fn verdict(
+        &self,
+        request: &AccessRequest<'_>,
+        resource: ResourceType,
+        name: &str,
+    ) -> Verdict {
         self.verdict_with_groups(request, &UserGroups::default(), resource, name)
     }
 
-    pub fn allows_any(&self, request: &Asked<'_>, resource: ResourceType) -> bool {
+    pub fn allows_any(&self, request: &AccessRequest<'_>, resource: ResourceType) -> bool {
         self.allows_any_with_groups(request, &UserGroups::default(), resource)
     }
 }

@@ -177,7 +177,7 @@ pub fn respelt(name: &str) -> Option<String> {
 
 /// Whether a text that looks like a certificate name has the canonical form: no space before an attribute, and an OID for attributes without a
 /// keyword. `None` if the text does not look like a certificate name.
-pub fn is_well_spelt(name: &str) -> Option<bool> {
+pub fn is_canonical(name: &str) -> Option<bool> {
     let kinds = parts(name)
         .into_iter()
         .map(|(part, _)| Some(part.split_once('=')?.0));
@@ -313,10 +313,10 @@ mod tests {
         #[test]
         fn a_name_is_split_into_its_parts(values in prop::collection::vec(r#"([,=+<>#;"\\ OU]|[^\x00]){0,6}"#, 1..4)) {
             let name = name(&subject(&values)).unwrap();
-            let told = parts(&name).into_iter().rev().map(|(part, _)| {
+            let parsed = parts(&name).into_iter().rev().map(|(part, _)| {
                 unescaped(part.strip_prefix("OU=").unwrap())
             });
-            prop_assert_eq!(told.collect::<Vec<_>>(), values);
+            prop_assert_eq!(parsed.collect::<Vec<_>>(), values);
             prop_assert_eq!(respelt(&name), None);
         }
 

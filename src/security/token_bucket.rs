@@ -115,12 +115,12 @@ mod tests {
 
     fn quotas(limit: f64) -> Quotas {
         let mut quotas = Quotas::default();
-        let everybody = QuotaEntity {
+        let default_entity = QuotaEntity {
             user: Some(EntityName::Default),
             ..QuotaEntity::default()
         };
         let limit = Some(Limit::new(limit));
-        quotas.set(&everybody, QuotaKey::ControllerMutationRate, limit);
+        quotas.set(&default_entity, QuotaKey::ControllerMutationRate, limit);
         quotas
     }
 

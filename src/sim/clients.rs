@@ -13,7 +13,7 @@ use dohle_zab::Request;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Client {
-    wish: Option<ClientOperation>,
+    operation: Option<ClientOperation>,
     /// Counts attempts across all of the client's requests.
     attempt: u64,
     /// When the current attempt times out.
@@ -30,7 +30,7 @@ pub(crate) enum ClientOperation {
 
 impl Client {
     pub(crate) fn is_waiting(&self) -> bool {
-        self.wish.is_some()
+        self.operation.is_some()
     }
 }
 
@@ -38,7 +38,7 @@ impl World {
     /// Wakes a client.
     pub(crate) fn client(&mut self, client: usize) -> Result<(), Violation> {
         let now = self.now;
-        match self.clients[client].wish {
+        match self.clients[client].operation {
             Some(_) if now < self.clients[client].deadline => {
                 let deadline = self.clients[client].deadline;
                 self.schedule(deadline, Event::Client(client));
@@ -46,17 +46,17 @@ impl World {
             }
             None if self.faults_over || self.clients[client].is_content => return Ok(()),
             None => {
-                let operation = self.next_wish();
-                self.clients[client].wish = Some(operation);
+                let operation = self.next_operation();
+                self.clients[client].operation = Some(operation);
             }
             Some(_) => {}
         }
         let nodes = self.nodes();
         let node = self.chance.pick(&nodes).expect("there are servers");
-        self.ask(client, node)
+        self.send_request(client, node)
     }
 
-    fn next_wish(&mut self) -> ClientOperation {
+    fn next_operation(&mut self) -> ClientOperation {
         if self.chance.permille(200) {
             return ClientOperation::Read(self.history.floor());
         }
@@ -66,37 +66,37 @@ impl World {
     }
 
     /// Sends one last write to every node after the faults have ended.
-    pub(crate) fn ask_everywhere(&mut self) -> Result<(), Violation> {
+    pub(crate) fn write_to_all_nodes(&mut self) -> Result<(), Violation> {
         for node in self.nodes() {
-            self.ask_for(node)?;
+            self.submit_write(node)?;
         }
         Ok(())
     }
 
     /// Adds a client with a single request, which it first sends to `node`.
-    pub(crate) fn ask_for(&mut self, node: NodeId) -> Result<RequestId, Violation> {
+    pub(crate) fn submit_write(&mut self, node: NodeId) -> Result<RequestId, Violation> {
         let client = self.clients.len();
         let request = self.next_request;
         self.next_request += 1;
         self.clients.push(Client {
-            wish: Some(ClientOperation::Write(request)),
+            operation: Some(ClientOperation::Write(request)),
             is_content: true,
             ..Client::default()
         });
-        self.ask(client, node)?;
+        self.send_request(client, node)?;
         Ok(request)
     }
 
-    fn ask(&mut self, client: usize, node: NodeId) -> Result<(), Violation> {
+    fn send_request(&mut self, client: usize, node: NodeId) -> Result<(), Violation> {
         let patience = self.plan.settings.timeout_ms * 1000 * self.chance.between(1, 3);
         let floor = self.history.floor();
         let state = &mut self.clients[client];
         state.attempt += 1;
         state.deadline = self.now + patience;
-        if let Some(ClientOperation::Read(before)) = state.wish.as_mut() {
+        if let Some(ClientOperation::Read(before)) = state.operation.as_mut() {
             *before = floor;
         }
-        let Some(operation) = state.wish else {
+        let Some(operation) = state.operation else {
             return Ok(());
         };
         let (attempt, deadline) = (state.attempt, state.deadline);
@@ -104,23 +104,27 @@ impl World {
         let request = ClientRequest {
             client,
             attempt,
-            wish: operation,
+            operation,
         };
-        self.asked(node, request)
+        self.deliver_request(node, request)
     }
 
     /// Delivers a request to a node. A busy node receives it later, and a node that is down never does.
-    pub(crate) fn asked(&mut self, node: NodeId, pending: ClientRequest) -> Result<(), Violation> {
+    pub(crate) fn deliver_request(
+        &mut self,
+        node: NodeId,
+        pending: ClientRequest,
+    ) -> Result<(), Violation> {
         let server = &self.servers[&node];
         if server.running.is_some() && server.is_busy(self.now) {
             let at = server.paused_until.max(self.now + self.plan.disk_latency);
-            self.schedule(at, Event::Ask(node, pending));
+            self.schedule(at, Event::Request(node, pending));
             return Ok(());
         }
         let ClientRequest {
             client,
             attempt,
-            wish: operation,
+            operation,
         } = pending;
         self.note(|| format!("client {client} asks {node} for {operation:?}"));
         let padding = self.chance.between(0, self.plan.padding) as usize;
@@ -129,7 +133,7 @@ impl World {
         let Some(running) = self.running(node) else {
             return Ok(());
         };
-        running.asked.insert(seq, pending);
+        running.pending.insert(seq, pending);
         let sent = match operation {
             ClientOperation::Write(request) => {
                 running.peer.request(seq, app::payload(request, padding))
@@ -138,7 +142,7 @@ impl World {
         };
         if sent.is_err() {
             // The client gets an error, and later retries at another node.
-            running.asked.remove(&seq);
+            running.pending.remove(&seq);
         }
         self.settle(node)
     }
@@ -173,7 +177,7 @@ impl World {
         node: NodeId,
         pending: ClientRequest,
     ) -> Result<(), Violation> {
-        match pending.wish {
+        match pending.operation {
             ClientOperation::Write(request) => {
                 self.observe(Observation::Acknowledged { request })?
             }
@@ -184,7 +188,7 @@ impl World {
         }
         let client = &mut self.clients[pending.client];
         if client.attempt == pending.attempt {
-            client.wish = None;
+            client.operation = None;
             let at = self.now + self.chance.latency(self.plan.think_time);
             self.schedule(at, Event::Client(pending.client));
         }

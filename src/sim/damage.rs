@@ -250,7 +250,7 @@ impl World {
         let mut disk = self.servers[&node].disk.clone();
         if self.mutation == Mutation::ExtentUnchecked {
             let forgotten = inspect(&disk, dir)
-                .is_ok_and(|found| !found.findings.is_empty() && found.doubt.is_some());
+                .is_ok_and(|found| !found.findings.is_empty() && found.suspected_loss.is_some());
             let extent = dir.join("extent");
             if forgotten && disk.exists(&dir.join("acceptedEpoch")) && disk.exists(&extent) {
                 disk.remove_file(&extent).expect("it exists");
@@ -268,8 +268,8 @@ impl World {
                 return violated(Property::Sanity, format!("{node} is not repaired: {error}"));
             }
         };
-        let (findings, doubt) = (&inspection.findings, inspection.doubt);
-        self.note(|| format!("{node} finds {findings:?}, {doubt:x?}"));
+        let (findings, suspected_loss) = (&inspection.findings, inspection.suspected_loss);
+        self.note(|| format!("{node} finds {findings:?}, {suspected_loss:x?}"));
         if inspection.is_promise_lost && self.mutation == Mutation::ExtentUnchecked {
             // A node that has lost its accepted epoch gets a new directory id. That is not the bug that this mutation tests, so end the run.
             self.settled = true;

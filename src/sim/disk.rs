@@ -176,11 +176,11 @@ impl Disk {
 
     fn rename(&mut self, naming: DirOperation) -> io::Result<()> {
         self.may_change()?;
-        self.rename_at_once(naming);
+        self.apply_naming(naming);
         Ok(())
     }
 
-    fn rename_at_once(&mut self, naming: DirOperation) {
+    fn apply_naming(&mut self, naming: DirOperation) {
         naming.apply(&mut self.names);
         self.unsynced_names.push(naming);
     }
@@ -332,7 +332,7 @@ impl Storage for SimDisk {
         let mut disk = self.0.lock();
         disk.may_change()?;
         if !disk.names.dirs.contains(dir) {
-            disk.rename_at_once(DirOperation::MakeDir(dir.to_owned()));
+            disk.apply_naming(DirOperation::MakeDir(dir.to_owned()));
         }
         Ok(())
     }

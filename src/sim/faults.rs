@@ -102,8 +102,11 @@ impl World {
                 self.connect_soon(node, other);
             }
             Fault::Duplicate => {
-                let hear = |node: &NodeId| !self.servers[node].is_busy(self.now);
-                if hear(&node) && hear(&other) && self.network.is_open(node, other) {
+                let is_responsive = |node: &NodeId| !self.servers[node].is_busy(self.now);
+                if is_responsive(&node)
+                    && is_responsive(&other)
+                    && self.network.is_open(node, other)
+                {
                     self.network
                         .connect(node, other, self.now, &mut self.chance);
                 }
@@ -308,13 +311,13 @@ impl World {
     /// Ends all faults for the rest of the run.
     pub(crate) fn faults_end(&mut self) -> Result<(), Violation> {
         self.empty_former_disks();
-        self.make_all_well();
-        self.ask_everywhere()?;
+        self.end_faults();
+        self.write_to_all_nodes()?;
         self.schedule(self.now, Event::Look);
         Ok(())
     }
 
-    pub(crate) fn make_all_well(&mut self) {
+    pub(crate) fn end_faults(&mut self) {
         self.note(|| "the faults are over".into());
         self.faults_over = true;
         self.network.heal_all();
@@ -339,10 +342,10 @@ impl World {
     pub(crate) fn look(&mut self) -> Result<(), Violation> {
         let elections = self.stats.elections;
         let timeout = self.plan.settings.timeout_ms * 1000;
-        match (self.amiss(), self.well_since) {
+        match (self.health_problem(), self.healthy_since) {
             (None, None) => {
                 self.note(|| "all is well".into());
-                self.well_since = Some((self.now, elections));
+                self.healthy_since = Some((self.now, elections));
                 self.schedule(self.now + 6 * timeout, Event::Look);
             }
             (None, Some((_, before))) if before == elections => self.settled = true,
@@ -368,8 +371,10 @@ impl World {
         Ok(())
     }
 
-    pub(crate) fn what_is_amiss(&self) -> String {
-        let what = self.amiss().unwrap_or_else(|| "nobody looked".into());
+    pub(crate) fn describe_health(&self) -> String {
+        let what = self
+            .health_problem()
+            .unwrap_or_else(|| "nobody looked".into());
         format!("{what}; {}", self.standings())
     }
 
@@ -392,7 +397,7 @@ impl World {
         self.servers.iter().map(of).collect::<Vec<_>>().join(", ")
     }
 
-    fn amiss(&self) -> Option<String> {
+    fn health_problem(&self) -> Option<String> {
         let mut leaders = 0;
         for (node, server) in &self.servers {
             let Some(running) = server.running.as_ref() else {

@@ -15,13 +15,13 @@ use dohle_zab::{Hello, Peer, Voters};
 
 /// Mutations and the seeds that detect them, in the same format as in `mutations`.
 pub(crate) const FOUND: &[(Mutation, i32, u64)] = &[
-    (Mutation::FoundsUnasked, 3, 6),
+    (Mutation::FoundsWithoutAllVoters, 3, 6),
     (Mutation::AnyDiskVotes, 3, 19),
     (Mutation::FoundingUnmarked, 3, 103),
     (Mutation::LinksJudgedOnce, 1, 9),
 ];
 /// This mutation needs a precisely timed failure that random runs rarely produce. `zab/tests/founding.rs` tests it.
-pub(crate) const BY_SCENARIO: Mutation = Mutation::DiskExchangedAtOnce;
+pub(crate) const BY_SCENARIO: Mutation = Mutation::DiskExchangedInOneStep;
 
 impl World {
     /// Starts some nodes much later than others.
@@ -84,8 +84,8 @@ impl World {
     /// Passes the other node's hello to `node` when their connection opens.
     pub(crate) fn meet(&mut self, node: NodeId, other: NodeId) {
         let hello = self.hello(other);
-        let asks = self.plan.beginning != InitialCluster::Given;
-        if let Some(running) = self.running(node).filter(|_| asks) {
+        let awaits_peers = self.plan.beginning != InitialCluster::Given;
+        if let Some(running) = self.running(node).filter(|_| awaits_peers) {
             running.peer.meet(&hello);
             running.hellos.insert(other, hello);
         }

@@ -29,7 +29,7 @@ struct MetadataWorld {
 }
 
 impl MetadataWorld {
-    /// Three voters. Their faults continue until `World::make_all_well`, but no disk is lost and no voter is removed.
+    /// Three voters. Their faults continue until `World::end_faults`, but no disk is lost and no voter is removed.
     fn new(seed: u64, observers: i32) -> Self {
         let mut chance = Chance::new(seed);
         let mut plan = Plan::of_a_cluster(3, &mut chance);

@@ -68,7 +68,7 @@ struct State {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Action {
-    Hear {
+    Receive {
         from: NodeId,
         to: NodeId,
     },
@@ -191,10 +191,10 @@ impl State {
     }
 
     /// Performs the first available step that is not a fault.
-    fn go_on(&mut self) -> bool {
+    fn step_without_fault(&mut self) -> bool {
         let way = self.ways.iter().find(|(_, way)| !way.is_empty());
         if let Some((from, to)) = way.map(|(way, _)| *way) {
-            self.hear(from, to);
+            self.receive(from, to);
             return true;
         }
         let node = self.nodes.iter().find(|(_, node)| !node.writes.is_empty());
@@ -213,7 +213,7 @@ impl State {
         let mut ways = self.ways.iter();
         let way = ways.find(|(_, way)| way.front().is_some_and(is_election));
         if let Some((from, to)) = way.map(|(way, _)| *way) {
-            self.hear(from, to);
+            self.receive(from, to);
             return true;
         }
         let mut nodes = self.nodes.iter();
@@ -323,7 +323,7 @@ impl State {
         }
     }
 
-    fn hear(&mut self, from: NodeId, to: NodeId) {
+    fn receive(&mut self, from: NodeId, to: NodeId) {
         let event = self.ways.get_mut(&(from, to)).and_then(VecDeque::pop_front);
         match event {
             Some(NetworkEvent::Connected) => {
@@ -396,7 +396,7 @@ impl Model for Ensemble {
     fn init_states(&self) -> Vec<State> {
         let mut state = State::new(self.left, self.mutation);
         if self.is_established {
-            while state.go_on() {}
+            while state.step_without_fault() {}
             assert!(state.is_established());
         }
         vec![state]
@@ -407,7 +407,7 @@ impl Model for Ensemble {
             return;
         }
         let busy = state.ways.iter().filter(|(_, way)| !way.is_empty());
-        actions.extend(busy.map(|((from, to), _)| Action::Hear {
+        actions.extend(busy.map(|((from, to), _)| Action::Receive {
             from: *from,
             to: *to,
         }));
@@ -436,7 +436,7 @@ impl Model for Ensemble {
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut state = last.clone();
         match action {
-            Action::Hear { from, to } => state.hear(from, to),
+            Action::Receive { from, to } => state.receive(from, to),
             Action::Durable(id) => state.durable(id),
             Action::Timer(id) => {
                 state.left.timers -= 1;

@@ -39,8 +39,8 @@ const SEEDS: u64 = 10_000;
 /// `DOHLE_SIM_MUTATION` selects one mutation. `DOHLE_SIM_SEED` and `DOHLE_SIM_SEEDS` select the seeds to try.
 pub(crate) fn find_all(listed: &[(Mutation, i32, u64)], run_of: fn(u64, i32) -> Run) {
     let only: String = from_environment("DOHLE_SIM_MUTATION").unwrap_or_default();
-    let asked = listed.iter();
-    let missed: Vec<_> = asked
+    let selected = listed.iter();
+    let missed: Vec<_> = selected
         .filter(|(mutation, ..)| format!("{mutation:?}").contains(&only))
         .filter(|(mutation, voters, seed)| !find(*mutation, *voters, *seed, run_of))
         .collect();

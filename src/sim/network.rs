@@ -136,9 +136,9 @@ impl<M> Network<M> {
             };
             let kept = chance.between(0, stream.queue.len() as u64) as usize;
             stream.queue.truncate(kept);
-            let is_heard_of = self.ends.get(&(to, from)) == Some(&link)
+            let is_known_link = self.ends.get(&(to, from)) == Some(&link)
                 || matches!(stream.queue.front(), Some((_, NetworkEvent::Connected)));
-            if !is_heard_of {
+            if !is_known_link {
                 self.streams.remove(&way);
                 continue;
             }
@@ -198,7 +198,7 @@ impl<M> Network<M> {
     }
 
     /// Returns the next event if it is due and the connection is not cut. Schedules a wakeup for the following event.
-    pub(crate) fn hear(&mut self, way: LinkDirection, now: u64) -> Option<NetworkEvent<M>> {
+    pub(crate) fn receive(&mut self, way: LinkDirection, now: u64) -> Option<NetworkEvent<M>> {
         if self.is_cut(way.from, way.to) {
             return None;
         }
@@ -277,7 +277,7 @@ mod tests {
             }
             wakeups.sort();
             for (at, way) in wakeups {
-                heard.extend(network.hear(way, at).map(|what| (way.to, what)));
+                heard.extend(network.receive(way, at).map(|what| (way.to, what)));
             }
         }
     }
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_keeps_its_order() {
+    fn a_link_preserves_its_order() {
         let (mut network, mut chance) = connected();
         for number in 0..50 {
             network.send(A, B, number, 0, &mut chance);

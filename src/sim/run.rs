@@ -42,14 +42,14 @@ impl Run {
     }
 
     pub(crate) fn go(self) -> Outcome {
-        self.go_on(false)
+        self.execute(false)
     }
 
     pub(crate) fn traced(self) -> Outcome {
-        self.go_on(true)
+        self.execute(true)
     }
 
-    fn go_on(self, traced: bool) -> Outcome {
+    fn execute(self, traced: bool) -> Outcome {
         let mut world = World::new(self, traced);
         let violation = loop {
             match catch_unwind(AssertUnwindSafe(|| world.step())) {

@@ -66,7 +66,7 @@ pub(crate) struct Running {
     /// The requests that this leader has proposed but not applied.
     pub(crate) proposed: BTreeMap<RequestId, Zxid>,
     /// The pending client requests.
-    pub(crate) asked: BTreeMap<u64, ClientRequest>,
+    pub(crate) pending: BTreeMap<u64, ClientRequest>,
     /// Responses that are sent once their zxid is applied.
     pub(crate) parked: Vec<(Zxid, ClientRequest)>,
     pub(crate) taking: Option<PendingSnapshot>,
@@ -81,7 +81,7 @@ pub(crate) struct Running {
 pub(crate) struct ClientRequest {
     pub(crate) client: usize,
     pub(crate) attempt: u64,
-    pub(crate) wish: ClientOperation,
+    pub(crate) operation: ClientOperation,
 }
 
 /// A snapshot that is being written.
@@ -130,7 +130,7 @@ impl Server {
         &mut self,
         voters: &Voters,
         settings: &Settings,
-        asks: bool,
+        awaits_peers: bool,
         chance: &mut Chance,
     ) -> Result<&mut Running, String> {
         self.life += 1;
@@ -151,16 +151,16 @@ impl Server {
         let options = PeerOptions {
             directory: Some(self.directory),
             cluster_id: None,
-            asks,
+            asks: awaits_peers,
             settings: settings.clone(),
             seed: chance.next(),
             ..PeerOptions::new(self.node, voters.clone())
         };
-        let doubt = self.has_checks.then(|| log.track_extent(&recovered));
-        let doubt = doubt.transpose().map_err(|e| e.to_string())?;
+        let suspected_loss = self.has_checks.then(|| log.track_extent(&recovered));
+        let suspected_loss = suspected_loss.transpose().map_err(|e| e.to_string())?;
         let mut peer = Peer::new(options, recovered).map_err(|e| e.to_string())?;
-        if let Some(doubt) = doubt {
-            peer.enable_checks(doubt, log.take_earlier_digests());
+        if let Some(suspected_loss) = suspected_loss {
+            peer.enable_checks(suspected_loss, log.take_earlier_digests());
         }
         Ok(self.running.insert(Running {
             peer,
@@ -169,7 +169,7 @@ impl Server {
             hellos: BTreeMap::new(),
             writes: VecDeque::new(),
             proposed: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            pending: BTreeMap::new(),
             parked: Vec::new(),
             taking: None,
             timer: None,
@@ -252,9 +252,9 @@ impl Running {
     }
 
     /// Drops the requests that were sent to the previous leader.
-    pub(crate) fn forget_asked(&mut self) {
+    pub(crate) fn clear_pending(&mut self) {
         self.proposed.clear();
-        self.asked.clear();
+        self.pending.clear();
         self.parked.clear();
     }
 
@@ -262,7 +262,7 @@ impl Running {
     pub(crate) fn take_parked(&mut self) -> Vec<ClientRequest> {
         let applied = self.app.zxid;
         let due = self.parked.extract_if(.., |(zxid, _)| *zxid <= applied);
-        due.map(|(_, asked)| asked).collect()
+        due.map(|(_, request)| request).collect()
     }
 
     pub(crate) fn body(&self) -> (Zxid, Bytes) {

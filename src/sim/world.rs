@@ -28,7 +28,7 @@ use dohle_zab::{Event as PeerEvent, Input, Message, Ready, Voter, Voters, Write}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Event {
-    Hear(LinkDirection),
+    Receive(LinkDirection),
     /// The oldest pending write of a process completes.
     Written(NodeId, u64),
     Timer(NodeId, u64),
@@ -38,7 +38,7 @@ pub(crate) enum Event {
     Connect(NodeId, NodeId),
     Client(usize),
     /// A client's request reaches a node.
-    Ask(NodeId, ClientRequest),
+    Request(NodeId, ClientRequest),
     /// A snapshot for a waiting learner is ready.
     SnapshotTaken(NodeId, u64),
     /// A node finishes writing its own snapshot.
@@ -84,7 +84,7 @@ pub(crate) struct World {
     pub(crate) next_request: u64,
     pub(crate) faults_over: bool,
     /// When all nodes had caught up and all requests had responses, and the number of elections at that time.
-    pub(crate) well_since: Option<(u64, u64)>,
+    pub(crate) healthy_since: Option<(u64, u64)>,
     /// Whether the ensemble then stayed stable.
     pub(crate) settled: bool,
     pub(crate) stats: Stats,
@@ -131,7 +131,7 @@ impl World {
             clients: vec![Client::default(); plan.clients],
             next_request: 1,
             faults_over: false,
-            well_since: None,
+            healthy_since: None,
             settled: false,
             stats: Stats::default(),
             trace: traced.then(Vec::new),
@@ -200,10 +200,10 @@ impl World {
         self.stats.steps += 1;
         self.happen(event)?;
         for (at, way) in self.network.take_wakeups() {
-            self.schedule(at.max(self.now), Event::Hear(way));
+            self.schedule(at.max(self.now), Event::Receive(way));
         }
-        if self.well_since.is_none() && self.now > self.plan.faults_until + PATIENCE {
-            return violated(Property::Progress, self.what_is_amiss());
+        if self.healthy_since.is_none() && self.now > self.plan.faults_until + PATIENCE {
+            return violated(Property::Progress, self.describe_health());
         }
         self.stats.commits = self.history.commits();
         self.stats.acknowledged = self.history.acknowledged();
@@ -213,14 +213,14 @@ impl World {
 
     fn happen(&mut self, event: Event) -> Result<(), Violation> {
         match event {
-            Event::Hear(way) => self.hear(way),
+            Event::Receive(way) => self.receive(way),
             Event::Written(node, incarnation) => self.written(node, incarnation),
             Event::Timer(node, incarnation) => self.timer(node, incarnation),
             Event::Resume(node) => self.resume(node),
             Event::Start(node) => self.start(node),
             Event::Connect(a, b) => self.connect(a, b),
             Event::Client(client) => self.client(client),
-            Event::Ask(node, asked) => self.asked(node, asked),
+            Event::Request(node, client_request) => self.deliver_request(node, client_request),
             Event::SnapshotTaken(node, incarnation) => self.snapshot_taken(node, incarnation),
             Event::SnapshotWritten(node, incarnation) => self.snapshot_written(node, incarnation),
             Event::Fault => self.fault(),
@@ -281,12 +281,12 @@ impl World {
             return Ok(());
         }
         let (configured, settings) = (self.configured_at(node), self.plan.settings.clone());
-        let asks = self.plan.beginning != InitialCluster::Given;
+        let awaits_peers = self.plan.beginning != InitialCluster::Given;
         let (mut chance, mutation) = (Chance::new(self.chance.next()), self.mutation);
         self.repair(node)?;
         let started = self
             .server(node)
-            .start(&configured, &settings, asks, &mut chance);
+            .start(&configured, &settings, awaits_peers, &mut chance);
         let (zxid, state, last) = match started {
             Ok(running) => {
                 running.peer.mutation = mutation;
@@ -332,7 +332,7 @@ impl World {
                 .is_some()
                 .then_some(self.now >= server.paused_until)
         };
-        let (Some(a_hears), Some(b_hears)) = (up(&a), up(&b)) else {
+        let (Some(a_is_up), Some(b_is_up)) = (up(&a), up(&b)) else {
             // A node that is down connects when it starts.
             return self.miss(a, b);
         };
@@ -340,7 +340,7 @@ impl World {
             return Ok(());
         }
         let cut = self.network.is_cut(a, b) || self.network.is_cut(b, a);
-        if !a_hears || !b_hears || cut {
+        if !a_is_up || !b_is_up || cut {
             self.connect_in(10_000, a, b);
             return self.miss(a, b);
         }
@@ -370,13 +370,13 @@ impl World {
         }
     }
 
-    fn hear(&mut self, way: LinkDirection) -> Result<(), Violation> {
+    fn receive(&mut self, way: LinkDirection) -> Result<(), Violation> {
         let LinkDirection { from, to, .. } = way;
         if self.servers[&to].is_busy(self.now) {
             // The message is delivered when the node wakes up.
             return Ok(());
         }
-        let Some(event) = self.network.hear(way, self.now) else {
+        let Some(event) = self.network.receive(way, self.now) else {
             return Ok(());
         };
         self.note(|| format!("{to} hears of {from}: {}", brief(&event)));
@@ -504,7 +504,7 @@ impl World {
         if events.contains(&PeerEvent::Looking) {
             self.stats.elections += 1;
             if let Some(running) = self.running(node) {
-                running.forget_asked();
+                running.clear_pending();
             }
         }
         if let Some(snapshot) = restore {
@@ -573,14 +573,14 @@ impl World {
             .chain(synced)
         {
             if let Some(running) = self.running(node)
-                && let Some(asked) = running.asked.remove(&seq)
+                && let Some(client_request) = running.pending.remove(&seq)
             {
-                running.parked.push((zxid, asked));
+                running.parked.push((zxid, client_request));
             }
         }
         let due = self.running(node).map(Running::take_parked);
-        for asked in due.unwrap_or_default() {
-            self.answered(node, asked)?;
+        for client_request in due.unwrap_or_default() {
+            self.answered(node, client_request)?;
         }
         Ok(())
     }

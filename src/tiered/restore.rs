@@ -313,7 +313,7 @@ impl Archive {
                     .saved
                     .topics
                     .iter()
-                    .any(|topic_activity| topic_activity.name == topic)
+                    .any(|saved_topic| saved_topic.name == topic)
             }) {
                 let name = directory.trim_end_matches('/');
                 return format!(

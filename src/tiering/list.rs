@@ -64,7 +64,7 @@ impl PageSummary {
             end: segments.last()?.end,
             bytes: segments.iter().map(|segment| segment.bytes).sum(),
             segments: segments.len() as u64,
-            max_timestamp: segments.iter().map(|stored| stored.max_timestamp).max()?,
+            max_timestamp: segments.iter().map(|segment| segment.max_timestamp).max()?,
         })
     }
 }

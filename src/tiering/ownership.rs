@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn a_takeover_from_the_own_claim_keeps_the_terms_of_the_previous_release() {
+    fn a_takeover_from_the_own_claim_preserves_the_terms_of_the_previous_release() {
         let (mut image, mut owner) = (cluster_of(&[(1, None)]), Owner::default());
         (owner.claim, owner.backup_term) = (Some(Claim::default()), image.backup_term());
         let own = Ownership {

@@ -172,7 +172,7 @@ impl Coordinator for TxnCoordinator {
         match soft.timers.pop_due_heard(now.tick, heard_since) {
             Some(TimerKey::Timeout(id)) => soft.time_out(hard, &id, &mut out, now),
             Some(TimerKey::Markers(id)) => soft.mark_again(hard, &id, &mut out, now),
-            Some(TimerKey::Waiting(id)) => soft.ask_again(hard, &id, &mut out, now),
+            Some(TimerKey::Waiting(id)) => soft.retry_waiting(hard, &id, &mut out, now),
             Some(TimerKey::Expiration) => soft.expire(hard, &mut out, now),
             None => {}
         }
@@ -267,7 +267,7 @@ impl TxnCoordinatorShard {
     }
 
     /// Retries the first waiting request for this id. Each request is a separate decision, because it must see what the previous one stored.
-    fn ask_again(
+    fn retry_waiting(
         &mut self,
         hard: &TxnCoordinatorState,
         id: &Arc<str>,

@@ -212,12 +212,16 @@ mod tests {
             is_voter: true,
             incarnation: Uuid::nil(),
         };
-        let ask = |hello: &Hello| admit(hello, NodeId(1), Some("c"), &voters);
-        assert_eq!(ask(&hello(2, 7, Some("c"))), Ok(()));
-        assert_eq!(ask(&hello(2, 7, None)), Ok(()), "it is new");
-        assert_eq!(ask(&hello(9, 1, Some("c"))), Ok(()), "an observer");
+        let admit_peer = |hello: &Hello| admit(hello, NodeId(1), Some("c"), &voters);
+        assert_eq!(admit_peer(&hello(2, 7, Some("c"))), Ok(()));
+        assert_eq!(admit_peer(&hello(2, 7, None)), Ok(()), "it is new");
+        assert_eq!(admit_peer(&hello(9, 1, Some("c"))), Ok(()), "an observer");
         let replaced = hello(2, 8, Some("c"));
-        assert_eq!(ask(&replaced), Ok(()), "another disk, which has no vote");
+        assert_eq!(
+            admit_peer(&replaced),
+            Ok(()),
+            "another disk, which has no vote"
+        );
         let refusals = [
             (hello(3, 7, Some("c")), "a copy"),
             (hello(2, 7, Some("d")), "belongs to cluster d"),
@@ -231,7 +235,7 @@ mod tests {
             ),
         ];
         for (hello, reason) in refusals {
-            let refusal = ask(&hello).unwrap_err().to_string();
+            let refusal = admit_peer(&hello).unwrap_err().to_string();
             assert!(refusal.contains(reason), "{refusal}");
         }
         assert_eq!(

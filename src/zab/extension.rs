@@ -85,10 +85,10 @@ impl Extension {
 impl Peer {
     /// Enables the checks for damaged and stale disks. Call it before `Input::Start`. Without this call, the peer behaves like an earlier release.
     /// `earlier` has the digests of the proposals that are covered by the snapshot but still on disk.
-    pub fn enable_checks(&mut self, doubt: Option<SuspectedLoss>, earlier: Vec<Digest>) {
+    pub fn enable_checks(&mut self, suspected_loss: Option<SuspectedLoss>, earlier: Vec<Digest>) {
         let in_memory = self.history.after(Zxid::ZERO).map(Digest::of);
         self.digests = Some(Digests::new(earlier.into_iter().chain(in_memory)));
-        self.inquiry = doubt.map(LossCheck::new);
+        self.inquiry = suspected_loss.map(LossCheck::new);
     }
 
     /// Whether every voter is connected and runs a release with extensions.

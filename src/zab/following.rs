@@ -186,7 +186,7 @@ impl Peer {
             (Stage::Synchronization, Message::NewLeader { epoch }) => self.on_new_leader(epoch),
             (Stage::NewLeader, Message::UpToDate { committed }) => {
                 following.stage = Stage::UpToDate;
-                self.asks = false;
+                self.awaits_peers = false;
                 let (leader, epoch) = (following.leader, following.epoch);
                 self.ready.events.push(Event::Following { leader, epoch });
                 self.commit_to(committed)

@@ -200,8 +200,8 @@ impl Situation<'_> {
     /// immediately; and if its disk has none of the configured addresses, because clients would take it for a member of the peers' cluster.
     fn decide_member(&self, own_cluster_id: Option<&str>, voters: &Voters) -> Decision {
         let is_alone = voters.len() == 1 && voters.contains(self.node);
-        let asks = is_alone || are_strangers(self.named, voters);
-        if !asks || !self.named.contains(self.node) {
+        let awaits_peers = is_alone || are_strangers(self.named, voters);
+        if !awaits_peers || !self.named.contains(self.node) {
             return Decision::Join;
         }
         if let Some(own_cluster_id) = own_cluster_id {
@@ -216,14 +216,14 @@ impl Situation<'_> {
                 });
             }
         }
-        let unasked = self
+        let unheard = self
             .others()
             .filter(|node| !self.answers.contains_key(node));
-        let unasked: Vec<_> = unasked.map(|node| (node, Missing::Unasked)).collect();
-        if unasked.is_empty() {
+        let unheard: Vec<_> = unheard.map(|node| (node, Missing::Unasked)).collect();
+        if unheard.is_empty() {
             Decision::Join
         } else {
-            Decision::Wait(unasked)
+            Decision::Wait(unheard)
         }
     }
 

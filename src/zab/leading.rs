@@ -125,7 +125,7 @@ impl Peer {
             syncs: VecDeque::new(),
             snapshot_requested: false,
         }));
-        self.tell_all();
+        self.broadcast_notification();
         for (node, info) in std::mem::take(&mut self.early_infos) {
             self.on_learner_info(node, info);
         }
@@ -210,7 +210,7 @@ impl Peer {
 
     pub(crate) fn on_ack_epoch(&mut self, from: NodeId, promised: bool, current: u32, last: Zxid) {
         let is_voter = self.counts_in(self.counting_voters(), from);
-        let goes_on_anyway = mutated!(self, BetterHistoryIgnored);
+        let ignores_better_history = mutated!(self, BetterHistoryIgnored);
         let Some(leading) = self.leading() else {
             return;
         };
@@ -222,7 +222,8 @@ impl Peer {
             self.synchronize(from);
             return;
         }
-        if promised && is_voter && (current, last) > leading.elected_with && !goes_on_anyway {
+        if promised && is_voter && (current, last) > leading.elected_with && !ignores_better_history
+        {
             // The learner's extra proposals may be committed, so the leader must be a node that has them.
             self.elect();
             return;
@@ -298,7 +299,7 @@ impl Peer {
         if leading.stage != LeadingStage::Synchronization || !has_history {
             return;
         }
-        self.asks = false;
+        self.awaits_peers = false;
         let Some(leading) = self.leading() else {
             return;
         };

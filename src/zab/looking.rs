@@ -66,7 +66,7 @@ impl Peer {
             candidate: self.id,
         });
         self.election.begin(self.id, own);
-        self.tell_all();
+        self.broadcast_notification();
         self.consider_verdict();
     }
 
@@ -97,7 +97,7 @@ impl Peer {
         Notification { round, standing }
     }
 
-    pub fn tell_all(&mut self) {
+    pub fn broadcast_notification(&mut self) {
         let notification = self.notification();
         let nodes: Vec<NodeId> = self.links.iter().copied().collect();
         for node in nodes {
@@ -109,7 +109,7 @@ impl Peer {
         if self.ended.is_some() {
             return;
         }
-        if let Err(conflict) = self.hear(from, notification.standing) {
+        if let Err(conflict) = self.on_standing(from, notification.standing) {
             self.end(conflict);
             return;
         }
@@ -147,7 +147,7 @@ impl Peer {
                     // Two nodes without a vote would reply to each other forever.
                     Outcome::Reply if !self.is_participating() => {}
                     Outcome::Reply => self.notify(from),
-                    Outcome::Changed => self.tell_all(),
+                    Outcome::Changed => self.broadcast_notification(),
                 }
                 self.consider_verdict();
             }
@@ -190,7 +190,9 @@ impl Peer {
     /// Whether `epoch` belongs to a node that was made `standalone`, and whose history is not on this disk.
     pub(crate) fn is_overruled(&self, epoch: u32) -> bool {
         let last = self.history.last().epoch();
-        let lost = self.doubt().map_or(0, |doubt| doubt.limit.epoch);
+        let lost = self
+            .suspected_loss()
+            .map_or(0, |suspected_loss| suspected_loss.limit.epoch);
         is_leap(self.epochs.current.max(last).max(lost), epoch)
     }
 
@@ -301,7 +303,7 @@ impl Peer {
             0
         };
         if looking.futile_votes < MAX_UNREACHABLE_REPEATS << looking.doublings {
-            self.tell_all();
+            self.broadcast_notification();
         } else {
             let doublings = (looking.doublings + 1).min(MAX_DOUBLINGS);
             self.start_election(doublings);

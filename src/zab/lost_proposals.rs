@@ -47,16 +47,16 @@ pub struct SuspectedLoss {
 #[derive(Debug)]
 #[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub(crate) struct LossCheck {
-    doubt: SuspectedLoss,
+    suspected_loss: SuspectedLoss,
     /// The nodes that have been seen in an election. They no longer count any acknowledgement that this node sent before its restart.
     seen_looking: BTreeSet<NodeId>,
     positions: BTreeMap<NodeId, Position>,
 }
 
 impl LossCheck {
-    pub(crate) fn new(doubt: SuspectedLoss) -> Self {
+    pub(crate) fn new(suspected_loss: SuspectedLoss) -> Self {
         Self {
-            doubt,
+            suspected_loss,
             seen_looking: BTreeSet::new(),
             positions: BTreeMap::new(),
         }
@@ -65,14 +65,14 @@ impl LossCheck {
 
 impl Peer {
     /// The suspected loss, if any. `None` once the node has synchronized with a leader, or leads.
-    pub fn doubt(&self) -> Option<SuspectedLoss> {
-        self.inquiry.as_ref().map(|inquiry| inquiry.doubt)
+    pub fn suspected_loss(&self) -> Option<SuspectedLoss> {
+        self.inquiry.as_ref().map(|inquiry| inquiry.suspected_loss)
     }
 
     /// Whether the log has proven damage. The history in memory is then only a prefix of the real one, so its list of voters may be stale.
     pub fn is_damaged(&self) -> bool {
-        self.doubt()
-            .is_some_and(|doubt| doubt.cause == Cause::Damage)
+        self.suspected_loss()
+            .is_some_and(|suspected_loss| suspected_loss.cause == Cause::Damage)
     }
 
     pub fn position(&self) -> Position {
@@ -95,7 +95,7 @@ impl Peer {
     }
 
     fn required_position(&self, inquiry: &LossCheck) -> Position {
-        let SuspectedLoss { cause, limit } = inquiry.doubt;
+        let SuspectedLoss { cause, limit } = inquiry.suspected_loss;
         let ignores = match cause {
             Cause::TornTail => mutated!(self, TornTailTrusted),
             Cause::Damage => mutated!(self, DamagedHistoryVotes),

@@ -57,11 +57,11 @@ pub enum Mutation {
     /// A committed proposal is delivered before it is durable locally.
     DeliverBeforeDurable,
     /// A node with an empty disk bootstraps a cluster although a voter is unreachable.
-    FoundsUnasked,
+    FoundsWithoutAllVoters,
     /// A wiped disk votes in place of the previous disk.
     AnyDiskVotes,
     /// A lost disk's vote moves to the new disk in one step, so the old and new quorums need not overlap.
-    DiskExchangedAtOnce,
+    DiskExchangedInOneStep,
     /// Nodes identify their cluster only by its id, which `cluster.id` can give to several clusters.
     FoundingUnmarked,
     /// Nodes compare their clusters only at the handshake, when a bootstrapping node has none yet.
@@ -102,8 +102,8 @@ impl Mutation {
         Mutation::StaleAckSent,
         Mutation::SyncUnconfirmed,
         Mutation::DeliverBeforeDurable,
-        Mutation::FoundsUnasked,
+        Mutation::FoundsWithoutAllVoters,
         Mutation::AnyDiskVotes,
-        Mutation::DiskExchangedAtOnce,
+        Mutation::DiskExchangedInOneStep,
     ];
 }

@@ -62,7 +62,7 @@ pub struct Peer {
     /// `ensemble.voters`.
     pub named: Voters,
     /// Whether this node consults its peers before it participates. Cleared once it has been up to date with a leader.
-    pub asks: bool,
+    pub awaits_peers: bool,
     pub decision: Decision,
     pub answers: BTreeMap<NodeId, Answer>,
     /// Why this node must stop. Once set, the peer does nothing more.
@@ -135,7 +135,7 @@ impl Peer {
             cluster_id: options.cluster_id,
             wanted_cluster: options.wanted_cluster,
             named,
-            asks: options.asks,
+            awaits_peers: options.asks,
             decision: Decision::Found,
             answers: BTreeMap::new(),
             ended: None,

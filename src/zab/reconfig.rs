@@ -11,7 +11,7 @@ use crate::voters::{MAX_HOST_BYTES, MAX_VOTERS, Voter, Voters};
 use dohle_base::types::{NodeId, Zxid};
 
 /// The directory id of a vote that no disk holds: the vote has been removed from the voter's old disk, but not yet given to the new one.
-pub const NOBODY: Uuid = Uuid::nil();
+pub const NO_DISK: Uuid = Uuid::nil();
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
@@ -137,9 +137,9 @@ impl Peer {
             let (recorded, disk) = (voter.directory?, self.caught_up_disk(node)?);
             let next = match recorded {
                 _ if recorded == disk => return None,
-                NOBODY => disk,
-                _ if mutated!(self, DiskExchangedAtOnce) => disk,
-                _ => NOBODY,
+                NO_DISK => disk,
+                _ if mutated!(self, DiskExchangedInOneStep) => disk,
+                _ => NO_DISK,
             };
             Some(voters.with(node, voter.clone().with_directory(next)))
         })

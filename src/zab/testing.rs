@@ -357,9 +357,9 @@ impl Ensemble {
         }
         server.events.append(&mut ready.events);
         for (seq, zxid) in &ready.synced {
-            if let Some(asked) = self.syncs.get(*seq as usize) {
+            if let Some(requested) = self.syncs.get(*seq as usize) {
                 assert!(
-                    zxid >= asked,
+                    zxid >= requested,
                     "a SYNC at {node} that was answered too early"
                 );
             }

@@ -154,7 +154,7 @@ impl Peer {
         let Some(rival) = self.rival else {
             // A node with a suspected loss may vote for only a few candidates. It can follow any established leader, which has every committed
             // proposal.
-            let joins = |epoch| self.is_overruled(epoch) || self.doubt().is_some();
+            let joins = |epoch| self.is_overruled(epoch) || self.suspected_loss().is_some();
             return self.is_participating()
                 && matches!(standing, Standing::Leading { epoch: epoch @ 1.. } if joins(epoch));
         };
@@ -176,7 +176,7 @@ impl Peer {
         if let Some(conflict) = &self.ended {
             return Decision::Refuse(conflict.clone());
         }
-        if !self.asks && self.rival.is_none() || mutated!(self, FoundsUnasked) {
+        if !self.awaits_peers && self.rival.is_none() || mutated!(self, FoundsWithoutAllVoters) {
             return Decision::Found;
         }
         let cluster = self.cluster_id.as_deref();
@@ -210,7 +210,7 @@ impl Peer {
 
     /// Handles the first notification of a newly connected peer, or any notification while this node waits for a rival. A sole voter that hears of
     /// another leader has a conflict, because it would form a second cluster.
-    pub fn hear(&mut self, from: NodeId, standing: Standing) -> Result<(), Conflict> {
+    pub fn on_standing(&mut self, from: NodeId, standing: Standing) -> Result<(), Conflict> {
         if !self.unreported_peers.contains(&from) && self.rival.is_none() {
             return Ok(());
         }
@@ -240,7 +240,7 @@ impl Peer {
 
     /// Restarts the election if this node has just become able, or unable, to participate. A follower or leader continues.
     pub(crate) fn reconsider(&mut self) {
-        let is_settled = !self.asks && self.is_participating();
+        let is_settled = !self.awaits_peers && self.is_participating();
         if is_settled || !matches!(self.role, Role::Looking(_)) {
             return;
         }

@@ -41,12 +41,12 @@ pub(crate) struct Extent {
     /// an epoch.
     pub(crate) landmarks: BTreeSet<Zxid>,
     /// A suspected loss of proposals. It is kept until the node has synchronized with a leader.
-    pub(crate) doubt: Option<SuspectedLoss>,
+    pub(crate) suspected_loss: Option<SuspectedLoss>,
 }
 
 impl Extent {
     fn encode(&self) -> Vec<u8> {
-        let (cause, limit) = match self.doubt {
+        let (cause, limit) = match self.suspected_loss {
             None => (0, Position::default()),
             Some(SuspectedLoss {
                 cause: Cause::TornTail,
@@ -95,7 +95,7 @@ impl Extent {
             current_epoch: u32_at(checked, 16)?,
             last: zxid_at(40)?,
             landmarks: landmarks.collect::<Option<_>>()?,
-            doubt: cause.map(|cause| SuspectedLoss { cause, limit }),
+            suspected_loss: cause.map(|cause| SuspectedLoss { cause, limit }),
         })
     }
 
@@ -141,14 +141,14 @@ impl ZabLog {
             extent.store(&*self.storage, &self.dir)?;
         }
         let file = self.storage.open(&path, OpenMode::Write);
-        let doubt = extent.doubt;
+        let suspected_loss = extent.suspected_loss;
         self.extent = Some(ExtentFile {
             file: file.map_err(|error| ZabLogError::io(&path, error))?,
             extent,
             // A killed process may have left the file in the page cache only.
             is_flushed: false,
         });
-        Ok(doubt)
+        Ok(suspected_loss)
     }
 
     fn measure(&self, extent: &mut Extent) {
@@ -199,7 +199,7 @@ impl ZabLog {
                 open.extent.current_epoch = epoch;
                 // The node now has a leader's whole history, which resolves any suspected loss. Epoch 0 is an exception: it only marks a history that
                 // is about to be replaced.
-                epoch > 0 && open.extent.doubt.take().is_some()
+                epoch > 0 && open.extent.suspected_loss.take().is_some()
             }
             _ => false,
         };

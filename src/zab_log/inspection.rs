@@ -34,7 +34,7 @@ pub struct Inspection {
     /// The body of the snapshot that the prefix starts with.
     pub snapshot: Option<Bytes>,
     pub findings: Vec<Finding>,
-    pub doubt: Option<SuspectedLoss>,
+    pub suspected_loss: Option<SuspectedLoss>,
     /// Neither copy of `acceptedEpoch` is left, so the node does not know what it has promised.
     pub is_promise_lost: bool,
     /// The current epoch before it was lowered to match the intact prefix.
@@ -121,7 +121,7 @@ pub fn inspect(storage: &dyn Storage, dir: &Path) -> Result<Inspection, ZabLogEr
         Small::Damaged => limit.last = UNKNOWN,
         Small::Missing => {}
     }
-    Ok(inspector.conclude(limit, extent.and_then(|extent| extent.doubt)))
+    Ok(inspector.conclude(limit, extent.and_then(|extent| extent.suspected_loss)))
 }
 
 /// Errors that come from the process or its permissions do not indicate damage, and are no reason to discard a file.
@@ -442,11 +442,11 @@ impl Inspector<'_> {
         } else {
             Cause::Damage
         };
-        let doubts = [Some(SuspectedLoss { cause, limit }), earlier]
+        let losses = [Some(SuspectedLoss { cause, limit }), earlier]
             .into_iter()
             .flatten();
-        let open = doubts.filter(|doubt| doubt.limit > Position { epoch, last });
-        self.report.doubt = open.reduce(|first, other| SuspectedLoss {
+        let open = losses.filter(|suspected_loss| suspected_loss.limit > Position { epoch, last });
+        self.report.suspected_loss = open.reduce(|first, other| SuspectedLoss {
             cause: first.cause.max(other.cause),
             limit: first.limit.max(other.limit),
         });

@@ -38,10 +38,11 @@ pub fn repair(
     source: Source,
 ) -> Result<Option<PathBuf>, ZabLogError> {
     let recovered = &inspection.recovered;
-    let mut doubt = inspection.doubt;
+    let mut suspected_loss = inspection.suspected_loss;
     if let (Source::None, Some(finding)) = (source, inspection.findings.first()) {
-        let damage = doubt.filter(|doubt| doubt.cause == Cause::Damage);
-        let loses_changes = damage.is_some_and(|doubt| doubt.limit.last > recovered.last_zxid());
+        let damage = suspected_loss.filter(|suspected_loss| suspected_loss.cause == Cause::Damage);
+        let loses_changes =
+            damage.is_some_and(|suspected_loss| suspected_loss.limit.last > recovered.last_zxid());
         if loses_changes
             || recovered
                 .newest_voters()
@@ -50,7 +51,7 @@ pub fn repair(
             return Err(ZabLogError::damaged(&finding.path, finding.why.clone()));
         }
         // A sole voter competes with no other history, so it needs no suspected loss. Its epochs only have to keep increasing.
-        doubt = None;
+        suspected_loss = None;
     }
     let found = inspection.extent.clone().unwrap_or_default();
     let mut repaired = Extent {
@@ -58,17 +59,17 @@ pub fn repair(
         current_epoch: recovered.current_epoch,
         last: recovered.last_zxid(),
         landmarks: found.landmarks.clone(),
-        doubt,
+        suspected_loss,
     };
     repaired.landmarks.retain(|zxid| contains(recovered, *zxid));
     if inspection.findings.is_empty() {
         // Record the suspected loss now, because `ZabLog::open` truncates the torn tail that is the evidence for it.
-        if (doubt, &repaired.landmarks) != (found.doubt, &found.landmarks) {
+        if (suspected_loss, &repaired.landmarks) != (found.suspected_loss, &found.landmarks) {
             repaired.store(storage, dir)?;
         }
         return Ok(None);
     }
-    let quarantine = Quarantine::create(storage, dir, found.doubt.is_some())?;
+    let quarantine = Quarantine::create(storage, dir, found.suspected_loss.is_some())?;
     if inspection.is_promise_lost && source == Source::Peers {
         move_all(inspection, &quarantine)?;
         return Ok(Some(quarantine.path));
@@ -82,7 +83,7 @@ pub fn repair(
     let during = Extent {
         accepted_epoch: recovered.accepted_epoch,
         current_epoch: inspection.stored_current_epoch,
-        doubt,
+        suspected_loss,
         ..found
     };
     during.store(storage, dir)?;

@@ -90,10 +90,12 @@ pub fn salvage(storage: &dyn Storage, dir: &Path) -> Result<Salvage, ZabLogError
             salvage.required.extend(extent.landmarks);
             salvage.required.push(extent.last);
             // The changes that an earlier repair removed are required too.
-            let removed = extent.doubt.filter(|doubt| doubt.cause == Cause::Damage);
+            let removed = extent
+                .suspected_loss
+                .filter(|suspected_loss| suspected_loss.cause == Cause::Damage);
             salvage
                 .required
-                .extend(removed.map(|doubt| doubt.limit.last));
+                .extend(removed.map(|suspected_loss| suspected_loss.limit.last));
         }
         None if salvage.is_in_damage => salvage.required.push(Zxid(u64::MAX)),
         None => {}

@@ -581,9 +581,9 @@ fn after_a_failed_flush_nothing_is_taken() {
     let path = dir.join("log.0000000100000001");
     let file = RealStorage.open(&path, OpenMode::Unbuffered).unwrap();
     let segment = log.open.as_mut().unwrap();
-    let so_far = std::fs::read(&path).unwrap();
-    let so_far = &so_far[..segment.position() as usize];
-    segment.writer = BlockWriter::behind(Arc::new(FailsOnce(true.into(), file)), so_far);
+    let written = std::fs::read(&path).unwrap();
+    let written = &written[..segment.position() as usize];
+    segment.writer = BlockWriter::behind(Arc::new(FailsOnce(true.into(), file)), written);
     let write = [Write::Append(vec![proposal(1, 2)])];
     assert!(
         log.persist(&write)

@@ -23,7 +23,7 @@ async fn a_broker_never_dials_its_advertised_address() {
     ]);
     let node = &broker.node;
     let request = m::ListOffsetsRequest::default();
-    node.ask_broker(node.id, &request).await.unwrap();
+    node.call_broker(node.id, &request).await.unwrap();
 
     let client = node.client().unwrap();
     client.topic_soon("t").await.unwrap();
@@ -43,7 +43,7 @@ async fn a_broker_never_dials_its_advertised_address() {
         .with_topic(TopicName(StrBytes::from_static_str("t")))
         .with_partitions(vec![partition]);
     let request = m::FetchRequest::default().with_topics(vec![topic]);
-    let response = client.ask(To::Broker(node.id.0), &request).await.unwrap();
+    let response = client.call(To::Broker(node.id.0), &request).await.unwrap();
     let records = response.responses[0].partitions[0].records.as_ref();
     assert!(records.unwrap().len() > value.len());
 

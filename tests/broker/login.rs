@@ -40,9 +40,9 @@ pub(crate) async fn request_as_broker(broker: &Broker) {
     };
     let connection = BrokerConnection::to(node.id, caller, "x".into(), &image);
     let request = ListOffsetsRequest::default();
-    connection.await.unwrap().ask(&request).await.unwrap();
+    connection.await.unwrap().call(&request).await.unwrap();
     // The in-process connection works with the same security options.
-    node.ask_broker(node.id, &request).await.unwrap();
+    node.call_broker(node.id, &request).await.unwrap();
 }
 
 fn start(options: &[(&str, &str)]) -> TestNode {

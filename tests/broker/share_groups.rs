@@ -10,7 +10,7 @@ use dohle_broker::Broker;
 use dohle_client::{
     Client, ClientOptions, Fetched, NewRecord, Producer, ProducerOptions, Reads, To, each_record,
 };
-use dohle_group::share::coordinator::{Answer, Asked, ShareKey, Write};
+use dohle_group::share::coordinator::{Answer, ShareKey, StateOperation, Write};
 use dohle_group::share::partition::{DeliveryState, StateBatch};
 use dohle_protocol::messages::{self as m, GroupId, StrBytes, TopicName};
 use kafka_protocol::messages as k;
@@ -199,7 +199,7 @@ impl Queue {
             let stored = self
                 .broker
                 .node
-                .share_state(&self.key, Asked::Summary)
+                .share_state(&self.key, StateOperation::Summary)
                 .await;
             matches!(stored, Ok(Answer::Summary(at)) if at.start_offset >= 0).then_some(())
         })
@@ -375,7 +375,10 @@ async fn what_is_read_is_counted_and_what_is_deleted_unread_is_no_lag() {
     let mut member = queue.member();
     assert_eq!(member.fetch(LONG).await, [(0, 2, 1)]);
     // The group's start offset is stored before any record is delivered.
-    let stored = queue.broker.node.share_state(&queue.key, Asked::Summary);
+    let stored = queue
+        .broker
+        .node
+        .share_state(&queue.key, StateOperation::Summary);
     assert!(matches!(stored.await, Ok(Answer::Summary(at)) if at.start_offset == 0));
     let read = r#"dohle_topic_messages_out_total{topic="t"} 3"#;
     queue.shows(read).await;
@@ -398,7 +401,7 @@ async fn a_log_that_has_lost_its_end_loses_no_other_record() {
         state: DeliveryState::Acknowledged,
         deliveries: 1,
     };
-    let write = Asked::Write(Write {
+    let write = StateOperation::Write(Write {
         state_epoch: -1,
         leader_epoch: -1,
         start_offset: 0,
@@ -604,7 +607,7 @@ async fn a_caught_up_share_partition_without_a_stored_count_reports_its_offset()
     queue.write(&[1; 3]).await;
     // Kafka 4.1 stored no delivery complete count.
     for (start_offset, complete) in [(0, 0), (3, -1)] {
-        let write = Asked::Write(Write {
+        let write = StateOperation::Write(Write {
             state_epoch: -1,
             leader_epoch: -1,
             start_offset,
@@ -689,7 +692,10 @@ async fn a_group_whose_state_was_not_restored_gets_records_again() {
     let queue = Queue::start(&[]).await;
     queue.write(&[1; 4]).await;
     queue.join().await;
-    let deleted = queue.broker.node.share_state(&queue.key, Asked::Delete);
+    let deleted = queue
+        .broker
+        .node
+        .share_state(&queue.key, StateOperation::Delete);
     assert_eq!(deleted.await, Ok(Answer::Done));
     assert_eq!(queue.member().fetch(LONG).await, [(0, 3, 1)]);
 }

@@ -35,7 +35,7 @@ pub enum BrokerHosts {
 
 impl BrokerHosts {
     /// Chooses the hosts to advertise on a connection. `networks` is called only if `advertised.published.host` is set.
-    pub fn told(
+    pub fn for_connection(
         config: &BrokerConfig,
         meeting: ConnectionEndpoint<'_>,
         networks: impl FnOnce() -> Networks,
@@ -46,8 +46,8 @@ impl BrokerHosts {
         if !networks().has_neighbour(meeting.client, meeting.here) {
             return Self::Published(published.into());
         }
-        let told = told(config, meeting.listener);
-        if told.is_some_and(Listener::names_a_host) || config.host_among_voters().is_some() {
+        let advertised = advertised_listener(config, meeting.listener);
+        if advertised.is_some_and(Listener::names_a_host) || config.host_among_voters().is_some() {
             return Self::Registered;
         }
         Self::Reached(NodeId(config.node_id), meeting.here)
@@ -63,7 +63,7 @@ impl BrokerHosts {
 }
 
 /// The address that a listener's clients are given: the advertised one, or else the bound one.
-pub fn told<'a>(config: &'a BrokerConfig, listener: &str) -> Option<&'a Listener> {
+pub fn advertised_listener<'a>(config: &'a BrokerConfig, listener: &str) -> Option<&'a Listener> {
     let mut advertised = config.advertised_listeners.iter().chain(&config.listeners);
     advertised.find(|advertised| advertised.name == listener)
 }
@@ -79,7 +79,7 @@ mod tests {
     type Options<'a> = &'a [(&'a str, &'a str)];
 
     /// The hosts of brokers 1 and 2 that a client at this address is given.
-    fn told(options: Options<'_>, client: &str) -> String {
+    fn advertised_hosts(options: Options<'_>, client: &str) -> String {
         let mut config = BrokerConfig::default();
         config
             .set_static("listeners", "PLAINTEXT://:9092", Origin::File)
@@ -93,7 +93,7 @@ mod tests {
             here: "172.18.0.2".parse().unwrap(),
         };
         let networks = || Networks::of([("172.18.0.0", 16)], ["172.18.0.1"]);
-        let hosts = BrokerHosts::told(&config, meeting, networks);
+        let hosts = BrokerHosts::for_connection(&config, meeting, networks);
         let registered = |host: &str| BrokerEndpoint {
             name: "PLAINTEXT".to_owned(),
             host: host.to_owned(),
@@ -152,8 +152,12 @@ mod tests {
             ),
         ];
         for (options, beside, by_port, case) in table {
-            assert_eq!(told(options, CONTAINER), beside, "{case}: a container");
-            assert_eq!(told(options, HOST), by_port, "{case}: the host");
+            assert_eq!(
+                advertised_hosts(options, CONTAINER),
+                beside,
+                "{case}: a container"
+            );
+            assert_eq!(advertised_hosts(options, HOST), by_port, "{case}: the host");
         }
     }
 }

@@ -47,8 +47,8 @@ pub(crate) fn serves(ctx: &RequestContext, api: &crate::Api) -> bool {
         return true;
     }
     // A client that is denied access can still get the response that explains why.
-    let tells_why = ["ApiVersions", "DescribeCluster"].contains(&api.name);
-    tells_why || (SERVED.contains(&api.name) && !is_blocked_on_port(ctx))
+    let reports_reason = ["ApiVersions", "DescribeCluster"].contains(&api.name);
+    reports_reason || (SERVED.contains(&api.name) && !is_blocked_on_port(ctx))
 }
 
 /// Whether a tool may discover the controllers here. Kafka's controllers require the same permission.

@@ -165,10 +165,10 @@ mod tests {
     }
 
     #[test]
-    fn the_controller_is_the_leader_or_else_the_voter_that_is_asked() {
+    fn the_controller_is_the_leader_or_else_the_queried_voter() {
         let all = Voters::of([1, 2, 3].map(NodeId));
-        for (leader, asked, named) in [(2, 1, 2), (-1, 1, 1), (2, 9, 2), (-1, 9, -1)] {
-            let (controller, shown) = voters(&all, [leader, asked].map(NodeId));
+        for (leader, queried, named) in [(2, 1, 2), (-1, 1, 1), (2, 9, 2), (-1, 9, -1)] {
+            let (controller, shown) = voters(&all, [leader, queried].map(NodeId));
             assert_eq!((controller.0, shown.len()), (named, 3));
         }
     }
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn fenced_brokers_are_shown_when_asked_for() {
+    fn fenced_brokers_are_listed_on_request() {
         let mut image = cluster_of(&[(1, Some("r")), (2, None)]);
         fence(&mut image, 2);
         let ids = |listener, fenced| {

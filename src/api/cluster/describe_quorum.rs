@@ -32,7 +32,7 @@ pub(crate) async fn handle(
     if let Err(denied) = ctx.authorize_cluster(Operation::Describe) {
         return refuse(ctx.version, denied);
     }
-    if !asks_for_metadata(&request) {
+    if !targets_metadata_partition(&request) {
         return in_version(ctx.version, unknown(&request));
     }
     let response = match ctx.node.describe_quorum().await {
@@ -73,7 +73,7 @@ fn in_version(version: i16, mut response: DescribeQuorumResponse) -> DescribeQuo
 }
 
 /// Whether the request names the metadata partition and nothing else.
-fn asks_for_metadata(request: &DescribeQuorumRequest) -> bool {
+fn targets_metadata_partition(request: &DescribeQuorumRequest) -> bool {
     let [topic] = request.topics.as_slice() else {
         return false;
     };

@@ -21,8 +21,8 @@ use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
 /// Returns the tagged fields of the response.
-pub fn answer(ctx: &RequestContext, asked: &BTreeMap<i32, Bytes>) -> BTreeMap<i32, Bytes> {
-    let question = asked
+pub fn answer(ctx: &RequestContext, tagged_fields: &BTreeMap<i32, Bytes>) -> BTreeMap<i32, Bytes> {
+    let question = tagged_fields
         .get(&TAG)
         .and_then(|text| serde_json::from_slice(text).ok());
     let diagnostics = question.and_then(|question| diagnose(ctx, question));
@@ -30,31 +30,31 @@ pub fn answer(ctx: &RequestContext, asked: &BTreeMap<i32, Bytes>) -> BTreeMap<i3
         .map(|diagnostics| (TAG, diagnostics.into()))
         .into_iter()
         .collect();
-    if asked.contains_key(&stalled_disk::TAG)
+    if tagged_fields.contains_key(&stalled_disk::TAG)
         && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
     {
         let disks = json(disk_monitor::stalled_disks(&ctx.node.replicas));
         fields.extend(disks.map(|disks| (stalled_disk::TAG, disks.into())));
     }
-    if asked.contains_key(&low_space::TAG)
+    if tagged_fields.contains_key(&low_space::TAG)
         && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
     {
         let dirs = json(disk_monitor::low_space(&ctx.node.replicas));
         fields.extend(dirs.map(|dirs| (low_space::TAG, dirs.into())));
     }
-    if asked.contains_key(&internal_topics::TAG)
+    if tagged_fields.contains_key(&internal_topics::TAG)
         && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
     {
         let topics = json(missing_replicas(&ctx.node.cluster));
         fields.extend(topics.map(|topics| (internal_topics::TAG, topics.into())));
     }
-    if asked.contains_key(&damage::TAG) {
+    if tagged_fields.contains_key(&damage::TAG) {
         fields.extend(damaged(ctx).map(|replicas| (damage::TAG, replicas.into())));
     }
-    if let Some(query) = asked.get(&tiers::TAG) {
+    if let Some(query) = tagged_fields.get(&tiers::TAG) {
         fields.extend(tiered(ctx, query).map(|report| (tiers::TAG, report.into())));
     }
-    if let Some(query) = asked.get(&traffic::TAG) {
+    if let Some(query) = tagged_fields.get(&traffic::TAG) {
         fields.extend(traffic_report(ctx, query).map(|report| (traffic::TAG, report.into())));
     }
     fields

@@ -30,7 +30,7 @@ pub(crate) async fn handle(
     match ctx
         .node
         .client_metrics
-        .ask(&image, &client, monotonic_clock())
+        .get_subscription(&image, &client, monotonic_clock())
     {
         Ok(subscription) => response
             .with_client_instance_id(id)
@@ -53,7 +53,7 @@ pub(crate) async fn handle(
 pub(crate) fn client(ctx: &RequestContext, id: Uuid) -> Client {
     let software = ctx.activity.software();
     let (name, version) = software.split_once(' ').unwrap_or(("unknown", "unknown"));
-    let says = [
+    let attributes = [
         ("client_instance_id", TopicId(id).to_string()),
         ("client_id", ctx.client_id().to_owned()),
         ("client_software_name", name.to_owned()),
@@ -61,6 +61,9 @@ pub(crate) fn client(ctx: &RequestContext, id: Uuid) -> Client {
         ("client_source_address", ctx.client.ip().to_string()),
         ("client_source_port", ctx.client.port().to_string()),
     ];
-    let says = says.into();
-    Client { id, says }
+    let attributes = attributes.into();
+    Client {
+        id,
+        says: attributes,
+    }
 }

@@ -34,7 +34,7 @@ fn push(ctx: &RequestContext, request: &PushTelemetryRequest) -> Result<(), Erro
     let subscription = metrics.admit(&image, &client, &push, monotonic_clock())?;
     let codec = u8::try_from(request.compression_type).ok();
     let Some(codec) = codec.and_then(Compression::from_id) else {
-        metrics.let_ask(&client);
+        metrics.reset_request_interval(&client);
         return Err(ErrorCode::UnsupportedCompressionType);
     };
     let max_bytes = usize::try_from(ctx.node.config().telemetry_max_bytes).unwrap_or(0);

@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_asked_for_is_shown_and_no_secret() {
+    fn only_requested_configs_are_shown_and_secrets_are_hidden() {
         let entries = || vec![entry("a", false), entry("secret", true)];
         let all = DescribeConfigsResource::default().with_configuration_keys(None);
         let mut request = DescribeConfigsRequest::default();
@@ -303,13 +303,13 @@ mod tests {
         add_unknown(&mut entries, &overrides.into(), ConfigSource::DynamicBroker);
         let request = DescribeConfigsRequest::default();
         let all = DescribeConfigsResource::default().with_configuration_keys(None);
-        let told = shown(entries, &all, &request);
-        let told: Vec<_> = told
+        let described = shown(entries, &all, &request);
+        let described: Vec<_> = described
             .iter()
             .map(|c| (c.name.as_str(), c.value.as_deref()))
             .collect();
         assert_eq!(
-            told,
+            described,
             [
                 ("known", Some("v")),
                 ("background.threads", Some("2")),
@@ -323,7 +323,7 @@ mod tests {
     fn a_subscription_shows_its_defaults() {
         let overrides = [("match".to_owned(), "client_id=a".to_owned())].into();
         let entries = subscription(&overrides);
-        let told: Vec<_> = entries
+        let described: Vec<_> = entries
             .iter()
             .map(|entry| {
                 (
@@ -334,7 +334,7 @@ mod tests {
             })
             .collect();
         assert_eq!(
-            told,
+            described,
             [
                 ("interval.ms", "300000", ConfigSource::Default),
                 ("match", "client_id=a", ConfigSource::ClientMetrics),

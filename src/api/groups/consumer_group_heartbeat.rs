@@ -70,10 +70,11 @@ fn check(ctx: &RequestContext, request: &ConsumerGroupHeartbeatRequest) -> Resul
     let offered = offered.filter_map(|name| Assignor::from_name(name));
     let offered: Vec<&str> = offered.map(Assignor::name).collect();
     match &request.server_assignor {
-        Some(asked) if !offered.contains(&asked.as_str()) => {
+        Some(requested) if !offered.contains(&requested.as_str()) => {
             let known = offered.join(", ");
-            let reason =
-                format!("ServerAssignor {asked} is not supported. Supported assignors: {known}.");
+            let reason = format!(
+                "ServerAssignor {requested} is not supported. Supported assignors: {known}."
+            );
             Err(Refusal::new(ErrorCode::UnsupportedAssignor, reason))
         }
         _ => Ok(()),

@@ -48,7 +48,7 @@ fn requested_groups(request: &OffsetFetchRequest, version: i16) -> Vec<Requested
     if version >= 8 {
         let groups = request.groups.iter().map(|group| RequestedGroup {
             group_id: shared(&group.group_id),
-            member: asking_member(group),
+            member: requesting_member(group),
             topics: group.topics.as_ref().map(|topics| {
                 let topics = topics.iter().map(|topic| OffsetFetchTopic {
                     name: shared(&topic.name),
@@ -75,11 +75,11 @@ fn requested_groups(request: &OffsetFetchRequest, version: i16) -> Vec<Requested
 }
 
 /// `None` unless the request identifies a member.
-fn asking_member(group: &OffsetFetchRequestGroup) -> Option<(Arc<str>, i32)> {
+fn requesting_member(group: &OffsetFetchRequestGroup) -> Option<(Arc<str>, i32)> {
     let member_id = group.member_id.as_ref();
-    let is_nobody = member_id.is_none() && group.member_epoch < 0;
+    let is_anonymous = member_id.is_none() && group.member_epoch < 0;
     let member_id = member_id.map_or_else(|| "".into(), shared);
-    (!is_nobody).then_some((member_id, group.member_epoch))
+    (!is_anonymous).then_some((member_id, group.member_epoch))
 }
 
 async fn fetch(
@@ -87,7 +87,7 @@ async fn fetch(
     group: RequestedGroup,
     require_stable: bool,
 ) -> OffsetFetchReply {
-    let asked_topics = match ctx.version {
+    let named_topics = match ctx.version {
         1 => group.topics.clone(),
         _ => None,
     };
@@ -97,7 +97,7 @@ async fn fetch(
         OffsetFetchReply::failed(group.group_id, ErrorCode::GroupAuthorizationFailed)
     };
     // Version 1 can report a group-level error only on the partitions.
-    if let Some(topics) = asked_topics
+    if let Some(topics) = named_topics
         && reply.error.is_error()
     {
         let error = reply.error;
@@ -316,14 +316,14 @@ mod tests {
     }
 
     #[test]
-    fn one_group_or_many_are_asked_for_alike() {
+    fn single_and_batched_group_requests_are_equivalent() {
         let old = OffsetFetchRequest {
             group_id: group_id("g"),
             ..OffsetFetchRequest::default()
         };
-        let asked_old = requested_groups(&old, 7);
-        assert_eq!(asked_old.len(), 1);
-        assert_eq!(&*asked_old[0].group_id, "g");
+        let old_groups = requested_groups(&old, 7);
+        assert_eq!(old_groups.len(), 1);
+        assert_eq!(&*old_groups[0].group_id, "g");
         assert!(requested_groups(&old, 8).is_empty());
         let all = OffsetFetchRequest {
             topics: None,

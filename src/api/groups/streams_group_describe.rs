@@ -21,7 +21,7 @@ use dohle_group::streams::task::{Duties, Role, TaskOffsets, by_subtopology};
 use dohle_group::streams::topology::{InternalTopic, Topology};
 use dohle_protocol::messages::{
     StreamsGroupDescribeRequest, StreamsGroupDescribeResponse,
-    streams_group_describe_response as told,
+    streams_group_describe_response as wire_response,
 };
 use dohle_security::{Operation, ResourceType};
 
@@ -82,8 +82,8 @@ fn only_visible(
     Err(Refusal::new(ErrorCode::TopicAuthorizationFailed, reason))
 }
 
-fn refused(id: &str, refusal: &Refusal) -> told::DescribedGroup {
-    told::DescribedGroup {
+fn refused(id: &str, refusal: &Refusal) -> wire_response::DescribedGroup {
+    wire_response::DescribedGroup {
         error_code: refusal.error.code(),
         error_message: message(refusal),
         group_id: group_id(id),
@@ -96,8 +96,8 @@ fn answer(
     request: &StreamsGroupDescribeRequest,
     id: &str,
     group: &StreamsGroupDescription,
-) -> told::DescribedGroup {
-    let mut answered = told::DescribedGroup {
+) -> wire_response::DescribedGroup {
+    let mut answered = wire_response::DescribedGroup {
         group_id: group_id(id),
         group_state: wire(group.state),
         group_epoch: group.epoch,
@@ -120,22 +120,22 @@ fn answer(
     answered
 }
 
-fn pair(key: &str, value: &str) -> told::KeyValue {
-    told::KeyValue {
+fn pair(key: &str, value: &str) -> wire_response::KeyValue {
+    wire_response::KeyValue {
         key: wire(key),
         value: wire(value),
         ..Default::default()
     }
 }
 
-fn topology(topology: &Topology) -> told::Topology {
+fn topology(topology: &Topology) -> wire_response::Topology {
     let names = |all: &[Arc<str>]| {
         let mut names = wire_names(all);
         names.sort();
         names
     };
     let topics = |all: &[InternalTopic]| {
-        let topics = all.iter().map(|topic| told::TopicInfo {
+        let topics = all.iter().map(|topic| wire_response::TopicInfo {
             name: wire(&topic.name).into(),
             partitions: topic.partitions,
             replication_factor: topic.replication_factor,
@@ -146,28 +146,29 @@ fn topology(topology: &Topology) -> told::Topology {
         topics.sort_by(|a, b| a.name.cmp(&b.name));
         topics
     };
-    let subtopologies = topology
-        .subtopologies
-        .iter()
-        .map(|subtopology| told::Subtopology {
-            subtopology_id: wire(&subtopology.id),
-            source_topics: names(&subtopology.source_topics),
-            repartition_sink_topics: names(&subtopology.repartition_sink_topics),
-            state_changelog_topics: topics(&subtopology.changelog_topics),
-            repartition_source_topics: topics(&subtopology.repartition_source_topics),
-            ..Default::default()
-        });
-    told::Topology {
+    let subtopologies =
+        topology
+            .subtopologies
+            .iter()
+            .map(|subtopology| wire_response::Subtopology {
+                subtopology_id: wire(&subtopology.id),
+                source_topics: names(&subtopology.source_topics),
+                repartition_sink_topics: names(&subtopology.repartition_sink_topics),
+                state_changelog_topics: topics(&subtopology.changelog_topics),
+                repartition_source_topics: topics(&subtopology.repartition_source_topics),
+                ..Default::default()
+            });
+    wire_response::Topology {
         epoch: topology.epoch,
         subtopologies: Some(subtopologies.collect()),
         ..Default::default()
     }
 }
 
-fn member(member: &StreamsMemberDescription) -> told::Member {
+fn member(member: &StreamsMemberDescription) -> wire_response::Member {
     let metadata = &member.metadata;
     let offsets = |all: &TaskOffsets| {
-        let all = all.iter().map(|(task, offset)| told::TaskOffset {
+        let all = all.iter().map(|(task, offset)| wire_response::TaskOffset {
             subtopology_id: wire(&task.subtopology),
             partition: task.partition,
             offset: *offset,
@@ -175,7 +176,7 @@ fn member(member: &StreamsMemberDescription) -> told::Member {
         });
         all.collect()
     };
-    told::Member {
+    wire_response::Member {
         member_id: wire(&member.member_id),
         member_epoch: member.epoch,
         instance_id: wire_option(metadata.instance_id.as_ref()),
@@ -184,11 +185,14 @@ fn member(member: &StreamsMemberDescription) -> told::Member {
         client_host: wire(&metadata.client_host),
         topology_epoch: metadata.topology_epoch,
         process_id: wire(&metadata.process_id),
-        user_endpoint: metadata.endpoint.as_ref().map(|endpoint| told::Endpoint {
-            host: wire(&endpoint.host),
-            port: endpoint.port,
-            ..Default::default()
-        }),
+        user_endpoint: metadata
+            .endpoint
+            .as_ref()
+            .map(|endpoint| wire_response::Endpoint {
+                host: wire(&endpoint.host),
+                port: endpoint.port,
+                ..Default::default()
+            }),
         client_tags: metadata.tags.iter().map(|(a, b)| pair(a, b)).collect(),
         task_offsets: offsets(&member.progress.offsets),
         task_end_offsets: offsets(&member.progress.end_offsets),
@@ -198,17 +202,17 @@ fn member(member: &StreamsMemberDescription) -> told::Member {
     }
 }
 
-fn assignment(duties: &Duties) -> told::Assignment {
+fn assignment(duties: &Duties) -> wire_response::Assignment {
     let tasks = |role| {
         let subtopologies = by_subtopology(duties, role).into_iter();
-        let tasks = subtopologies.map(|(id, partitions)| told::TaskIds {
+        let tasks = subtopologies.map(|(id, partitions)| wire_response::TaskIds {
             subtopology_id: wire(id),
             partitions,
             ..Default::default()
         });
         tasks.collect()
     };
-    told::Assignment {
+    wire_response::Assignment {
         active_tasks: tasks(Role::Active),
         standby_tasks: tasks(Role::Standby),
         warmup_tasks: tasks(Role::Warmup),
@@ -216,28 +220,33 @@ fn assignment(duties: &Duties) -> told::Assignment {
     }
 }
 
-fn description(description: &TopologyDescription) -> told::TopologyDescription {
+fn description(description: &TopologyDescription) -> wire_response::TopologyDescription {
     let subtopologies = description.subtopologies.iter();
-    let subtopologies = subtopologies.map(|(id, nodes)| told::TopologyDescriptionSubtopology {
-        subtopology_id: wire(id),
-        nodes: nodes.iter().map(node).collect(),
-        ..Default::default()
-    });
+    let subtopologies =
+        subtopologies.map(
+            |(id, nodes)| wire_response::TopologyDescriptionSubtopology {
+                subtopology_id: wire(id),
+                nodes: nodes.iter().map(node).collect(),
+                ..Default::default()
+            },
+        );
     let stores = description.global_stores.iter();
-    let stores = stores.map(|(source, processor)| told::TopologyDescriptionGlobalStore {
-        source: node(source),
-        processor: node(processor),
-        ..Default::default()
-    });
-    told::TopologyDescription {
+    let stores = stores.map(
+        |(source, processor)| wire_response::TopologyDescriptionGlobalStore {
+            source: node(source),
+            processor: node(processor),
+            ..Default::default()
+        },
+    );
+    wire_response::TopologyDescription {
         subtopologies: subtopologies.collect(),
         global_stores: stores.collect(),
         ..Default::default()
     }
 }
 
-fn node(node: &Node) -> told::TopologyDescriptionNode {
-    told::TopologyDescriptionNode {
+fn node(node: &Node) -> wire_response::TopologyDescriptionNode {
+    wire_response::TopologyDescriptionNode {
         name: wire(&node.name),
         node_type: node.kind,
         source_topics: wire_names(&node.source_topics),

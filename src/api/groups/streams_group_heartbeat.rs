@@ -25,7 +25,8 @@ use dohle_group::streams::task::{Duties, MAX_TASKS, Role, Task, TaskOffsets, by_
 use dohle_group::streams::topology::{CopartitionGroup, InternalTopic, Subtopology, Topology};
 use dohle_protocol::messages::{
     StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse,
-    streams_group_heartbeat_request as asked, streams_group_heartbeat_response as told,
+    streams_group_heartbeat_request as wire_request,
+    streams_group_heartbeat_response as wire_response,
 };
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
@@ -33,7 +34,7 @@ use dohle_security::{Operation, ResourceType};
 /// How long a heartbeat waits for its topics to be created. Creation may still complete later.
 const CREATES_WITHIN_MS: i32 = 1_000;
 /// The controller's limit on partitions per command. The next heartbeat requests the rest.
-const PARTITIONS_AT_ONCE: i64 = 10_000;
+const MAX_PARTITIONS_PER_COMMAND: i64 = 10_000;
 /// The most failures that a status lists.
 const NAMED: usize = 3;
 
@@ -158,8 +159,8 @@ fn check(
     }
 }
 
-fn topology(topology: &asked::Topology) -> Topology {
-    let topics = |all: &[asked::TopicInfo]| {
+fn topology(topology: &wire_request::Topology) -> Topology {
+    let topics = |all: &[wire_request::TopicInfo]| {
         let all = all.iter().map(|topic| InternalTopic {
             name: shared(&topic.name),
             partitions: topic.partitions,
@@ -188,7 +189,7 @@ fn topology(topology: &asked::Topology) -> Topology {
     Topology::new(topology.epoch, subtopologies.collect())
 }
 
-fn pairs<T: FromIterator<(Arc<str>, Arc<str>)>>(all: &[asked::KeyValue]) -> T {
+fn pairs<T: FromIterator<(Arc<str>, Arc<str>)>>(all: &[wire_request::KeyValue]) -> T {
     let all = all.iter();
     all.map(|pair| (shared(&pair.key), shared(&pair.value)))
         .collect()
@@ -258,7 +259,7 @@ fn owned(request: &StreamsGroupHeartbeatRequest) -> Result<Option<Duties>, Refus
     Ok(Some(owned))
 }
 
-fn offsets(list: &[asked::TaskOffset]) -> Result<TaskOffsets, Refusal> {
+fn offsets(list: &[wire_request::TaskOffset]) -> Result<TaskOffsets, Refusal> {
     if list.len() > MAX_TASKS {
         return Err(too_many_tasks());
     }
@@ -302,7 +303,7 @@ async fn create(ctx: &RequestContext, missing: &[InternalTopic]) -> Option<Strin
     let (mut topics, mut partitions) = (Vec::new(), 0);
     for topic in missing {
         partitions += i64::from(topic.partitions);
-        if partitions > PARTITIONS_AT_ONCE && !topics.is_empty() {
+        if partitions > MAX_PARTITIONS_PER_COMMAND && !topics.is_empty() {
             break;
         }
         topics.push(creatable(topic));
@@ -366,7 +367,7 @@ fn creatable(topic: &InternalTopic) -> CreatableTopic {
 fn answer(reply: StreamsHeartbeatReply) -> StreamsGroupHeartbeatResponse {
     let tasks = |role| {
         let subtopologies = by_subtopology(reply.assignment.as_ref()?, role).into_iter();
-        let tasks = subtopologies.map(|(id, partitions)| told::TaskIds {
+        let tasks = subtopologies.map(|(id, partitions)| wire_response::TaskIds {
             subtopology_id: wire(id),
             partitions,
             ..Default::default()
@@ -375,14 +376,14 @@ fn answer(reply: StreamsHeartbeatReply) -> StreamsGroupHeartbeatResponse {
     };
     let partitions = |topics: NamedPartitions| {
         let topics = topics.into_iter();
-        let topics = topics.map(|(topic, partitions)| told::TopicPartition {
+        let topics = topics.map(|(topic, partitions)| wire_response::TopicPartition {
             topic: wire(&topic).into(),
             partitions,
             ..Default::default()
         });
         topics.collect()
     };
-    let statuses = reply.statuses.iter().map(|status| told::Status {
+    let statuses = reply.statuses.iter().map(|status| wire_response::Status {
         status_code: status.code as i8,
         status_detail: wire(&status.detail),
         ..Default::default()
@@ -401,16 +402,17 @@ fn answer(reply: StreamsHeartbeatReply) -> StreamsGroupHeartbeatResponse {
         endpoint_information_epoch: reply.endpoints_epoch,
         partitions_by_user_endpoint: reply.endpoints.map(|endpoints| {
             let endpoints = endpoints.into_iter();
-            let endpoints = endpoints.map(|(endpoint, served)| told::EndpointToPartitions {
-                user_endpoint: told::Endpoint {
-                    host: wire(&endpoint.host),
-                    port: endpoint.port,
+            let endpoints =
+                endpoints.map(|(endpoint, served)| wire_response::EndpointToPartitions {
+                    user_endpoint: wire_response::Endpoint {
+                        host: wire(&endpoint.host),
+                        port: endpoint.port,
+                        ..Default::default()
+                    },
+                    active_partitions: partitions(served.active),
+                    standby_partitions: partitions(served.standby),
                     ..Default::default()
-                },
-                active_partitions: partitions(served.active),
-                standby_partitions: partitions(served.standby),
-                ..Default::default()
-            });
+                });
             endpoints.collect()
         }),
         ..Default::default()

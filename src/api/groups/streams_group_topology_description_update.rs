@@ -11,7 +11,7 @@ use dohle_base::error::ErrorCode;
 use dohle_group::consumer::Refusal;
 use dohle_group::streams::command::{StreamsReply, StreamsRequest, UpdateDescription, plain};
 use dohle_group::streams::description::{Node, TopologyDescription};
-use dohle_protocol::messages::streams_group_topology_description_update_request as asked;
+use dohle_protocol::messages::streams_group_topology_description_update_request as wire;
 use dohle_protocol::messages::{
     StreamsGroupTopologyDescriptionUpdateRequest as Request,
     StreamsGroupTopologyDescriptionUpdateResponse as Response,
@@ -55,9 +55,9 @@ async fn update(ctx: &RequestContext, request: &Request) -> Result<(), Refusal> 
     }
 }
 
-fn description(asked: &asked::TopologyDescription) -> Result<TopologyDescription, Refusal> {
+fn description(topology: &wire::TopologyDescription) -> Result<TopologyDescription, Refusal> {
     let mut description = TopologyDescription::default();
-    for subtopology in &asked.subtopologies {
+    for subtopology in &topology.subtopologies {
         let nodes = subtopology
             .nodes
             .iter()
@@ -66,14 +66,14 @@ fn description(asked: &asked::TopologyDescription) -> Result<TopologyDescription
         let id = shared(&subtopology.subtopology_id);
         description.subtopologies.push((id, nodes));
     }
-    for store in &asked.global_stores {
+    for store in &topology.global_stores {
         let nodes = (node(&store.source)?, node(&store.processor)?);
         description.global_stores.push(nodes);
     }
     Ok(description)
 }
 
-fn node(node: &asked::TopologyDescriptionNode) -> Result<Node, Refusal> {
+fn node(node: &wire::TopologyDescriptionNode) -> Result<Node, Refusal> {
     let kind = node.node_type;
     if !(1..=3).contains(&kind) {
         return Err(invalid(format!("Unknown topology node type: {kind}")));

@@ -294,7 +294,7 @@ impl<'a> InSession<'a> {
                     answered.push((target.key.clone(), target.request.clone(), state));
                     true
                 }
-                Session::Continue(session) => session.tell(&target.key, state),
+                Session::Continue(session) => session.update_partition(&target.key, state),
             };
             if is_included {
                 let partition =

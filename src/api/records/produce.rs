@@ -519,7 +519,7 @@ fn refused(
                     message: Some(StrBytes::from_string(record.message.clone())),
                 })
                 .collect(),
-            log_start_offset: if error.tells_log_start() {
+            log_start_offset: if error.reports_log_start() {
                 partition.offsets().log_start
             } else {
                 Offset(-1)

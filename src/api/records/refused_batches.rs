@@ -123,22 +123,22 @@ mod tests {
     fn only_what_was_on_its_way_shares_the_error() {
         const ERROR: ErrorCode = ErrorCode::NotEnoughReplicas;
         let refused = RefusedBatches::default();
-        let ask = |index, batch| refused.error_before(|| target(index), batch);
+        let error_for = |index, batch| refused.error_before(|| target(index), batch);
         let refuse = |batch| refused.refused(|| target(0), batch, ERROR);
         refuse(batch(0, 0, 10));
-        assert_eq!(ask(1, batch(0, 10, 20)), None, "another partition");
-        assert_eq!(ask(0, batch(0, 10, 20)), Some(ERROR));
+        assert_eq!(error_for(1, batch(0, 10, 20)), None, "another partition");
+        assert_eq!(error_for(0, batch(0, 10, 20)), Some(ERROR));
         refuse(batch(0, 10, 20));
-        assert_eq!(ask(0, batch(0, 20, 25)), Some(ERROR));
+        assert_eq!(error_for(0, batch(0, 20, 25)), Some(ERROR));
         refuse(batch(0, 20, 25));
-        assert_eq!(ask(0, batch(0, 0, 10)), None, "it is sent again");
-        assert_eq!(ask(0, batch(0, 10, 20)), None, "and was taken");
+        assert_eq!(error_for(0, batch(0, 0, 10)), None, "it is sent again");
+        assert_eq!(error_for(0, batch(0, 10, 20)), None, "and was taken");
         for other in [batch(0, 10, 20), batch(1, 25, 30), batch(0, 30, 31)] {
             refuse(batch(0, 20, 25));
-            assert_eq!(ask(0, other), None, "{other:?}");
+            assert_eq!(error_for(0, other), None, "{other:?}");
         }
         refused.refused(|| target(0), batch(0, 0, 1), ErrorCode::MessageTooLarge);
-        assert_eq!(ask(0, batch(0, 1, 2)), None, "it is not sent again");
+        assert_eq!(error_for(0, batch(0, 1, 2)), None, "it is not sent again");
     }
 
     #[test]
@@ -152,8 +152,8 @@ mod tests {
             let error = ErrorCode::NotLeaderOrFollower;
             refused.refused(|| target(0), batch(0, 0, 1), error);
             SIMULATED.set(Some(Tick(7).plus_ms(later)));
-            let asked = refused.error_before(|| target(0), batch(0, 1, 2));
-            assert_eq!(asked, expected, "{later} ms");
+            let actual = refused.error_before(|| target(0), batch(0, 1, 2));
+            assert_eq!(actual, expected, "{later} ms");
         }
         SIMULATED.set(None);
     }

@@ -6,11 +6,11 @@ use kafka_protocol::messages::delete_share_group_state_response::{
 };
 use kafka_protocol::messages::{DeleteShareGroupStateRequest, DeleteShareGroupStateResponse};
 
-use super::share_states::{ask, error_of};
+use super::share_states::{error_of, submit_all};
 use crate::RequestContext;
 use crate::groups::group_text::wire;
 use dohle_base::types::TopicId;
-use dohle_group::share::coordinator::Asked;
+use dohle_group::share::coordinator::StateOperation;
 
 pub(crate) async fn handle(
     ctx: RequestContext,
@@ -18,10 +18,10 @@ pub(crate) async fn handle(
 ) -> DeleteShareGroupStateResponse {
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter();
-        let partitions = partitions.map(|entry| (entry.partition, Asked::Delete));
+        let partitions = partitions.map(|entry| (entry.partition, StateOperation::Delete));
         (TopicId(topic.topic_id), partitions.collect())
     });
-    let answers = ask(&ctx, &request.group_id, topics.collect()).await;
+    let answers = submit_all(&ctx, &request.group_id, topics.collect()).await;
     let results = answers.into_iter().map(|(topic, partitions)| {
         let partitions = partitions.into_iter().map(|(partition, reply)| {
             let (code, message) = error_of(&reply);

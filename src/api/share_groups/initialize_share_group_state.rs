@@ -8,11 +8,11 @@ use kafka_protocol::messages::{
     InitializeShareGroupStateRequest, InitializeShareGroupStateResponse,
 };
 
-use super::share_states::{ask, error_of};
+use super::share_states::{error_of, submit_all};
 use crate::RequestContext;
 use crate::groups::group_text::wire;
 use dohle_base::types::TopicId;
-use dohle_group::share::coordinator::Asked;
+use dohle_group::share::coordinator::StateOperation;
 
 pub(crate) async fn handle(
     ctx: RequestContext,
@@ -20,7 +20,7 @@ pub(crate) async fn handle(
 ) -> InitializeShareGroupStateResponse {
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|entry| {
-            let operation = Asked::Initialize {
+            let operation = StateOperation::Initialize {
                 state_epoch: entry.state_epoch,
                 start_offset: entry.start_offset,
             };
@@ -28,7 +28,7 @@ pub(crate) async fn handle(
         });
         (TopicId(topic.topic_id), partitions.collect())
     });
-    let answers = ask(&ctx, &request.group_id, topics.collect()).await;
+    let answers = submit_all(&ctx, &request.group_id, topics.collect()).await;
     let results = answers.into_iter().map(|(topic, partitions)| {
         let partitions = partitions.into_iter().map(|(partition, reply)| {
             let (code, message) = error_of(&reply);

@@ -6,11 +6,11 @@ use kafka_protocol::messages::read_share_group_state_response::{
 };
 use kafka_protocol::messages::{ReadShareGroupStateRequest, ReadShareGroupStateResponse};
 
-use super::share_states::{ask, error_of};
+use super::share_states::{error_of, submit_all};
 use crate::RequestContext;
 use crate::groups::group_text::wire;
 use dohle_base::types::TopicId;
-use dohle_group::share::coordinator::{Answer, Asked};
+use dohle_group::share::coordinator::{Answer, StateOperation};
 
 pub(crate) async fn handle(
     ctx: RequestContext,
@@ -19,11 +19,11 @@ pub(crate) async fn handle(
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|entry| {
             let leader_epoch = entry.leader_epoch;
-            (entry.partition, Asked::Read { leader_epoch })
+            (entry.partition, StateOperation::Read { leader_epoch })
         });
         (TopicId(topic.topic_id), partitions.collect())
     });
-    let answers = ask(&ctx, &request.group_id, topics.collect()).await;
+    let answers = submit_all(&ctx, &request.group_id, topics.collect()).await;
     let results = answers.into_iter().map(|(topic, partitions)| {
         let partitions = partitions.into_iter().map(|(partition, reply)| {
             let (code, message) = error_of(&reply);

@@ -2,11 +2,11 @@
 //!
 //! v1 adds the number of completed records, for computing lag (KIP-1226). Matches Apache Kafka 4.4.0.
 
-use super::share_states::{ask, error_of};
+use super::share_states::{error_of, submit_all};
 use crate::RequestContext;
 use crate::groups::group_text::wire;
 use dohle_base::types::TopicId;
-use dohle_group::share::coordinator::{Answer, Asked};
+use dohle_group::share::coordinator::{Answer, StateOperation};
 use dohle_protocol::messages::read_share_group_state_summary_response::{
     PartitionResult, ReadStateSummaryResult,
 };
@@ -20,10 +20,10 @@ pub(crate) async fn handle(
 ) -> ReadShareGroupStateSummaryResponse {
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter();
-        let partitions = partitions.map(|entry| (entry.partition, Asked::Summary));
+        let partitions = partitions.map(|entry| (entry.partition, StateOperation::Summary));
         (TopicId(topic.topic_id), partitions.collect())
     });
-    let answers = ask(&ctx, &request.group_id, topics.collect()).await;
+    let answers = submit_all(&ctx, &request.group_id, topics.collect()).await;
     let results = answers.into_iter().map(|(topic, partitions)| {
         let partitions = partitions.into_iter().map(|(partition, reply)| {
             let (error_code, message) = error_of(&reply);

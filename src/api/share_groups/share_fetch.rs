@@ -107,11 +107,11 @@ async fn serve(
     mut request: ShareFetchRequest,
 ) -> Result<ShareFetchResponse, ErrorCode> {
     let (group, member) = check(ctx, request.group_id.as_deref(), request.member_id.as_ref())?;
-    let asks_for_records = request.max_wait_ms != 0
+    let requests_records = request.max_wait_ms != 0
         || request.min_bytes != 0
         || request.max_bytes != 0
         || request.max_records != 0;
-    if request.is_renew_ack && asks_for_records {
+    if request.is_renew_ack && requests_records {
         return Err(ErrorCode::InvalidRequest);
     }
     let key = SessionKey { group, member };
@@ -182,21 +182,22 @@ async fn open_or_continue(
         }
         return opened;
     }
-    let continued = shares
-        .sessions
-        .lock()
-        .go_on(key, epoch, &fields.listed, &fields.forgotten);
-    let mut in_doubt = continued?;
-    in_doubt.extend(shares.sessions.lock().doubts_due(key, shares.now()));
-    if !in_doubt.is_empty() {
+    let continued =
+        shares
+            .sessions
+            .lock()
+            .continue_session(key, epoch, &fields.listed, &fields.forgotten);
+    let mut unverified = continued?;
+    unverified.extend(shares.sessions.lock().due_rechecks(key, shares.now()));
+    if !unverified.is_empty() {
         let assigned = ctx.node.share_assignment(key).await;
         let mut sessions = shares.sessions.lock();
-        for place in in_doubt {
+        for place in unverified {
             // If the coordinator is unreachable, assume that the partition is assigned. A member that waits forever would be worse.
             if assigned.as_ref().is_none_or(|all| all.contains(&place)) {
                 sessions.add(key, place);
             } else {
-                sessions.doubt(key, place, shares.now());
+                sessions.schedule_recheck(key, place, shares.now());
             }
         }
     }
@@ -285,7 +286,7 @@ fn respond(
                 .as_ref()
                 .is_ok_and(|result| !result.acquired.is_empty());
             let mut sessions = ctx.node.shares.sessions.lock();
-            sessions.tell(key, place, has_records, fetched.is_err())
+            sessions.update_partition(key, place, has_records, fetched.is_err())
         });
         if !is_included && words.is_none() {
             continue;

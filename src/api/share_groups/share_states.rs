@@ -7,14 +7,14 @@ use futures_util::future::join_all;
 use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
-use dohle_group::share::coordinator::{Asked, Refused, Reply, Request, ShareKey};
+use dohle_group::share::coordinator::{Refused, Reply, Request, ShareKey, StateOperation};
 use dohle_security::Operation;
 
 /// The request for each partition, by topic.
-pub(crate) type Topics = Vec<(TopicId, Vec<(i32, Asked)>)>;
+pub(crate) type Topics = Vec<(TopicId, Vec<(i32, StateOperation)>)>;
 
 /// Returns the reply for each partition, in the same order.
-pub(crate) async fn ask(
+pub(crate) async fn submit_all(
     ctx: &RequestContext,
     group: &str,
     topics: Topics,

@@ -2,11 +2,11 @@
 //!
 //! v1 adds the number of completed records, for computing lag (KIP-1226). Matches Apache Kafka 4.4.0.
 
-use super::share_states::{ask, error_of};
+use super::share_states::{error_of, submit_all};
 use crate::RequestContext;
 use crate::groups::group_text::wire;
 use dohle_base::types::TopicId;
-use dohle_group::share::coordinator::{Asked, Write};
+use dohle_group::share::coordinator::{StateOperation, Write};
 use dohle_group::share::partition::{DeliveryState, StateBatch};
 use dohle_protocol::messages::write_share_group_state_request::PartitionData;
 use dohle_protocol::messages::write_share_group_state_response::{
@@ -20,10 +20,11 @@ pub(crate) async fn handle(
 ) -> WriteShareGroupStateResponse {
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter();
-        let partitions = partitions.map(|entry| (entry.partition, Asked::Write(written(entry))));
+        let partitions =
+            partitions.map(|entry| (entry.partition, StateOperation::Write(written(entry))));
         (TopicId(topic.topic_id), partitions.collect())
     });
-    let answers = ask(&ctx, &request.group_id, topics.collect()).await;
+    let answers = submit_all(&ctx, &request.group_id, topics.collect()).await;
     let results = answers.into_iter().map(|(topic, partitions)| {
         let partitions = partitions.into_iter().map(|(partition, reply)| {
             let (error_code, message) = error_of(&reply);

@@ -93,10 +93,10 @@ async fn topics_are_created_in_every_version() {
             topic("__cluster_metadata", 1),
         ]);
         let response = create(context(&node, version), request).await;
-        let told = response.topics.iter();
-        let told = told.map(|t| (t.name.as_str(), t.error_code, t.error_message.as_ref()));
+        let results = response.topics.iter();
+        let results = results.map(|t| (t.name.as_str(), t.error_code, t.error_message.as_ref()));
         assert_eq!(
-            outcomes(told),
+            outcomes(results),
             [
                 format!("{name} NONE"),
                 "twice INVALID_REQUEST: Duplicate topic name.".into(),
@@ -181,10 +181,10 @@ async fn partitions_are_added_in_every_version() {
             .with_timeout_ms(30_000);
         let response = create_partitions::handle(context(&node, version), request).await;
         check_encodes(&response, version);
-        let told = response.results.iter();
-        let told = told.map(|t| (t.name.as_str(), t.error_code, t.error_message.as_ref()));
+        let results = response.results.iter();
+        let results = results.map(|t| (t.name.as_str(), t.error_code, t.error_message.as_ref()));
         assert_eq!(
-            outcomes(told),
+            outcomes(results),
             [
                 "t NONE",
                 "u UNKNOWN_TOPIC_OR_PARTITION",
@@ -239,15 +239,15 @@ async fn alter_one(
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
     let response = incremental_alter_configs::handle(ctx, request).await;
     check_encodes(&response, version);
-    let told = response.responses.iter();
-    let told = told.map(|r| {
+    let results = response.responses.iter();
+    let results = results.map(|r| {
         (
             r.resource_name.as_str(),
             r.error_code,
             r.error_message.as_ref(),
         )
     });
-    outcomes(told).remove(0)
+    outcomes(results).remove(0)
 }
 
 #[tokio::test]
@@ -377,8 +377,8 @@ async fn the_old_way_replaces_everything() {
             ]);
             let response = alter_configs::handle(context(&node, version), request).await;
             check_encodes(&response, version);
-            let told = response.responses.iter();
-            let told = told.map(|r| {
+            let results = response.responses.iter();
+            let results = results.map(|r| {
                 (
                     r.resource_name.as_str(),
                     r.error_code,
@@ -386,7 +386,7 @@ async fn the_old_way_replaces_everything() {
                 )
             });
             assert_eq!(
-                outcomes(told),
+                outcomes(results),
                 [
                     "g INVALID_REQUEST: Each resource must appear at most once.",
                     "t NONE",
@@ -442,11 +442,11 @@ async fn what_cannot_be_described_is_refused_for_itself() {
     for (kind, name, expected) in table {
         let result = configs(context(&node, 4), kind, name).await;
         let code = ErrorCode::from_code(result.error_code).unwrap();
-        let told = match &result.error_message {
+        let actual = match &result.error_message {
             Some(message) => format!("{code}: {message}"),
             None => code.to_string(),
         };
-        assert_eq!(told, expected);
+        assert_eq!(actual, expected);
     }
     // Describe the broker itself, by its own id, in every version.
     for version in 1..=4 {
@@ -525,7 +525,7 @@ async fn the_cluster_and_its_resources_are_listed_in_every_version() {
 #[tokio::test]
 async fn features_are_changed_in_every_version() {
     let node = node(BrokerConfig::default()).await;
-    let ask = async |version, level, upgrade_type| {
+    let update_feature = async |version, level, upgrade_type| {
         let update = features::FeatureUpdateKey::default()
             .with_feature(text("share.version"))
             .with_max_version_level(level)
@@ -538,26 +538,26 @@ async fn features_are_changed_in_every_version() {
         response
     };
     for version in 1..=2 {
-        let response = ask(version, 1, 2).await;
+        let response = update_feature(version, 1, 2).await;
         assert_eq!((response.error_code, response.error_message), (0, None));
         assert_eq!(response.results.len(), usize::from(version == 1));
         assert_eq!(node.metadata().feature("share.version"), 1);
         // Version 0 has no upgrade type field, so only the default can be used.
-        assert_eq!(ask(0, 2, 1).await.error_code, 0);
+        assert_eq!(update_feature(0, 2, 1).await.error_code, 0);
         assert_eq!(node.metadata().feature("share.version"), 2);
     }
-    let refused = ask(1, 3, 1).await;
+    let refused = update_feature(1, 3, 1).await;
     assert_eq!(
         ErrorCode::from_code(refused.error_code),
         Some(ErrorCode::InvalidUpdateVersion)
     );
     assert!(refused.results.is_empty());
-    let asked = ApiVersionsRequest {
+    let versions_request = ApiVersionsRequest {
         client_software_name: text("test"),
         client_software_version: text("1"),
         ..Default::default()
     };
-    let versions = api_versions::handle(context(&node, 3), asked).await;
+    let versions = api_versions::handle(context(&node, 3), versions_request).await;
     let share = versions
         .finalized_features
         .iter()
@@ -583,14 +583,14 @@ async fn records_are_deleted_but_where_they_are_only_compacted() {
         let made = create(context(&node, 7), topics(vec![made])).await;
         assert_eq!(made.topics[0].error_code, 0, "{made:?}");
         let partition = delete::DeleteRecordsPartition::default().with_offset(0);
-        let asked = delete::DeleteRecordsTopic::default()
+        let delete_topic = delete::DeleteRecordsTopic::default()
             .with_name(TopicName(StrBytes::from_static_str(name)))
             .with_partitions(vec![partition]);
-        let request =
-            kafka_protocol::messages::DeleteRecordsRequest::default().with_topics(vec![asked]);
-        let told = delete_records::handle(context(&node, 2), request).await;
+        let request = kafka_protocol::messages::DeleteRecordsRequest::default()
+            .with_topics(vec![delete_topic]);
+        let response = delete_records::handle(context(&node, 2), request).await;
         assert_eq!(
-            told.topics[0].partitions[0].error_code,
+            response.topics[0].partitions[0].error_code,
             expected.code(),
             "{name}"
         );
@@ -615,15 +615,15 @@ async fn record_deletion_is_durable_before_the_response() {
     let append = partition.append(&batch, AppendOrigin::Client, false, TimestampMs(1));
     append.unwrap();
     partition.flush();
-    let asked = delete::DeleteRecordsTopic::default()
+    let delete_topic = delete::DeleteRecordsTopic::default()
         .with_name(TopicName(StrBytes::from_static_str("t")))
         .with_partitions(vec![
             delete::DeleteRecordsPartition::default().with_offset(3),
         ]);
     let request =
-        kafka_protocol::messages::DeleteRecordsRequest::default().with_topics(vec![asked]);
-    let told = delete_records::handle(context(&node, 2), request).await;
-    assert_eq!(told.topics[0].partitions[0].low_watermark, 3);
+        kafka_protocol::messages::DeleteRecordsRequest::default().with_topics(vec![delete_topic]);
+    let response = delete_records::handle(context(&node, 2), request).await;
+    assert_eq!(response.topics[0].partitions[0].low_watermark, 3);
     let path = Path::new("/data/log-start-offset-checkpoint");
     let file = node
         .partitions

@@ -60,8 +60,8 @@ async fn only_the_connection_that_has_paused_gets_smaller_replies() {
         let node = node(config).await;
         make_topic(&node, "t").await;
         for _ in 0..50 {
-            let told = produce_records(context(&node, 9), ("t", 1), 0, batch.clone()).await;
-            assert_eq!(told, 0);
+            let error_code = produce_records(context(&node, 9), ("t", 1), 0, batch.clone()).await;
+            assert_eq!(error_code, 0);
         }
         let (ctx, other) = (context(&node, VERSION), context(&node, VERSION));
         for ctx in [&ctx, &other] {

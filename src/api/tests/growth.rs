@@ -147,7 +147,7 @@ async fn a_connection_writes_to_many_topics() {
 #[tokio::test]
 async fn a_fetch_session_forgets_many_partitions() {
     let key = |index| (FetchTopic::Id(TopicId::ZERO), index);
-    let asked = FetchPartition {
+    let requested = FetchPartition {
         fetch_offset: Offset::ZERO,
         max_bytes: 1,
         current_leader_epoch: LeaderEpoch::UNKNOWN,
@@ -161,7 +161,7 @@ async fn a_fetch_session_forgets_many_partitions() {
         has_error: false,
         must_tell: false,
     };
-    let all = (0..=MANY).map(|index| (key(index), asked.clone(), state));
+    let all = (0..=MANY).map(|index| (key(index), requested.clone(), state));
     let kind = SessionKind {
         by_id: true,
         from_follower: false,

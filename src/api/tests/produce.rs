@@ -102,8 +102,8 @@ async fn admin_clients_can_write_to_internal_topics_for_repair() {
         (Some("admin"), ErrorCode::InvalidTopicException),
         (Some("__admin_client"), ErrorCode::None),
     ] {
-        let told = produce_as(&node, client, (OFFSETS, 1), 0).await;
-        assert_eq!(told, expected.code(), "{client:?}");
+        let error_code = produce_as(&node, client, (OFFSETS, 1), 0).await;
+        assert_eq!(error_code, expected.code(), "{client:?}");
     }
 }
 

@@ -33,7 +33,7 @@ fn topic() -> TopicName {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Asks {
+enum RequestKind {
     Heartbeat,
     Describe,
     Fetch,
@@ -47,10 +47,10 @@ enum Asks {
 }
 
 /// The error codes of the response, both top-level and nested.
-async fn codes(ctx: RequestContext, asks: Asks) -> Vec<i16> {
+async fn codes(ctx: RequestContext, kind: RequestKind) -> Vec<i16> {
     let id = ctx.node.metadata().topic_id("t").unwrap().0;
-    match asks {
-        Asks::Heartbeat => {
+    match kind {
+        RequestKind::Heartbeat => {
             // With all permissions, the request is rejected for its epoch.
             let request = m::ShareGroupHeartbeatRequest::default()
                 .with_group_id(group())
@@ -59,12 +59,12 @@ async fn codes(ctx: RequestContext, asks: Asks) -> Vec<i16> {
                 .with_subscribed_topic_names(Some(vec![topic()]));
             vec![share_group_heartbeat::handle(ctx, request).await.error_code]
         }
-        Asks::Describe => {
+        RequestKind::Describe => {
             let request = m::ShareGroupDescribeRequest::default().with_group_ids(vec![group()]);
             vec![share_group_describe::handle(ctx, request).await.groups[0].error_code]
         }
-        Asks::Fetch => fetched(ctx).await,
-        Asks::Acknowledge => {
+        RequestKind::Fetch => fetched(ctx).await,
+        RequestKind::Acknowledge => {
             // The session lasts as long as its connection.
             fetched(ctx.clone()).await;
             let topic = m::share_acknowledge_request::AcknowledgeTopic {
@@ -87,10 +87,10 @@ async fn codes(ctx: RequestContext, asks: Asks) -> Vec<i16> {
             let parts = parts.map(|part| part.error_code);
             parts.chain([response.error_code]).collect()
         }
-        Asks::DescribeOffsets | Asks::AlterOffsets | Asks::DeleteOffsets => {
-            offsets(ctx, asks).await
+        RequestKind::DescribeOffsets | RequestKind::AlterOffsets | RequestKind::DeleteOffsets => {
+            offsets(ctx, kind).await
         }
-        Asks::ReadState => {
+        RequestKind::ReadState => {
             let topic = m::read_share_group_state_request::ReadStateData::default()
                 .with_topic_id(id)
                 .with_partitions(vec![Default::default()]);
@@ -100,22 +100,22 @@ async fn codes(ctx: RequestContext, asks: Asks) -> Vec<i16> {
             let response = read_share_group_state::handle(ctx, request).await;
             vec![response.results[0].partitions[0].error_code]
         }
-        Asks::Clients => told(
+        RequestKind::Clients => diagnostics_codes(
             &ctx,
             &Question::Clients,
             ErrorCode::ClusterAuthorizationFailed,
         ),
-        Asks::Rebalance => {
+        RequestKind::Rebalance => {
             let question = Question::Rebalance("g".to_owned());
-            told(&ctx, &question, ErrorCode::GroupAuthorizationFailed)
+            diagnostics_codes(&ctx, &question, ErrorCode::GroupAuthorizationFailed)
         }
     }
 }
 
 /// A denied diagnostics query gets no response, which this function maps to the error code `silence`.
-fn told(ctx: &RequestContext, question: &Question, silence: ErrorCode) -> Vec<i16> {
-    let asked = [(TAG, serde_json::to_vec(question).unwrap().into())].into();
-    let is_silent = diagnostics::answer(ctx, &asked).is_empty();
+fn diagnostics_codes(ctx: &RequestContext, question: &Question, silence: ErrorCode) -> Vec<i16> {
+    let tagged_fields = [(TAG, serde_json::to_vec(question).unwrap().into())].into();
+    let is_silent = diagnostics::answer(ctx, &tagged_fields).is_empty();
     is_silent.then_some(silence.code()).into_iter().collect()
 }
 
@@ -147,10 +147,10 @@ async fn fetched(ctx: RequestContext) -> Vec<i16> {
     parts.chain([response.error_code]).collect()
 }
 
-async fn offsets(ctx: RequestContext, asks: Asks) -> Vec<i16> {
+async fn offsets(ctx: RequestContext, kind: RequestKind) -> Vec<i16> {
     use m::describe_share_group_offsets_request as describe;
-    match asks {
-        Asks::DescribeOffsets => {
+    match kind {
+        RequestKind::DescribeOffsets => {
             let topic = describe::DescribeShareGroupOffsetsRequestTopic {
                 topic_name: topic(),
                 partitions: vec![0],
@@ -171,7 +171,7 @@ async fn offsets(ctx: RequestContext, asks: Asks) -> Vec<i16> {
             let parts = parts.map(|part| part.error_code);
             parts.chain([group.error_code]).collect()
         }
-        Asks::AlterOffsets => {
+        RequestKind::AlterOffsets => {
             let request = m::AlterShareGroupOffsetsRequest::default().with_group_id(group());
             vec![
                 alter_share_group_offsets::handle(ctx, request)
@@ -198,7 +198,7 @@ fn context_of(node: &Arc<Node>, user: &str) -> RequestContext {
 }
 
 #[tokio::test]
-async fn each_request_needs_the_right_that_kafka_asks_for() {
+async fn each_request_needs_the_same_acls_as_in_kafka() {
     use Operation::{ClusterAction, Delete, Describe, Read};
     use ResourceType::{Cluster, Group, Topic};
     let set = [
@@ -216,30 +216,30 @@ async fn each_request_needs_the_right_that_kafka_asks_for() {
         operation,
         permission,
     };
-    let table: [(Asks, &[(ResourceType, Operation)]); 10] = [
-        (Asks::Heartbeat, &[(Group, Read), (Topic, Describe)]),
-        (Asks::Describe, &[(Group, Describe)]),
-        (Asks::Fetch, &[(Group, Read), (Topic, Read)]),
-        (Asks::Acknowledge, &[(Group, Read), (Topic, Read)]),
+    let table: [(RequestKind, &[(ResourceType, Operation)]); 10] = [
+        (RequestKind::Heartbeat, &[(Group, Read), (Topic, Describe)]),
+        (RequestKind::Describe, &[(Group, Describe)]),
+        (RequestKind::Fetch, &[(Group, Read), (Topic, Read)]),
+        (RequestKind::Acknowledge, &[(Group, Read), (Topic, Read)]),
         (
-            Asks::DescribeOffsets,
+            RequestKind::DescribeOffsets,
             &[(Group, Describe), (Topic, Describe)],
         ),
-        (Asks::AlterOffsets, &[(Group, Read)]),
-        (Asks::DeleteOffsets, &[(Group, Delete)]),
-        (Asks::ReadState, &[(Cluster, ClusterAction)]),
-        (Asks::Clients, &[(Cluster, Describe)]),
-        (Asks::Rebalance, &[(Group, Describe)]),
+        (RequestKind::AlterOffsets, &[(Group, Read)]),
+        (RequestKind::DeleteOffsets, &[(Group, Delete)]),
+        (RequestKind::ReadState, &[(Cluster, ClusterAction)]),
+        (RequestKind::Clients, &[(Cluster, Describe)]),
+        (RequestKind::Rebalance, &[(Group, Describe)]),
     ];
     let refusal = |resource| match resource {
         Group => ErrorCode::GroupAuthorizationFailed.code(),
         Topic => ErrorCode::TopicAuthorizationFailed.code(),
         _ => ErrorCode::ClusterAuthorizationFailed.code(),
     };
-    for (asks, needs) in table {
+    for (kind, needs) in table {
         // One user per denied permission, and one with exactly the required permissions.
         for denied in needs.iter().map(Some).chain([None]) {
-            let user = format!("{asks:?} {denied:?}");
+            let user = format!("{kind:?} {denied:?}");
             let allowed = match denied {
                 Some(_) => [Cluster, Group, Topic]
                     .map(|of| (of, Operation::All))
@@ -260,7 +260,7 @@ async fn each_request_needs_the_right_that_kafka_asks_for() {
             });
             let create = SecurityCommand::CreateAcls(acls.collect());
             node.submit(Command::Security(create)).await.unwrap();
-            let mut found = codes(context_of(&node, &user), asks).await;
+            let mut found = codes(context_of(&node, &user), kind).await;
             found.retain(|code| [Cluster, Group, Topic].map(refusal).contains(code));
             let expected = denied.map(|(of, _)| refusal(*of));
             assert_eq!(found, Vec::from_iter(expected), "{user}");

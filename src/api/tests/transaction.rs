@@ -3,7 +3,7 @@
 use kafka_protocol::messages::delete_records_request as delete;
 use kafka_protocol::messages::describe_producers_request as describe;
 use kafka_protocol::messages::describe_producers_response::ProducerState;
-use kafka_protocol::messages::fetch_request as asked;
+use kafka_protocol::messages::fetch_request as wire;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::produce_request as produced;
 use kafka_protocol::messages::{
@@ -80,8 +80,8 @@ async fn fetched_of(
     isolation: i8,
     (partition, offset): (i32, i64),
 ) -> PartitionData {
-    let mut topic = asked::FetchTopic::default().with_partitions(vec![
-        asked::FetchPartition::default()
+    let mut topic = wire::FetchTopic::default().with_partitions(vec![
+        wire::FetchPartition::default()
             .with_partition(partition)
             .with_fetch_offset(offset)
             .with_partition_max_bytes(1 << 20),
@@ -130,9 +130,9 @@ async fn read_committed_fetches_list_aborted_transactions() {
         assert_eq!(all.aborted_transactions, None, "{version}");
         assert_eq!((all.high_watermark, all.last_stable_offset), (6, 4));
         let committed = fetched(&node, version, 1, 0).await;
-        let told = committed.aborted_transactions.unwrap();
-        assert_eq!(told.len(), 1);
-        assert_eq!((told[0].producer_id.0, told[0].first_offset), (7, 1));
+        let aborted = committed.aborted_transactions.unwrap();
+        assert_eq!(aborted.len(), 1);
+        assert_eq!((aborted[0].producer_id.0, aborted[0].first_offset), (7, 1));
         assert_eq!(
             (committed.high_watermark, committed.last_stable_offset),
             (6, 4)
@@ -147,7 +147,7 @@ async fn read_committed_fetches_list_aborted_transactions() {
 
 /// As in Kafka, the list is null if the partition rejects the read, and empty if it was never read.
 #[tokio::test]
-async fn a_partition_that_is_not_read_tells_of_no_transactions_in_two_ways() {
+async fn an_unread_partition_reports_no_transactions_in_two_ways() {
     let node = node(BrokerConfig::default()).await;
     with_transactions(&node).await;
     for version in 4..=18 {
@@ -232,9 +232,9 @@ async fn listed_offsets_respect_the_isolation_level() {
         (COMMITTED, 25, (30, 2)),
         (REPLICA, 55, (60, 5)),
     ];
-    for (asker, timestamp, wanted) in table {
-        let found = offset(&node, 11, asker, timestamp).await;
-        assert_eq!(found, Ok(wanted), "{asker:?} {timestamp}");
+    for (requester, timestamp, wanted) in table {
+        let found = offset(&node, 11, requester, timestamp).await;
+        assert_eq!(found, Ok(wanted), "{requester:?} {timestamp}");
     }
     assert_eq!(
         offset(&node, 11, COMMITTED, -7).await,

@@ -146,7 +146,7 @@ mod tests {
     use crate::testing::{context, make_topic, node};
     use dohle_base::config::{BrokerConfig, Origin};
 
-    async fn asked(ctx: &RequestContext, request: &MetadataRequest) -> Vec<u8> {
+    async fn response_bytes(ctx: &RequestContext, request: &MetadataRequest) -> Vec<u8> {
         let mut body = BytesMut::new();
         request.encode(&mut body, ctx.version).unwrap();
         let response = metadata::handle(ctx.clone(), body.freeze()).await.unwrap();
@@ -174,7 +174,7 @@ mod tests {
                 let expected = encode("Metadata", KEY, version, 1, &expected).unwrap();
                 for _ in 0..2 {
                     assert_eq!(
-                        asked(&ctx, &all).await,
+                        response_bytes(&ctx, &all).await,
                         expected,
                         "{version}, {round} topics"
                     );
@@ -199,11 +199,11 @@ mod tests {
         let node = node(config).await;
         make_topic(&node, "secret").await;
         let all = MetadataRequest::default().with_topics(None);
-        let nobody = asked(&context(&node, 12), &all).await;
+        let anonymous = response_bytes(&context(&node, 12), &all).await;
         let mut admin = context(&node, 12);
         admin.principal = dohle_security::Principal::user("admin");
-        let admin = asked(&admin, &all).await;
+        let admin = response_bytes(&admin, &all).await;
         let shows = |frame: &[u8]| frame.windows(6).any(|name| name == b"secret");
-        assert_eq!((shows(&nobody), shows(&admin)), (false, true));
+        assert_eq!((shows(&anonymous), shows(&admin)), (false, true));
     }
 }

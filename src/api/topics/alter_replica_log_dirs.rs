@@ -91,7 +91,7 @@ mod tests {
     use dohle_controller::command::{Command, CreateTopics, Reply};
     use dohle_controller::testing::topic;
 
-    fn asked(dirs: &[(&str, &str, &[i32])]) -> AlterReplicaLogDirsRequest {
+    fn move_request(dirs: &[(&str, &str, &[i32])]) -> AlterReplicaLogDirsRequest {
         let dirs = dirs.iter().map(|(path, topic, partitions)| {
             let topic = AlterReplicaLogDirTopic::default()
                 .with_name(TopicName(StrBytes::from_string((*topic).to_owned())))
@@ -114,7 +114,7 @@ mod tests {
             panic!("no topic");
         };
         assert!(created.iter().all(Result::is_ok));
-        let request = asked(&[
+        let request = move_request(&[
             ("/elsewhere", "t", &[0]),
             ("/data", "t", &[0, 1]),
             ("/elsewhere", "u", &[0]),

@@ -331,15 +331,15 @@ mod tests {
         Named::Name(name.to_owned())
     }
 
-    fn told(verdicts: &[Verdict]) -> Vec<String> {
-        let told = verdicts.iter().map(|verdict| {
+    fn summarize(verdicts: &[Verdict]) -> Vec<String> {
+        let lines = verdicts.iter().map(|verdict| {
             let name = verdict.name.as_deref().unwrap_or("-");
             match &verdict.outcome {
                 Ok(()) => format!("{name} deleted"),
                 Err(error) => format!("{name} {error}"),
             }
         });
-        told.collect()
+        lines.collect()
     }
 
     #[test]
@@ -378,7 +378,7 @@ mod tests {
             "INVALID_REQUEST: The provided topic name maps to an ID that was already supplied.";
         let denied = "TOPIC_AUTHORIZATION_FAILED: Topic authorization failed.";
         assert_eq!(
-            told(&precheck(&image, requested, allows)),
+            summarize(&precheck(&image, requested, allows)),
             [
                 "a deleted".to_owned(),
                 "b deleted".to_owned(),
@@ -399,7 +399,7 @@ mod tests {
 
     #[test]
     fn deletion_that_is_switched_off_is_refused_in_two_ways() {
-        let refused = |version| told(&refuse_all(version, vec![name("a")]));
+        let refused = |version| summarize(&refuse_all(version, vec![name("a")]));
         assert_eq!(
             refused(2),
             ["a INVALID_REQUEST: This version does not support topic deletion."]

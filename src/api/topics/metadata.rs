@@ -31,7 +31,7 @@ use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
 /// The wire value when authorized operations were not requested.
-const OPERATIONS_NOT_ASKED: i32 = i32::MIN;
+const AUTHORIZED_OPERATIONS_OMITTED: i32 = i32::MIN;
 
 pub(crate) const KEY: i16 = 3;
 /// From this many partitions, the response is built off the threads that serve connections.
@@ -263,7 +263,7 @@ pub(crate) fn with_brokers(ctx: &RequestContext) -> MetadataResponse {
         .with_brokers(brokers.collect())
         .with_cluster_id(Some(StrBytes::from_string(image.cluster_id().to_owned())))
         .with_controller_id(controller(ctx, &image))
-        .with_cluster_authorized_operations(OPERATIONS_NOT_ASKED)
+        .with_cluster_authorized_operations(AUTHORIZED_OPERATIONS_OMITTED)
 }
 
 /// Creates the missing topics that may be created. Returns the errors for those that were not.
@@ -378,7 +378,7 @@ fn empty_topic(code: ErrorCode, name: Option<String>, id: TopicId) -> MetadataRe
         .with_name(name.map(topic_name))
         .with_topic_id(id.0)
         .with_is_internal(is_internal)
-        .with_topic_authorized_operations(OPERATIONS_NOT_ASKED)
+        .with_topic_authorized_operations(AUTHORIZED_OPERATIONS_OMITTED)
 }
 
 pub(crate) fn describe(
@@ -395,7 +395,7 @@ pub(crate) fn describe(
         .with_topic_id(topic.id.0)
         .with_is_internal(is_internal(&topic.name))
         .with_partitions(partitions)
-        .with_topic_authorized_operations(OPERATIONS_NOT_ASKED)
+        .with_topic_authorized_operations(AUTHORIZED_OPERATIONS_OMITTED)
 }
 
 fn describe_partition(

@@ -57,7 +57,7 @@ async fn add(
 ) -> AddPartitionsToTxnResult {
     let requested = partitions(&transaction.topics);
     let answered = match check(ctx, &transaction, &requested) {
-        Ok(()) => ask(ctx, &transaction, &requested).await,
+        Ok(()) => call_coordinator(ctx, &transaction, &requested).await,
         Err(errors) => errors,
     };
     let answered = by_partition(&answered);
@@ -148,7 +148,7 @@ fn check(
     }
 }
 
-async fn ask(
+async fn call_coordinator(
     ctx: &RequestContext,
     transaction: &AddPartitionsToTxnTransaction,
     partitions: &BTreeSet<TopicPartition>,

@@ -244,10 +244,10 @@ mod tests {
         config
             .set_static("ensemble.secret", "swordfish", Origin::File)
             .unwrap();
-        let told = find(broker(&config), "ensemble.secret");
-        assert!(told.is_sensitive);
-        assert_eq!((told.value, told.synonyms.len()), (None, 1));
-        assert_eq!(told.synonyms[0].value, None);
+        let entry = find(broker(&config), "ensemble.secret");
+        assert!(entry.is_sensitive);
+        assert_eq!((entry.value, entry.synonyms.len()), (None, 1));
+        assert_eq!(entry.synonyms[0].value, None);
         assert!(!format!("{config:?}").contains("swordfish"));
         assert!(!crate::config::reference::listing(&config).contains("swordfish"));
     }
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_keeps_the_order_in_which_it_was_set() {
+    fn a_list_preserves_the_order_in_which_it_was_set() {
         let policy = |text: &str| {
             let overrides = ConfigOverrides::from([("cleanup.policy".to_owned(), text.to_owned())]);
             let entries = topic(&BrokerConfig::default(), &overrides);

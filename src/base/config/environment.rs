@@ -435,7 +435,7 @@ mod tests {
         options(&pairs, &read).unwrap()
     }
 
-    fn says(variables: &str, expected: &[(&str, &str)]) {
+    fn assert_options(variables: &str, expected: &[(&str, &str)]) {
         let found = found(variables);
         for (name, value) in expected {
             assert_eq!(found.get(name), Some(*value), "{name} of {variables}");
@@ -447,7 +447,7 @@ mod tests {
     #[test]
     fn declared_topics_may_have_a_custom_separator() {
         let variables = "KAFKA_CREATE_TOPICS=a:1:1 b:2:1\nKAFKA_CREATE_TOPICS_SEPARATOR=$ '";
-        says(variables, &[("create.topics", "a:1:1\nb:2:1")]);
+        assert_options(variables, &[("create.topics", "a:1:1\nb:2:1")]);
     }
 
     #[test]
@@ -499,7 +499,7 @@ mod tests {
             ),
         ];
         for (variables, expected) in table {
-            says(variables, expected);
+            assert_options(variables, expected);
         }
         let others = found("KAFKA_BROKERS=a:1\nKAFKA_REST_URL=x\nMY_KAFKA_LISTENERS=y");
         assert_eq!(others.unknown, ["KAFKA_BROKERS", "KAFKA_REST_URL"]);
@@ -528,23 +528,23 @@ mod tests {
             ),
         ] {
             let option = format!("listener.name.{option}");
-            says(&format!("KAFKA_{variable}=x"), &[(&option, "x")]);
+            assert_options(&format!("KAFKA_{variable}=x"), &[(&option, "x")]);
         }
     }
 
     #[test]
     fn an_empty_variable_of_a_script_is_not_set() {
         let voters = "KAFKA_CONTROLLER_QUORUM_VOTERS=1@a:1\nKAFKA_INITIAL_CONTROLLERS=";
-        says(voters, &[("controller.quorum.voters", "1@a:1")]);
+        assert_options(voters, &[("controller.quorum.voters", "1@a:1")]);
         let empty = "KAFKA_LOG4J_ROOT_LOGLEVEL=\nKAFKA_LOG_DIRS=\nKAFKA_SSL_KEY_CREDENTIALS=\nKAFKA_SSL_KEYSTORE_FILENAME=\n\
             KAFKA_KRAFT_CLUSTER_ID=\nKAFKA_SSL_KEY_PASSWORD_FILE=";
-        says(empty, &[]);
-        says(
+        assert_options(empty, &[]);
+        assert_options(
             "KAFKA_LISTENERS=\nKAFKA_ADVERTISED_LISTENERS=A://h:1",
             &[("listeners", "A://:1"), ("advertised.listeners", "A://h:1")],
         );
         // For these options, an empty value is meaningful.
-        says(
+        assert_options(
             "KAFKA_HTTP_LISTEN=\nKAFKA_LISTENERS=",
             &[("http.listen", ""), ("listeners", "")],
         );
@@ -552,8 +552,8 @@ mod tests {
 
     #[test]
     fn every_level_of_log4j_is_taken() {
-        says("KAFKA_LOG4J_ROOT_LOGLEVEL=OFF", &[("log.level", "error")]);
-        says("KAFKA_LOG4J_ROOT_LOGLEVEL=all", &[("log.level", "trace")]);
+        assert_options("KAFKA_LOG4J_ROOT_LOGLEVEL=OFF", &[("log.level", "error")]);
+        assert_options("KAFKA_LOG4J_ROOT_LOGLEVEL=all", &[("log.level", "trace")]);
     }
 
     #[test]
@@ -577,7 +577,7 @@ mod tests {
 
     #[test]
     fn secrets_come_from_files() {
-        says(
+        assert_options(
             "KAFKA_SSL_KEYSTORE_FILENAME=k.jks\nKAFKA_SSL_KEYSTORE_CREDENTIALS=creds\nKAFKA_CFG_SSL_KEY_PASSWORD_FILE=/run/secrets/key",
             &[
                 ("ssl.keystore.location", "/etc/kafka/secrets/k.jks"),
@@ -587,14 +587,14 @@ mod tests {
         );
         // This is a real option, whose value is the path.
         let own = "KAFKA_ENSEMBLE_SECRET_FILE=/run/secrets/e";
-        says(own, &[("ensemble.secret.file", "/run/secrets/e")]);
+        assert_options(own, &[("ensemble.secret.file", "/run/secrets/e")]);
         let missing = [("KAFKA_SSL_KEY_CREDENTIALS".to_owned(), "x".to_owned())];
         let refused = options(&missing, &|_| Err("no such file".to_owned()));
-        let told = (
+        let expected_error = (
             "KAFKA_SSL_KEY_CREDENTIALS".to_owned(),
             "no such file".to_owned(),
         );
-        assert_eq!(refused, Err(told));
+        assert_eq!(refused, Err(expected_error));
     }
 
     #[test]

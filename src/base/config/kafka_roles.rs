@@ -324,9 +324,9 @@ fn takes_over(
         own.or_else(|| settings.text(name)).map(str::to_owned)
     };
     let store = |kind: &str| {
-        let says_pem = option(&format!("ssl.{kind}.type")).as_deref() == Some("PEM");
+        let is_declared_pem = option(&format!("ssl.{kind}.type")).as_deref() == Some("PEM");
         let path = option(&format!("ssl.{kind}.location"));
-        path.filter(|path| is_pem(Path::new(path)).unwrap_or(says_pem))
+        path.filter(|path| is_pem(Path::new(path)).unwrap_or(is_declared_pem))
     };
     let mut taken = Vec::new();
     if security_protocol.has_tls() {

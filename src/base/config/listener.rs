@@ -165,8 +165,8 @@ mod tests {
             ("A://b:x", "A://b:x is not of the form NAME://host:port"),
             ("A://b:1,a://c:2", "the listener name A is used twice"),
         ] {
-            let told = Refusal::Text(reason.to_owned());
-            assert_eq!(Vec::<Listener>::parse(bad), Err(told), "{bad}");
+            let refusal = Refusal::Text(reason.to_owned());
+            assert_eq!(Vec::<Listener>::parse(bad), Err(refusal), "{bad}");
         }
     }
 

@@ -131,7 +131,7 @@ impl BrokerConfig {
 
     /// Whether every client must authenticate, with SASL or a certificate. A listener that is reserved for brokers is ignored.
     pub fn knows_its_clients(&self) -> bool {
-        let asks = |listener: &Listener| {
+        let authenticates = |listener: &Listener| {
             let protocol = self.listener_security_protocol_map.get(&listener.name);
             let options = self.for_listener(&listener.name, None);
             let needs_certificate = options.ssl_client_auth == ClientAuth::Required;
@@ -141,7 +141,7 @@ impl BrokerConfig {
         };
         let listeners = self.listeners.iter();
         let mut of_clients = listeners.filter(|listener| !self.is_kept_free(&listener.name));
-        !self.listeners.is_empty() && of_clients.all(asks)
+        !self.listeners.is_empty() && of_clients.all(authenticates)
     }
 
     /// Whether this is the inter-broker listener.

@@ -551,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kafka_config_file_keeps_its_meaning_and_unused_options_are_reported() {
+    fn a_kafka_config_file_preserves_its_meaning_and_unused_options_are_reported() {
         let file = "# as it is\r\nbroker.id=7\r\nlog.dir=/data/\\u00f6\r\nlog.retention.hours : 1\r\n\
             num.network.threads 3\r\nzookeeper.connect=a:2181,\\\r\n  b:2181\r\nssl.engine.factory.class=x\r\n\
             authorizer.class.name=\r\nacme.reporter.url=x\r\nlistener.name.a.connections.max.idle.ms=1";

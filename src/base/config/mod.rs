@@ -61,4 +61,4 @@ pub use value::{
     CleanupPolicy, CompressionType, ConfigType, LogFormat, MigrationPolicy, ReplicaSelector,
     ThrottledReplicas, TimestampType, TopicPattern, Unit,
 };
-pub use value_warnings::doubts;
+pub use value_warnings::warnings;

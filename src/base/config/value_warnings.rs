@@ -22,7 +22,7 @@ const TEXTS: [&str; 2] = ["sasl.jaas.config", "scram.first.users"];
 const TEMPLATES: [(&str, &str); 3] = [("${", "}"), ("{{", "}}"), ("<%", "%>")];
 
 /// One warning per suspicious value. Each starts with the option's name, and contains no secret.
-pub fn doubts(config: &BrokerConfig) -> Vec<String> {
+pub fn warnings(config: &BrokerConfig) -> Vec<String> {
     let set = broker_options().iter().filter_map(|spec| {
         let (_, value) = config.static_value(spec.name)?;
         Some((spec.name, spec, value))
@@ -30,14 +30,14 @@ pub fn doubts(config: &BrokerConfig) -> Vec<String> {
     let own = config
         .set_of_listeners()
         .filter_map(|(name, value)| Some((name, own_option(name)?.spec, value)));
-    let doubts = set.chain(own).filter_map(|(name, spec, value)| {
-        let warning = doubt(spec.name, value)?;
+    let lines = set.chain(own).filter_map(|(name, spec, value)| {
+        let warning = value_warning(spec.name, value)?;
         Some(match spec.config_type {
             ConfigType::Password => format!("{name}: {warning}"),
             _ => format!("{name}: {warning}: {}", hide_in_option(name, value)),
         })
     });
-    doubts
+    lines
         .chain(doubled_backslashes(config))
         .chain(super_users(&config.super_users, has_groups_claim(config)))
         .chain(even_voters(config))
@@ -70,7 +70,7 @@ fn even_voters(config: &BrokerConfig) -> Option<String> {
     })
 }
 
-fn doubt(option: &str, value: &str) -> Option<&'static str> {
+fn value_warning(option: &str, value: &str) -> Option<&'static str> {
     let has_around = |quote| value.len() > 1 && value.starts_with(quote) && value.ends_with(quote);
     let is_template = |(open, close): (&str, &str)| {
         let begun = value.split_once(open);
@@ -185,7 +185,7 @@ mod tests {
         for (name, value, expected) in table {
             let mut config = BrokerConfig::default();
             config.set_static(name, value, Origin::File).unwrap();
-            let lines = doubts(&config);
+            let lines = warnings(&config);
             assert_eq!(lines.len(), usize::from(!expected.is_empty()), "{lines:?}");
             let expected = format!("{name}: {expected}");
             assert!(
@@ -206,7 +206,7 @@ mod tests {
             ] {
                 let mut config = BrokerConfig::default();
                 config.set_static(name, value, origin).unwrap();
-                let lines = doubts(&config);
+                let lines = warnings(&config);
                 assert_eq!(lines.len(), count, "{name}: {lines:?}");
                 assert!(!lines.concat().contains("hush"), "{lines:?}");
             }

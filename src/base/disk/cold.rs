@@ -30,7 +30,7 @@ struct State {
     held: bool,
     waiting: usize,
     /// The number of disk accesses, by thread name.
-    asked: BTreeMap<String, usize>,
+    access_counts: BTreeMap<String, usize>,
     /// Reads fail.
     broken: bool,
 }
@@ -43,7 +43,7 @@ struct Disk {
 
 impl Disk {
     /// Records a disk access, and blocks while the disk is stalled.
-    fn ask(&self, learn: impl FnOnce(&mut State)) -> io::Result<()> {
+    fn record_access(&self, learn: impl FnOnce(&mut State)) -> io::Result<()> {
         let mut state = self.state.lock();
         let thread = std::thread::current();
         let name = thread.name().unwrap_or_default().to_owned();
@@ -52,7 +52,7 @@ impl Disk {
             !state.held || name == "cold-read",
             "{name} waits for the disk"
         );
-        *state.asked.entry(name).or_default() += 1;
+        *state.access_counts.entry(name).or_default() += 1;
         state.waiting += 1;
         self.changed.notify_all();
         while state.held {
@@ -123,7 +123,7 @@ impl ColdStorage {
 
     /// The number of disk accesses per thread since the last call.
     pub fn take_access_counts(&self) -> BTreeMap<String, usize> {
-        std::mem::take(&mut self.disk.state.lock().asked)
+        std::mem::take(&mut self.disk.state.lock().access_counts)
     }
 }
 
@@ -154,7 +154,7 @@ impl Storage for ColdStorage {
         let is_new = !self.files.exists(path);
         let is_known = self.disk.state.lock().names.contains(path);
         if !is_known && !is_new {
-            self.disk.ask(|_| {})?;
+            self.disk.record_access(|_| {})?;
         }
         let inner = self.files.open(path, mode)?;
         self.disk.state.lock().names.insert(path.to_owned());
@@ -227,7 +227,7 @@ impl File for ColdFile {
 
     fn read_in(&self, position: u64, len: u64) -> io::Result<()> {
         let pages = self.pages(position, len)?;
-        self.disk.ask(|state| state.pages.extend(pages))
+        self.disk.record_access(|state| state.pages.extend(pages))
     }
 
     fn write_at(&self, slices: &mut [IoSlice<'_>], position: u64) -> io::Result<()> {

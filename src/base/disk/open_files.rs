@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lower_limit_closes_files_at_once() {
+    fn a_lower_limit_closes_files_immediately() {
         let (files, storage) = (OpenFiles::new(10), MemStorage::default());
         storage.create_dir_all(Path::new("/")).unwrap();
         let all: Vec<Arc<OpenFile>> = (0..8).map(|_| Arc::default()).collect();

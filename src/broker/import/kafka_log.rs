@@ -54,7 +54,7 @@ pub(super) struct Segment {
     /// The greatest record timestamp, or -1 if the records have none.
     pub(super) newest: TimestampMs,
     /// An index does not match the batches, so all of the segment's indexes are rebuilt.
-    pub(super) is_doubted: bool,
+    pub(super) has_invalid_index: bool,
 }
 
 impl KafkaLog {
@@ -207,7 +207,7 @@ fn check_segment(path: &Path, transactions: &mut Transactions) -> Result<Segment
         end,
         bytes,
         newest,
-        is_doubted: !indexes.fit(),
+        has_invalid_index: !indexes.fit(),
     })
 }
 

@@ -116,7 +116,7 @@ fn local_aborted(log: &KafkaLog, tiered_end: Offset) -> Result<Vec<Aborted>> {
     for segment in log
         .segments
         .iter()
-        .filter(|stored| stored.end > tiered_end.0)
+        .filter(|segment| segment.end > tiered_end.0)
     {
         let path = log.dir.join(format!("{}.txnindex", segment.stem));
         let index = match fs::read(&path) {
@@ -132,7 +132,7 @@ fn local_aborted(log: &KafkaLog, tiered_end: Offset) -> Result<Vec<Aborted>> {
             )
         };
         let aborted = parse_aborted(&index).ok_or_else(damaged)?;
-        if segment.is_doubted {
+        if segment.has_invalid_index {
             let indexed = aborted
                 .iter()
                 .map(|transaction| (transaction.last_offset, transaction.producer_id));

@@ -77,9 +77,10 @@ fn take_log(log: &KafkaLog, place: &Path, links: bool, taken: &Taken) -> Result<
             .binary_search_by(|of| of.stem.as_str().cmp(stem))
             .ok();
         let segment = index.and_then(|index| log.segments.get(index));
-        let is_doubted = suffix.ends_with("index") && segment.is_some_and(|of| of.is_doubted);
+        let has_invalid_index =
+            suffix.ends_with("index") && segment.is_some_and(|of| of.has_invalid_index);
         let found = fs::metadata(&file).map_err(at(&file))?;
-        if is_doubted || suffix.ends_with("deleted") || !found.is_file() {
+        if has_invalid_index || suffix.ends_with("deleted") || !found.is_file() {
             continue;
         }
         let is_closed = index.is_some_and(|index| index + 1 < log.segments.len());

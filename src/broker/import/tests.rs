@@ -276,10 +276,10 @@ fn effects_on_kafka_records_and_directories_are_reported_first() {
         assert!(refused.contains("prevent Kafka from starting"), "{refused}");
     }
     // The records have timestamps in 1970.
-    let said = advice(new.path().join("x"), &[]).unwrap();
-    assert!(said.len() == 1 && said[0].starts_with("a has records that dohle would delete"));
-    for keeps in ["log.retention.hours=-1", "log.cleanup.policy=compact"] {
-        assert_eq!(advice(new.path().join("x"), &[keeps]), Ok(Vec::new()));
+    let lines = advice(new.path().join("x"), &[]).unwrap();
+    assert!(lines.len() == 1 && lines[0].starts_with("a has records that dohle would delete"));
+    for setting in ["log.retention.hours=-1", "log.cleanup.policy=compact"] {
+        assert_eq!(advice(new.path().join("x"), &[setting]), Ok(Vec::new()));
     }
     let file = old.path().join("meta.properties");
     assert!(read(&[file]).unwrap_err().contains("--config"));

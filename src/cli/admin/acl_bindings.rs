@@ -79,7 +79,7 @@ pub async fn described(client: &Client, filter: &Filter) -> Result<Vec<Binding>,
         .with_host_filter(filter.host.as_deref().map(text))
         .with_operation(filter.operation.unwrap_or(ANY))
         .with_permission_type(filter.permission.unwrap_or(ANY));
-    let response = client.ask(To::Any, &request).await?;
+    let response = client.call(To::Any, &request).await?;
     if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
         return Err(refusal.about("ACLs"));
     }
@@ -119,7 +119,7 @@ pub async fn create(
             .with_permission_type(entry.permission)
     });
     let request = CreateAclsRequest::default().with_creations(creations.collect());
-    let response = client.ask(To::Controller, &request).await?;
+    let response = client.call(To::Controller, &request).await?;
     let results = response.results.iter();
     let results =
         results.map(|result| Refusal::of(result.error_code, result.error_message.as_deref()));
@@ -143,7 +143,7 @@ pub async fn delete(
             .with_permission_type(filter.permission.unwrap_or(ANY))
     });
     let request = DeleteAclsRequest::default().with_filters(filters.collect());
-    let response = client.ask(To::Controller, &request).await?;
+    let response = client.call(To::Controller, &request).await?;
     let results = response.filter_results.iter().map(|result| {
         let refused = Refusal::of(result.error_code, result.error_message.as_deref());
         refused.map_or(Ok(result.matching_acls.len()), Err)

@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn what_cannot_leave_is_named() {
-        let told = |replicas: u32, nowhere: usize, leaderless: usize| {
+        let warning_for = |replicas: u32, nowhere: usize, leaderless: usize| {
             let named = |count: usize, name: &str| {
                 let first: Vec<String> = (0..count.min(2)).map(|n| format!("{name}-{n}")).collect();
                 serde_json::json!({"count": count, "first": first})
@@ -227,14 +227,17 @@ mod tests {
             });
             staying(&serde_json::from_value(broker).unwrap())
         };
-        assert_eq!(told(4, 0, 3), None, "one is on its way");
+        assert_eq!(warning_for(4, 0, 3), None, "one is on its way");
         let nowhere = "3 replicas of node 2 cannot be moved, because every other node already has a replica or accepts no new ones: all-0, all-1, …";
-        assert_eq!(told(9, 3, 0).unwrap(), nowhere);
+        assert_eq!(warning_for(9, 3, 0).unwrap(), nowhere);
         let leaderless = "2 replicas of node 2 cannot be copied, because their partitions have no leader: lost-0, lost-1";
-        assert_eq!(told(5, 3, 2).unwrap(), format!("{nowhere}\n{leaderless}"));
+        assert_eq!(
+            warning_for(5, 3, 2).unwrap(),
+            format!("{nowhere}\n{leaderless}")
+        );
         let one =
             "1 replica of node 2 cannot be copied, because its partition has no leader: lost-0";
-        assert_eq!(told(1, 0, 1).unwrap(), one);
+        assert_eq!(warning_for(1, 0, 1).unwrap(), one);
     }
 
     #[test]

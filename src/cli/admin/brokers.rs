@@ -25,12 +25,12 @@ pub fn run(brokers: &Brokers, cluster: &Cluster) -> Result<(), String> {
 async fn list(client: &Client, output: OutputArgs) -> Result<(), Failure> {
     let topics = client.metadata(None, false).await?.topics;
     let request = DescribeClusterRequest::default().with_include_fenced_brokers(true);
-    let mut cluster = match client.ask(To::Any, &request).await {
+    let mut cluster = match client.call(To::Any, &request).await {
         Ok(response) => response,
         // Kafka cannot list fenced brokers before 4.0.
         Err(_) => {
             client
-                .ask(To::Any, &DescribeClusterRequest::default())
+                .call(To::Any, &DescribeClusterRequest::default())
                 .await?
         }
     };

@@ -193,11 +193,11 @@ pub async fn alter(
         .with_resource_name(text(&resource.name))
         .with_configs(changes);
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![altered]);
-    let to = match resource.kind == BROKER && client.asks_controllers().await? {
+    let to = match resource.kind == BROKER && client.is_connected_to_controller().await? {
         true => To::Controller,
         false => resource.to(To::Controller),
     };
-    let response = client.ask(to, &request).await?;
+    let response = client.call(to, &request).await?;
     let mut results = response.responses.iter();
     let refused =
         results.find_map(|result| Refusal::of(result.error_code, result.error_message.as_deref()));

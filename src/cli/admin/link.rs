@@ -316,35 +316,35 @@ fn rows(shown: &[LinkStatus], output: OutputArgs) -> Rows {
 fn remarks(shown: &[LinkStatus]) -> String {
     let mut text = String::new();
     for link in shown {
-        let mut say = |what: &str| text += &format!("{}: {what}\n", link.name);
+        let mut add_line = |what: &str| text += &format!("{}: {what}\n", link.name);
         for error in &link.errors {
-            say(error);
+            add_line(error);
         }
         match link.coming.as_deref() {
-            Some([first, more @ ..]) => say(&format!(
+            Some([first, more @ ..]) => add_line(&format!(
                 "{} mirrored yet",
                 named(first, more.len(), " not")
             )),
-            _ if link.topics.is_empty() => say(&format!(
+            _ if link.topics.is_empty() => add_line(&format!(
                 "no topics have been mirrored from {} yet",
                 link.from
             )),
             _ => {}
         }
         for group in &link.groups {
-            say(&format!(
+            add_line(&format!(
                 "group {}: {}",
                 group.name,
                 state_name(&group.state)
             ));
         }
         for what in &link.waiting {
-            say(&format!("waiting: {what}"));
+            add_line(&format!("waiting: {what}"));
         }
-        link.remarks.iter().for_each(|remark| say(remark));
+        link.remarks.iter().for_each(|remark| add_line(remark));
         let troubles = link.topics.iter().flat_map(|topic| &topic.troubles);
         let troubles = troubles.filter(|trouble| !link.errors.contains(trouble));
-        troubles.for_each(|trouble| say(trouble));
+        troubles.for_each(|trouble| add_line(trouble));
     }
     text
 }

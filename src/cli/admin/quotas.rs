@@ -135,7 +135,7 @@ fn text(text: &str) -> StrBytes {
 
 async fn list(client: &Client, output: OutputArgs) -> Result<(), Failure> {
     let answer = client
-        .ask(To::Any, &DescribeClientQuotasRequest::default())
+        .call(To::Any, &DescribeClientQuotasRequest::default())
         .await?;
     if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
         return Err(refusal.about("quotas").into());
@@ -211,7 +211,7 @@ pub async fn alter_quotas(
         .with_entity(parts.collect())
         .with_ops(ops);
     let request = AlterClientQuotasRequest::default().with_entries(vec![entry]);
-    let answer = client.ask(To::Controller, &request).await?;
+    let answer = client.call(To::Controller, &request).await?;
     let mut entries = answer.entries.iter();
     let refused =
         entries.find_map(|entry| Refusal::of(entry.error_code, entry.error_message.as_deref()));

@@ -121,7 +121,10 @@ pub fn run(reassign: Reassign, cluster: &Cluster) -> Result<(), String> {
 /// The partitions in `named`, or all partitions if it is empty.
 async fn partitions(client: &Client, topic: &str, named: &[i32]) -> Result<Vec<i32>, Failure> {
     let found = client.topic(topic, false).await?.partitions;
-    let mut all: Vec<i32> = found.iter().map(|state| state.partition_index).collect();
+    let mut all: Vec<i32> = found
+        .iter()
+        .map(|partition| partition.partition_index)
+        .collect();
     all.sort_unstable();
     match named.iter().find(|partition| !all.contains(partition)) {
         Some(missing) => Err(format!("{topic} has no partition {missing}").into()),
@@ -155,7 +158,7 @@ pub async fn moving(client: &Client) -> Result<Vec<Moving>, ClientError> {
     let request = ListPartitionReassignmentsRequest::default()
         .with_timeout_ms(WITHIN_MS)
         .with_topics(None);
-    let response = client.ask(To::Controller, &request).await?;
+    let response = client.call(To::Controller, &request).await?;
     if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
         return Err(refusal.about("listing reassignments"));
     }
@@ -203,7 +206,7 @@ pub async fn alter(
         .with_timeout_ms(WITHIN_MS)
         .with_allow_replication_factor_change(may_change_factor)
         .with_topics(topics);
-    let response = client.ask(To::Controller, &request).await?;
+    let response = client.call(To::Controller, &request).await?;
     if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
         return Err(refusal.about("partition reassignment"));
     }

@@ -221,7 +221,7 @@ fn listed<'a>(topics: impl Iterator<Item = &'a MetadataResponseTopic>, tiers: &U
     for topic in topics {
         let partitions = &topic.partitions;
         let count = |is: fn(&MetadataResponsePartition) -> bool| {
-            partitions.iter().filter(|state| is(state)).count()
+            partitions.iter().filter(|partition| is(partition)).count()
         };
         let mut row = vec![
             json!(name_of(topic)),
@@ -229,12 +229,12 @@ fn listed<'a>(topics: impl Iterator<Item = &'a MetadataResponseTopic>, tiers: &U
             json!(
                 partitions
                     .first()
-                    .map_or(0, |state| state.replica_nodes.len())
+                    .map_or(0, |partition| partition.replica_nodes.len())
             ),
             json!(count(
-                |state| state.isr_nodes.len() < state.replica_nodes.len()
+                |partition| partition.isr_nodes.len() < partition.replica_nodes.len()
             )),
-            json!(count(|state| state.leader_id.0 < 0)),
+            json!(count(|partition| partition.leader_id.0 < 0)),
             json!(topic.is_internal),
         ];
         if let Some(usages) = tiers.get(name_of(topic)) {
@@ -258,7 +258,9 @@ async fn describe(client: &Client, topics: &[String], output: OutputArgs) -> Res
                     .to_string(),
             ),
             None => {
-                topic.partitions.sort_by_key(|state| state.partition_index);
+                topic
+                    .partitions
+                    .sort_by_key(|partition| partition.partition_index);
                 found.push(topic);
             }
         }
@@ -364,7 +366,7 @@ async fn create(
     let request = CreateTopicsRequest::default()
         .with_topics(topics.collect())
         .with_timeout_ms(WITHIN_MS);
-    let response = client.ask(To::Controller, &request).await?;
+    let response = client.call(To::Controller, &request).await?;
     let mut rows = Rows::new(&["created", "partitions", "replicas"]);
     let mut failed = Vec::new();
     for topic in response.topics {
@@ -401,7 +403,7 @@ async fn delete(client: &Client, topics: &[String], if_exists: bool) -> Result<(
     let request = DeleteTopicsRequest::default()
         .with_topic_names(topics.iter().map(|name| topic_name(name)).collect())
         .with_timeout_ms(WITHIN_MS);
-    let response = client.ask(To::Controller, &request).await?;
+    let response = client.call(To::Controller, &request).await?;
     let mut failed = Vec::new();
     for topic in response.responses {
         use dohle_base::error::ErrorCode::UnknownTopicOrPartition;
@@ -433,7 +435,7 @@ async fn alter(
             .with_topics(vec![requested])
             .with_validate_only(validate_only)
             .with_timeout_ms(WITHIN_MS);
-        let response = client.ask(To::Controller, &request).await?;
+        let response = client.call(To::Controller, &request).await?;
         let mut results = response.results.iter();
         match results
             .find_map(|result| Refusal::of(result.error_code, result.error_message.as_deref()))

@@ -164,7 +164,7 @@ pub async fn credentials(
     let named = user.map(|user| vec![UserName::default().with_name(text(user))]);
     let request =
         DescribeUserScramCredentialsRequest::default().with_users(Some(named.unwrap_or_default()));
-    let response = client.ask(To::Any, &request).await?;
+    let response = client.call(To::Any, &request).await?;
     if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
         return Err(refusal.about("SCRAM users"));
     }
@@ -190,7 +190,7 @@ pub async fn alter(
     client: &Client,
     request: &AlterUserScramCredentialsRequest,
 ) -> Result<(), ClientError> {
-    let response = client.ask(To::Controller, request).await?;
+    let response = client.call(To::Controller, request).await?;
     for result in response.results {
         let refused = Refusal::of(result.error_code, result.error_message.as_deref());
         if let Some(refusal) = refused {

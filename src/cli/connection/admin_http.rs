@@ -18,21 +18,21 @@ const WITHIN: Duration = Duration::from_secs(5);
 
 /// Fetches a page over plain HTTP. Errors name the option that sets the address.
 pub(crate) fn get(address: &str, path: &str) -> Result<HttpResponse, String> {
-    ask(address, &format!("GET {path}"), None, Ok)
+    exchange(address, &format!("GET {path}"), None, Ok)
 }
 
 /// Fetches a page from the node that `config` describes.
 pub(crate) fn page(config: &BrokerConfig, path: &str) -> Result<HttpResponse, String> {
     let request = format!("GET {path}");
-    let asks_for = config.for_listener(PAGES, None).ssl_client_auth;
-    if !config.http_tls || asks_for == ClientAuth::None {
-        return ask_node(config, &request, None, https::dial_to_read);
+    let client_auth = config.for_listener(PAGES, None).ssl_client_auth;
+    if !config.http_tls || client_auth == ClientAuth::None {
+        return call_node(config, &request, None, https::dial_to_read);
     }
     // The node may reject the client certificate in the key store. The owner of the node's data needs no certificate, so retry without one.
     let shown = owners_token(config)?.map(|token| format!("Bearer {token}"));
-    let asked = ask_node(config, &request, shown.as_deref(), https::dial_to_read);
-    asked.or_else(|error| {
-        let again = ask_node(config, &request, shown.as_deref(), https::dial_without_key);
+    let response = call_node(config, &request, shown.as_deref(), https::dial_to_read);
+    response.or_else(|error| {
+        let again = call_node(config, &request, shown.as_deref(), https::dial_without_key);
         again.map_err(|_| error)
     })
 }
@@ -52,16 +52,16 @@ pub(crate) fn log_in(config: &BrokerConfig, user: Option<&str>) -> Result<(), St
 /// Like `page`, but authenticates as `change` does. Without credentials, the node may hide the names of topics and groups.
 pub(crate) fn page_with_names(config: &BrokerConfig, path: &str) -> Result<HttpResponse, String> {
     let has_secret = LOGIN.get().is_some() || config.http_token.is_some();
-    let asks_for = config.for_listener(PAGES, None).ssl_client_auth;
+    let client_auth = config.for_listener(PAGES, None).ssl_client_auth;
     let request = format!("GET {path}");
-    let mut response = match !has_secret && config.http_tls && asks_for != ClientAuth::None {
+    let mut response = match !has_secret && config.http_tls && client_auth != ClientAuth::None {
         // Use `page` if the node asks for a client certificate, because `page` still works if the node rejects the one in the key store.
         true => page(config, path)?,
         false => Session::open(config, None)?.send(&request)?,
     };
     if response.status == 401 && !has_secret {
         // Retry without credentials. The token came from the log directory, not from the user, and may be stale or belong to another node.
-        response = ask_node(config, &request, None, https::dial_to_read)?;
+        response = call_node(config, &request, None, https::dial_to_read)?;
     }
     match response.status {
         status @ (401 | 403) => Err(format!(
@@ -85,7 +85,7 @@ pub(crate) fn hint_at_hidden_names(output: &str) {
 
 type Dial = fn(&BrokerConfig, TcpStream) -> std::io::Result<https::Dialled>;
 
-fn ask_node(
+fn call_node(
     config: &BrokerConfig,
     request: &str,
     authorization: Option<&str>,
@@ -93,8 +93,8 @@ fn ask_node(
 ) -> Result<HttpResponse, String> {
     let address = &config.http_listen;
     match config.http_tls {
-        false => ask(address, request, authorization, Ok),
-        true => ask(address, request, authorization, |stream| {
+        false => exchange(address, request, authorization, Ok),
+        true => exchange(address, request, authorization, |stream| {
             dial(config, stream)
         }),
     }
@@ -145,7 +145,7 @@ impl<'a> Session<'a> {
     }
 
     fn send(&self, request: &str) -> Result<HttpResponse, String> {
-        ask_node(
+        call_node(
             self.config,
             request,
             self.authorization.as_deref(),
@@ -238,7 +238,7 @@ fn connect(address: &str) -> Result<TcpStream, String> {
 }
 
 /// `request` is a method and a path, such as `GET /links`. `open` performs the TLS handshake, if there is one.
-fn ask<S: Stream>(
+fn exchange<S: Stream>(
     address: &str,
     request: &str,
     authorization: Option<&str>,

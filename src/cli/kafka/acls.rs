@@ -7,7 +7,7 @@ use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
 use super::flags::{Arity, ToolArgs};
-use super::{ToolExit, ask, client, joined};
+use super::{ToolExit, client, joined, run_async};
 use crate::admin::acl_bindings::{
     self, ALLOW, ANY, Binding, DENY, Entry, Filter, LITERAL, MATCH, PREFIXED, Pattern,
 };
@@ -61,7 +61,7 @@ type AclsByResource = BTreeMap<Pattern, BTreeSet<Entry>>;
 pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     check(args)?;
     let client = client(args)?;
-    let done = ask(async {
+    let done = run_async(async {
         match ["add", "remove"].map(|action| args.has(action)) {
             [true, _] => add(&client, args).await,
             [_, true] => remove(&client, args).await,
@@ -74,7 +74,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
         false => {
             println_line(&format!(
                 "Error while executing ACL command: {}",
-                ended.told
+                ended.message
             ));
             ToolExit::quietly(1)
         }
@@ -428,7 +428,7 @@ mod tests {
     #[test]
     fn roles_and_operations_become_entries() {
         let rules = |words: &str| {
-            let wanted = wanted(&given(words)).map_err(|ended| ended.told)?;
+            let wanted = wanted(&given(words)).map_err(|ended| ended.message)?;
             let rules = wanted.iter().flat_map(|(resource, entries)| {
                 entries.iter().map(|entry| {
                     let operation = Operation::from_code(entry.operation).unwrap().name();
@@ -467,7 +467,7 @@ mod tests {
         for (words, expected) in table {
             match (rules(words), expected) {
                 (Ok(found), Ok(expected)) => assert_eq!(found, expected, "{words}"),
-                (Err(told), Err(part)) => assert!(told.contains(part), "{words}: {told}"),
+                (Err(message), Err(part)) => assert!(message.contains(part), "{words}: {message}"),
                 (found, _) => panic!("{words}: {found:?}"),
             }
         }

@@ -10,7 +10,7 @@ use dohle_protocol::messages::{ApiVersionsRequest, StrBytes};
 use dohle_protocol::schema;
 
 use super::flags::{Arity, ToolArgs};
-use super::{ToolExit, ask, client, java};
+use super::{ToolExit, client, java, run_async};
 use crate::print_text;
 
 pub const FLAGS: &[(&str, Arity)] = &[
@@ -26,10 +26,10 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
         client_software_version: StrBytes::from_static_str(env!("CARGO_PKG_VERSION")),
         ..ApiVersionsRequest::default()
     };
-    ask(async {
+    run_async(async {
         for broker in client.metadata(Some(&[]), false).await?.brokers {
             let node = node(&broker);
-            let response = client.ask(To::Broker(broker.node_id.0), &request).await;
+            let response = client.call(To::Broker(broker.node_id.0), &request).await;
             let refusal = |code| Refusal::of(code, None);
             print_text(&match response {
                 Err(error) => format!("{node} -> ERROR: {}\n", java::error(&error)),

@@ -5,7 +5,7 @@ use dohle_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use dohle_protocol::messages::{BrokerId, DescribeClusterRequest, UnregisterBrokerRequest};
 
 use super::flags::{Arity, ToolArgs};
-use super::{ToolExit, ask, check_response, client, table};
+use super::{ToolExit, check_response, client, run_async, table};
 use crate::{print_text, println_line};
 
 pub const FLAGS: &[(&str, Arity)] = &[
@@ -41,12 +41,12 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     let args = args.with_synonyms(&[("config", "command-config")]);
     let words: Vec<&str> = args.words.iter().map(String::as_str).collect();
     match words.as_slice() {
-        ["cluster-id"] => ask(print_id(&client(&args)?)),
-        ["list-endpoints"] => ask(list_endpoints(&client(&args)?, &args)),
+        ["cluster-id"] => run_async(print_id(&client(&args)?)),
+        ["list-endpoints"] => run_async(list_endpoints(&client(&args)?, &args)),
         ["unregister"] => {
             let id = args.number("id")?;
             let id = id.ok_or_else(|| ToolExit::usage("argument --id/-i is required"))?;
-            ask(unregister(&client(&args)?, id))
+            run_async(unregister(&client(&args)?, id))
         }
         _ => Err(ToolExit::usage(
             "expected one command: cluster-id, unregister or list-endpoints",
@@ -64,7 +64,7 @@ async fn print_id(client: &Client) -> Result<(), ToolExit> {
 
 async fn unregister(client: &Client, id: i32) -> Result<(), ToolExit> {
     let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(id));
-    match client.ask(To::Controller, &request).await {
+    match client.call(To::Controller, &request).await {
         Err(error) if error.is_unsupported() => {
             println_line("The target cluster does not support the broker unregistration API.");
         }
@@ -90,7 +90,7 @@ async fn list_endpoints(client: &Client, args: &ToolArgs) -> Result<(), ToolExit
     if lists_controllers {
         request.endpoint_type = CONTROLLER_ENDPOINTS;
     }
-    let mut response = client.ask(To::Any, &request).await?;
+    let mut response = client.call(To::Any, &request).await?;
     check_response(response.error_code, response.error_message.as_deref())?;
     response.brokers.sort_by_key(|node| node.broker_id.0);
     print_text(&endpoints(&response.brokers, lists_controllers));

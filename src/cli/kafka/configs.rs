@@ -12,7 +12,7 @@ use dohle_security::quota::QuotaKey;
 use dohle_security::scram::ScramMechanism;
 
 use super::flags::{Arity, ToolArgs};
-use super::{ToolExit, ask, client, joined, quotas};
+use super::{ToolExit, client, joined, quotas, run_async};
 use crate::admin::configs::{self, CLIENT_METRICS, GROUP, LOGGER, Resource, changes, describe};
 use crate::println_line;
 use crate::terminal::secrets;
@@ -123,7 +123,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     let change = Change::of(args)?;
     let client = client(args)?;
     let is_quota = ["users", "clients", "ips"].contains(&entities.kind());
-    let done = ask(async {
+    let done = run_async(async {
         match (action, is_quota) {
             ("describe", true) => quotas::describe(&client, &entities).await,
             ("describe", false) => describe_all(&client, args, &entities).await,
@@ -136,7 +136,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
         // Format a broker's error as the Java tool does.
         true => ToolExit::failed(format!(
             "Error while executing config command with args '{}'\njava.util.concurrent.ExecutionException: {}",
-            args.line, ended.told
+            args.line, ended.message
         )),
         false => ended,
     })?;
@@ -318,9 +318,9 @@ fn secret_fragments(text: &str) -> Vec<String> {
 
 fn hide_fragments(args: &ToolArgs, mut ended: ToolExit) -> ToolExit {
     let fragments = secret_fragments(args.text("add-config").unwrap_or(""));
-    let hidden = secrets::hide_words(&ended.told, fragments);
-    if hidden != ended.told {
-        ended.told = format!(
+    let hidden = secrets::hide_words(&ended.message, fragments);
+    if hidden != ended.message {
+        ended.message = format!(
             "{hidden}\nThe hidden text may be part of a secret. Put square brackets around a value that contains commas."
         );
     }
@@ -413,7 +413,7 @@ async fn alter(client: &Client, entities: &Entities, change: &Change) -> Result<
 async fn names_of(client: &Client, kind: &str) -> Result<Vec<String>, ToolExit> {
     let with_configs = async |code: i8| {
         let request = ListConfigResourcesRequest::default().with_resource_types(vec![code]);
-        let response = client.ask(To::Any, &request).await?;
+        let response = client.call(To::Any, &request).await?;
         match Refusal::of(response.error_code, None) {
             Some(refusal) => Err(refusal.about(kind)),
             None => {
@@ -564,7 +564,7 @@ mod tests {
             ("--add-config a/b=1", "Invalid character"),
         ] {
             let ended = Change::of(&given(words)).unwrap_err();
-            assert!(ended.told.contains(part), "{words}: {}", ended.told);
+            assert!(ended.message.contains(part), "{words}: {}", ended.message);
         }
     }
 
@@ -581,7 +581,7 @@ mod tests {
         for (added, error, expected) in table {
             let given = given(&format!("--add-config {added}"));
             let ended = hide_fragments(&given, ToolExit::failed(error));
-            assert_eq!(ended.told.lines().next(), Some(expected), "{added}");
+            assert_eq!(ended.message.lines().next(), Some(expected), "{added}");
         }
     }
 }

@@ -18,7 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::flags::{Arity, ToolArgs};
 use super::reading::{ReadOptions, ReadSession};
 use super::reset_offsets::duration_ms;
-use super::{Properties, ToolExit, ask, client, print_plain_error, properties};
+use super::{Properties, ToolExit, client, print_plain_error, properties, run_async};
 use crate::println_line;
 use crate::terminal::{DataOutput, Notation};
 
@@ -67,7 +67,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     let format = Format::of(args)?;
     let client = client(args)?;
     let mut count = 0;
-    let done = ask(read(&client, &options, &format, &mut count));
+    let done = run_async(read(&client, &options, &format, &mut count));
     print_plain_error(&format!("Processed a total of {count} messages"));
     done
 }
@@ -550,7 +550,7 @@ mod tests {
             let words = format!("{words} --bootstrap-server a");
             let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
             let args = ToolArgs::parse(FLAGS, &words).unwrap();
-            let error_text = ReadOptions::of(&args).err().unwrap().told;
+            let error_text = ReadOptions::of(&args).err().unwrap().message;
             assert!(error_text.contains(part), "{error_text}");
         }
     }

@@ -8,7 +8,7 @@ use dohle_client::{Acks, Producer, ProducerOptions};
 use dohle_protocol::compression::Compression;
 
 use super::flags::{Arity, ToolArgs};
-use super::{Properties, ToolExit, ask, client, properties};
+use super::{Properties, ToolExit, client, properties, run_async};
 use crate::connection::connect::Failure;
 use crate::println_line;
 use crate::records::produce::{split, waits, write_lines};
@@ -84,8 +84,10 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
         creates_topic: true,
     };
     let client = client(args)?;
-    ask(async {
-        let mut producer = Producer::new(&client, topic, options).await?.telling(waits);
+    run_async(async {
+        let mut producer = Producer::new(&client, topic, options)
+            .await?
+            .on_slow_retry(waits);
         let parse = |number, line: &[u8]| reader.record(number, line);
         let written = write_lines(&mut producer, &[], parse, drop).await;
         Ok(written.map_err(|stopped| Failure(stopped.cause))?)
@@ -261,7 +263,7 @@ mod tests {
             .flat_map(|pair| ["--reader-property", pair]);
         let words: Vec<String> = words.map(str::to_owned).collect();
         let args = ToolArgs::parse(FLAGS, &words).unwrap();
-        let reader = LineReader::of(&args).map_err(|ended| ended.told)?;
+        let reader = LineReader::of(&args).map_err(|ended| ended.message)?;
         reader.record(3, line.as_bytes()).map(Option::unwrap)
     }
 

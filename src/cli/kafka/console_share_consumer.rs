@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::console_consumer::{self, Format};
 use super::flags::{Arity, ToolArgs};
 use super::share_member::ShareMember;
-use super::{ToolExit, ask, client, print_plain_error, properties};
+use super::{ToolExit, client, print_plain_error, properties, run_async};
 use crate::println_line;
 use crate::terminal::{DataOutput, Notation};
 
@@ -104,7 +104,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
         last_record: Instant::now(),
     };
     let client = client(&args)?;
-    let outcome = ask(async {
+    let outcome = run_async(async {
         let mut member = ShareMember::new(&client, group, topic);
         let outcome = printer.consume(&mut member).await;
         let _ = timeout(LEAVE_TIMEOUT, member.leave()).await;

@@ -13,7 +13,7 @@ use dohle_protocol::messages::{GroupId, OffsetDeleteRequest, StrBytes, TopicName
 
 use super::flags::{Arity, ToolArgs};
 use super::reset_offsets::{named, reset};
-use super::{ToolExit, ask, client, java, print_plain_error};
+use super::{ToolExit, client, java, print_plain_error, run_async};
 use crate::admin::groups::{Progress, ends, progress};
 use crate::terminal::output::padded;
 use crate::{print_text, println_line};
@@ -72,7 +72,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     check(args)?;
     let action = args.action(&ACTIONS)?;
     let client = client(args)?;
-    let done = ask(async {
+    let done = run_async(async {
         if action == "list" {
             print_text(&listed(&client.groups().await?, args));
             return Ok(());
@@ -106,7 +106,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     });
     match done {
         Err(ended) if ended.kind == super::ExitKind::Failed => {
-            let message = ended.told;
+            let message = ended.message;
             println_line(&format!(
                 "\nError: Executing consumer group command failed due to {message}"
             ));
@@ -514,9 +514,12 @@ pub async fn delete_offsets(client: &Client, args: &ToolArgs) -> Result<(), Tool
     for (topic, mut partitions) in named(args.all("topic"))? {
         if partitions.is_empty() {
             match client.topic(&topic, false).await {
-                Ok(found) => {
-                    partitions.extend(found.partitions.iter().map(|state| state.partition_index))
-                }
+                Ok(found) => partitions.extend(
+                    found
+                        .partitions
+                        .iter()
+                        .map(|partition| partition.partition_index),
+                ),
                 Err(ClientError::Refused { refusal, .. }) => {
                     deleted.insert((topic, None), Some(refusal));
                     continue;
@@ -537,7 +540,7 @@ pub async fn delete_offsets(client: &Client, args: &ToolArgs) -> Result<(), Tool
         .with_group_id(GroupId(StrBytes::from_string(name.to_owned())))
         .with_topics(topics);
     let coordinator = client.coordinator(name).await?;
-    let response = client.ask(To::Broker(coordinator), &request).await?;
+    let response = client.call(To::Broker(coordinator), &request).await?;
     let refusal = Refusal::of(response.error_code, None);
     for topic in &request.topics {
         let keys = topic

@@ -10,7 +10,7 @@ use jiff::tz::TimeZone;
 
 use super::flags::{Arity, ToolArgs};
 use super::reading::{ReadOptions, ReadSession};
-use super::{ToolExit, ask, client};
+use super::{ToolExit, client, run_async};
 use crate::println_line;
 
 pub const FLAGS: &[(&str, Arity)] = &[
@@ -142,7 +142,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
             "{front}, data.consumed.in.MB, MB.sec, data.consumed.in.nMsg, nMsg.sec, rebalance.time.ms, fetch.time.ms, fetch.MB.sec, fetch.nMsg.sec"
         ));
     }
-    ask(read(&client, &test))
+    run_async(read(&client, &test))
 }
 
 /// The totals consumed up to a point in time.

@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 use super::flags::{Arity, ToolArgs};
-use super::{ToolExit, ask, check_response, client, joined};
+use super::{ToolExit, check_response, client, joined, run_async};
 use crate::{print_text, println_line};
 
 const OWNER: &str = "owner-principal";
@@ -51,7 +51,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     args.check_exclusive("expire", &[LIFETIME, RENEW_PERIOD, OWNER])?;
     args.check_exclusive("describe", &[RENEW_PERIOD, LIFETIME, HMAC, EXPIRY_PERIOD])?;
     let client = client(args)?;
-    ask(async {
+    run_async(async {
         match action {
             "create" => create(&client, args).await,
             "renew" => renew(&client, args).await,
@@ -149,7 +149,7 @@ async fn create(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
         request.owner_principal_type = Some(kind);
         request.owner_principal_name = Some(name);
     }
-    let token = client.ask(To::Any, &request).await?;
+    let token = client.call(To::Any, &request).await?;
     check_response(token.error_code, None)?;
     let id = token.token_id.as_str();
     println_line(&format!("Created delegation token with tokenId : {id}"));
@@ -179,7 +179,7 @@ async fn renew(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
     let request = RenewDelegationTokenRequest::default()
         .with_hmac(hmac)
         .with_renew_period_ms(period_ms);
-    let response = client.ask(To::Any, &request).await?;
+    let response = client.call(To::Any, &request).await?;
     check_response(response.error_code, None)?;
     let expiry = date(response.expiry_timestamp_ms);
     print_text(&format!(
@@ -197,7 +197,7 @@ async fn expire(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
     let request = ExpireDelegationTokenRequest::default()
         .with_hmac(hmac)
         .with_expiry_time_period_ms(period_ms);
-    let response = client.ask(To::Any, &request).await?;
+    let response = client.call(To::Any, &request).await?;
     check_response(response.error_code, None)?;
     let expiry = date(response.expiry_timestamp_ms);
     print_text(&format!(
@@ -224,7 +224,7 @@ async fn describe(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
     // An empty list would select no tokens.
     let owners = (!owners.is_empty()).then_some(owners);
     let request = DescribeDelegationTokenRequest::default().with_owners(owners);
-    let response = client.ask(To::Any, &request).await?;
+    let response = client.call(To::Any, &request).await?;
     check_response(response.error_code, None)?;
     let count = response.tokens.len();
     print_text(&format!("Total number of tokens : {count}"));

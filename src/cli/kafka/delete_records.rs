@@ -6,7 +6,7 @@ use dohle_base::types::TopicPartition;
 use dohle_client::delete_records::delete_before;
 
 use super::flags::{Arity, ToolArgs};
-use super::{ToolExit, ask, client, java, json_file};
+use super::{ToolExit, client, java, json_file, run_async};
 use crate::println_line;
 
 pub const FLAGS: &[(&str, Arity)] = &[
@@ -19,7 +19,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     args.needs(&["bootstrap-server", "offset-json-file"])?;
     let offsets = offsets(args.text("offset-json-file").unwrap_or_default())?;
     let client = client(args)?;
-    ask(async {
+    run_async(async {
         println_line("Executing records delete operation");
         let begins = delete_before(&client, &offsets).await?;
         println_line("Records delete operation completed:");

@@ -230,11 +230,11 @@ mod tests {
             ("--topic", "requires an argument"),
         ] {
             let ended = parse(words).unwrap_err();
-            assert!(ended.told.contains(part), "{words}: {}", ended.told);
+            assert!(ended.message.contains(part), "{words}: {}", ended.message);
         }
         let list = parse("--list").unwrap();
         let missing = list.needs(&["list", "topic"]);
-        assert!(missing.unwrap_err().told.contains("[topic]"));
+        assert!(missing.unwrap_err().message.contains("[topic]"));
         let both = parse("--list --topic a").unwrap();
         assert!(both.check_exclusive("list", &["topic"]).is_err());
         assert_eq!(list.check_exclusive("list", &["topic"]), Ok(()));

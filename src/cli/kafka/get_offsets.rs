@@ -7,7 +7,7 @@ use dohle_client::When;
 use regex::Regex;
 
 use super::flags::{Arity, ToolArgs};
-use super::{ToolExit, ask, client, print_plain_error, topic_pattern};
+use super::{ToolExit, client, print_plain_error, run_async, topic_pattern};
 use crate::print_text;
 
 pub const FLAGS: &[(&str, Arity)] = &[
@@ -23,14 +23,14 @@ pub const FLAGS: &[(&str, Arity)] = &[
 pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     let failed = |ended: ToolExit| match ended.is_usage() {
         true => ended,
-        false => ToolExit::failed(format!("Error occurred: {}", ended.told)),
+        false => ToolExit::failed(format!("Error occurred: {}", ended.message)),
     };
     args.needs(&["bootstrap-server"])?;
     args.once(&["topic", "partitions", "topic-partitions", "time"])?;
     let when = when(args.text("time").unwrap_or("latest")).map_err(failed)?;
     let rules = rules(args).map_err(failed)?;
     let client = client(args)?;
-    let done = ask(async {
+    let done = run_async(async {
         let mut leaders = BTreeMap::new();
         for topic in client.metadata(None, false).await?.topics {
             let name = topic.name.as_ref().map_or("", |name| name.as_str());
@@ -185,6 +185,11 @@ mod tests {
         }
         assert_eq!(when("-2"), Ok(When::Start));
         assert_eq!(when("17"), Ok(When::Time(17)));
-        assert!(when("soon").unwrap_err().told.starts_with("Malformed time"));
+        assert!(
+            when("soon")
+                .unwrap_err()
+                .message
+                .starts_with("Malformed time")
+        );
     }
 }

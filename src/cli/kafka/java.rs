@@ -183,9 +183,9 @@ mod tests {
             let expected = format!("org.apache.kafka.common.errors.{name}Exception");
             assert_eq!(class(code), expected);
         }
-        let refusal = |told: Option<&str>| Refusal {
+        let refusal = |broker_message: Option<&str>| Refusal {
             code: ErrorCode::NonEmptyGroup,
-            told: told.map(str::to_owned),
+            told: broker_message.map(str::to_owned),
         };
         assert_eq!(message(&refusal(None)), "The group is not empty.");
         let whole = exception(&refusal(Some("No: it is busy")));

@@ -9,7 +9,7 @@ use dohle_protocol::messages::elect_leaders_request::TopicPartitions;
 use dohle_protocol::messages::{ElectLeadersRequest, StrBytes, TopicName};
 
 use super::flags::{Arity, ToolArgs};
-use super::{ToolExit, ask, client, java, joined, json_file};
+use super::{ToolExit, client, java, joined, json_file, run_async};
 use crate::println_line;
 
 pub const FLAGS: &[(&str, Arity)] = &[
@@ -119,8 +119,8 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     let named = named.unwrap_or_default();
     let request = request(kind, partitions(args)?);
     let client = client(args)?;
-    ask(async {
-        let response = client.ask(To::Controller, &request).await?;
+    run_async(async {
+        let response = client.call(To::Controller, &request).await?;
         if let Some(refusal) = Refusal::of(response.error_code, None) {
             if refusal.code == ErrorCode::ClusterAuthorizationFailed {
                 println_line("Not authorized to perform leader election");

@@ -7,7 +7,7 @@ use dohle_protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
 use serde::Serialize;
 
 use super::flags::{Arity, ToolArgs};
-use super::{ToolExit, ask, client, java, joined};
+use super::{ToolExit, client, java, joined, run_async};
 use crate::println_line;
 
 pub const FLAGS: &[(&str, Arity)] = &[
@@ -63,7 +63,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     });
     let named: BTreeSet<i32> = named.collect::<Result<_, _>>()?;
     let client = client(args)?;
-    ask(async {
+    run_async(async {
         let brokers = client.live_brokers().await?;
         let all: BTreeSet<i32> = brokers.iter().map(|broker| broker.node_id.0).collect();
         let missing: Vec<&i32> = named.difference(&all).collect();

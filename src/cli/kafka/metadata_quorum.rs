@@ -6,7 +6,9 @@ use dohle_base::config;
 use dohle_base::types::TopicId;
 use dohle_client::{Client, Refusal, To};
 use dohle_protocol::messages::add_raft_voter_request::Listener as VoterListener;
-use dohle_protocol::messages::describe_quorum_request::{PartitionData as Asked, TopicData};
+use dohle_protocol::messages::describe_quorum_request::{
+    PartitionData as RequestedPartition, TopicData,
+};
 use dohle_protocol::messages::describe_quorum_response::{Node, PartitionData, ReplicaState};
 use dohle_protocol::messages::{
     AddRaftVoterRequest, DescribeQuorumRequest, RemoveRaftVoterRequest, StrBytes, TopicName,
@@ -15,7 +17,7 @@ use jiff::Timestamp;
 
 use super::flags::{Arity, ToolArgs};
 use super::table::tabs;
-use super::{ToolExit, ask, client, joined};
+use super::{ToolExit, client, joined, run_async};
 use crate::{print_text, println_line};
 
 pub const FLAGS: &[(&str, Arity)] = &[
@@ -58,9 +60,9 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
 async fn quorum(client: &Client) -> Result<(PartitionData, Vec<Node>), ToolExit> {
     let topic = TopicName(StrBytes::from_static_str("__cluster_metadata"));
     let topic = TopicData::default().with_topic_name(topic);
-    let topic = topic.with_partitions(vec![Asked::default()]);
+    let topic = topic.with_partitions(vec![RequestedPartition::default()]);
     let request = DescribeQuorumRequest::default().with_topics(vec![topic]);
-    let response = client.ask(To::Any, &request).await?;
+    let response = client.call(To::Any, &request).await?;
     let refused = Refusal::of(response.error_code, response.error_message.as_deref());
     let mut partitions = response
         .topics
@@ -89,7 +91,7 @@ fn describe(args: &ToolArgs) -> Result<(), ToolExit> {
         return Err(ToolExit::failed(message));
     }
     let client = client(args)?;
-    ask(async {
+    run_async(async {
         if args.has("replication") {
             let (state, _) = quorum(&client).await?;
             let now = args.has("human-readable").then(Timestamp::now);
@@ -340,8 +342,8 @@ fn add(args: &ToolArgs) -> Result<(), ToolExit> {
         ..AddRaftVoterRequest::default()
     };
     let client = client(args)?;
-    ask(async {
-        let response = client.ask(To::Any, &request).await?;
+    run_async(async {
+        let response = client.call(To::Any, &request).await?;
         if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
             return Err(refusal.about(format!("controller {id}")).into());
         }
@@ -374,13 +376,13 @@ fn remove(args: &ToolArgs) -> Result<(), ToolExit> {
     };
     let message = format!("{done} KRaft controller {id} with directory id {directory}");
     let client = client(args)?;
-    ask(async {
+    run_async(async {
         if !is_tried {
             let request = RemoveRaftVoterRequest::default()
                 .with_cluster_id(None)
                 .with_voter_id(id)
                 .with_voter_directory_id(directory.0);
-            let response = client.ask(To::Any, &request).await?;
+            let response = client.call(To::Any, &request).await?;
             if let Some(refusal) =
                 Refusal::of(response.error_code, response.error_message.as_deref())
             {

@@ -56,8 +56,8 @@ use flags::{Arity, ToolArgs};
 #[derive(Debug, PartialEq, Eq)]
 pub struct ToolExit {
     /// The message for standard error.
-    pub told: String,
-    /// A broker's error message, without the exception class that `told` starts with.
+    pub message: String,
+    /// A broker's error message, without the exception class that `message` starts with.
     broker_message: Option<String>,
     kind: ExitKind,
 }
@@ -77,7 +77,7 @@ impl ToolExit {
     /// An error for invalid or conflicting options.
     pub fn usage(message: impl Into<String>) -> Self {
         Self {
-            told: message.into(),
+            message: message.into(),
             broker_message: None,
             kind: ExitKind::Usage,
         }
@@ -107,14 +107,14 @@ impl ToolExit {
 
     /// Removes the exception class from the message, for errors that Kafka's tools print without it.
     pub fn without_class(mut self) -> Self {
-        self.told = self.broker_message.take().unwrap_or(self.told);
+        self.message = self.broker_message.take().unwrap_or(self.message);
         self
     }
 
     /// Exits with `status` and no message, for an error that has already been printed.
     pub fn quietly(status: u8) -> Self {
         Self {
-            told: String::new(),
+            message: String::new(),
             broker_message: None,
             kind: ExitKind::Reported { status },
         }
@@ -205,8 +205,8 @@ pub fn run(mut words: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     let Err(ended) = ended else {
         return Some(ExitCode::SUCCESS);
     };
-    if !ended.told.is_empty() {
-        print_plain_error(&ended.told);
+    if !ended.message.is_empty() {
+        print_plain_error(&ended.message);
     }
     if ended.is_usage() {
         let options = tool.flags.iter().map(|(name, takes)| match takes {
@@ -302,7 +302,7 @@ fn check_response(code: i16, message: Option<&str>) -> Result<(), ToolExit> {
 }
 
 /// Runs a tool's requests to completion.
-fn ask(future: impl Future<Output = Result<(), ToolExit>>) -> Result<(), ToolExit> {
+fn run_async(future: impl Future<Output = Result<(), ToolExit>>) -> Result<(), ToolExit> {
     // Keep the tool's own errors separate from runtime failures.
     let ended = block_on(async { Ok(future.await) });
     ended.map_err(ToolExit::from)?

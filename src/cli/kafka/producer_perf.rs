@@ -8,7 +8,7 @@ use rand::Rng as _;
 
 use super::console_producer::{acks, compression};
 use super::flags::{Arity, ToolArgs};
-use super::{ToolExit, ask, client, properties};
+use super::{ToolExit, client, properties, run_async};
 use crate::println_line;
 
 pub const FLAGS: &[(&str, Arity)] = &[
@@ -296,7 +296,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
         creates_topic: true,
     };
     let client = client(args)?;
-    ask(write(&client, &test, options))
+    run_async(write(&client, &test, options))
 }
 
 async fn write(client: &Client, test: &Test, options: ProducerOptions) -> Result<(), ToolExit> {
@@ -384,7 +384,7 @@ mod tests {
         let words = "--topic t --num-records 10 --record-size 5 --throughput 4";
         let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
         let test = Test::of(&ToolArgs::parse(FLAGS, &words).unwrap());
-        let test = test.unwrap_or_else(|ended| panic!("{}", ended.told));
+        let test = test.unwrap_or_else(|ended| panic!("{}", ended.message));
         let started = Instant::now();
         assert_eq!(
             test.due(2, started),

@@ -67,7 +67,7 @@ async fn quotas(
     let request = DescribeClientQuotasRequest::default()
         .with_components(components.collect())
         .with_strict(true);
-    let response = client.ask(To::Any, &request).await?;
+    let response = client.call(To::Any, &request).await?;
     if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
         return Err(refusal.about("the quotas").into());
     }
@@ -266,7 +266,7 @@ mod tests {
 
     #[test]
     fn credentials_are_read_as_by_kafka() {
-        let parse = |value| parse_credential("SCRAM-SHA-256", value).map_err(|ended| ended.told);
+        let parse = |value| parse_credential("SCRAM-SHA-256", value).map_err(|ended| ended.message);
         let pair = |iterations, password: &str| Ok((iterations, password.to_owned()));
         assert_eq!(parse("iterations=8192,password=a,b"), pair(8192, "a,b"));
         assert_eq!(parse("password=a"), pair(4096, "a"));
@@ -320,7 +320,7 @@ mod tests {
                 added: added.collect(),
                 deleted: Vec::new(),
             };
-            let rendered = check(&entities(kinds, name), &change).map_err(|ended| ended.told);
+            let rendered = check(&entities(kinds, name), &change).map_err(|ended| ended.message);
             match expected {
                 None => assert_eq!(rendered, Ok(()), "{keys:?}"),
                 Some(part) => assert!(rendered.unwrap_err().contains(part), "{keys:?}"),

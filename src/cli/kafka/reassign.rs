@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::flags::{Arity, ToolArgs};
 use super::reassign_plan::{self, Plan, Replica, Throttles};
-use super::{ToolExit, ask, client, java, joined};
+use super::{ToolExit, client, java, joined, run_async};
 use crate::admin::configs::{self, Resource, changes};
 use crate::admin::reassign::{Assignments, alter, moving, spread};
 use crate::{print_text, println_line};
@@ -128,7 +128,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     let action = action(args)?;
     let path = args.text("reassignment-json-file").unwrap_or_default();
     let done = client(args).and_then(|client| {
-        ask(async {
+        run_async(async {
             match action {
                 "generate" => generate(&client, args).await,
                 "execute" => execute(&client, args, &Plan::read(path, true)?).await,
@@ -141,7 +141,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     done.map_err(|ended| match ended.is_reported() {
         true => ended,
         false => {
-            println_line(&format!("Error: {}", ended.told));
+            println_line(&format!("Error: {}", ended.message));
             ToolExit::quietly(1)
         }
     })
@@ -627,7 +627,7 @@ async fn start_dir_move(client: &Client, replica: &Replica, dir: &str) -> Result
         .with_path(text(dir))
         .with_topics(vec![topic]);
     let request = AlterReplicaLogDirsRequest::default().with_dirs(vec![dir]);
-    let response = client.ask(To::Broker(*broker), &request).await?;
+    let response = client.call(To::Broker(*broker), &request).await?;
     let mut results = response.results.iter().flat_map(|topic| &topic.partitions);
     match results.find_map(|result| Refusal::of(result.error_code, None)) {
         None => Ok(true),
@@ -654,7 +654,7 @@ mod tests {
     fn an_action_takes_what_it_needs() {
         let parse = |words: &str| {
             let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
-            action(&ToolArgs::parse(FLAGS, &words).unwrap()).map_err(|ended| ended.told)
+            action(&ToolArgs::parse(FLAGS, &words).unwrap()).map_err(|ended| ended.message)
         };
         assert_eq!(parse("--bootstrap-server a --list"), Ok("list"));
         for (words, part) in [

@@ -262,7 +262,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("plan.json");
         std::fs::write(&path, text).unwrap();
-        Plan::read(path.to_str().unwrap(), is_executed).map_err(|ended| ended.told)
+        Plan::read(path.to_str().unwrap(), is_executed).map_err(|ended| ended.message)
     }
 
     #[test]

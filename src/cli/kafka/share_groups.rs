@@ -15,7 +15,9 @@ use dohle_protocol::messages::{
 use super::consumer_groups::assignment;
 use super::flags::{Arity, ToolArgs};
 use super::typed_groups::{self, GroupType, or_dash};
-use super::{ToolExit, ask, check_response, client, java, print_plain_error, reset_offsets, table};
+use super::{
+    ToolExit, check_response, client, java, print_plain_error, reset_offsets, run_async, table,
+};
 use crate::{print_text, println_line};
 
 pub const FLAGS: &[(&str, Arity)] = &[
@@ -51,7 +53,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     let action = typed_groups::action(args, &["topic", "all-topics"])?;
     args.check_exclusive("delete-offsets", &["all-topics"])?;
     let client = client(args)?;
-    let outcome = ask(async {
+    let outcome = run_async(async {
         let ids = SHARE.selected(&client, args).await?;
         match (action, ids.as_slice()) {
             ("list", _) => SHARE.list(&client, args).await,
@@ -173,7 +175,7 @@ async fn print_offsets(client: &Client, group: &Group, hidden: &[&str]) -> Resul
         }],
         ..Default::default()
     };
-    let response = client.ask(To::Broker(group.coordinator), &request).await?;
+    let response = client.call(To::Broker(group.coordinator), &request).await?;
     let known = |number: i64| or_dash((number >= 0).then_some(number));
     let mut rows = BTreeMap::new();
     for described in &response.groups {
@@ -252,7 +254,7 @@ async fn delete_offsets(client: &Client, id: &str, args: &ToolArgs) -> Result<()
         .with_group_id(group_id(id))
         .with_topics(topics.collect());
     let coordinator = client.coordinator(id).await?;
-    let response = client.ask(To::Broker(coordinator), &request).await?;
+    let response = client.call(To::Broker(coordinator), &request).await?;
     let rows = response.responses.iter().map(|topic| {
         let status = match Refusal::of(topic.error_code, topic.error_message.as_deref()) {
             Some(refusal) => format!("Error: {}", java::message(&refusal)),

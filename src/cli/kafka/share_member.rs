@@ -95,7 +95,7 @@ impl<'a> ShareMember<'a> {
         let topic = self.client.topic_soon(self.topic).await?;
         let coordinator = self.client.coordinator(self.group).await?;
         let request = self.heartbeat_request(self.epoch);
-        let response = self.client.ask(To::Broker(coordinator), &request).await?;
+        let response = self.client.call(To::Broker(coordinator), &request).await?;
         let evicted = [ErrorCode::FencedMemberEpoch, ErrorCode::UnknownMemberId];
         if self.epoch != 0 && evicted.map(ErrorCode::code).contains(&response.error_code) {
             self.epoch = 0;
@@ -169,7 +169,7 @@ impl<'a> ShareMember<'a> {
             forgotten_topics_data: forgotten,
             ..ShareFetchRequest::default()
         };
-        let response = self.client.ask(To::Broker(leader), &request).await?;
+        let response = self.client.call(To::Broker(leader), &request).await?;
         self.check(response.error_code, response.error_message.as_deref())?;
         let epoch = next_epoch(session.epoch);
         self.sessions.insert(leader, Session { epoch, partitions });
@@ -200,7 +200,7 @@ impl<'a> ShareMember<'a> {
             partitions,
             ..AcknowledgeTopic::default()
         }];
-        let response = self.client.ask(To::Broker(leader), &request).await?;
+        let response = self.client.call(To::Broker(leader), &request).await?;
         self.check(response.error_code, response.error_message.as_deref())?;
         session.epoch = next_epoch(session.epoch);
         self.sessions.insert(leader, session);
@@ -215,13 +215,13 @@ impl<'a> ShareMember<'a> {
     pub async fn leave(&self) {
         for leader in self.sessions.keys() {
             let request = self.acknowledge_request(FINAL_EPOCH);
-            let _ = self.client.ask(To::Broker(*leader), &request).await;
+            let _ = self.client.call(To::Broker(*leader), &request).await;
         }
         if self.epoch != 0
             && let Ok(coordinator) = self.client.coordinator(self.group).await
         {
             let request = self.heartbeat_request(FINAL_EPOCH);
-            let _ = self.client.ask(To::Broker(coordinator), &request).await;
+            let _ = self.client.call(To::Broker(coordinator), &request).await;
         }
     }
 }

@@ -15,7 +15,7 @@ use super::flags::{Arity, ToolArgs};
 use super::reset_offsets::{self, Plan};
 use super::typed_groups::{self, GroupType, or_dash};
 use super::{
-    ToolExit, ask, check_response, client, consumer_groups, joined, print_plain_error, table,
+    ToolExit, check_response, client, consumer_groups, joined, print_plain_error, run_async, table,
 };
 use crate::admin::groups::{ends, progress};
 use crate::{print_text, println_line};
@@ -76,7 +76,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     }
     args.check_exclusive(DELETE_INTERNAL, &["delete", DELETE_ALL_INTERNAL])?;
     let client = client(args)?;
-    let outcome = ask(async {
+    let outcome = run_async(async {
         let ids = STREAMS.selected(&client, args).await?;
         match action {
             "list" => STREAMS.list(&client, args).await,
@@ -112,7 +112,7 @@ impl StreamsGroup {
             group_ids: vec![GroupId(StrBytes::from_string(id.to_owned()))],
             ..StreamsGroupDescribeRequest::default()
         };
-        let response = client.ask(To::Broker(group.coordinator), &request).await?;
+        let response = client.call(To::Broker(group.coordinator), &request).await?;
         let Some(description) = response.groups.into_iter().next() else {
             return Err(ToolExit::failed(format!(
                 "Streams group '{id}' does not exist."
@@ -196,7 +196,7 @@ async fn delete_topics(client: &Client, topics: BTreeSet<String>) -> Result<(), 
     let request = DeleteTopicsRequest::default()
         .with_topic_names(names.collect())
         .with_timeout_ms(DELETE_TIMEOUT_MS);
-    for topic in client.ask(To::Controller, &request).await?.responses {
+    for topic in client.call(To::Controller, &request).await?.responses {
         if topic.error_code != ErrorCode::UnknownTopicOrPartition.code() {
             check_response(topic.error_code, topic.error_message.as_deref())?;
         }

@@ -20,7 +20,7 @@ use dohle_protocol::messages::{
 };
 
 use super::flags::{Arity, ToolArgs};
-use super::{ToolExit, ask, client, java, joined, print_plain_error, topic_pattern};
+use super::{ToolExit, client, java, joined, print_plain_error, run_async, topic_pattern};
 use crate::admin::configs::{self, Resource};
 use crate::admin::reassign::{Moving, moving};
 use crate::{print_text, println_line};
@@ -65,7 +65,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     };
     check(args, action)?;
     let client = client(args)?;
-    let done = ask(async {
+    let done = run_async(async {
         args.once(&[
             "topic",
             "topic-id",
@@ -91,7 +91,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
         false => {
             println_line(&format!(
                 "Error while executing topic command : {}",
-                ended.told
+                ended.message
             ));
             ToolExit::quietly(1)
         }
@@ -269,7 +269,7 @@ async fn create(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
     let request = CreateTopicsRequest::default()
         .with_topics(vec![topic])
         .with_timeout_ms(WITHIN_MS);
-    let response = client.ask(To::Controller, &request).await?;
+    let response = client.call(To::Controller, &request).await?;
     let mut results = response.topics.iter();
     let refusal =
         results.find_map(|result| Refusal::of(result.error_code, result.error_message.as_deref()));
@@ -294,7 +294,7 @@ async fn delete(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
     let request = DeleteTopicsRequest::default()
         .with_topic_names(names.collect())
         .with_timeout_ms(WITHIN_MS);
-    let response = client.ask(To::Controller, &request).await?;
+    let response = client.call(To::Controller, &request).await?;
     let mut results = response.responses.iter();
     let refusal =
         results.find_map(|result| Refusal::of(result.error_code, result.error_message.as_deref()));
@@ -325,7 +325,7 @@ async fn alter(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
     let request = CreatePartitionsRequest::default()
         .with_topics(changed)
         .with_timeout_ms(WITHIN_MS);
-    let response = client.ask(To::Controller, &request).await?;
+    let response = client.call(To::Controller, &request).await?;
     let mut results = response.results.iter();
     let refusal =
         results.find_map(|result| Refusal::of(result.error_code, result.error_message.as_deref()));
@@ -573,7 +573,7 @@ mod tests {
             ("1:2,3", "different replication factor"),
             ("1:x", "For input string"),
         ] {
-            assert!(assigned(text).unwrap_err().told.contains(part), "{text}");
+            assert!(assigned(text).unwrap_err().message.contains(part), "{text}");
         }
     }
 }

@@ -16,7 +16,7 @@ use jiff::Timestamp;
 
 use super::flags::{Arity, ToolArgs};
 use super::table::tabs;
-use super::{ToolExit, ask, client, java};
+use super::{ToolExit, client, java, run_async};
 use crate::admin::transactions::partitions_of;
 use crate::print_text;
 
@@ -62,7 +62,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     }
     args.needs(needs)?;
     let client = client(args)?;
-    ask(async {
+    run_async(async {
         match command {
             "list" => list(&client, args).await,
             "describe" => describe(&client, args).await,
@@ -290,10 +290,10 @@ async fn abort(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
         markers: vec![marker],
         ..WriteTxnMarkersRequest::default()
     };
-    let response = client.ask(To::Broker(leader), &request).await?;
+    let response = client.call(To::Broker(leader), &request).await?;
     let topics = response.markers.iter().flat_map(|marker| &marker.topics);
     let mut partitions = topics.flat_map(|topic| &topic.partitions);
-    match partitions.find_map(|state| Refusal::of(state.error_code, None)) {
+    match partitions.find_map(|partition| Refusal::of(partition.error_code, None)) {
         None => Ok(()),
         Some(refusal) => {
             let what = format!(

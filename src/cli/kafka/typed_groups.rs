@@ -157,7 +157,7 @@ impl GroupType {
     pub fn report(&self, outcome: Result<(), ToolExit>, status: u8) -> Result<(), ToolExit> {
         match outcome {
             Err(ended) if ended.kind == super::ExitKind::Failed => {
-                let (kind, cause) = (self.name, ended.told);
+                let (kind, cause) = (self.name, ended.message);
                 println_line(&format!(
                     "\nError: Executing {kind} group command failed due to {cause}"
                 ));
@@ -193,7 +193,7 @@ mod tests {
             ("--delete-offsets --group g", "at least one topic"),
             ("--reset-offsets --group g --topic t", "[execute] or"),
         ] {
-            let error = parse(line).unwrap_err().told;
+            let error = parse(line).unwrap_err().message;
             assert!(error.contains(cause), "{line}: {error}");
         }
     }

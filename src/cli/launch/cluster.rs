@@ -706,7 +706,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_keeps_its_layout() {
+    fn a_directory_preserves_its_layout() {
         let dir = tempfile::tempdir().unwrap();
         let new = settle_layout(dir.path(), &args(None, None), &[]).unwrap();
         assert_eq!((new.nodes, new.port), (NODES, PORT));
@@ -874,9 +874,9 @@ mod tests {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut said = std::io::BufReader::new(child.stdout.take().unwrap());
+        let mut stdout = std::io::BufReader::new(child.stdout.take().unwrap());
         let mut line = String::new();
-        said.read_line(&mut line).unwrap();
+        stdout.read_line(&mut line).unwrap();
         fs::write(node.pid_file(), child.id().to_string()).unwrap();
         let process = node
             .process()

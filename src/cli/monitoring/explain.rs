@@ -113,7 +113,7 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
                     queue.chain(group::explain_shared(&found)).collect()
                 }
             };
-            Ok(behind_quorum(client, findings, group::well(&found)).await)
+            Ok(behind_quorum(client, findings, group::healthy_summary(&found)).await)
         }),
         ExplainTarget::Partition { partition } => partitions(&partition, context),
         ExplainTarget::Broker { id } => report(context, async |client| {
@@ -124,7 +124,7 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
             let findings = facts::with_low_space(client, &found, &[], findings).await;
             let findings = facts::with_stalled_disks(client, &found, findings).await;
             let findings = tiers::explain(facts::tier_problems_on(client, id).await, findings);
-            Ok(Answer::of(findings, broker::well(id)))
+            Ok(Answer::of(findings, broker::healthy_summary(id)))
         }),
         ExplainTarget::Disk => disks(context),
         ExplainTarget::Retention { topic } => report(context, async |client| {
@@ -133,7 +133,7 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
             if findings.is_empty() {
                 findings = retention::explain(&found);
             }
-            Ok(Answer::of(findings, retention::well(&topic)))
+            Ok(Answer::of(findings, retention::healthy_summary(&topic)))
         }),
         ExplainTarget::Client { client } => one_client(&client, context),
         ExplainTarget::Clients { topic, all } => context.cluster.run(async |client| {
@@ -184,18 +184,18 @@ fn all(context: &ExplainContext<'_>) -> Result<(), String> {
         let findings = facts::with_retention_hold(client, findings).await;
         let findings = facts::with_stalled_disks(client, &brokers, findings).await;
         let findings = tiers::explain(facts::tier_problems(client, None).await, findings);
-        Ok(Answer::of(findings, cluster::WELL.to_owned()))
+        Ok(Answer::of(findings, cluster::HEALTHY_SUMMARY.to_owned()))
     })
 }
 
-fn partitions(asked_for: &str, context: &ExplainContext<'_>) -> Result<(), String> {
+fn partitions(name: &str, context: &ExplainContext<'_>) -> Result<(), String> {
     report(context, async |client| {
-        let facts = facts::partitions(client, asked_for).await?;
+        let facts = facts::partitions(client, name).await?;
         let mut findings: Vec<Finding> = facts.iter().flat_map(partition::explain).collect();
-        findings.extend(facts::missing_replicas(client, Some(asked_for)).await);
+        findings.extend(facts::missing_replicas(client, Some(name)).await);
         let findings = damage::explain(facts::damage_in_partitions(client, &facts).await, findings);
         let findings = tiers::explain(facts::tier_problems_in(client, &facts).await, findings);
-        Ok(behind_quorum(client, findings, partition::well(asked_for)).await)
+        Ok(behind_quorum(client, findings, partition::healthy_summary(name)).await)
     })
 }
 
@@ -262,7 +262,7 @@ fn one_client(name: &str, context: &ExplainContext<'_>) -> Result<(), String> {
     context.cluster.run(async |client| {
         let mut found = clients(client).await?;
         found.retain(|activity| activity.client_id == name);
-        let answer = Answer::of(client::explain(name, &found), client::well(name));
+        let answer = Answer::of(client::explain(name, &found), client::healthy_summary(name));
         print(&answer, context.output);
         if !context.output.json && !found.is_empty() {
             rows(&found).print(context.output);

@@ -250,7 +250,7 @@ pub fn waits(reason: &dohle_client::ClientError) {
 async fn write(client: &Client, produce: &Produce, encoding: &Encoding) -> Result<(), Failure> {
     let mut producer = Producer::new(client, &produce.topic, produce.options())
         .await?
-        .telling(waits);
+        .on_slow_retry(waits);
     let mut summary = Summary::default();
     let parse = |number, line: &[u8]| produce.parse(number, line, encoding);
     let mut progress = Progress::new();

@@ -15,11 +15,11 @@ pub fn brokers(client: &Client) -> BoxFuture<'_, Result<Vec<BrokerFacts>, Client
     Box::pin(async move {
         let mut found: BTreeMap<i32, BrokerFacts> = BTreeMap::new();
         let request = DescribeClusterRequest::default().with_include_fenced_brokers(true);
-        let described = match client.ask(To::Any, &request).await {
+        let described = match client.call(To::Any, &request).await {
             // Brokers before 4.0 cannot include fenced brokers.
             Err(_) => {
                 client
-                    .ask(To::Any, &DescribeClusterRequest::default())
+                    .call(To::Any, &DescribeClusterRequest::default())
                     .await?
             }
             Ok(described) => described,
@@ -53,12 +53,15 @@ pub fn brokers(client: &Client) -> BoxFuture<'_, Result<Vec<BrokerFacts>, Client
                 }
             }
         }
-        Ok(ask_brokers(client, found.into_values().collect()).await)
+        Ok(query_brokers(client, found.into_values().collect()).await)
     })
 }
 
 /// Adds the health report of each broker that should be alive, and marks those that do not respond.
-pub fn ask_brokers(client: &Client, brokers: Vec<BrokerFacts>) -> BoxFuture<'_, Vec<BrokerFacts>> {
+pub fn query_brokers(
+    client: &Client,
+    brokers: Vec<BrokerFacts>,
+) -> BoxFuture<'_, Vec<BrokerFacts>> {
     Box::pin(async move {
         let requests = brokers.into_iter().map(|mut facts| async move {
             if facts.state == State::Alive {

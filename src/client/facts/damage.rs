@@ -15,7 +15,7 @@ use dohle_protocol::messages::DescribeClusterRequest;
 pub async fn damage_on_brokers(client: &Client, brokers: &[BrokerFacts]) -> Vec<DamagedReplica> {
     let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
     let ids = alive.map(|facts| facts.id).collect();
-    ask_all(client, ids).await
+    query_brokers(client, ids).await
 }
 
 pub async fn damage_in_partitions(
@@ -36,22 +36,22 @@ pub async fn damage_in_partitions(
             facts.partition.partition.0,
         ));
     }
-    let mut replicas = ask_all(client, ids).await;
+    let mut replicas = query_brokers(client, ids).await;
     replicas.retain(|replica| names.contains(&(replica.topic.clone(), replica.partition)));
     replicas
 }
 
-fn ask_all(client: &Client, brokers: BTreeSet<i32>) -> BoxFuture<'_, Vec<DamagedReplica>> {
+fn query_brokers(client: &Client, brokers: BTreeSet<i32>) -> BoxFuture<'_, Vec<DamagedReplica>> {
     Box::pin(async move {
-        let responses = join_all(brokers.into_iter().map(|id| ask(client, id))).await;
+        let responses = join_all(brokers.into_iter().map(|id| query_broker(client, id))).await;
         responses.into_iter().flatten().flatten().collect()
     })
 }
 
 /// Returns `None` if the broker runs Apache Kafka or an earlier dohle release.
-async fn ask(client: &Client, broker: i32) -> Option<Vec<DamagedReplica>> {
+async fn query_broker(client: &Client, broker: i32) -> Option<Vec<DamagedReplica>> {
     let request = DescribeClusterRequest::default()
         .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
-    let response = soon(client.ask(To::Broker(broker), &request)).await.ok()?;
+    let response = soon(client.call(To::Broker(broker), &request)).await.ok()?;
     serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()
 }

@@ -94,9 +94,9 @@ pub fn disks(client: &Client) -> BoxFuture<'_, Result<Disks, ClientError>> {
     })
 }
 
-/// Like `disk::well`, but also names the live brokers that did not report their disks.
+/// Like `disk::healthy_summary`, but also names the live brokers that did not report their disks.
 pub async fn disk_summary(client: &Client, dirs: &[DirFacts]) -> String {
-    let mut summary = dohle_explain::disk::well(dirs);
+    let mut summary = dohle_explain::disk::healthy_summary(dirs);
     for broker in soon(client.live_brokers()).await.unwrap_or_default() {
         let id = broker.node_id.0;
         if dirs.iter().all(|dir| dir.broker != id) {
@@ -125,9 +125,9 @@ async fn topic(client: &Client, name: &str) -> Result<TopicFacts, ClientError> {
         });
     }
     let partitions = client.topic(name, false).await?.partitions;
-    let leaders = partitions.iter().map(|state| {
-        let partition = TopicPartition::new(name, state.partition_index);
-        (partition, state.leader_id.0)
+    let leaders = partitions.iter().map(|metadata| {
+        let partition = TopicPartition::new(name, metadata.partition_index);
+        (partition, metadata.leader_id.0)
     });
     let leaders = leaders.collect();
     let [mut old, mut all] = [0_i64; 2];

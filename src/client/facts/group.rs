@@ -185,7 +185,7 @@ fn facts_of(member: &GroupMember, known: Option<&[ClientActivity]>) -> MemberFac
             .iter()
             .any(|partition| &*partition.topic == topic)
     };
-    let topics = own.iter().flat_map(|topic_activity| &topic_activity.topics);
+    let topics = own.iter().flat_map(|member| &member.topics);
     let read = topics
         .filter(|topic| owns(&topic.topic))
         .map(|topic| topic.read_bytes_per_second);

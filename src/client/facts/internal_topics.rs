@@ -17,16 +17,16 @@ pub fn missing_replicas<'a>(
     topic: Option<&'a str>,
 ) -> BoxFuture<'a, Vec<Finding>> {
     Box::pin(async move {
-        let mut missing = ask(client).await.unwrap_or_default();
-        missing.retain(|topic_activity| topic.is_none_or(|topic| topic_activity.topic == topic));
+        let mut missing = query_broker(client).await.unwrap_or_default();
+        missing.retain(|entry| topic.is_none_or(|topic| entry.topic == topic));
         missing.iter().map(explain).collect()
     })
 }
 
 /// Returns `None` if the broker runs Apache Kafka or an earlier dohle release.
-async fn ask(client: &Client) -> Option<Vec<MissingReplicas>> {
+async fn query_broker(client: &Client) -> Option<Vec<MissingReplicas>> {
     let request = DescribeClusterRequest::default()
         .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
-    let response = soon(client.ask(To::Any, &request)).await.ok()?;
+    let response = soon(client.call(To::Any, &request)).await.ok()?;
     serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()
 }

@@ -26,7 +26,7 @@ pub async fn with_low_space(
     let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
     let mut ids: BTreeSet<i32> = alive.map(|facts| facts.id).collect();
     ids.extend(dirs.iter().map(|dir| dir.broker));
-    let responses = join_all(ids.iter().map(|id| ask(client, *id))).await;
+    let responses = join_all(ids.iter().map(|id| query_broker(client, *id))).await;
     let (mut first, mut last) = (Vec::new(), Vec::new());
     for (id, response) in ids.into_iter().zip(responses) {
         for low in response.unwrap_or_default() {
@@ -42,9 +42,9 @@ pub async fn with_low_space(
 }
 
 /// Returns `None` if the broker runs Apache Kafka or an earlier dohle release.
-async fn ask(client: &Client, broker: i32) -> Option<Vec<LowSpace>> {
+async fn query_broker(client: &Client, broker: i32) -> Option<Vec<LowSpace>> {
     let request = DescribeClusterRequest::default()
         .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
-    let response = soon(client.ask(To::Broker(broker), &request)).await.ok()?;
+    let response = soon(client.call(To::Broker(broker), &request)).await.ok()?;
     serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()
 }

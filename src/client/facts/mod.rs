@@ -23,7 +23,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use serde::de::DeserializeOwned;
 
-pub use broker::{ask_brokers, broker, brokers};
+pub use broker::{broker, brokers, query_brokers};
 pub use damage::{damage_in_partitions, damage_on_brokers};
 pub use dead_letters::dead_letters;
 pub use disk::disk_summary;
@@ -50,9 +50,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Times out after a few seconds.
 pub async fn soon<T>(
-    asked: impl Future<Output = Result<T, ClientError>>,
+    request: impl Future<Output = Result<T, ClientError>>,
 ) -> Result<T, ClientError> {
-    let response = tokio::time::timeout(RESPONSE_TIMEOUT, asked).await;
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, request).await;
     response
         .map_err(|_| ClientError::Other("timed out waiting for a broker to respond".to_owned()))?
 }
@@ -66,7 +66,7 @@ async fn query_diagnostics<T: DeserializeOwned>(
     let question = Bytes::from(serde_json::to_vec(question).unwrap_or_default());
     let request = DescribeClusterRequest::default()
         .with_unknown_tagged_fields(BTreeMap::from([(TAG, question)]));
-    let response = soon(client.ask(to, &request)).await?;
+    let response = soon(client.call(to, &request)).await?;
     let diagnostics = response.unknown_tagged_fields.get(&TAG);
     Ok(diagnostics.and_then(|diagnostics| serde_json::from_slice(diagnostics).ok()))
 }

@@ -18,33 +18,33 @@ fn ids(brokers: &[BrokerId]) -> Vec<i32> {
 /// `orders` selects all partitions of a topic. `orders-0` selects one partition, unless a topic has that name.
 pub fn partitions<'a>(
     client: &'a Client,
-    asked: &'a str,
+    name: &'a str,
 ) -> BoxFuture<'a, Result<Vec<PartitionFacts>, ClientError>> {
     Box::pin(async move {
-        let one = asked.rsplit_once('-');
+        let one = name.rsplit_once('-');
         let one = one.and_then(|(topic, index)| Some((topic, index.parse::<i32>().ok()?)));
-        let (topic, index) = match (client.topic(asked, false).await, one) {
-            (Ok(_), _) => (asked, None),
+        let (topic, index) = match (client.topic(name, false).await, one) {
+            (Ok(_), _) => (name, None),
             (Err(_), Some((topic, index))) => (topic, Some(index)),
             (Err(error), None) => return Err(error),
         };
         let mut found = of_topics(client, &[topic]).await?;
-        found.retain(|state| index.is_none_or(|index| index == state.partition.partition.0));
+        found.retain(|facts| index.is_none_or(|index| index == facts.partition.partition.0));
         match found.is_empty() {
             true => {
                 let refusal = Refusal {
                     code: ErrorCode::UnknownTopicOrPartition,
                     told: None,
                 };
-                Err(refusal.about(format!("partition {asked}")))
+                Err(refusal.about(format!("partition {name}")))
             }
-            false => Ok(ask_leaders(client, found).await),
+            false => Ok(query_leaders(client, found).await),
         }
     })
 }
 
 /// Queries each partition's leader, because the metadata does not show every reason why a leader cannot serve requests.
-async fn ask_leaders(client: &Client, mut found: Vec<PartitionFacts>) -> Vec<PartitionFacts> {
+async fn query_leaders(client: &Client, mut found: Vec<PartitionFacts>) -> Vec<PartitionFacts> {
     let leaders = found
         .iter()
         .filter_map(|facts| Some((facts.partition.clone(), facts.leader?)));
@@ -65,17 +65,17 @@ async fn of_topics(client: &Client, topics: &[&str]) -> Result<Vec<PartitionFact
     for topic in client.describe_topics(topics).await? {
         let configs = topic_configs(client, &topic.name).await.unwrap_or_default();
         let min_in_sync = usize::try_from(number(&configs, "min.insync.replicas", 1));
-        facts.extend(topic.partitions.iter().map(|state| {
+        facts.extend(topic.partitions.iter().map(|metadata| {
             PartitionFacts {
-                partition: TopicPartition::new(topic.name.as_str(), state.partition_index),
-                leader: (state.leader_id.0 >= 0).then_some(state.leader_id.0),
-                replicas: ids(&state.replica_nodes),
-                in_sync: ids(&state.isr_nodes),
-                eligible: ids(state
+                partition: TopicPartition::new(topic.name.as_str(), metadata.partition_index),
+                leader: (metadata.leader_id.0 >= 0).then_some(metadata.leader_id.0),
+                replicas: ids(&metadata.replica_nodes),
+                in_sync: ids(&metadata.isr_nodes),
+                eligible: ids(metadata
                     .eligible_leader_replicas
                     .as_deref()
                     .unwrap_or_default()),
-                offline: ids(&state.offline_replicas),
+                offline: ids(&metadata.offline_replicas),
                 alive: alive.clone(),
                 min_in_sync: min_in_sync.unwrap_or(1),
                 refusal: None,

@@ -21,9 +21,9 @@ pub fn retention<'a>(
         let configs = topic_configs(client, topic).await?;
         let retention_ms = number(&configs, "retention.ms", WEEK_MS);
         let now_ms = Timestamp::now().as_millisecond();
-        let leaders = found.partitions.iter().map(|state| {
-            let partition = TopicPartition::new(topic, state.partition_index);
-            (partition, state.leader_id.0)
+        let leaders = found.partitions.iter().map(|metadata| {
+            let partition = TopicPartition::new(topic, metadata.partition_index);
+            (partition, metadata.leader_id.0)
         });
         let leaders = leaders.collect();
         let starts = client.offsets(&leaders, When::Start, false).await?;

@@ -115,10 +115,10 @@ pub fn expiries(client: &Client) -> BoxFuture<'_, Result<Expiries, ClientError>>
         let mut topics: BTreeMap<String, Leaders> = BTreeMap::new();
         for topic in metadata.topics.iter().filter(|topic| !topic.is_internal) {
             let name = topic.name.as_ref().map_or("", |name| name.as_str());
-            let leaders = topic.partitions.iter().map(|state| {
+            let leaders = topic.partitions.iter().map(|partition| {
                 (
-                    TopicPartition::new(name, state.partition_index),
-                    state.leader_id.0,
+                    TopicPartition::new(name, partition.partition_index),
+                    partition.leader_id.0,
                 )
             });
             topics.insert(name.to_owned(), leaders.collect());
@@ -206,7 +206,7 @@ async fn describe(
     let request = DescribeConfigsRequest::default()
         .with_resources(resources.collect())
         .with_include_synonyms(true);
-    for result in client.ask(To::Broker(broker), &request).await?.results {
+    for result in client.call(To::Broker(broker), &request).await?.results {
         let topic = result.resource_name.as_str();
         if let Some(refusal) = Refusal::of(result.error_code, result.error_message.as_deref()) {
             return Err(refusal.about(topic));

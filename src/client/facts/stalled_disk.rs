@@ -22,7 +22,7 @@ pub fn with_stalled_disks<'a>(
         let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
         let ids: Vec<i32> = alive.map(|facts| facts.id).collect();
         let requests = ids.into_iter().map(|id| async move {
-            let disks = ask(client, id).await.unwrap_or_default();
+            let disks = query_broker(client, id).await.unwrap_or_default();
             let found = disks.iter().map(|disk| explain(id, disk));
             found.collect::<Vec<_>>()
         });
@@ -32,9 +32,9 @@ pub fn with_stalled_disks<'a>(
 }
 
 /// Returns `None` if the broker runs Apache Kafka or an earlier dohle release.
-async fn ask(client: &Client, broker: i32) -> Option<Vec<StalledDisk>> {
+async fn query_broker(client: &Client, broker: i32) -> Option<Vec<StalledDisk>> {
     let request = DescribeClusterRequest::default()
         .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
-    let response = soon(client.ask(To::Broker(broker), &request)).await.ok()?;
+    let response = soon(client.call(To::Broker(broker), &request)).await.ok()?;
     serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()
 }

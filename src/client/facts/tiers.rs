@@ -16,16 +16,16 @@ use dohle_protocol::messages::DescribeClusterRequest;
 /// `None` selects all topics.
 type Topics = Option<BTreeSet<String>>;
 
-async fn ask<T: DeserializeOwned>(client: &Client, to: To, query: &Query) -> Option<T> {
+async fn query_broker<T: DeserializeOwned>(client: &Client, to: To, query: &Query) -> Option<T> {
     let query = Bytes::from(serde_json::to_vec(query).ok()?);
     let request = DescribeClusterRequest::default()
         .with_unknown_tagged_fields(BTreeMap::from([(TAG, query)]));
-    let response = soon(client.ask(to, &request)).await.ok()?;
+    let response = soon(client.call(to, &request)).await.ok()?;
     serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()
 }
 
 /// Returns the tiered partitions in the metadata, and the brokers' responses about them. Without tiered partitions, it sends only one request.
-async fn ask_brokers<T: DeserializeOwned>(
+async fn query_brokers<T: DeserializeOwned>(
     client: &Client,
     topics: Topics,
     subject: Subject,
@@ -34,12 +34,16 @@ async fn ask_brokers<T: DeserializeOwned>(
         subject: Subject::Metadata,
         topics,
     };
-    let usages: Usages = ask(client, To::Any, &query).await?;
+    let usages: Usages = query_broker(client, To::Any, &query).await?;
     query.subject = subject;
     let brokers = soon(client.live_brokers()).await.unwrap_or_default();
     let mut requests = Vec::new();
     for broker in brokers {
-        requests.push(ask::<T>(client, To::Broker(broker.node_id.0), &query));
+        requests.push(query_broker::<T>(
+            client,
+            To::Broker(broker.node_id.0),
+            &query,
+        ));
     }
     let responses = join_all(requests).await;
     Some((usages, responses.into_iter().flatten().collect()))
@@ -48,7 +52,7 @@ async fn ask_brokers<T: DeserializeOwned>(
 /// Has an entry for every partition of a tiered topic that the user may see.
 pub fn tier_usages(client: &Client, topics: Topics) -> BoxFuture<'_, Usages> {
     Box::pin(async move {
-        let responses = ask_brokers::<Usages>(client, topics, Subject::Leader).await;
+        let responses = query_brokers::<Usages>(client, topics, Subject::Leader).await;
         let (mut usages, leaders) = responses.unwrap_or_default();
         for (topic, led) in leaders.into_iter().flatten() {
             if let Some(partitions) = usages.get_mut(&topic) {
@@ -61,7 +65,7 @@ pub fn tier_usages(client: &Client, topics: Topics) -> BoxFuture<'_, Usages> {
 
 pub fn tier_problems(client: &Client, topics: Topics) -> BoxFuture<'_, Vec<Problem>> {
     Box::pin(async move {
-        let responses = ask_brokers::<Vec<Problem>>(client, topics, Subject::Problems).await;
+        let responses = query_brokers::<Vec<Problem>>(client, topics, Subject::Problems).await;
         let (_, problems) = responses.unwrap_or_default();
         problems.into_iter().flatten().collect()
     })

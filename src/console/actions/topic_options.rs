@@ -231,7 +231,7 @@ pub(super) async fn alter(
     let request = IncrementalAlterConfigsRequest::default()
         .with_resources(vec![resource])
         .with_validate_only(validate_only);
-    let response = client.ask(To::Controller, &request).await?;
+    let response = client.call(To::Controller, &request).await?;
     for result in &response.responses {
         check_code(topic, result.error_code, result.error_message.as_deref())?;
     }

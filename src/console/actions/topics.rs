@@ -111,7 +111,7 @@ pub(super) async fn prepare_create(form: Form<'_>) -> Result<Change, PageError> 
         .with_validate_only(true)
         .with_timeout_ms(VALIDATION_TIMEOUT_MS);
     let client = form.client()?;
-    let response = client.ask(To::Controller, &request).await?;
+    let response = client.call(To::Controller, &request).await?;
     for result in &response.topics {
         check_code(name, result.error_code, result.error_message.as_deref())?;
     }
@@ -169,7 +169,7 @@ pub(super) async fn prepare_partitions(form: Form<'_>) -> Result<Change, PageErr
         .with_validate_only(true)
         .with_timeout_ms(VALIDATION_TIMEOUT_MS);
     let client = form.client()?;
-    let response = client.ask(To::Controller, &request).await?;
+    let response = client.call(To::Controller, &request).await?;
     for result in &response.results {
         check_code(name, result.error_code, result.error_message.as_deref())?;
     }

@@ -46,7 +46,7 @@ pub(crate) async fn of(
     let request = DescribeConfigsRequest::default()
         .with_resources(vec![resource])
         .with_include_documentation(true);
-    let answer = client.ask(to, &request).await?;
+    let answer = client.call(to, &request).await?;
     let mut options = Vec::new();
     for result in answer.results {
         let message = result.error_message.as_deref();

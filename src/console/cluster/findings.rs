@@ -170,7 +170,7 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
         let led = troubled.into_iter().filter(|facts| facts.leader.is_some());
         partitions.extend(led.filter(|facts| viewer.may_describe(&facts.partition.topic)));
     }
-    let brokers = facts::ask_brokers(&client, brokers).await;
+    let brokers = facts::query_brokers(&client, brokers).await;
     let disks = hide_topics(facts::troubled_disks(&client).await, viewer);
     let tiered = facts::offloading_topics(&client, &disks.0).await;
     let of_disks = disk::explain(&disks.0, &disks.1, &tiered);
@@ -181,7 +181,7 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
     let findings = facts::with_low_space(&client, &brokers, &disks.0, findings).await;
     let findings = facts::with_stalled_disks(&client, &brokers, findings).await;
     let findings = with_tiers(viewer, facts::tier_problems(&client, None).await, findings);
-    Ok(Answer::of(findings, cluster::WELL.to_owned()))
+    Ok(Answer::of(findings, cluster::HEALTHY_SUMMARY.to_owned()))
 }
 
 async fn explain(
@@ -196,10 +196,11 @@ async fn explain(
         ["broker", id] => {
             let (mut brokers, _) = of_metadata(state, viewer).await?;
             brokers.retain(|facts| facts.id.to_string() == *id);
-            let found = facts::ask_brokers(&client, brokers).await.pop();
+            let found = facts::query_brokers(&client, brokers).await.pop();
             let found = found.ok_or_else(|| PageError::NotFound(format!("broker {id}")))?;
             let damaged = facts::damage_on_brokers(&client, std::slice::from_ref(&found)).await;
-            let (findings, all_clear) = (broker::explain(&found), broker::well(found.id));
+            let (findings, all_clear) =
+                (broker::explain(&found), broker::healthy_summary(found.id));
             let findings = with_damage(viewer, damaged, findings);
             let problems = facts::tier_problems_on(&client, found.id).await;
             let found = [found];
@@ -230,16 +231,19 @@ async fn explain(
             let found = facts::retention(&client, topic).await?;
             Ok(Answer::of(
                 retention::explain(&found),
-                retention::well(topic),
+                retention::healthy_summary(topic),
             ))
         }
         ["client", name] => {
             let (mut found, incomplete) = clients::find(state, viewer, "").await?;
             found.retain(|activity| activity.client_id == *name);
             let findings = incomplete.into_iter().chain(client::explain(name, &found));
-            Ok(Answer::of(findings.collect(), client::well(name)))
+            Ok(Answer::of(
+                findings.collect(),
+                client::healthy_summary(name),
+            ))
         }
-        ["partition" | "topic", asked] => of_partitions(state, viewer, asked).await,
+        ["partition" | "topic", target] => of_partitions(state, viewer, target).await,
         ["group", name] => of_group(state, viewer, name).await,
         words => Err(PageError::NotFound(format!(
             "explain page {}",
@@ -295,13 +299,13 @@ fn behind_quorum(state: &ConsoleState, viewer: &Viewer, findings: Vec<Finding>) 
 async fn of_partitions(
     state: &ConsoleState,
     viewer: &Viewer,
-    asked: &str,
+    target: &str,
 ) -> Result<Answer, PageError> {
-    let found = facts::partitions(&*state.client()?, asked).await;
+    let found = facts::partitions(&*state.client()?, target).await;
     let mut found = found.unwrap_or_default();
     found.retain(|facts| viewer.may_describe(&facts.partition.topic));
     if found.is_empty() {
-        return Err(PageError::NotFound(format!("topic or partition {asked}")));
+        return Err(PageError::NotFound(format!("topic or partition {target}")));
     }
     let findings = found.iter().flat_map(partition::explain).collect();
     let damaged = facts::damage_in_partitions(&*state.client()?, &found).await;
@@ -310,7 +314,7 @@ async fn of_partitions(
     let findings = with_tiers(viewer, problems, findings);
     Ok(Answer::of(
         behind_quorum(state, viewer, findings),
-        partition::well(asked),
+        partition::healthy_summary(target),
     ))
 }
 
@@ -348,7 +352,7 @@ async fn of_group(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<A
         }
     };
     let findings = behind_quorum(state, viewer, findings);
-    Ok(Answer::of(findings, group::well(&found)))
+    Ok(Answer::of(findings, group::healthy_summary(&found)))
 }
 
 async fn as_json(

@@ -47,13 +47,10 @@ pub(super) async fn describe(client: &Client, group: &Group, viewer: &Viewer) ->
         group_ids: vec![GroupId(StrBytes::from_string(group.group.clone()))],
         ..StreamsGroupDescribeRequest::default()
     };
-    let response = soon(client.ask(To::Broker(group.coordinator), &request))
+    let response = soon(client.call(To::Broker(group.coordinator), &request))
         .await
         .ok()?;
-    let described = response
-        .groups
-        .iter()
-        .find(|listed_group| listed_group.error_code == 0)?;
+    let described = response.groups.iter().find(|group| group.error_code == 0)?;
     Some(convert(described, &|topic: &str| {
         viewer.may_describe(topic)
     }))

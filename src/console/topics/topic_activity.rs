@@ -91,12 +91,12 @@ fn readers(snapshot: &Snapshot, topic: &str, viewer: &Viewer) -> Vec<Group> {
         .topics
         .get(topic)
         .into_iter()
-        .flat_map(|topic_activity| &topic_activity.groups);
+        .flat_map(|traffic| &traffic.groups);
     let found = indexes.filter_map(|index| {
         let (group, topics) = snapshot.groups.get(*index)?;
         let read = topics
             .iter()
-            .find(|topic_activity| topic_activity.topic == topic)?;
+            .find(|group_topic| group_topic.topic == topic)?;
         viewer.may_describe_group(group).then(|| Group {
             group: group.clone(),
             lag: read.lag.into(),

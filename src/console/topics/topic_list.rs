@@ -229,7 +229,8 @@ fn select(
             .collect(),
         next,
         next_offset,
-        missing_brokers: snapshot.map_or_else(Vec::new, |latest| latest.missing_brokers.clone()),
+        missing_brokers: snapshot
+            .map_or_else(Vec::new, |snapshot| snapshot.missing_brokers.clone()),
         has_figures: snapshot.is_some(),
     }
 }

@@ -41,7 +41,7 @@ pub(super) async fn query_broker(node: &Node, id: NodeId, query: &Query) -> Resu
     let query = Bytes::from(serde_json::to_vec(query).unwrap_or_default());
     let request = DescribeClusterRequest::default()
         .with_unknown_tagged_fields(BTreeMap::from([(TAG, query)]));
-    let response = tokio::time::timeout(REQUEST_TIMEOUT, node.ask_broker(id, &request)).await;
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, node.call_broker(id, &request)).await;
     let Ok(Ok(mut response)) = response else {
         return Err(Reason::NoResponse);
     };

@@ -135,7 +135,7 @@ impl Snapshot {
     pub(crate) fn has_rates_of(&self, topic: &str) -> bool {
         self.topics
             .get(topic)
-            .is_some_and(|topic_activity| topic_activity.throughput.is_some())
+            .is_some_and(|traffic| traffic.throughput.is_some())
     }
 }
 

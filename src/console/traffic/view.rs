@@ -205,7 +205,7 @@ fn client(snapshot: &Snapshot, client: &ClientActivity, viewer: &Viewer) -> Clie
 fn group(name: &str, topics: &[GroupTopic], viewer: &Viewer) -> GroupView {
     let topics = topics
         .iter()
-        .filter(|topic_activity| viewer.may_describe(&topic_activity.topic));
+        .filter(|topic| viewer.may_describe(&topic.topic));
     let topics: Vec<&GroupTopic> = topics.collect();
     let mut lag = Lag::default();
     for topic in &topics {
@@ -218,11 +218,8 @@ fn group(name: &str, topics: &[GroupTopic], viewer: &Viewer) -> GroupView {
     GroupView {
         group: name.to_owned(),
         lag: lag.into(),
-        records_in: total(|topic_activity| topic_activity.records_in),
-        records_out: total(|topic_activity| topic_activity.records_out),
-        topics: topics
-            .iter()
-            .map(|topic_activity| topic_activity.topic.clone())
-            .collect(),
+        records_in: total(|topic| topic.records_in),
+        records_out: total(|topic| topic.records_out),
+        topics: topics.iter().map(|topic| topic.topic.clone()).collect(),
     }
 }

@@ -43,7 +43,7 @@ pub fn patience_ms(image: &MetadataImage, session_timeout_ms: i64) -> i64 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct PendingRequest {
     number: u64,
-    asked: Tick,
+    sent_at: Tick,
 }
 
 #[derive(Debug)]
@@ -82,19 +82,23 @@ impl Lease {
     }
 
     /// Called when a renewal is due. `number` identifies the request, if one was sent.
-    pub fn on_asked(&mut self, number: Option<u64>, now: Tick) {
+    pub fn on_renewal_due(&mut self, number: Option<u64>, now: Tick) {
         self.due = now.plus_ms((self.lasts_ms / QUESTIONS).max(1));
         let lasts_ms = self.lasts_ms;
-        self.open.retain(|open| open.asked.plus_ms(lasts_ms) > now);
-        let requested_at = number.map(|number| PendingRequest { number, asked: now });
+        self.open
+            .retain(|open| open.sent_at.plus_ms(lasts_ms) > now);
+        let requested_at = number.map(|number| PendingRequest {
+            number,
+            sent_at: now,
+        });
         self.open.extend(requested_at);
     }
 
     pub fn on_answer(&mut self, number: u64, committed: Zxid) {
         while let Some(open) = self.open.pop_front_if(|open| open.number <= number) {
             if open.number == number {
-                self.answered.push_back((open.asked, committed));
-                self.heard_until = open.asked.plus_ms(self.lasts_ms);
+                self.answered.push_back((open.sent_at, committed));
+                self.heard_until = open.sent_at.plus_ms(self.lasts_ms);
             }
         }
     }
@@ -132,11 +136,11 @@ mod tests {
 
     #[derive(Debug)]
     enum Step {
-        Asks(u64),
+        Renews(u64),
         Answered(u64, u64),
         /// The applied zxid, and the expected expiry time.
         Applied(u64, Option<u64>),
-        GivesUp,
+        Abandons,
     }
     use Step::*;
 
@@ -147,11 +151,11 @@ mod tests {
             (
                 "one question after the other",
                 &[
-                    (100, Asks(1)),
+                    (100, Renews(1)),
                     (140, Answered(1, 7)),
                     (140, Applied(7, Some(3_200))),
                     (141, Applied(8, None)),
-                    (900, Asks(2)),
+                    (900, Renews(2)),
                     (950, Answered(2, 9)),
                     (950, Applied(9, Some(4_000))),
                 ],
@@ -159,7 +163,7 @@ mod tests {
             (
                 "it has to know what the answer knows",
                 &[
-                    (100, Asks(1)),
+                    (100, Renews(1)),
                     (140, Answered(1, 7)),
                     (140, Applied(6, None)),
                     (9_000, Applied(7, Some(3_200))),
@@ -168,7 +172,7 @@ mod tests {
             (
                 "paused between question and answer",
                 &[
-                    (100, Asks(1)),
+                    (100, Renews(1)),
                     (9_000, Answered(1, 7)),
                     (9_000, Applied(7, Some(3_200))),
                 ],
@@ -176,8 +180,8 @@ mod tests {
             (
                 "an answer stands for all questions before it",
                 &[
-                    (100, Asks(1)),
-                    (900, Asks(2)),
+                    (100, Renews(1)),
+                    (900, Renews(2)),
                     (950, Answered(2, 7)),
                     (960, Answered(1, 7)),
                     (960, Applied(7, Some(4_000))),
@@ -192,8 +196,8 @@ mod tests {
             (
                 "what was asked before it gave up",
                 &[
-                    (100, Asks(1)),
-                    (110, GivesUp),
+                    (100, Renews(1)),
+                    (110, Abandons),
                     (120, Answered(1, 7)),
                     (120, Applied(7, None)),
                 ],
@@ -203,16 +207,16 @@ mod tests {
             let mut lease = Lease::new(3_200);
             for (now, step) in steps {
                 match step {
-                    Asks(number) => {
+                    Renews(number) => {
                         assert!(lease.due() <= Tick(*now), "{name}");
-                        lease.on_asked(Some(*number), Tick(*now));
+                        lease.on_renewal_due(Some(*number), Tick(*now));
                         assert_eq!(lease.due(), Tick(now + 775), "{name}");
                     }
                     Answered(number, zxid) => lease.on_answer(*number, Zxid(*zxid)),
                     Applied(zxid, until) => {
                         assert_eq!(lease.on_applied(Zxid(*zxid)), until.map(Tick), "{name}");
                     }
-                    GivesUp => lease.give_up(),
+                    Abandons => lease.give_up(),
                 }
             }
         }
@@ -242,9 +246,9 @@ mod tests {
     }
 
     #[test]
-    fn an_unsent_renewal_is_retried_and_a_new_leader_is_asked_immediately() {
+    fn an_unsent_renewal_is_retried_and_a_new_leader_gets_one_immediately() {
         let mut lease = Lease::new(3_200);
-        lease.on_asked(None, Tick(100));
+        lease.on_renewal_due(None, Tick(100));
         assert_eq!(lease.due(), Tick(875));
         lease.on_leader();
         assert_eq!(lease.due(), Tick(0));

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_link_ends_a_session_at_once_and_silence_from_the_start_after_a_while() {
+    fn a_session_expires_immediately_on_disconnect_or_after_initial_silence() {
         let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
         let mut sessions = Sessions::default();
         for id in [1, 2] {

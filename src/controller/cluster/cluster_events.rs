@@ -165,7 +165,7 @@ fn describe_state_change(
 pub fn between(before: &MetadataImage, after: &MetadataImage) -> Vec<Event> {
     let mut changes = Changes::between(before, after);
     let mut events = Vec::new();
-    let mut tell = |is_trouble, text| events.push(Event { is_trouble, text });
+    let mut add_event = |is_trouble, text| events.push(Event { is_trouble, text });
     let mut reported = BTreeSet::new();
     for broker in before.brokers() {
         let now = after.broker(broker.id).map(Arc::as_ref);
@@ -182,40 +182,40 @@ pub fn between(before: &MetadataImage, after: &MetadataImage) -> Vec<Event> {
             };
         }
         let text = format!("broker {} {change}{text}", broker.id);
-        tell(is_trouble || lacks_leaders, text);
+        add_event(is_trouble || lacks_leaders, text);
     }
     let new = after
         .brokers()
         .filter(|entry| before.broker(entry.id).is_none());
     for broker in new {
-        tell(
+        add_event(
             false,
             format!("broker {} has joined the cluster", broker.id),
         );
     }
     for (node, partitions) in &changes.orphaned {
         let text = format!("no leader for {partitions}; the previous leader was broker {node}");
-        tell(true, text);
+        add_event(true, text);
     }
     if !changes.regained_leader.is_empty() {
         let text = format!(
             "leader elected for previously offline partitions: {}",
             changes.regained_leader
         );
-        tell(false, text);
+        add_event(false, text);
     }
     for (node, partitions) in &changes.fell_behind {
         if !reported.contains(node) && after.is_active(*node) {
             let text = format!(
                 "broker {node} dropped out of the ISR of {partitions}: it is slow or cannot reach the partition leaders"
             );
-            tell(true, text);
+            add_event(true, text);
         }
     }
     for node in &changes.caught_up {
         if after.is_active(*node) && after.partitions_behind(*node) == 0 {
             let text = format!("broker {node} is in sync on all of its partitions");
-            tell(false, text);
+            add_event(false, text);
         }
     }
     events

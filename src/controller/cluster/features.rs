@@ -339,7 +339,7 @@ mod tests {
 
     /// The error codes and messages are those of Apache Kafka 4.4.0.
     #[test]
-    fn refusals_are_kafkas_and_of_everything_asked() {
+    fn errors_match_kafka_and_apply_to_the_whole_request() {
         let mut image = cluster_of(&[(1, None)]);
         let mut old = registration(7, None);
         let share = old.features.iter_mut().find(|f| f.name == SHARE_VERSION);

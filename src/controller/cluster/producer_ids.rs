@@ -203,7 +203,7 @@ mod tests {
     fn only_for_the_incarnation_that_is_registered() {
         let image = cluster_of(&[(1, None)]);
         let epoch = image.broker(NodeId(1)).unwrap().epoch;
-        let ask = |broker: i32, broker_epoch: Zxid| {
+        let allocation = |broker: i32, broker_epoch: Zxid| {
             let command = AllocateProducerIds {
                 broker: NodeId(broker),
                 broker_epoch,
@@ -211,11 +211,11 @@ mod tests {
             allocate(&image, &command).unwrap_err().to_string()
         };
         assert_eq!(
-            ask(2, epoch),
+            allocation(2, epoch),
             "STALE_BROKER_EPOCH: No broker registration found for broker id 2"
         );
         assert_eq!(
-            ask(1, Zxid(epoch.0 + 1)),
+            allocation(1, Zxid(epoch.0 + 1)),
             format!(
                 "STALE_BROKER_EPOCH: Expected broker epoch {}, but got broker epoch {}",
                 epoch.0,

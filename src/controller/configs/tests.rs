@@ -70,7 +70,8 @@ fn operations_build_on_what_is_there() {
     use OpType::{Append, Delete, Set, Subtract};
     let mut image = cluster_of(&[(1, None)]);
     make(&mut image, vec![topic("t", 1, 1)]);
-    let mut ask = |op, key, value| incremental(&mut image, TOPIC, "t", &[(op, key, value)]);
+    let mut alter_option =
+        |op, key, value| incremental(&mut image, TOPIC, "t", &[(op, key, value)]);
     // An unset list starts from its default value.
     let table = [
         (
@@ -132,11 +133,15 @@ fn operations_build_on_what_is_there() {
         (Delete, "retention.ms", None, ""),
     ];
     for (op, key, value, expected) in table {
-        assert_eq!(ask(op, key, value), expected, "{op:?} {key} {value:?}");
+        assert_eq!(
+            alter_option(op, key, value),
+            expected,
+            "{op:?} {key} {value:?}"
+        );
     }
     let long = "x".repeat(32768);
     assert_eq!(
-        ask(Set, "retention.ms", Some(&long)),
+        alter_option(Set, "retention.ms", Some(&long)),
         "INVALID_CONFIG: The configuration value cannot be added because it exceeds the maximum value size of 32767 bytes."
     );
     assert!(

@@ -411,7 +411,7 @@ mod tests {
     fn a_reign_outlasts_epochs_and_ends_with_its_leader() {
         let mut led = state(1);
         // Columns: leader, whether its term continues, expected epoch, expected term.
-        for (leader, goes_on, epoch, reign) in [
+        for (leader, continues, epoch, reign) in [
             (1, Some(true), 1, 0),
             (1, Some(true), 2, 0),
             // The broker has restarted, or the controller does not set the flag.
@@ -423,7 +423,7 @@ mod tests {
         ] {
             let mut change = PartitionChangeRecord::new(TopicId::ZERO, PartitionId(0));
             change.leader = Some(NodeId(leader));
-            change.reign_goes_on = goes_on;
+            change.reign_goes_on = continues;
             led.apply(&change);
             assert_eq!((led.leader_epoch.0, led.reign().0), (epoch, reign));
             let record = led.to_record(TopicId::ZERO, PartitionId(0));

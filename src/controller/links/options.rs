@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_option_keeps_a_topic_from_coming() {
+    fn no_option_prevents_mirroring_a_topic() {
         let table = [
             ("cleanup.policy", "compact", Fate::Kept),
             // Allowed before Kafka 4.0.

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_new_at_the_source_is_asked_for_once() {
+    fn a_change_at_the_source_is_requested_once() {
         let mut image = cluster_of(&[(1, None)]);
         let link = Link {
             name: "old".to_owned(),

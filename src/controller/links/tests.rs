@@ -18,7 +18,7 @@ fn link(name: &str, topics: &str) -> LinkCommand {
     })
 }
 
-fn ask(image: &mut MetadataImage, command: LinkCommand) -> Result<(), String> {
+fn submit(image: &mut MetadataImage, command: LinkCommand) -> Result<(), String> {
     match run(image, Command::Link(command)) {
         Reply::Done(done) => done.map_err(|error| error.message.unwrap_or_default()),
         other => panic!("{other:?}"),
@@ -41,8 +41,8 @@ fn orders(epochs: &[i32]) -> LinkCommand {
 /// A cluster whose link mirrors `orders`, which has these leader epochs in the source.
 fn linked(epochs: &[i32]) -> MetadataImage {
     let mut image = cluster_of(&[(1, None), (2, None)]);
-    ask(&mut image, link("old", ".*")).unwrap();
-    ask(&mut image, orders(epochs)).unwrap();
+    submit(&mut image, link("old", ".*")).unwrap();
+    submit(&mut image, orders(epochs)).unwrap();
     image
 }
 
@@ -97,7 +97,7 @@ fn a_topic_is_mirrored_until_all_of_it_is_promoted() {
             partition: PartitionId(0),
             epoch: LeaderEpoch(epoch),
         };
-        ask(&mut image, LinkCommand::RaiseEpoch(raise)).unwrap();
+        submit(&mut image, LinkCommand::RaiseEpoch(raise)).unwrap();
         assert_eq!(states(&image)[0], (expected, 5, true));
     }
     let more = |count: i32| {
@@ -106,20 +106,20 @@ fn a_topic_is_mirrored_until_all_of_it_is_promoted() {
             epochs: (0..count).map(LeaderEpoch).collect(),
         })
     };
-    ask(&mut image, more(3)).unwrap();
-    ask(&mut image, more(2)).unwrap();
+    submit(&mut image, more(3)).unwrap();
+    submit(&mut image, more(2)).unwrap();
     let three = [(9, 5, true), (0, 0, true), (2, 2, true)];
     assert_eq!(states(&image), three);
     assert!(
-        ask(&mut image, promoted(&[1, 2, 3])).is_err(),
+        submit(&mut image, promoted(&[1, 2, 3])).is_err(),
         "not asked for"
     );
-    ask(&mut image, promote(&["orders"], false)).unwrap();
-    assert!(ask(&mut image, promoted(&[1, 2])).is_err(), "one is new");
+    submit(&mut image, promote(&["orders"], false)).unwrap();
+    assert!(submit(&mut image, promoted(&[1, 2])).is_err(), "one is new");
     assert_eq!(states(&image), three);
     let again = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
     assert_eq!(again, image);
-    ask(&mut image, promoted(&[10, 20, 30])).unwrap();
+    submit(&mut image, promoted(&[10, 20, 30])).unwrap();
     assert_eq!(
         states(&image),
         [(10, 5, false), (1, 0, false), (3, 2, false)]
@@ -129,15 +129,15 @@ fn a_topic_is_mirrored_until_all_of_it_is_promoted() {
         (known.state, &*known.own_from),
         (MirrorState::Own, &[10, 20, 30][..])
     );
-    ask(&mut image, LinkCommand::Delete("old".to_owned())).unwrap();
+    submit(&mut image, LinkCommand::Delete("old".to_owned())).unwrap();
     assert!(image.links().topic("orders").is_none() && image.topic("orders").is_some());
 }
 
 #[test]
 fn what_would_lose_records_is_refused_by_name() {
     let mut image = linked(&[0, 0]);
-    ask(&mut image, report(Trouble::Missed, 5, 8)).unwrap();
-    ask(&mut image, report(Trouble::Missed, 10, 12)).unwrap();
+    submit(&mut image, report(Trouble::Missed, 5, 8)).unwrap();
+    submit(&mut image, report(Trouble::Missed, 10, 12)).unwrap();
     let known = image.links().topic("orders").unwrap();
     assert_eq!(known.troubles.len(), 1, "they do not add up");
     assert_eq!(
@@ -145,22 +145,22 @@ fn what_would_lose_records_is_refused_by_name() {
         (Offset(5), Offset(12))
     );
     assert!(!known.is_stopped(PartitionId(1)));
-    ask(&mut image, report(Trouble::Diverged, 20, 30)).unwrap();
+    submit(&mut image, report(Trouble::Diverged, 20, 30)).unwrap();
     let known = image.links().topic("orders").unwrap();
     assert!(known.is_stopped(PartitionId(1)) && !known.is_stopped(PartitionId(0)));
-    let refused = ask(&mut image, promote(&[], false)).unwrap_err();
+    let refused = submit(&mut image, promote(&[], false)).unwrap_err();
     assert!(refused.starts_with(
         "Mirroring of orders-1 has stopped: the source cluster lost offsets 20 to 29"
     ));
-    let refused = ask(&mut image, LinkCommand::Delete("old".to_owned())).unwrap_err();
+    let refused = submit(&mut image, LinkCommand::Delete("old".to_owned())).unwrap_err();
     assert!(
         refused.contains("still mirroring topic orders")
             && refused.contains("dohle link promote old --as-it-is"),
         "{refused}"
     );
-    let refused = ask(&mut image, promote(&["order"], false)).unwrap_err();
+    let refused = submit(&mut image, promote(&["order"], false)).unwrap_err();
     assert_eq!(refused, "Cluster link old does not mirror topic order");
-    ask(&mut image, promote(&[], true)).unwrap();
+    submit(&mut image, promote(&[], true)).unwrap();
     assert!(states(&image).iter().all(|(_, _, mirrored)| !mirrored));
 }
 
@@ -174,16 +174,16 @@ fn a_link_is_made_once_and_of_what_can_be_read() {
         (orders(&[0]), "Cluster link old does not exist"),
     ];
     for (command, reason) in table {
-        let refused = ask(&mut image, command).unwrap_err();
+        let refused = submit(&mut image, command).unwrap_err();
         assert!(refused.starts_with(reason), "{refused}");
     }
-    let refused = ask(&mut image, link("old", "*")).unwrap_err();
+    let refused = submit(&mut image, link("old", "*")).unwrap_err();
     assert!(refused.ends_with("use '.*' instead of '*'"), "{refused}");
-    ask(&mut image, link("old", ".*")).unwrap();
-    assert!(ask(&mut image, link("old", ".*")).is_err());
+    submit(&mut image, link("old", ".*")).unwrap();
+    assert!(submit(&mut image, link("old", ".*")).is_err());
     // A link cannot take over an existing topic.
     make(&mut image, vec![topic("orders", 1, 1)]);
-    let refused = ask(&mut image, orders(&[0])).unwrap_err();
+    let refused = submit(&mut image, orders(&[0])).unwrap_err();
     assert_eq!(refused, "Topic 'orders' already exists.");
 }
 
@@ -207,14 +207,14 @@ fn a_mirror_topic_rejects_new_partitions_and_is_recreated_after_deletion() {
     );
     run(&mut image, Command::DeleteTopics(vec![ID]));
     assert!(image.links().topic("orders").is_none());
-    ask(&mut image, orders(&[3])).unwrap();
+    submit(&mut image, orders(&[3])).unwrap();
     assert_eq!(states(&image), [(3, 3, true)]);
 }
 
 #[test]
 fn a_promoted_topic_that_is_deleted_does_not_come_back() {
     let mut image = linked(&[0]);
-    ask(&mut image, promote(&[], true)).unwrap();
+    submit(&mut image, promote(&[], true)).unwrap();
     run(&mut image, Command::DeleteTopics(vec![ID]));
     let mut image = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
     let there = [source::SourceTopic {
@@ -225,13 +225,13 @@ fn a_promoted_topic_that_is_deleted_does_not_come_back() {
     }];
     let old = Arc::clone(image.links().link("old").unwrap());
     assert!(source::news(&image, &old, &there).is_empty());
-    assert!(ask(&mut image, orders(&[0])).is_err() && image.links().has_promoted("old"));
+    assert!(submit(&mut image, orders(&[0])).is_err() && image.links().has_promoted("old"));
     // A later local topic with the same name is not reported as a name conflict.
     make(&mut image, vec![topic("orders", 1, 1)]);
     let absent = source::absent(&image, &old, &there);
     assert_eq!(absent, source::Absent::default());
-    ask(&mut image, LinkCommand::Delete("old".to_owned())).unwrap();
-    ask(&mut image, link("old", ".*")).unwrap();
+    submit(&mut image, LinkCommand::Delete("old".to_owned())).unwrap();
+    submit(&mut image, link("old", ".*")).unwrap();
     assert!(!image.links().was_deleted("old", "orders"));
 }
 
@@ -241,10 +241,10 @@ fn a_promoted_topic_that_is_deleted_does_not_come_back() {
 fn a_recreated_topic_has_another_id() {
     let mut image = linked(&[0]);
     run(&mut image, Command::DeleteTopics(vec![ID]));
-    ask(&mut image, LinkCommand::Delete("old".to_owned())).unwrap();
+    submit(&mut image, LinkCommand::Delete("old".to_owned())).unwrap();
     let mut image = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
-    ask(&mut image, link("old", ".*")).unwrap();
-    ask(&mut image, orders(&[0])).unwrap();
+    submit(&mut image, link("old", ".*")).unwrap();
+    submit(&mut image, orders(&[0])).unwrap();
     assert_ne!(image.topic_id("orders").unwrap(), ID);
     assert_eq!(image.links().topic("orders").unwrap().source_id, ID);
 }
@@ -258,11 +258,11 @@ fn what_goes_wrong_during_a_promotion_stops_it() {
         (Trouble::Unreadable, false),
     ] {
         let mut image = linked(&[0, 0]);
-        ask(&mut image, promote(&[], false)).unwrap();
-        ask(&mut image, report(trouble, 20, 30)).unwrap();
-        let ended = ask(&mut image, promoted(&[30, 30]));
+        submit(&mut image, promote(&[], false)).unwrap();
+        submit(&mut image, report(trouble, 20, 30)).unwrap();
+        let ended = submit(&mut image, promoted(&[30, 30]));
         assert_eq!(ended.is_ok(), is_promoted, "{trouble:?}: {ended:?}");
-        ask(&mut image, promote(&[], true)).unwrap();
+        submit(&mut image, promote(&[], true)).unwrap();
         assert!(states(&image).iter().all(|(_, _, mirrored)| !mirrored));
     }
 }
@@ -285,31 +285,31 @@ fn producers_of_both_clusters_have_distinct_ids() {
     };
     let before = block(&mut image);
     assert!(!producer_ids::is_left_to_others(&image, before));
-    ask(&mut image, link("old", ".*")).unwrap();
+    submit(&mut image, link("old", ".*")).unwrap();
     let after = block(&mut image);
     assert!(after >= 1 << 40, "{after}");
     assert!(producer_ids::is_left_to_others(&image, before));
     assert!(!producer_ids::is_left_to_others(&image, after));
-    ask(&mut image, link("older", ".*")).unwrap();
+    submit(&mut image, link("older", ".*")).unwrap();
     assert_eq!(block(&mut image), after + 1000);
 }
 
 #[test]
-fn an_imported_topic_is_written_at_once_under_a_later_epoch() {
+fn an_imported_topic_is_written_immediately_under_a_later_epoch() {
     let mut image = cluster_of(&[(1, None)]);
     let LinkCommand::MirrorTopic(topic) = orders(&[4, -1]) else {
         unreachable!("it is one");
     };
-    ask(&mut image, LinkCommand::ImportTopic(topic)).unwrap();
+    submit(&mut image, LinkCommand::ImportTopic(topic)).unwrap();
     assert_eq!(image.topic_id("orders"), Some(ID));
     assert_eq!(states(&image), [(5, 5, false), (1, 1, false)]);
     let wanted: Vec<_> = image.links().wanted_copies().collect();
     assert_eq!(wanted, [("orders", 3)]);
     is_in_a_snapshot(&image);
-    ask(&mut image, LinkCommand::HasCopies("orders".to_owned())).unwrap();
+    submit(&mut image, LinkCommand::HasCopies("orders".to_owned())).unwrap();
     assert_eq!(image.links().wanted_copies().count(), 0);
     for (next, expected) in [(7000, 7000), (3000, 7000)] {
-        ask(&mut image, LinkCommand::ImportProducerIds(ProducerId(next))).unwrap();
+        submit(&mut image, LinkCommand::ImportProducerIds(ProducerId(next))).unwrap();
         assert_eq!(image.next_producer_id(), ProducerId(expected));
     }
 }
@@ -320,7 +320,7 @@ fn is_in_a_snapshot(image: &MetadataImage) {
 }
 
 #[test]
-fn a_topic_keeps_its_copies_as_far_as_there_are_servers() {
+fn the_replication_factor_is_preserved_up_to_the_broker_count() {
     let image = linked(&[0]);
     assert_eq!(image.topic("orders").unwrap().replication_factor(), 2);
 }
@@ -328,9 +328,9 @@ fn a_topic_keeps_its_copies_as_far_as_there_are_servers() {
 #[test]
 fn a_loss_that_is_found_during_a_promotion_stops_it() {
     let mut image = linked(&[0, 0]);
-    ask(&mut image, promote(&[], false)).unwrap();
-    ask(&mut image, report(Trouble::Diverged, 20, 30)).unwrap();
-    let refused = ask(&mut image, promoted(&[10, 30])).unwrap_err();
+    submit(&mut image, promote(&[], false)).unwrap();
+    submit(&mut image, report(Trouble::Diverged, 20, 30)).unwrap();
+    let refused = submit(&mut image, promoted(&[10, 30])).unwrap_err();
     assert!(
         refused.starts_with("Mirroring of orders-1 has stopped"),
         "{refused}"
@@ -340,21 +340,21 @@ fn a_loss_that_is_found_during_a_promotion_stops_it() {
 #[test]
 fn a_promotion_can_be_called_off() {
     let mut image = linked(&[0]);
-    ask(&mut image, promote(&[], false)).unwrap();
+    submit(&mut image, promote(&[], false)).unwrap();
     let cancel = Promote {
         link: "old".to_owned(),
         cancels: true,
         ..Promote::default()
     };
-    ask(&mut image, LinkCommand::Promote(cancel)).unwrap();
-    assert!(ask(&mut image, promoted(&[10])).is_err());
+    submit(&mut image, LinkCommand::Promote(cancel)).unwrap();
+    assert!(submit(&mut image, promoted(&[10])).is_err());
     assert_eq!(states(&image), [(0, 0, true)]);
 }
 
 #[test]
 fn leaders_report_end_offsets_after_a_forced_promotion() {
     let mut image = linked(&[4, 0]);
-    ask(&mut image, promote(&[], true)).unwrap();
+    submit(&mut image, promote(&[], true)).unwrap();
     let own_from = |image: &MetadataImage| {
         let topic = image.links().topic("orders").unwrap();
         [0, 1, 2].map(|index| topic.own_from(PartitionId(index)))
@@ -365,7 +365,7 @@ fn leaders_report_end_offsets_after_a_forced_promotion() {
             topic: "orders".to_owned(),
             offsets: vec![(PartitionId(1), offset)],
         };
-        ask(&mut image, LinkCommand::OwnFrom(found)).unwrap();
+        submit(&mut image, LinkCommand::OwnFrom(found)).unwrap();
         assert_eq!(own_from(&image), [None, Some(7), Some(0)]);
     }
     let topic = image.links().topic("orders").unwrap();
@@ -383,16 +383,16 @@ fn a_group_is_promoted_without_its_topics() {
         let group = image.links().group("old", "billing").unwrap();
         (group.state, group.is_read)
     };
-    assert!(ask(&mut image, LinkCommand::GroupPromoted(news())).is_err());
+    assert!(submit(&mut image, LinkCommand::GroupPromoted(news())).is_err());
     let promote = Promote {
         link: "old".to_owned(),
         groups: vec!["billing".to_owned()],
         ..Promote::default()
     };
-    ask(&mut image, LinkCommand::Promote(promote)).unwrap();
-    ask(&mut image, LinkCommand::GroupIsRead(news())).unwrap();
+    submit(&mut image, LinkCommand::Promote(promote)).unwrap();
+    submit(&mut image, LinkCommand::GroupIsRead(news())).unwrap();
     assert_eq!(known(&image), (MirrorState::Promoting, true));
-    ask(&mut image, LinkCommand::GroupPromoted(news())).unwrap();
+    submit(&mut image, LinkCommand::GroupPromoted(news())).unwrap();
     assert_eq!(known(&image), (MirrorState::Own, true));
     let topic = image.links().topic("orders").unwrap();
     assert_eq!(topic.state, MirrorState::Mirrored);
@@ -401,7 +401,7 @@ fn a_group_is_promoted_without_its_topics() {
         node: NodeId(2),
         notes: vec![Note::Fails("nobody listens".to_owned())],
     };
-    ask(&mut image, LinkCommand::Tell(notes.clone())).unwrap();
+    submit(&mut image, LinkCommand::Tell(notes.clone())).unwrap();
     assert_eq!(image.links().notes("old", NodeId(2)), notes.notes);
     is_in_a_snapshot(&image);
 }
@@ -411,19 +411,19 @@ fn there_is_no_way_back_to_finish_before_anything_has_moved() {
     let mut image = linked(&[0]);
     let (link, returns) = ("old".to_owned(), Returns::Finishing);
     let finish = LinkCommand::Reverse(Reverse { link, returns });
-    assert!(ask(&mut image, finish.clone()).is_err());
-    ask(&mut image, promote(&[], true)).unwrap();
-    ask(&mut image, finish).unwrap();
+    assert!(submit(&mut image, finish.clone()).is_err());
+    submit(&mut image, promote(&[], true)).unwrap();
+    submit(&mut image, finish).unwrap();
 }
 
 #[test]
 fn a_link_that_writes_back_is_not_deleted() {
     let mut image = linked(&[0]);
-    ask(&mut image, promote(&[], true)).unwrap();
+    submit(&mut image, promote(&[], true)).unwrap();
     for (returns, is_deleted) in [(Returns::Running, false), (Returns::Stopped, true)] {
         let link = "old".to_owned();
-        ask(&mut image, LinkCommand::Reverse(Reverse { link, returns })).unwrap();
-        let deleted = ask(&mut image, LinkCommand::Delete("old".to_owned()));
+        submit(&mut image, LinkCommand::Reverse(Reverse { link, returns })).unwrap();
+        let deleted = submit(&mut image, LinkCommand::Delete("old".to_owned()));
         assert_eq!(deleted.is_ok(), is_deleted);
     }
 }
@@ -457,7 +457,7 @@ fn what_the_source_has_granted_follows_it_and_nothing_else_does() {
     let mut follow = |source: Vec<Grant>| {
         let bring = changes(&image, "old", &source.into_iter().collect());
         if let Some(bring) = bring {
-            ask(&mut image, LinkCommand::Bring(bring)).unwrap();
+            submit(&mut image, LinkCommand::Bring(bring)).unwrap();
         }
         is_in_a_snapshot(&image);
         access::here(&image).into_iter().collect::<Vec<_>>()

@@ -2,7 +2,12 @@ use super::*;
 use crate::command::{Command, Reply};
 use crate::testing::*;
 
-fn ask(image: &MetadataImage, name: &str, count: i32, by_hand: Option<&[&[i32]]>) -> String {
+fn add_partitions(
+    image: &MetadataImage,
+    name: &str,
+    count: i32,
+    by_hand: Option<&[&[i32]]>,
+) -> String {
     let assignments = by_hand.map(|partitions| {
         let ids = |brokers: &&[i32]| brokers.iter().copied().map(NodeId).collect();
         partitions.iter().map(ids).collect()
@@ -42,10 +47,10 @@ fn what_coordinators_are_found_by_stays() {
         "__share_group_state",
     ] {
         make(&mut image, vec![topic(name, 3, 1)]);
-        let told = ask(&image, name, 5, None);
+        let outcome = add_partitions(&image, name, 5, None);
         assert!(
-            told.starts_with("INVALID_PARTITIONS: The partition count of __"),
-            "{told}"
+            outcome.starts_with("INVALID_PARTITIONS: The partition count of __"),
+            "{outcome}"
         );
     }
 }
@@ -97,25 +102,25 @@ fn partitions_are_added_or_refused_in_kafkas_words() {
     ];
     for (name, count, by_hand, expected) in table {
         assert_eq!(
-            ask(&image, name, *count, *by_hand),
+            add_partitions(&image, name, *count, *by_hand),
             *expected,
             "{name} {count}"
         );
     }
     fence(&mut image, 2);
     assert_eq!(
-        ask(&image, "t", 4, Some(&[&[2]])),
+        add_partitions(&image, "t", 4, Some(&[&[2]])),
         "INVALID_REPLICA_ASSIGNMENT: All brokers specified in the manual partition assignment for partition 3 are fenced or in controlled shutdown."
     );
     fence(&mut image, 1);
     assert_eq!(
-        ask(&image, "t", 4, None),
+        add_partitions(&image, "t", 4, None),
         "INVALID_REPLICATION_FACTOR: All brokers are currently fenced, or have all their log directories cordoned."
     );
 }
 
 #[test]
-fn added_partitions_go_on_from_the_last() {
+fn added_partitions_continue_from_the_last() {
     let mut image = cluster_of(&[(1, None), (2, None)]);
     make(&mut image, vec![topic("t", 3, 2)]);
     let command = |validate_only| {

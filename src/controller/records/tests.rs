@@ -183,12 +183,12 @@ fn encode_records(records: &[Record]) -> Vec<u8> {
 #[test]
 fn the_bytes_of_every_kind_are_pinned() {
     let records = every_kind();
-    let got: Vec<String> = records
+    let actual: Vec<String> = records
         .iter()
         .map(|record| hex(&encode_records(std::slice::from_ref(record))))
         .collect();
     let pinned: Vec<String> = PINNED.iter().map(|row| row.replace(' ', "")).collect();
-    assert_eq!(got, pinned);
+    assert_eq!(actual, pinned);
     for record in &records {
         // This exhaustive match ensures that every record kind has a row in `PINNED`.
         match record {

@@ -161,7 +161,7 @@ fn check(key: QuotaKey, value: f64) -> Result<(), ApiError> {
 mod tests {
     use super::*;
 
-    fn told(entity: &[(&str, Option<&str>)], ops: &[(&str, Option<f64>)]) -> String {
+    fn outcome(entity: &[(&str, Option<&str>)], ops: &[(&str, Option<f64>)]) -> String {
         let entity = entity
             .iter()
             .map(|(kind, name)| ((*kind).to_owned(), name.map(str::to_owned)));
@@ -187,48 +187,48 @@ mod tests {
         let user = &[("user", Some("a"))][..];
         let rate = &[("producer_byte_rate", Some(5.0))][..];
         let refused = |reason: &str| format!("INVALID_REQUEST: {reason}");
-        assert_eq!(told(user, rate), "1 records");
+        assert_eq!(outcome(user, rate), "1 records");
         assert_eq!(
-            told(&[("user", None), ("client-id", None)], rate),
+            outcome(&[("user", None), ("client-id", None)], rate),
             "1 records"
         );
-        assert_eq!(told(user, &[("producer_byte_rate", None)]), "0 records");
+        assert_eq!(outcome(user, &[("producer_byte_rate", None)]), "0 records");
         assert_eq!(
-            told(
+            outcome(
                 &[("ip", Some("::1"))],
                 &[("connection_creation_rate", Some(1.0))]
             ),
             "1 records"
         );
         assert_eq!(
-            told(&[], rate),
+            outcome(&[], rate),
             refused("Invalid empty client quota entity")
         );
         assert_eq!(
-            told(&[("topic", None)], rate),
+            outcome(&[("topic", None)], rate),
             refused("Unhandled client quota entity type: topic")
         );
         assert_eq!(
-            told(&[("user", Some(""))], rate),
+            outcome(&[("user", Some(""))], rate),
             refused("Empty user not supported")
         );
         assert_eq!(
-            told(&[("ip", None)], rate),
+            outcome(&[("ip", None)], rate),
             refused("Invalid configuration key producer_byte_rate")
         );
         assert_eq!(
-            told(&[("ip", Some("host"))], rate),
+            outcome(&[("ip", Some("host"))], rate),
             refused("host is not a valid IP or resolvable host.")
         );
         assert_eq!(
-            told(user, &[("producer_byte_rate", Some(0.0))]),
+            outcome(user, &[("producer_byte_rate", Some(0.0))]),
             refused("Quota producer_byte_rate must be greater than 0")
         );
         assert_eq!(
-            told(user, &[("producer_byte_rate", Some(1.5))]),
+            outcome(user, &[("producer_byte_rate", Some(1.5))]),
             refused("producer_byte_rate cannot be a fractional value.")
         );
         let a_part = [("request_percentage", Some(1.5))];
-        assert_eq!(told(user, &a_part), "1 records");
+        assert_eq!(outcome(user, &a_part), "1 records");
     }
 }

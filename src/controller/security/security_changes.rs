@@ -240,13 +240,13 @@ mod tests {
             acl("", "User:x"),
             acl("b", "x"),
         ];
-        let SecurityReply::CreateAcls(told) =
+        let SecurityReply::CreateAcls(results) =
             change(&mut image, SecurityCommand::CreateAcls(created))
         else {
             panic!()
         };
-        let told: Vec<bool> = told.iter().map(Result::is_ok).collect();
-        assert_eq!(told, [true, true, false, false]);
+        let results: Vec<bool> = results.iter().map(Result::is_ok).collect();
+        assert_eq!(results, [true, true, false, false]);
         assert_eq!(image.security().acls().iter().count(), 1);
         let decoded = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
         assert_eq!(decoded, image);
@@ -259,12 +259,12 @@ mod tests {
             operation: None,
             permission: None,
         };
-        let told = change(
+        let results = change(
             &mut image,
             SecurityCommand::DeleteAcls(vec![filter.clone(), filter]),
         );
         let one = vec![acl("a", "User:x")];
-        assert_eq!(told, SecurityReply::DeleteAcls(vec![one.clone(), one]));
+        assert_eq!(results, SecurityReply::DeleteAcls(vec![one.clone(), one]));
         assert_eq!(image.security().acls().iter().count(), 0);
     }
 

@@ -31,12 +31,12 @@ pub enum PlacementError {
 
 /// Sentences that name the registered brokers that accept no replicas.
 fn left_out(image: &MetadataImage) -> String {
-    let named = |which: fn(&BrokerRegistration) -> bool, told: &str| {
+    let named = |which: fn(&BrokerRegistration) -> bool, label: &str| {
         let ids = image.brokers().filter(|broker| which(broker));
         let ids: Vec<String> = ids.map(|broker| broker.id.to_string()).collect();
         match ids.is_empty() {
             true => String::new(),
-            false => format!(" {told}: {}.", ids.join(", ")),
+            false => format!(" {label}: {}.", ids.join(", ")),
         }
     };
     let drained = "Drained brokers (excluded until you run dohle drain NODE --cancel)";

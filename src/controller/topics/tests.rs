@@ -3,7 +3,7 @@ use crate::command::{Command, ConfigEntry, Reply};
 use crate::testing::*;
 use dohle_base::types::{NodeId, PartitionId};
 
-fn ask(image: &MetadataImage, topic: CreatableTopic) -> String {
+fn try_create(image: &MetadataImage, topic: CreatableTopic) -> String {
     let command = Command::CreateTopics(CreateTopics {
         topics: vec![topic],
         validate_only: false,
@@ -146,12 +146,12 @@ fn a_topic_is_made_or_refused_in_kafkas_words() {
     ];
     for (topic, expected) in table {
         let name = topic.name.clone();
-        assert_eq!(ask(&image, topic), expected, "{name}");
+        assert_eq!(try_create(&image, topic), expected, "{name}");
     }
     let expected = format!(
         "INVALID_TOPIC_EXCEPTION: Topic name is invalid: the length of '{long}' is longer than the max allowed length 249"
     );
-    assert_eq!(ask(&image, topic(&long, 1, 1)), expected);
+    assert_eq!(try_create(&image, topic(&long, 1, 1)), expected);
 }
 
 #[test]
@@ -159,11 +159,11 @@ fn a_cluster_without_an_active_broker_takes_no_topic() {
     let mut image = cluster_of(&[(1, None)]);
     fence(&mut image, 1);
     assert_eq!(
-        ask(&image, topic("t", 1, 1)),
+        try_create(&image, topic("t", 1, 1)),
         "INVALID_REPLICATION_FACTOR: Unable to replicate the partition 1 time(s): All brokers are currently fenced, or have all their log directories cordoned."
     );
     assert_eq!(
-        ask(&image, by_hand(&[(0, &[1])])),
+        try_create(&image, by_hand(&[(0, &[1])])),
         "INVALID_REPLICA_ASSIGNMENT: All brokers specified in the manual partition assignment for partition 0 are fenced or in controlled shutdown."
     );
 }

@@ -87,7 +87,7 @@ mod tests {
     #[derive(Debug)]
     enum Step {
         /// The expected result of `may_request_confirmation`.
-        Asks(bool),
+        MayRequest(bool),
         Confirmed,
         Unconfirmed,
         /// The current time, which is also the deadline; `sole_since`; and the expected result of `on_due`.
@@ -120,15 +120,15 @@ mod tests {
                 "cut off from everybody, and back",
                 &[
                     (9_000, Due(9_000, None, None)),
-                    (9_000, Asks(true)),
-                    (9_001, Asks(true)),
+                    (9_000, MayRequest(true)),
+                    (9_001, MayRequest(true)),
                     (10_000, Unconfirmed),
                     (10_000, Due(9_000, None, None)),
-                    (10_999, Asks(false)),
-                    (11_000, Asks(true)),
-                    (11_001, Asks(false)),
+                    (10_999, MayRequest(false)),
+                    (11_000, MayRequest(true)),
+                    (11_001, MayRequest(false)),
                     (11_010, Confirmed),
-                    (11_011, Asks(true)),
+                    (11_011, MayRequest(true)),
                     (12_000, Unconfirmed),
                     (12_500, Due(12_400, Some(12_300), Some(12_300))),
                 ],
@@ -150,7 +150,7 @@ mod tests {
             for (now, step) in steps {
                 let at = Tick(*now);
                 match step {
-                    Asks(expected) => assert_eq!(
+                    MayRequest(expected) => assert_eq!(
                         hearing.may_request_confirmation(at),
                         *expected,
                         "{case} at {now}"

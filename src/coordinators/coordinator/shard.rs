@@ -146,14 +146,14 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
     /// Submits a request, and waits until its reply is released.
     pub async fn request(&self, request: M::Request) -> M::Reply {
         let gone = M::refuse(&request, ErrorCode::NotCoordinator);
-        match self.ask(request) {
+        match self.submit(request) {
             Some(reply) => reply.await.unwrap_or(gone),
             None => gone,
         }
     }
 
     /// Returns the receiver for the reply, or `None` if the shard is unloaded.
-    pub fn ask(&self, request: M::Request) -> Option<oneshot::Receiver<M::Reply>> {
+    pub fn submit(&self, request: M::Request) -> Option<oneshot::Receiver<M::Reply>> {
         let mut state = long_work::lock(&self.state);
         if state.unloaded {
             return None;
@@ -248,7 +248,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
             let is_sole =
                 !replies.any(|out| has_none || out.release == Release::AtOnce) || self.is_sole();
             if has_none && !is_sole {
-                appended = self.ask_replicas(state, now).map(|()| None);
+                appended = self.request_confirmation(state, now).map(|()| None);
             }
             let mut after = Vec::new();
             for out in decision.replies {
@@ -273,7 +273,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
     }
 
     /// Appends a no-op record, whose commit confirms that this node is still the coordinator.
-    fn ask_replicas(&self, state: &mut State<M>, now: Now) -> Result<(), ErrorCode> {
+    fn request_confirmation(&self, state: &mut State<M>, now: Now) -> Result<(), ErrorCode> {
         if !state.reachability.may_request_confirmation(now.tick) {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
@@ -281,8 +281,8 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
             records: vec![M::nothing()],
             ..DecisionOf::<M>::default()
         };
-        let asked = self.append(state, &question, now);
-        let commit = asked.inspect_err(|_| state.reachability.on_unconfirmed(now.tick))?;
+        let appended = self.append(state, &question, now);
+        let commit = appended.inspect_err(|_| state.reachability.on_unconfirmed(now.tick))?;
         state.held.push_back(AwaitingCommit {
             commit: commit.unwrap_or(Commit::Done),
             until: now.tick.plus_ms(CONFIRMED_WITHIN_MS),
@@ -547,7 +547,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
                 }
                 // If the confirmation cannot be requested now, it is retried later.
                 None => {
-                    let _ = self.ask_replicas(&mut state, now);
+                    let _ = self.request_confirmation(&mut state, now);
                     DecisionOf::<M>::default()
                 }
             };

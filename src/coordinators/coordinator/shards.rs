@@ -143,7 +143,7 @@ impl<M: ShardMachine> LedShards<M> {
     }
 
     /// Returns a channel that receives every shard that becomes active from now on.
-    pub fn tell_of_begun(&self) -> UnboundedReceiver<Arc<Shard<M>>> {
+    pub fn subscribe_to_activations(&self) -> UnboundedReceiver<Arc<Shard<M>>> {
         let (sender, receiver) = unbounded_channel();
         *self.begun.write() = Some(sender);
         receiver
@@ -322,13 +322,13 @@ impl<M: ShardMachine> LedShards<M> {
     }
 
     /// Sends a command to every shard. Loading shards get it after the load.
-    pub fn tell_all(&self, command: &M::Command) {
+    pub fn broadcast(&self, command: &M::Command) {
         for shard in self.queue_for_loading(std::slice::from_ref(command)) {
             shard.command(command.clone());
         }
     }
 
-    /// Like `tell_all`, for slow work that is not urgent. A background thread sends the commands, and requests can run between them.
+    /// Like `broadcast`, for slow work that is not urgent. A background thread sends the commands, and requests can run between them.
     pub(crate) fn broadcast_in_steps(&self, steps: Vec<M::Command>) {
         let shards = self.queue_for_loading(&steps);
         if shards.is_empty() {

@@ -85,16 +85,16 @@ impl TestNode {
     }
 
     /// Sends a request, and keeps flushing until the reply arrives.
-    async fn ask(&self, group: &str, request: Request) -> Reply {
+    async fn call(&self, group: &str, request: Request) -> Reply {
         let (groups, group) = (Arc::clone(&self.groups), group.to_owned());
-        let asked = tokio::spawn(async move { groups.request(&group, request).await });
-        while !asked.is_finished() {
+        let task = tokio::spawn(async move { groups.request(&group, request).await });
+        while !task.is_finished() {
             for partition in self.partitions.all() {
                 partition.flush();
             }
             tokio::task::yield_now().await;
         }
-        asked.await.unwrap()
+        task.await.unwrap()
     }
 
     async fn commit(&self, group: &str, topic_id: TopicId, offset: i64) -> ErrorCode {
@@ -116,7 +116,7 @@ impl TestNode {
             }],
             supports_group_id_not_found: true,
         });
-        match self.ask(group, request).await {
+        match self.call(group, request).await {
             Reply::OffsetCommit(topics) => topics[0].partitions[0].1,
             other => panic!("{other:?}"),
         }
@@ -129,7 +129,7 @@ impl TestNode {
             topics: None,
             require_stable: false,
         });
-        self.ask(group, request).await
+        self.call(group, request).await
     }
 
     async fn offsets(&self, group: &str) -> Vec<i64> {
@@ -175,8 +175,8 @@ async fn groups_are_spread_and_gathered() {
     assert_eq!(node.groups.partition_of("b"), PartitionId(0));
     let listed = node.groups.list(ListGroups::default()).await;
     assert_eq!(names(listed), ["b", "a", "c"]);
-    let asked = ["a", "b", "nobody"].map(Arc::from).to_vec();
-    let described = node.groups.describe(asked, false).await;
+    let group_ids = ["a", "b", "nobody"].map(Arc::from).to_vec();
+    let described = node.groups.describe(group_ids, false).await;
     let states: Vec<_> = described
         .iter()
         .map(|group| (&*group.group_id, group.state))
@@ -236,9 +236,9 @@ async fn a_new_leader_knows_what_was_committed() {
 async fn a_new_epoch_of_the_same_leader_loads_nothing_again() {
     let mut node = TestNode::start().await;
     let id = node.image.topic_id(CONSUMER_OFFSETS).unwrap();
-    let mut begins = |goes_on| {
+    let mut begins = |continues| {
         let mut change = PartitionChangeRecord::new(id, PartitionId(0));
-        (change.leader, change.reign_goes_on) = (Some(ME), goes_on);
+        (change.leader, change.reign_goes_on) = (Some(ME), continues);
         commit_metadata(&mut node.image, &[Record::PartitionChange(change)]);
         let topic = node.image.topic(CONSUMER_OFFSETS).unwrap();
         node.groups.shards.lead(topic)
@@ -272,7 +272,7 @@ async fn offsets_go_with_their_topic_and_everything_with_the_offsets_topic() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn offsets_of_deleted_topics_are_hidden_at_once_and_removed_beside() {
+async fn offsets_of_deleted_topics_are_hidden_immediately_and_removed_in_the_background() {
     let mut node = TestNode::start().await;
     let made = make(&mut node.image, vec![topic("t", 1, 1)]);
     node.commit("a", made[0].id, 5).await;

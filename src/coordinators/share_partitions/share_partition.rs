@@ -17,7 +17,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 use dohle_group::share::coordinator::{
-    Answer, Asked, Refused, ShareKey, Write as StateWrite, merged,
+    Answer, Refused, ShareKey, StateOperation, Write as StateWrite, merged,
 };
 use dohle_group::share::partition::{Acknowledgement, Limits, SharePartition, Write};
 use dohle_host::wall_clock;
@@ -110,7 +110,9 @@ impl LedShare {
             (state.state_epoch, state.stored)
         };
         // If the share coordinator is unavailable, the next write detects stale state.
-        let Ok(Answer::Summary(summary)) = context.share_state(&self.key, Asked::Summary).await
+        let Ok(Answer::Summary(summary)) = context
+            .share_state(&self.key, StateOperation::Summary)
+            .await
         else {
             return;
         };
@@ -230,14 +232,14 @@ impl LedShare {
         }
         while let Some(step) = self.next_step(&shares, &context) {
             match step {
-                Step::Store(write, said) => {
+                Step::Store(write, waiters) => {
                     // Check for stale state before a write that no local member requested. The group may have been deleted, and a new group with the same id
                     // may have the same state epoch.
-                    if said.is_empty() && !shares.sessions.lock().has_group(&self.key.group) {
+                    if waiters.is_empty() && !shares.sessions.lock().has_group(&self.key.group) {
                         self.end_if_stale(&context).await;
                     }
                     if self.serves(self.reign) {
-                        self.store(&shares, &context, write, said).await;
+                        self.store(&shares, &context, write, waiters).await;
                     }
                 }
                 Step::WriteDeadLetters(dead) => {
@@ -269,7 +271,7 @@ impl LedShare {
         let mut state = self.state.lock();
         let State {
             phase,
-            write_waiters: said,
+            write_waiters: waiters,
             is_writing_dead_letters,
             ..
         } = &mut *state;
@@ -279,7 +281,7 @@ impl LedShare {
         let is_free = machine.expire(&limits, shares.now());
         shares.tally.lock().add(machine.take_tally());
         let step = match machine.take_write() {
-            Some(write) => Step::Store(write, std::mem::take(said)),
+            Some(write) => Step::Store(write, std::mem::take(waiters)),
             None if !*is_writing_dead_letters && machine.to_bury().next().is_some() => {
                 *is_writing_dead_letters = true;
                 Step::WriteDeadLetters(machine.to_bury().collect())
@@ -296,8 +298,8 @@ impl LedShare {
         Some(step)
     }
 
-    fn to_store(&self, write: &Write, state_epoch: i32) -> Asked {
-        Asked::Write(StateWrite {
+    fn to_store(&self, write: &Write, state_epoch: i32) -> StateOperation {
+        StateOperation::Write(StateWrite {
             state_epoch,
             leader_epoch: self.reign.0,
             start_offset: write.start,
@@ -369,7 +371,7 @@ impl LedShare {
         context: &Arc<ShareContext>,
     ) -> Result<(SharePartition, i32, i64), Refused> {
         let leader_epoch = self.reign.0;
-        let read = || context.share_state(&self.key, Asked::Read { leader_epoch });
+        let read = || context.share_state(&self.key, StateOperation::Read { leader_epoch });
         let mut answer = read().await;
         let is_missing =
             matches!(&answer, Err(refused) if refused.error == ErrorCode::InvalidRequest);
@@ -457,7 +459,7 @@ impl LedShare {
         start: i64,
         end: Offset,
     ) -> Result<(), ErrorCode> {
-        let operation = Asked::Initialize {
+        let operation = StateOperation::Initialize {
             state_epoch,
             start_offset: start.min(end.0),
         };

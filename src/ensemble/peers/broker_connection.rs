@@ -29,17 +29,17 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 const LOG_IN_WITHIN: Duration = Duration::from_secs(30);
 
 /// An inter-broker request.
-pub trait Asks: Request {
+pub trait InterBrokerRequest: Request {
     /// The API version that brokers of the same release use.
     const VERSION: i16;
 }
 
 /// The newest version that identifies topics by name.
-impl Asks for dohle_protocol::messages::offset_fetch_request::OffsetFetchRequest {
+impl InterBrokerRequest for dohle_protocol::messages::offset_fetch_request::OffsetFetchRequest {
     const VERSION: i16 = 9;
 }
 
-impl Asks for dohle_protocol::messages::ProduceRequest {
+impl InterBrokerRequest for dohle_protocol::messages::ProduceRequest {
     const VERSION: i16 = 9;
 }
 
@@ -250,16 +250,19 @@ impl BrokerConnection {
         Entry(&mut self.0).log_in(me, key).await
     }
 
-    pub async fn ask<R: Asks>(&mut self, request: &R) -> Result<R::Response, ConnectionError> {
-        self.0.ask(request, R::VERSION).await
+    pub async fn call<R: InterBrokerRequest>(
+        &mut self,
+        request: &R,
+    ) -> Result<R::Response, ConnectionError> {
+        self.0.call(request, R::VERSION).await
     }
 
     /// Sends the frames from `notices` while it waits for the response.
-    pub async fn ask_with_notices<R: Asks>(
+    pub async fn call_with_notices<R: InterBrokerRequest>(
         &mut self,
         request: &R,
         notices: mpsc::UnboundedReceiver<bytes::Bytes>,
     ) -> Result<R::Response, ConnectionError> {
-        self.0.ask_with_notices(request, R::VERSION, notices).await
+        self.0.call_with_notices(request, R::VERSION, notices).await
     }
 }

@@ -1,6 +1,6 @@
 //! A pool of idle connections to the cluster's brokers, for occasional requests.
 //!
-//! [`Cluster::ask_broker`] and [`Cluster::client`] reach this node's own broker through memory, because its advertised address may work only
+//! [`Cluster::call_broker`] and [`Cluster::client`] reach this node's own broker through memory, because its advertised address may work only
 //! for others. Callers therefore need no special case for the local broker.
 //!
 //! Each connection carries one request at a time, so no caller waits behind another's response. Requests must be safe to repeat: if a
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::broker_connection::{
-    Asks, BrokerConnection, Caller, ConnectionError, client_of_cluster, local_broker,
+    BrokerConnection, Caller, ConnectionError, InterBrokerRequest, client_of_cluster, local_broker,
 };
 use crate::Cluster;
 use dohle_base::types::NodeId;
@@ -85,27 +85,27 @@ impl Cluster {
     }
 
     /// Sends a request to any broker, including this one. Fails after `request.timeout.ms`, or as soon as the broker is fenced or restarts.
-    pub async fn ask_broker<R: Asks>(
+    pub async fn call_broker<R: InterBrokerRequest>(
         &self,
         to: NodeId,
         request: &R,
     ) -> Result<R::Response, ConnectionError> {
         let timeout_ms = u64::try_from(self.config().request_timeout_ms).unwrap_or(0);
         let target = RequestTarget::of(&self.metadata(), to);
-        let answer = self.ask_within(to, request);
+        let answer = self.call_without_timeout(to, request);
         let answer = tokio::time::timeout(Duration::from_millis(timeout_ms), answer);
         let answer = while_live(answer, || target.is_live(&self.metadata())).await;
         let answer = answer.ok_or_else(|| io::Error::from(io::ErrorKind::HostUnreachable))?;
         answer.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
     }
 
-    async fn ask_within<R: Asks>(
+    async fn call_without_timeout<R: InterBrokerRequest>(
         &self,
         to: NodeId,
         request: &R,
     ) -> Result<R::Response, ConnectionError> {
         while let Some(mut connection) = self.brokers.take(to) {
-            match connection.ask(request).await {
+            match connection.call(request).await {
                 Ok(answer) => {
                     self.brokers.put(to, connection);
                     return Ok(answer);
@@ -128,7 +128,7 @@ impl Cluster {
         } else {
             BrokerConnection::to(to, caller, client, &image).await?
         };
-        let answer = connection.ask(request).await?;
+        let answer = connection.call(request).await?;
         self.brokers.put(to, connection);
         Ok(answer)
     }

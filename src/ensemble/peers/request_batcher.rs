@@ -42,7 +42,7 @@ impl<K, Q, A> Default for RequestBatcher<K, Q, A> {
 impl<K: Clone + Eq + Hash, Q: Clone, A: Clone> RequestBatcher<K, Q, A> {
     /// Submits one item and waits for its result. `send` sends a batch of items of one kind, and returns their results in order. Returns `None` if
     /// `send` returns no result for this item.
-    pub async fn ask<F: Future<Output = Vec<A>>>(
+    pub async fn submit<F: Future<Output = Vec<A>>>(
         &self,
         to: NodeId,
         kind: K,
@@ -121,20 +121,20 @@ mod tests {
     }
 
     impl Doubler {
-        async fn ask(&self, to: i32, kind: usize, number: usize) -> Option<usize> {
+        async fn submit(&self, to: i32, kind: usize, number: usize) -> Option<usize> {
             let send = |numbers: Vec<usize>| async move {
                 self.requests.lock().push(numbers.len());
                 sleep(TAKES).await;
                 numbers.iter().map(|number| 2 * number).collect()
             };
-            self.gathered.ask(NodeId(to), kind, number, send).await
+            self.gathered.submit(NodeId(to), kind, number, send).await
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn many_questions_take_few_requests_and_each_gets_its_own_answer() {
         let doubler = Doubler::default();
-        let answers = join_all((0..1_200).map(|number| doubler.ask(1, 0, number))).await;
+        let answers = join_all((0..1_200).map(|number| doubler.submit(1, 0, number))).await;
         assert!(
             answers
                 .into_iter()
@@ -149,9 +149,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn requests_take_turns_at_their_own_broker_only() {
         let (doubler, started) = (Doubler::default(), Instant::now());
-        let busy = join_all((0..3 * IDLE).map(|kind| doubler.ask(1, kind, 1)));
+        let busy = join_all((0..3 * IDLE).map(|kind| doubler.submit(1, kind, 1)));
         let other = async {
-            doubler.ask(2, 0, 1).await;
+            doubler.submit(2, 0, 1).await;
             started.elapsed()
         };
         let (_, other_took) = tokio::join!(busy, other);
@@ -161,8 +161,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_cancelled_caller_does_not_block_other_callers() {
         let doubler = Doubler::default();
-        let impatient = timeout(TAKES / 2, doubler.ask(1, 0, 1));
-        let (gave_up, answer) = tokio::join!(biased; impatient, doubler.ask(1, 0, 2));
+        let impatient = timeout(TAKES / 2, doubler.submit(1, 0, 1));
+        let (gave_up, answer) = tokio::join!(biased; impatient, doubler.submit(1, 0, 2));
         assert!(gave_up.is_err());
         assert_eq!(answer, Some(4));
     }

@@ -1,48 +1,48 @@
 //! The version of each request that the replicas and the coordinators send to other brokers.
 
-use super::broker_connection::Asks;
+use super::broker_connection::InterBrokerRequest;
 use dohle_protocol::messages;
 
-impl Asks for messages::AddPartitionsToTxnRequest {
+impl InterBrokerRequest for messages::AddPartitionsToTxnRequest {
     const VERSION: i16 = 5;
 }
 
-impl Asks for messages::DeleteShareGroupStateRequest {
+impl InterBrokerRequest for messages::DeleteShareGroupStateRequest {
     const VERSION: i16 = 0;
 }
 
-impl Asks for messages::DescribeClusterRequest {
+impl InterBrokerRequest for messages::DescribeClusterRequest {
     const VERSION: i16 = 0;
 }
 
-impl Asks for messages::FetchRequest {
+impl InterBrokerRequest for messages::FetchRequest {
     const VERSION: i16 = 17;
 }
 
-impl Asks for messages::InitializeShareGroupStateRequest {
+impl InterBrokerRequest for messages::InitializeShareGroupStateRequest {
     const VERSION: i16 = 0;
 }
 
-impl Asks for messages::ListOffsetsRequest {
+impl InterBrokerRequest for messages::ListOffsetsRequest {
     const VERSION: i16 = 11;
 }
 
-impl Asks for messages::ReadShareGroupStateRequest {
+impl InterBrokerRequest for messages::ReadShareGroupStateRequest {
     const VERSION: i16 = 0;
 }
 
-impl Asks for messages::ReadShareGroupStateSummaryRequest {
+impl InterBrokerRequest for messages::ReadShareGroupStateSummaryRequest {
     const VERSION: i16 = 1;
 }
 
-impl Asks for messages::ShareGroupDescribeRequest {
+impl InterBrokerRequest for messages::ShareGroupDescribeRequest {
     const VERSION: i16 = 1;
 }
 
-impl Asks for messages::WriteShareGroupStateRequest {
+impl InterBrokerRequest for messages::WriteShareGroupStateRequest {
     const VERSION: i16 = 1;
 }
 
-impl Asks for messages::WriteTxnMarkersRequest {
+impl InterBrokerRequest for messages::WriteTxnMarkersRequest {
     const VERSION: i16 = 2;
 }

@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_known_internal_topic_keeps_its_partition_count() {
+    fn a_known_internal_topic_preserves_its_partition_count() {
         for name in [CONSUMER_OFFSETS, TRANSACTION_STATE, SHARE_GROUP_STATE] {
             let mut draft = Draft::default();
             adopt_into(&mut draft, name, logs(&[0, 1, 2, 3, 4, 5]));

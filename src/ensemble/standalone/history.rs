@@ -54,8 +54,8 @@ impl History {
         let rescued =
             metadata_repair::rescued(sources.logs).filter(|file| file.zxid > recovered.last_zxid());
         let is_damaged = inspection
-            .doubt
-            .is_some_and(|doubt| doubt.cause == Cause::Damage);
+            .suspected_loss
+            .is_some_and(|suspected_loss| suspected_loss.cause == Cause::Damage);
         let history = if is_damaged || rescued.is_some() {
             let mut salvage = salvage(&RealStorage, sources.dir)?;
             salvage.snapshots.extend(rescued);

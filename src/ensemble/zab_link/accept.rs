@@ -215,8 +215,8 @@ async fn handshake<E: From<LinkEvent> + Send + 'static>(
     if let Some((shown, from)) = shown {
         shared.check_certificate(&shown, &peer.hello, from).await?;
     }
-    let asks = peer.to == NodeId::NONE;
-    if !asks {
+    let is_voters_query = peer.to == NodeId::NONE;
+    if !is_voters_query {
         shared.links.admit(&peer)?;
     }
     let (acceptor, answer) = Acceptor::new(&frame, &shared.terms(other));
@@ -225,7 +225,7 @@ async fn handshake<E: From<LinkEvent> + Send + 'static>(
     if shared.is_stopping() {
         return Err(Failure::Closed(Closed::Stopping));
     }
-    if asks {
+    if is_voters_query {
         let voters = voters_frame(&shared.identity.load().voters);
         write_short(stream, &voters).await?;
         return Ok(None);
@@ -247,17 +247,17 @@ mod tests {
 
     #[test]
     fn a_rejection_reason_is_logged_once_a_minute() {
-        let (mut told, started) = (LoggedRejections::default(), Instant::now());
+        let (mut logged, started) = (LoggedRejections::default(), Instant::now());
         let mut is_new = |from: &str, reason: &str, after: u64| {
             let now = started + Duration::from_secs(after);
-            told.is_new(from.parse().unwrap(), reason.to_owned(), now)
+            logged.is_new(from.parse().unwrap(), reason.to_owned(), now)
         };
         let (first, other) = ("10.0.0.1", "10.0.0.2");
         assert!(is_new(first, "a", 0) && is_new(first, "b", 1) && is_new(other, "a", 2));
         assert!(!is_new(first, "a", 59) && is_new(first, "a", 60) && !is_new(first, "b", 60));
-        let told = (0..2000).filter(|at| is_new(first, &at.to_string(), 61));
+        let newly_logged = (0..2000).filter(|at| is_new(first, &at.to_string(), 61));
         assert!(
-            told.count() < MAX_LOGGED_REJECTIONS,
+            newly_logged.count() < MAX_LOGGED_REJECTIONS,
             "what is kept has an end"
         );
         assert!(is_new(first, "a", 200));

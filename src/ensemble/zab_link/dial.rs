@@ -210,19 +210,20 @@ async fn attempt_each<'a, E: From<LinkEvent> + Send + 'static>(
     node: NodeId,
     addresses: &'a [Address],
 ) -> Result<Dialled, Option<(&'a Address, Failure)>> {
-    let mut told: Option<(&Address, Failure)> = None;
+    let mut best_failure: Option<(&Address, Failure)> = None;
     for address in addresses {
         match attempt(shared, node, address).await {
             Ok(dialled) => return Ok(dialled),
             Err(failure) => {
-                let says_more = |(_, before): &(_, Failure)| failure.weight() > before.weight();
-                if told.as_ref().is_none_or(says_more) {
-                    told = Some((address, failure));
+                let is_more_specific =
+                    |(_, before): &(_, Failure)| failure.weight() > before.weight();
+                if best_failure.as_ref().is_none_or(is_more_specific) {
+                    best_failure = Some((address, failure));
                 }
             }
         }
     }
-    Err(told)
+    Err(best_failure)
 }
 
 /// Returns `None` if a connection from the peer was established first.

@@ -124,7 +124,7 @@ impl Gate {
     }
 
     /// Why peers would reject this node's certificate, regardless of their metadata.
-    pub fn doubt(&self, own: &CertificateDer<'_>) -> Option<String> {
+    pub fn rejection_reason(&self, own: &CertificateDer<'_>) -> Option<String> {
         let certificate = certificate::parse(own)?;
         let subject = subject::name(certificate.subject().as_raw())?;
         let shown = Shown {
@@ -281,8 +281,8 @@ mod tests {
         let (allow, deny) = (Permission::Allow, Permission::Deny);
         let rules = "ssl.principal.mapping.rules=RULE:^CN=(.*)$/$1/";
         let own = "ensemble.tls.principal.mapping.rules=RULE:^CN=.*$/broker/";
-        let nobody = "ssl.principal.mapping.rules=RULE:^CN=bob$/bob/";
-        let everybody = "allow.everyone.if.no.acl.found=true";
+        let unmatched_rule = "ssl.principal.mapping.rules=RULE:^CN=bob$/bob/";
+        let allow_everyone = "allow.everyone.if.no.acl.found=true";
         let listed = "ensemble.tls.hosts=b.example";
         type Acl = (&'static str, &'static str, Permission);
         let table: &[(&[&str], &[Acl], bool)] = &[
@@ -302,7 +302,11 @@ mod tests {
                 &[],
                 false,
             ),
-            (&[AUTHORIZER, nobody], &[("User:*", "*", allow)], false),
+            (
+                &[AUTHORIZER, unmatched_rule],
+                &[("User:*", "*", allow)],
+                false,
+            ),
             (&[AUTHORIZER], &[("User:CN=alice", "*", allow)], true),
             (&[AUTHORIZER], &[("User:CN=alice", FROM, allow)], true),
             (
@@ -316,9 +320,13 @@ mod tests {
                 false,
             ),
             // Allowed only while no ACL covers the resource. A configured list still applies.
-            (&[AUTHORIZER, everybody], &[], true),
-            (&[AUTHORIZER, everybody, listed], &[], false),
-            (&[AUTHORIZER, everybody], &[("User:bob", "*", allow)], false),
+            (&[AUTHORIZER, allow_everyone], &[], true),
+            (&[AUTHORIZER, allow_everyone, listed], &[], false),
+            (
+                &[AUTHORIZER, allow_everyone],
+                &[("User:bob", "*", allow)],
+                false,
+            ),
             (&[listed], &[], false),
         ];
         for (set, acls, expected) in table {

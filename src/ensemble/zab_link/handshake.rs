@@ -346,8 +346,8 @@ fn opening_frame(tag: u8, terms: &Terms) -> Vec<u8> {
     // The fields up to the node id are the same in all protocol versions.
     frame.put_u16(hello.version);
     frame.put_i32(hello.node.0);
-    let says_founding = hello.founding.map_or(0, |_| HAS_FOUNDING);
-    frame.put_u8(flags(hello, terms.secret.is_some()) | says_founding);
+    let founding_flag = hello.founding.map_or(0, |_| HAS_FOUNDING);
+    frame.put_u8(flags(hello, terms.secret.is_some()) | founding_flag);
     frame.put_i32(to.0);
     frame.put_slice(hello.directory.as_bytes());
     frame.put_slice(hello.incarnation.as_bytes());

@@ -84,10 +84,10 @@ impl LinkOptions {
     }
 
     /// Returns why peers would reject this node, or `None` if they would not or the options cannot be loaded.
-    pub fn doubt(config: &BrokerConfig) -> Option<String> {
+    pub fn rejection_reason(config: &BrokerConfig) -> Option<String> {
         let tls = tls(config).ok()??;
-        let by_gate = || Gate::of(config).ok()?.doubt(&tls.own());
-        tls.doubt().or_else(by_gate)
+        let by_gate = || Gate::of(config).ok()?.rejection_reason(&tls.own());
+        tls.rejection_reason().or_else(by_gate)
     }
 
     pub fn is_secured(&self) -> bool {

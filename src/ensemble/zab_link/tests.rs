@@ -163,8 +163,8 @@ impl Server {
 
     /// Waits for a refusal whose reason contains `what`.
     async fn refused_for(&mut self, what: &str) {
-        let told = async { while !self.refused().await.contains(what) {} };
-        timeout(PATIENCE, told).await.expect("another reason");
+        let logged = async { while !self.refused().await.contains(what) {} };
+        timeout(PATIENCE, logged).await.expect("another reason");
     }
 }
 
@@ -256,12 +256,12 @@ async fn a_server_that_comes_back_is_linked_again_and_nothing_old_comes_with_it(
 async fn a_server_is_found_where_it_is_though_others_have_its_addresses() {
     let mut two = Server::start(2).await;
     let stranger = Server::start(3).await;
-    let nobody = TcpListener::bind("localhost:0").await.unwrap();
+    let unused_port = TcpListener::bind("localhost:0").await.unwrap();
     let free = Address {
         host: "localhost".to_owned(),
-        port: nobody.local_addr().unwrap().port(),
+        port: unused_port.local_addr().unwrap().port(),
     };
-    drop(nobody);
+    drop(unused_port);
     let mut places = [free, stranger.address(), two.address()];
     for _ in 0..places.len() {
         let mut one = Server::start(1).await;
@@ -434,11 +434,11 @@ async fn thrown_out(server: &Server, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).await.unwrap();
     // The connection may be closed during the write.
     let _ = stream.write_all(bytes).await;
-    let mut said = Vec::new();
-    let _ = timeout(PATIENCE, stream.read_to_end(&mut said))
+    let mut received = Vec::new();
+    let _ = timeout(PATIENCE, stream.read_to_end(&mut received))
         .await
         .unwrap();
-    said
+    received
 }
 
 #[tokio::test]
@@ -733,7 +733,7 @@ async fn a_user_with_a_certificate_of_the_authority_is_no_server_and_both_sides_
         ..authority.options("localhost")
     };
     let mut one = Server::with(hello(1, 1), strict).await;
-    let come = |node, subject: &str| {
+    let connect_as = |node, subject: &str| {
         let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
         let common = rcgen::DnType::CommonName;
         params.distinguished_name.push(common, subject);
@@ -744,7 +744,7 @@ async fn a_user_with_a_certificate_of_the_authority_is_no_server_and_both_sides_
         };
         Server::with(hello(node, 1), options)
     };
-    let mut alice = come(2, "alice").await;
+    let mut alice = connect_as(2, "alice").await;
     alice.dial(&[&one]);
     let reason =
         "the certificate of node 2 (CN=alice; hosts: localhost) does not belong to any known node";
@@ -760,7 +760,7 @@ async fn a_user_with_a_certificate_of_the_authority_is_no_server_and_both_sides_
     let refused = "dohle_zab_links_refused_total{reason=\"certificate\"}";
     let text = one.metrics.render();
     assert!(text.contains(refused), "{text}");
-    let mut two = come(3, "a server").await;
+    let mut two = connect_as(3, "a server").await;
     two.dial(&[&one]);
     linked(&mut one, &mut two).await;
 }
@@ -787,7 +787,11 @@ async fn new_connections_use_a_renewed_certificate() {
     let renewed = authority.files("localhost");
     write(&ended);
     let tls = Tls::load(&own).unwrap();
-    assert!(tls.doubt().unwrap().contains("the certificate has expired"));
+    assert!(
+        tls.rejection_reason()
+            .unwrap()
+            .contains("the certificate has expired")
+    );
     let mut one = Server::with(
         hello(1, 1),
         LinkOptions {
@@ -802,7 +806,7 @@ async fn new_connections_use_a_renewed_certificate() {
     two.refused_for("Expired").await;
     write(&renewed);
     linked(&mut one, &mut two).await;
-    assert_eq!(tls.doubt(), None);
+    assert_eq!(tls.rejection_reason(), None);
     // A certificate that peers would reject does not replace one that they accept.
     write(&ended);
     let mut three = Server::with(hello(3, 1), authority.options("localhost")).await;
@@ -813,7 +817,7 @@ async fn new_connections_use_a_renewed_certificate() {
         own_host: Some("elsewhere".to_owned()),
         ..renewed
     };
-    assert!(Tls::load(&elsewhere).unwrap().doubt().is_some());
+    assert!(Tls::load(&elsewhere).unwrap().rejection_reason().is_some());
 }
 
 #[tokio::test]
@@ -829,14 +833,14 @@ async fn a_voter_query_is_answered_without_establishing_a_link() {
         ..hello(3, 0)
     };
     let address = one.address();
-    let asked = voters::ask(&options(), requester.clone(), &address).await;
+    let fetched = voters::fetch(&options(), requester.clone(), &address).await;
     let reached = Voter::at(address.host.clone(), address.port);
-    assert_eq!(asked, Ok(voters.with(NodeId(1), reached)));
+    assert_eq!(fetched, Ok(voters.with(NodeId(1), reached)));
     let stranger = LinkOptions {
         secret: Some(Secret::new(b"marlin")),
         ..options()
     };
-    let refused = voters::ask(&stranger, requester, &address).await;
+    let refused = voters::fetch(&stranger, requester, &address).await;
     assert!(refused.is_err_and(|reason| reason.contains("ensemble.secret")));
     one.refused_for("secret").await;
     // The same node can open a peer connection at any time.
@@ -962,8 +966,12 @@ async fn servers_believe_the_certificates_that_listeners_believe() {
     for (what, files, is_in) in table {
         let mut one = Server::with(hello(1, 1), authority.options("localhost")).await;
         let options = showing(&files);
-        let doubt = options.tls.as_ref().unwrap().doubt();
-        assert_eq!(doubt.is_none(), is_in, "{what}: {doubt:?}");
+        let rejection_reason = options.tls.as_ref().unwrap().rejection_reason();
+        assert_eq!(
+            rejection_reason.is_none(),
+            is_in,
+            "{what}: {rejection_reason:?}"
+        );
         let mut two = Server::with(hello(2, 1), options).await;
         two.dial(&[&one]);
         let is_linked = matches!(one.event().await, LinkEvent::Connected { .. });

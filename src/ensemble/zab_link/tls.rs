@@ -59,7 +59,7 @@ struct Sides {
     connector: TlsConnector,
     own: CertificateDer<'static>,
     /// Why peers would reject this node.
-    doubt: Option<String>,
+    rejection_reason: Option<String>,
 }
 
 /// The modification time and size of each file, to detect changes.
@@ -92,8 +92,8 @@ impl Tls {
     }
 
     /// Why peers that trust the same CA would reject this node.
-    pub fn doubt(&self) -> Option<String> {
-        self.0.now.lock().1.doubt.clone()
+    pub fn rejection_reason(&self) -> Option<String> {
+        self.0.now.lock().1.rejection_reason.clone()
     }
 
     /// This node's certificate.
@@ -156,8 +156,8 @@ impl LoadedTls {
         if now.0 != stamps {
             now.0 = stamps;
             let next = Sides::load(&self.files).map_err(|error| error.to_string());
-            let next = next.and_then(|next| match &next.doubt {
-                Some(reason) if now.1.doubt.is_none() => Err(reason.clone()),
+            let next = next.and_then(|next| match &next.rejection_reason {
+                Some(reason) if now.1.rejection_reason.is_none() => Err(reason.clone()),
                 None if is_node_certificate(&now.1.own) && !is_node_certificate(&next.own) => {
                     Err("the certificate is not valid for server authentication, or contains no host name".to_owned())
                 }
@@ -193,7 +193,7 @@ impl Sides {
         let own = certificates(&files.certificate)?;
         let first = own.first().cloned();
         let first = first.ok_or_else(|| file_error(&files.certificate, &NO_CERTIFICATE))?;
-        let doubt = trust.doubt(&own, files.own_host.as_deref());
+        let rejection_reason = trust.rejection_reason(&own, files.own_host.as_deref());
         let known = certificate::parse(&first);
         let known = known.ok_or_else(|| file_error(&files.certificate, &UNREADABLE))?;
         let key = signing_key(key(&files.key)?, &known).map_err(TlsError::Config)?;
@@ -214,7 +214,7 @@ impl Sides {
             acceptor: TlsAcceptor::from(Arc::new(server)),
             connector: TlsConnector::from(Arc::new(client)),
             own: first.clone(),
-            doubt,
+            rejection_reason,
         })
     }
 }

@@ -21,7 +21,11 @@ impl Trust {
     }
 
     /// Why peers would reject this chain, either when this node dials them or when they dial it at `host`.
-    pub(super) fn doubt(&self, own: &[CertificateDer<'_>], host: Option<&str>) -> Option<String> {
+    pub(super) fn rejection_reason(
+        &self,
+        own: &[CertificateDer<'_>],
+        host: Option<&str>,
+    ) -> Option<String> {
         let (own, above) = own.split_first()?;
         let now = seconds(UnixTime::now());
         if let Err(reason) = self.0.check(own, above, now) {

@@ -11,7 +11,11 @@ use dohle_base::types::NodeId;
 use dohle_zab::{Hello, Voter, Voters};
 
 /// Requests the voters and their addresses from a node.
-pub async fn ask(options: &LinkOptions, hello: Hello, address: &Address) -> Result<Voters, String> {
+pub async fn fetch(
+    options: &LinkOptions,
+    hello: Hello,
+    address: &Address,
+) -> Result<Voters, String> {
     let terms = Terms {
         own: Opening {
             hello,
@@ -22,7 +26,7 @@ pub async fn ask(options: &LinkOptions, hello: Hello, address: &Address) -> Resu
         voters: Voters::default(),
         secret: options.secret.clone(),
     };
-    let asked = async {
+    let exchange = async {
         let tcp = connect(address, options.silence).await?;
         let (peer, proven, mut stream) = introduce(options, terms, address, tcp).await?;
         let voters = in_time(async {
@@ -31,13 +35,13 @@ pub async fn ask(options: &LinkOptions, hello: Hello, address: &Address) -> Resu
         });
         Ok((peer.hello.node, voters.await?))
     };
-    let (asked, voters) = asked
+    let (responder, voters) = exchange
         .await
         .map_err(|failure: Failure| failure.to_string())?;
     // Use the address that just worked, even if the voter list has a different one. A node that started alone has no recorded address.
     let here = Voter::at(address.host.clone(), address.port);
-    Ok(match voters.contains(asked) {
-        true => voters.with(asked, here),
+    Ok(match voters.contains(responder) {
+        true => voters.with(responder, here),
         false => voters,
     })
 }

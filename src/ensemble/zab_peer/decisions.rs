@@ -51,10 +51,10 @@ impl Driver {
                 any = true;
             }
         }
-        for (seq, asked, payload) in self.requests.take_unsent() {
+        for (seq, request, payload) in self.requests.take_unsent() {
             any = true;
             if leader == me {
-                self.decide(me, self.incarnation, seq, &asked)?;
+                self.decide(me, self.incarnation, seq, &request)?;
             } else {
                 // If the leader is gone, the request is resent to the next one.
                 let _ = self.peer.request(seq, payload);
@@ -193,7 +193,7 @@ impl Driver {
         &mut self,
         command: &Command,
         drained: Option<&BTreeSet<LeadershipTerm>>,
-        asked: Option<(NodeId, Uuid, u64)>,
+        requester: Option<(NodeId, Uuid, u64)>,
     ) -> Result<Option<LeaderResponse>, ZabPeerError> {
         if self.must_skip_producer_ids && matches!(command, Command::AllocateProducerIds(_)) {
             self.must_skip_producer_ids = false;
@@ -221,7 +221,7 @@ impl Driver {
         {
             return Ok(Some(LeaderResponse::Undrained(undrained)));
         }
-        if let Some((node, incarnation, seq)) = asked {
+        if let Some((node, incarnation, seq)) = requester {
             records.push(Record::Request(RequestRecord {
                 node,
                 incarnation,
@@ -327,9 +327,9 @@ pub(super) fn encode_request(
 }
 
 fn decode_request(payload: &[u8]) -> Option<(Uuid, LeaderRequest)> {
-    let (incarnation, asked) = payload.split_at_checked(16)?;
+    let (incarnation, encoded) = payload.split_at_checked(16)?;
     let incarnation = Uuid::from_slice(incarnation).ok()?;
-    Some((incarnation, minicbor::decode(asked).ok()?))
+    Some((incarnation, minicbor::decode(encoded).ok()?))
 }
 
 #[cfg(test)]

@@ -160,7 +160,7 @@ impl Driver {
     pub(super) async fn run(
         &mut self,
         mut queue: mpsc::Receiver<Message>,
-        mut asks: mpsc::Receiver<DriverRequest>,
+        mut incoming: mpsc::Receiver<DriverRequest>,
     ) -> Result<(), ZabPeerError> {
         self.peer.step(Input::Start, self.now());
         self.dial();
@@ -169,7 +169,7 @@ impl Driver {
         tokio::pin!(alarm);
         loop {
             if let Some(by) = self.closing
-                && (self.requests.is_empty() && asks.is_empty() || self.now() >= by)
+                && (self.requests.is_empty() && incoming.is_empty() || self.now() >= by)
             {
                 return Ok(());
             }
@@ -183,7 +183,7 @@ impl Driver {
                     Some(message) => self.handle(message)?,
                     None => return Ok(()),
                 },
-                Some(ask) = asks.recv(), if self.has_room() => self.on_driver_request(ask),
+                Some(request) = incoming.recv(), if self.has_room() => self.on_driver_request(request),
                 () = &mut alarm => {}
             }
             for _ in 0..ROUND_MESSAGES {
@@ -193,9 +193,9 @@ impl Driver {
                 }
             }
             while self.has_room()
-                && let Ok(ask) = asks.try_recv()
+                && let Ok(request) = incoming.try_recv()
             {
-                self.on_driver_request(ask);
+                self.on_driver_request(request);
             }
             self.advance()?;
         }
@@ -205,12 +205,15 @@ impl Driver {
         self.requests.has_room() && self.syncs.waiting.len() < self.options.open.requests
     }
 
-    fn on_driver_request(&mut self, ask: DriverRequest) {
+    fn on_driver_request(&mut self, request: DriverRequest) {
         let deadline = self.now().plus_ms(RESPONSE_TIMEOUT_MS);
-        match ask {
-            DriverRequest::Leader(asked, waiter) => {
-                let payload = encode_request(self.incarnation, &asked, &mut self.scratch);
-                if let Err(waiter) = self.requests.ask(*asked, payload, waiter, deadline) {
+        match request {
+            DriverRequest::Leader(leader_request, waiter) => {
+                let payload = encode_request(self.incarnation, &leader_request, &mut self.scratch);
+                if let Err(waiter) =
+                    self.requests
+                        .enqueue(*leader_request, payload, waiter, deadline)
+                {
                     self.unsent_responses
                         .push(Response::Answer(waiter, Err(SubmitError::TooLarge)));
                 }
@@ -256,9 +259,9 @@ impl Driver {
             return;
         }
         self.syncs.last += 1;
-        let asked = self.peer.sync(self.syncs.last);
-        let number = asked.is_ok().then_some(self.syncs.last);
-        self.lease.on_asked(number, now);
+        let sent = self.peer.sync(self.syncs.last);
+        let number = sent.is_ok().then_some(self.syncs.last);
+        self.lease.on_renewal_due(number, now);
     }
 
     fn handle(&mut self, message: Message) -> Result<(), ZabPeerError> {
@@ -292,8 +295,8 @@ impl Driver {
                 // The caller may have stopped waiting.
                 let _ = attached.send(());
             }
-            Message::Status(asked) => {
-                let _ = asked.send(self.peer.status());
+            Message::Status(reply) => {
+                let _ = reply.send(self.peer.status());
             }
             Message::Close => self.closing = Some(now.plus_ms(CLOSE_WITHIN_MS)),
         }
@@ -307,8 +310,8 @@ impl Driver {
         self.request_lease();
         loop {
             let idle = self.take_ready()?;
-            let asked = self.decide_own()?;
-            if idle && !asked {
+            let has_decided = self.decide_own()?;
+            if idle && !has_decided {
                 break;
             }
         }

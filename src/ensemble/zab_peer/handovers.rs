@@ -45,7 +45,7 @@ impl MetadataHandle {
             return Err(SubmitError::TooOld(node));
         }
         let request = LeaderRequest::Command(command, Some(drained));
-        match self.ask_leader(request).await? {
+        match self.call_leader(request).await? {
             LeaderResponse::Reply(reply) => Ok(Ok(reply)),
             LeaderResponse::Undrained(reigns) => Ok(Err(reigns)),
             _ => Err(SubmitError::Misunderstood),
@@ -58,7 +58,7 @@ impl MetadataHandle {
         broker: NodeId,
         request: HandoverRequest,
     ) -> Result<(), SubmitError> {
-        self.ask_leader(LeaderRequest::Handover(broker, request))
+        self.call_leader(LeaderRequest::Handover(broker, request))
             .await
             .map(drop)
     }
@@ -72,7 +72,7 @@ impl MetadataHandle {
     pub async fn complete_handover(&self, submitter: Submitter) {
         // Ignore errors: if the response is lost, the submitter reports a timeout.
         let _ = self
-            .ask_leader(LeaderRequest::HandoverServed(submitter))
+            .call_leader(LeaderRequest::HandoverServed(submitter))
             .await;
     }
 }

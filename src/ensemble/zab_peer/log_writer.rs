@@ -69,9 +69,9 @@ impl LogWriter {
     /// The returned channel delivers the snapshot writer once all earlier writes are on disk. This wait is needed because one of those writes may
     /// install a leader's snapshot, which starts a new history, and the snapshot's file name depends on the history.
     pub(super) fn before_snapshot(&self) -> Receiver<SnapshotWriter> {
-        let (writer, comes) = channel();
+        let (writer, receiver) = channel();
         self.send(Work::BeforeSnapshot(writer));
-        comes
+        receiver
     }
 
     pub(super) fn after_snapshot(&self, zxid: Zxid) {
@@ -257,10 +257,10 @@ mod tests {
             voters: Voters::new([(NodeId(1), Voter::at("a", 9093))]),
             body: "all".into(),
         };
-        let (told, heard) = channel();
+        let (sender, heard) = channel();
         let metrics = Arc::new(Metrics::new([]).unwrap());
-        let told = move |written| told.send(written).unwrap();
-        let log = LogWriter::start(open().log, metrics, told).unwrap();
+        let on_written = move |written| sender.send(written).unwrap();
+        let log = LogWriter::start(open().log, metrics, on_written).unwrap();
         log.persist(Persist {
             writes: vec![
                 Write::AcceptedEpoch(1),

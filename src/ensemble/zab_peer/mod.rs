@@ -197,7 +197,7 @@ pub struct Shown {
 pub struct MetadataHandle {
     image: Arc<ArcSwap<MetadataImage>>,
     queue: mpsc::Sender<Message>,
-    asks: mpsc::Sender<DriverRequest>,
+    driver_requests: mpsc::Sender<DriverRequest>,
     state: watch::Receiver<State>,
     shown: watch::Receiver<Shown>,
     status: Arc<published_state::Watched>,
@@ -341,8 +341,8 @@ impl MetadataHandle {
         &self,
         listener: impl MetadataListener + 'static,
     ) -> Result<(), SubmitError> {
-        let message = |told| Message::Attach(Box::new(listener), told);
-        self.ask(&self.queue, message).await
+        let message = |reply| Message::Attach(Box::new(listener), reply);
+        self.call(&self.queue, message).await
     }
 
     /// Returns once this node has applied the result, or knows that the command changed nothing.
@@ -351,7 +351,7 @@ impl MetadataHandle {
             return Err(SubmitError::TooOld(node));
         }
         match self
-            .ask_leader(LeaderRequest::Command(command, None))
+            .call_leader(LeaderRequest::Command(command, None))
             .await?
         {
             LeaderResponse::Reply(reply) => Ok(reply),
@@ -361,7 +361,7 @@ impl MetadataHandle {
 
     /// The ensemble, as its leader sees it.
     pub async fn describe_quorum(&self) -> Result<Quorum, SubmitError> {
-        match self.ask_leader(LeaderRequest::DescribeQuorum).await? {
+        match self.call_leader(LeaderRequest::DescribeQuorum).await? {
             LeaderResponse::Quorum(quorum) => Ok(quorum),
             _ => Err(SubmitError::Misunderstood),
         }
@@ -377,14 +377,14 @@ impl MetadataHandle {
     }
 
     async fn change_voters(&self, request: LeaderRequest) -> Result<(), ApiError> {
-        match self.ask_leader(request).await? {
+        match self.call_leader(request).await? {
             LeaderResponse::VotersChanged(changed) => changed,
             _ => Err(SubmitError::Misunderstood.into()),
         }
     }
 
-    async fn ask_leader(&self, request: LeaderRequest) -> Result<LeaderResponse, SubmitError> {
-        self.ask(&self.asks, |answer| {
+    async fn call_leader(&self, request: LeaderRequest) -> Result<LeaderResponse, SubmitError> {
+        self.call(&self.driver_requests, |answer| {
             DriverRequest::Leader(Box::new(request), answer)
         })
         .await?
@@ -392,14 +392,15 @@ impl MetadataHandle {
 
     /// Returns once this node has applied everything that was committed anywhere before the call.
     pub async fn sync(&self) -> Result<(), SubmitError> {
-        self.ask(&self.asks, DriverRequest::Sync).await?
+        self.call(&self.driver_requests, DriverRequest::Sync)
+            .await?
     }
 
     pub async fn status(&self) -> Result<Status, SubmitError> {
-        self.ask(&self.queue, Message::Status).await
+        self.call(&self.queue, Message::Status).await
     }
 
-    async fn ask<M, T>(
+    async fn call<M, T>(
         &self,
         queue: &mpsc::Sender<M>,
         message: impl FnOnce(oneshot::Sender<T>) -> M,
@@ -535,13 +536,13 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         seed: rand::random(),
         ..PeerOptions::new(options.node, options.voters.clone())
     };
-    let doubt = log.track_extent(&recovered)?;
+    let suspected_loss = log.track_extent(&recovered)?;
     let mut peer = Peer::new(peer_options, recovered)?;
-    peer.enable_checks(doubt, log.take_earlier_digests());
+    peer.enable_checks(suspected_loss, log.take_earlier_digests());
     compare_voters(&peer, &options)?;
 
     let (queue, messages) = mpsc::channel(QUEUED_MESSAGES);
-    let (asks, asked) = mpsc::channel(MAX_QUEUED_REQUESTS);
+    let (driver_requests, incoming) = mpsc::channel(MAX_QUEUED_REQUESTS);
     let (state_sender, state) = watch::channel(State::Running);
     let (shown_sender, shown) = watch::channel(Shown::default());
     let lost = Arc::new(LostServers::default());
@@ -556,15 +557,15 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
     let status: Arc<published_state::Watched> = Arc::default();
     let waiting: Arc<ArcSwapOption<Waiting>> = Arc::default();
     image.store(Arc::new(committed.clone()));
-    let told = {
+    let on_written = {
         let queue = queue.clone();
         move |written| {
             // A closed peer no longer needs the notification.
             let _ = queue.blocking_send(Message::Written(written));
         }
     };
-    let log =
-        LogWriter::start(log, Arc::clone(&options.metrics), told).map_err(ZabPeerError::Thread)?;
+    let log = LogWriter::start(log, Arc::clone(&options.metrics), on_written)
+        .map_err(ZabPeerError::Thread)?;
     let mut sessions = Sessions::default();
     sessions.on_connected(options.node, incarnation);
     let mut driver = Driver {
@@ -616,7 +617,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
     };
     let runtime = driver::runtime().map_err(ZabPeerError::Thread)?;
     let events = queue.clone();
-    let (told_linked, linked) = oneshot::channel();
+    let (linked_sender, linked) = oneshot::channel();
     let thread = std::thread::Builder::new()
         .name("zab-peer".into())
         .spawn(move || {
@@ -624,14 +625,14 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
                 // Release the directory before reporting the error.
                 drop(driver);
                 // Here and below, the caller may have stopped waiting.
-                let _ = told_linked.send(Err(error));
+                let _ = linked_sender.send(Err(error));
                 return;
             }
-            let _ = told_linked.send(Ok(()));
+            let _ = linked_sender.send(Ok(()));
             // Run the driver as a task, like the connection tasks that wake it. If it were the future passed to `block_on`, tokio would poll all
             // sockets each time before resuming it.
             let served = runtime.spawn(async move {
-                let ended = driver.run(messages, asked).await;
+                let ended = driver.run(messages, incoming).await;
                 driver.unlink().await;
                 (driver, ended)
             });
@@ -664,7 +665,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
     Ok(MetadataHandle {
         image,
         queue,
-        asks,
+        driver_requests,
         state,
         shown,
         status,

@@ -132,11 +132,13 @@ impl Driver {
         let status = self.peer.status();
         let has_address = |(_, voter): &(NodeId, &Voter)| !voter.host.is_empty();
         let all_placed = status.voters.iter().all(|voter| has_address(&voter));
-        let asks = matches!(self.peer.decision(), Decision::Wait(_)) && self.peer.rival().is_none();
-        let may_grow = asks || self.peer.is_damaged() || status.voters.len() == 1 || !all_placed;
+        let is_discovering =
+            matches!(self.peer.decision(), Decision::Wait(_)) && self.peer.rival().is_none();
+        let may_grow =
+            is_discovering || self.peer.is_damaged() || status.voters.len() == 1 || !all_placed;
         let named = self.options.voters.iter();
         let named = named.filter(|(node, _)| may_grow || status.voters.contains(*node));
-        let voters = status.voters.iter().filter(|_| !asks);
+        let voters = status.voters.iter().filter(|_| !is_discovering);
         let mut servers: BTreeMap<NodeId, Vec<Address>> = BTreeMap::new();
         for (node, voter) in named.chain(voters).filter(has_address) {
             let (host, port) = (voter.host.clone(), voter.port);

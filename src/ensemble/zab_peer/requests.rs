@@ -18,7 +18,7 @@ use dohle_base::state_machine::Tick;
 use dohle_base::types::Zxid;
 
 /// The total size limit of open commands, as a multiple of the limit for one command.
-const LONGEST_AT_ONCE: usize = 8;
+const MAX_LARGEST_COMMANDS: usize = 8;
 
 #[derive(Debug)]
 struct Waiting<T> {
@@ -61,11 +61,11 @@ impl<T> Requests<T> {
     /// Whether another request may be submitted.
     pub(super) fn has_room(&self) -> bool {
         self.waiting.len() < self.limits.requests
-            && self.bytes <= (LONGEST_AT_ONCE - 1) * self.limits.request_bytes
+            && self.bytes <= (MAX_LARGEST_COMMANDS - 1) * self.limits.request_bytes
     }
 
     /// Returns the waiter `to` to the caller if the command is too large.
-    pub(super) fn ask(
+    pub(super) fn enqueue(
         &mut self,
         command: LeaderRequest,
         payload: Bytes,
@@ -194,15 +194,16 @@ mod tests {
     fn requests(names: &[&'static str]) -> Requests<&'static str> {
         let mut requests = Requests::new(OpenLimits::default());
         for (index, name) in names.iter().enumerate() {
-            ask(&mut requests, name, 10 + index as u64);
+            enqueue(&mut requests, name, 10 + index as u64);
         }
         requests
     }
 
-    fn ask(requests: &mut Requests<&'static str>, name: &'static str, deadline: u64) {
+    fn enqueue(requests: &mut Requests<&'static str>, name: &'static str, deadline: u64) {
         let payload = Bytes::from_static(b"payload");
-        let asked = requests.ask(LeaderRequest::DescribeQuorum, payload, name, Tick(deadline));
-        asked.unwrap();
+        let enqueued =
+            requests.enqueue(LeaderRequest::DescribeQuorum, payload, name, Tick(deadline));
+        enqueued.unwrap();
     }
 
     fn seqs<T>(requests: &mut Requests<T>) -> Vec<u64> {
@@ -218,12 +219,12 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_asked_in_order_and_again_of_the_next_leader() {
+    fn commands_are_sent_in_order_and_resent_to_the_next_leader() {
         let mut requests = requests(&["a", "b", "c"]);
         assert_eq!(seqs(&mut requests), [1, 2, 3]);
         assert!(seqs(&mut requests).is_empty());
         assert_eq!(requests.on_committed(1), Some("a"));
-        ask(&mut requests, "d", 90);
+        enqueue(&mut requests, "d", 90);
         requests.on_leader_gone();
         assert_eq!(seqs(&mut requests), [2, 3, 4]);
         assert_eq!(requests.on_committed(1), None, "it is answered once");
@@ -280,15 +281,15 @@ mod tests {
             request_bytes: 10,
         };
         let mut requests = Requests::new(limits);
-        let ask = |requests: &mut Requests<_>, len: usize| {
+        let enqueue = |requests: &mut Requests<_>, len: usize| {
             let payload = Bytes::from(vec![0; len]);
-            requests.ask(LeaderRequest::DescribeQuorum, payload, len, Tick(50))
+            requests.enqueue(LeaderRequest::DescribeQuorum, payload, len, Tick(50))
         };
-        assert_eq!(ask(&mut requests, 11), Err(11));
+        assert_eq!(enqueue(&mut requests, 11), Err(11));
         assert!(requests.is_empty());
         for len in [10, 1, 0] {
             assert!(requests.has_room());
-            assert_eq!(ask(&mut requests, len), Ok(()));
+            assert_eq!(enqueue(&mut requests, len), Ok(()));
         }
         assert!(!requests.has_room(), "three are open");
         seqs(&mut requests);
@@ -301,17 +302,17 @@ mod tests {
         });
         let mut open = 0;
         while long.has_room() {
-            ask(&mut long, 10).unwrap();
+            enqueue(&mut long, 10).unwrap();
             open += 1;
         }
-        assert_eq!(open, LONGEST_AT_ONCE);
+        assert_eq!(open, MAX_LARGEST_COMMANDS);
         long.on_answer(1, Zxid::new(1, 1), reply());
         assert!(!long.has_room());
         seqs(&mut long);
         long.on_answer(1, Zxid::new(1, 1), reply());
         long.on_applied(Zxid::new(1, 1));
         assert!(long.has_room());
-        ask(&mut long, 10).unwrap();
+        enqueue(&mut long, 10).unwrap();
         assert_eq!(long.on_skipped(3).len(), 2);
         assert_eq!(long.expired(Tick(50)).len(), open - 2);
         assert_eq!(long.bytes, 0);

@@ -156,13 +156,13 @@ mod tests {
     }
 
     #[test]
-    fn only_the_thread_that_asks_gives_way() {
+    fn only_the_calling_thread_lowers_its_priority() {
         let before = getpriority_process(None).unwrap();
-        let gave_way = std::thread::spawn(|| {
+        let lowered = std::thread::spawn(|| {
             lower_priority();
             getpriority_process(None).unwrap()
         });
-        assert_eq!(gave_way.join().unwrap(), NICE);
+        assert_eq!(lowered.join().unwrap(), NICE);
         assert_eq!(getpriority_process(None).unwrap(), before);
     }
 }

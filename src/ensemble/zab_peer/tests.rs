@@ -341,7 +341,7 @@ async fn a_failed_flush_stops_the_metadata_for_good() {
 }
 
 #[tokio::test]
-async fn commands_go_on_through_an_election_for_new_counters() {
+async fn commands_continue_through_an_election_for_new_counters() {
     let temp = tempfile::tempdir().unwrap();
     let mut options = options(temp.path(), Arc::new(RealStorage));
     options.zab.last_counter = 4;
@@ -368,7 +368,7 @@ async fn one_process_at_a_time() {
 }
 
 #[tokio::test]
-async fn snapshots_are_taken_while_it_goes_on_and_start_the_next_life() {
+async fn snapshots_are_taken_while_running_and_loaded_on_restart() {
     let temp = tempfile::tempdir().unwrap();
     let mut options = options(temp.path(), Arc::new(RealStorage));
     options.snapshot_after_bytes = 20_000;

@@ -62,7 +62,7 @@ impl Waiting {
                 "this node's metadata files were damaged, so it waits for a voter that has the lost changes. Start the other voters. \
                  If this node still waits when each of them is connected or permanently lost, run dohle standalone on the node with the most recent change"
             }
-            _ if peer.doubt().is_some() => {
+            _ if peer.suspected_loss().is_some() => {
                 "this node's last metadata write is incomplete but may have been committed. The node is waiting until a voter with that write, or every voter, is reachable. Start the other voters. If one is permanently lost, run dohle standalone on the node with the most recent change"
             }
             (_, true, Some(_)) => {

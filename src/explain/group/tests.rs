@@ -41,13 +41,13 @@ fn causes(facts: &GroupFacts) -> Vec<String> {
 }
 
 #[test]
-fn a_group_that_keeps_up_has_no_findings() {
+fn a_caught_up_group_has_no_findings() {
     let busy = group(1, vec![partition(0, [100, 200], [105, 205], 0)]);
     assert_eq!(causes(&busy), [""; 0]);
     // The group lags, but is catching up.
     let catching = group(1, vec![partition(0, [100, 900], [5000, 5100], 0)]);
     assert_eq!(causes(&catching), [""; 0]);
-    assert!(well(&catching).starts_with("g has a lag of 4200 but is consuming"));
+    assert!(healthy_summary(&catching).starts_with("g has a lag of 4200 but is consuming"));
 }
 
 #[test]
@@ -100,13 +100,13 @@ fn commits_every_five_seconds_cause_no_finding() {
 #[test]
 fn each_cause_comes_first_where_it_is_the_one() {
     let slow = || partition(0, [100, 150], [5000, 5100], 0);
-    let well = |index, member| partition(index, [100, 200], [100, 200], member);
+    let healthy = |index, member| partition(index, [100, 200], [100, 200], member);
     let mut gone = group(0, vec![slow()]);
     gone.state = "Empty".to_owned();
     let mut rebalancing = group(2, vec![slow()]);
     rebalancing.state = "PreparingRebalance".to_owned();
-    let mut told = rebalancing.clone();
-    told.rebalance = Some(Rebalance {
+    let mut with_cause = rebalancing.clone();
+    with_cause.rebalance = Some(Rebalance {
         since_ms: 200_000,
         cause: "c joined".to_owned(),
         waits_for: vec!["d".to_owned()],
@@ -121,7 +121,7 @@ fn each_cause_comes_first_where_it_is_the_one() {
     paused.members[0].reads_bytes = Some(0);
     let mut throttled = group(1, vec![stuck()]);
     throttled.members[0].throttled_percent = 40;
-    let mut lost = well(1, 0);
+    let mut lost = healthy(1, 0);
     lost.end = [Some(100), None];
     let mut little = group(0, vec![partition(0, [1, 1], [2, 2], 0)]);
     little.state = "Empty".to_owned();
@@ -130,7 +130,7 @@ fn each_cause_comes_first_where_it_is_the_one() {
         (little, "g has a lag of 1 because it has no members"),
         (rebalancing, "g has a lag of 4950 because it is rebalancing"),
         (
-            told,
+            with_cause,
             "g has a lag of 4950 because it is rebalancing: c joined, 3 min ago",
         ),
         (
@@ -144,7 +144,7 @@ fn each_cause_comes_first_where_it_is_the_one() {
         (paused, "c on 10.0.0.1 (m0) is not fetching: it is paused"),
         (throttled, "c on 10.0.0.1 (m0) is throttled by a quota 40%"),
         (
-            group(2, vec![slow(), well(1, 1)]),
+            group(2, vec![slow(), healthy(1, 1)]),
             "c on 10.0.0.1 (m0) consumes records more slowly",
         ),
         (
@@ -183,7 +183,7 @@ fn a_partition_without_a_commit_is_named() {
     // Recent records produce no finding, but the group is not reported as keeping up either.
     facts.partitions[1].recent = Some(0);
     assert_eq!(causes(&facts), [""; 0]);
-    assert!(well(&facts).starts_with("the lag of g is unknown"));
+    assert!(healthy_summary(&facts).starts_with("the lag of g is unknown"));
 
     // A first commit between the two samples counts as progress.
     facts.partitions[1].recent = None;

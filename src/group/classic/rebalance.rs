@@ -226,8 +226,8 @@ pub(crate) fn expire_join(group: &mut ClassicGroup, turn: &mut DecisionContext<'
 /// Whether to keep waiting for a pending member. A member that has just received its id rejoins immediately, so waiting for it puts members that
 /// start together into the same generation. Otherwise the others would learn of the new member only at their next heartbeats.
 fn has_pending_join(group: &ClassicGroup, waited: InitialRebalance) -> bool {
-    let has_just_come = waited.extended_by_ms > 0 && group.new_member_added;
-    waited.extended_by_ms < PENDING_JOIN_MS && (has_just_come || !group.pending_join.is_empty())
+    let has_new_member = waited.extended_by_ms > 0 && group.new_member_added;
+    waited.extended_by_ms < PENDING_JOIN_MS && (has_new_member || !group.pending_join.is_empty())
 }
 
 fn wait_on(group: &mut ClassicGroup, turn: &mut DecisionContext<'_>, waited: InitialRebalance) {

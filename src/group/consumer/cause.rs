@@ -53,8 +53,8 @@ impl GroupCoordinatorShard {
         let cause = self.causes.get(group_id)?;
         let target = group.target_metadata.epoch;
         let holding = group.members().filter(|member| {
-            let gives_back = member.current.state == MemberState::UnrevokedPartitions;
-            gives_back || member.current.epoch < target
+            let is_revoking = member.current.state == MemberState::UnrevokedPartitions;
+            is_revoking || member.current.epoch < target
         });
         (!matches!(group.state(), "Stable" | "Empty")).then(|| Rebalance {
             since_ms: now.0 - cause.at.0,

@@ -33,11 +33,11 @@ pub(super) fn heartbeat(
     reconcile(draft, &updated, subscription_changed, owned)?;
     let updated = draft.member(&member_id)?;
     draft.renew_session(&member_id);
-    let says_everything = request.rebalance_timeout_ms != -1
+    let is_full_request = request.rebalance_timeout_ms != -1
         && (request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some())
         && request.owned.is_some();
     let sends_assignment = request.member_epoch == 0
-        || says_everything
+        || is_full_request
         || member.current.assigned != updated.current.assigned;
     Ok(ConsumerGroupHeartbeatReply {
         error: ErrorCode::None,

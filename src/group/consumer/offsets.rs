@@ -44,8 +44,8 @@ pub(crate) fn check_txn_commit(
     cluster: &Cluster,
     request: &OffsetCommit,
 ) -> Result<(), ErrorCode> {
-    let names_nobody = request.member_id.is_empty() && request.group_instance_id.is_none();
-    if request.generation < 0 && (group.is_empty() || names_nobody) {
+    let is_anonymous = request.member_id.is_empty() && request.group_instance_id.is_none();
+    if request.generation < 0 && (group.is_empty() || is_anonymous) {
         return Ok(());
     }
     let member = group.member(&request.member_id);

@@ -262,18 +262,18 @@ impl Draft {
     pub fn initialized(&mut self, partitions: &TopicPartitions, is_done: bool) {
         let mut state = StateTopics::clone(&self.group.state_topics);
         for (topic, partitions) in partitions {
-            let Some(asked) = state.initializing.get_mut(topic) else {
+            let Some(pending) = state.initializing.get_mut(topic) else {
                 continue;
             };
-            asked
+            pending
                 .partitions
                 .retain(|partition| !partitions.contains(partition));
             if is_done {
                 let ready = state.initialized.entry(*topic).or_default();
-                ready.name = asked.name.clone();
+                ready.name = pending.name.clone();
                 ready.partitions.extend(partitions);
             }
-            if asked.partitions.is_empty() {
+            if pending.partitions.is_empty() {
                 state.initializing.remove(topic);
             }
         }

@@ -69,7 +69,7 @@ impl Draft {
         for (topic, name) in state.deleting.iter().filter(|(_, name)| is_requested(name)) {
             let count = image
                 .topic_by_id(*topic)
-                .map_or(0, |topic_activity| topic_activity.partition_count());
+                .map_or(0, |topic_image| topic_image.partition_count());
             let count = i32::try_from(count).unwrap_or(i32::MAX);
             known.insert(*topic, name.clone());
             deleted.entry(*topic).or_default().extend(0..count);

@@ -20,8 +20,8 @@ pub const FINAL_EPOCH: i32 = -1;
 const UNKNOWN_PARTITIONS: usize = 10_000;
 /// How often the group coordinator is asked again about an unassigned partition. Each delay is twice the previous one, and their sum exceeds the time
 /// that a member can go without a heartbeat.
-const DOUBTS: u32 = 7;
-const FIRST_DOUBT_MS: i64 = 1_000;
+const MAX_RECHECKS: u32 = 7;
+const FIRST_RECHECK_MS: i64 = 1_000;
 
 /// A member of a group.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +47,7 @@ struct Session {
     /// The number of fetches so far.
     reads: usize,
     /// Partitions that were checked and are not assigned to the member: the number of checks, and the time of the next one.
-    doubted: BTreeMap<Place, (u32, Tick)>,
+    rechecks: BTreeMap<Place, (u32, Tick)>,
     connection: u64,
 }
 
@@ -71,7 +71,7 @@ impl ShareSessions {
             epoch: 1,
             places: places.map(|place| (place, true)).collect(),
             reads: 0,
-            doubted: BTreeMap::new(),
+            rechecks: BTreeMap::new(),
             connection,
         };
         self.0.insert(key, session);
@@ -80,7 +80,7 @@ impl ShareSessions {
 
     /// Applies the next request of a session. Returns the new partitions that are listed with acknowledgements. They are not added to the session, because the
     /// member may not want to fetch them.
-    pub fn go_on(
+    pub fn continue_session(
         &mut self,
         key: &SessionKey,
         epoch: i32,
@@ -88,7 +88,7 @@ impl ShareSessions {
         forgotten: &[Place],
     ) -> Result<Vec<Place>, ErrorCode> {
         let session = self.step(key, epoch)?;
-        let mut in_doubt = Vec::new();
+        let mut unverified = Vec::new();
         for Listed {
             place,
             is_acknowledged,
@@ -100,34 +100,37 @@ impl ShareSessions {
                     session.places.insert(*place, true);
                 }
                 false if forgotten.contains(place) => {}
-                false => in_doubt.push(*place),
+                false => unverified.push(*place),
             }
         }
         for place in forgotten {
             session.places.remove(place);
-            session.doubted.remove(place);
+            session.rechecks.remove(place);
         }
-        Ok(in_doubt)
+        Ok(unverified)
     }
 
     /// Schedules a recheck of a partition that the group coordinator does not assign to the member.
     ///
     /// The partition may be revoked and assigned again before the member notices. The member would not list it a second time, so the broker must ask the
     /// coordinator a few more times.
-    pub fn doubt(&mut self, key: &SessionKey, place: Place, now: Tick) {
+    pub fn schedule_recheck(&mut self, key: &SessionKey, place: Place, now: Tick) {
         let Some(session) = self.0.get_mut(key) else {
             return;
         };
-        let times = session.doubted.remove(&place).map_or(0, |(times, _)| times);
-        if times < DOUBTS {
-            let again = now.plus_ms(FIRST_DOUBT_MS << times);
-            session.doubted.insert(place, (times + 1, again));
+        let times = session
+            .rechecks
+            .remove(&place)
+            .map_or(0, |(times, _)| times);
+        if times < MAX_RECHECKS {
+            let again = now.plus_ms(FIRST_RECHECK_MS << times);
+            session.rechecks.insert(place, (times + 1, again));
         }
     }
 
-    pub fn doubts_due(&self, key: &SessionKey, now: Tick) -> Vec<Place> {
-        let doubted = self.0.get(key).into_iter().flat_map(|own| &own.doubted);
-        let due = doubted.filter(|(_, (_, again))| *again <= now);
+    pub fn due_rechecks(&self, key: &SessionKey, now: Tick) -> Vec<Place> {
+        let rechecks = self.0.get(key).into_iter().flat_map(|own| &own.rechecks);
+        let due = rechecks.filter(|(_, (_, again))| *again <= now);
         due.map(|(place, _)| *place).collect()
     }
 
@@ -138,7 +141,7 @@ impl ShareSessions {
         if self
             .0
             .get(key)
-            .is_some_and(|own| own.places.len() + own.doubted.len() > max)
+            .is_some_and(|own| own.places.len() + own.rechecks.len() > max)
         {
             self.0.remove(key);
             return Err(ErrorCode::ShareSessionLimitReached);
@@ -150,7 +153,7 @@ impl ShareSessions {
     pub fn add(&mut self, key: &SessionKey, place: Place) {
         if let Some(session) = self.0.get_mut(key) {
             session.places.insert(place, true);
-            session.doubted.remove(&place);
+            session.rechecks.remove(&place);
         }
     }
 
@@ -187,7 +190,7 @@ impl ShareSessions {
     }
 
     /// Whether a response must include a partition.
-    pub fn tell(
+    pub fn update_partition(
         &mut self,
         key: &SessionKey,
         place: Place,
@@ -198,9 +201,9 @@ impl ShareSessions {
         let Some(must) = session.and_then(|session| session.places.get_mut(&place)) else {
             return true;
         };
-        let tells = *must || has_records || has_error;
+        let is_included = *must || has_records || has_error;
         *must = has_error;
-        tells
+        is_included
     }
 
     /// Returns whether the session existed.
@@ -269,27 +272,29 @@ mod tests {
         let first = (0..10_000).map(place);
         sessions.open(me.clone(), first, 7, 1).unwrap();
         assert_eq!(sessions.limit(&me, 0), Ok(()));
-        sessions.go_on(&me, 1, &[listed(-1, false)], &[]).unwrap();
+        sessions
+            .continue_session(&me, 1, &[listed(-1, false)], &[])
+            .unwrap();
         assert_eq!(sessions.limit(&me, 1), Ok(()));
         assert!(sessions.limit(&me, 0).is_err() && sessions.is_empty());
     }
 
     #[test]
-    fn what_was_in_doubt_is_asked_about_again_for_a_while() {
+    fn an_unassigned_partition_is_rechecked_with_backoff() {
         let (mut sessions, me) = (ShareSessions::default(), key("g", "a"));
         sessions.open(me.clone(), [].into_iter(), 7, 1).unwrap();
-        (0..3).for_each(|index| sessions.doubt(&me, place(index), Tick(0)));
+        (0..3).for_each(|index| sessions.schedule_recheck(&me, place(index), Tick(0)));
         sessions.add(&me, place(1));
-        sessions.go_on(&me, 1, &[], &[place(2)]).unwrap();
-        let mut asked = Vec::new();
+        sessions.continue_session(&me, 1, &[], &[place(2)]).unwrap();
+        let mut checked_at = Vec::new();
         for second in 0..1_000 {
-            for due in sessions.doubts_due(&me, Tick(second * 1_000)) {
+            for due in sessions.due_rechecks(&me, Tick(second * 1_000)) {
                 assert_eq!(due, place(0));
-                sessions.doubt(&me, due, Tick(second * 1_000));
-                asked.push(second);
+                sessions.schedule_recheck(&me, due, Tick(second * 1_000));
+                checked_at.push(second);
             }
         }
-        assert_eq!(asked, [1, 3, 7, 15, 31, 63, 127]);
+        assert_eq!(checked_at, [1, 3, 7, 15, 31, 63, 127]);
     }
 
     #[test]
@@ -307,8 +312,8 @@ mod tests {
             .unwrap();
         let full = sessions.open(key("g", "b"), [].into_iter(), 7, 1);
         assert_eq!(full, Err(ErrorCode::ShareSessionLimitReached));
-        assert_eq!(sessions.go_on(&me, 2, &[], &[]), Err(wrong));
-        assert_eq!(sessions.go_on(&me, 1, &[], &[]), Ok(vec![]));
+        assert_eq!(sessions.continue_session(&me, 2, &[], &[]), Err(wrong));
+        assert_eq!(sessions.continue_session(&me, 1, &[], &[]), Ok(vec![]));
         assert_eq!(sessions.step_on(&me, 2), Ok(()));
         assert_eq!(sessions.step_on(&me, FINAL_EPOCH), Ok(()));
         assert!(sessions.close(&me) && !sessions.close(&me));
@@ -322,11 +327,14 @@ mod tests {
         let both = [place(0), place(1)].into_iter();
         sessions.open(me.clone(), both, 7, 1).unwrap();
         let last_words = [listed(1, true), listed(2, false)];
-        assert_eq!(sessions.go_on(&me, 1, &last_words, &[place(1)]), Ok(vec![]));
+        assert_eq!(
+            sessions.continue_session(&me, 1, &last_words, &[place(1)]),
+            Ok(vec![])
+        );
         assert_eq!(sessions.next_places(&me), [place(0), place(2)]);
         // A later acknowledgement does not show whether the member wants to fetch the partition.
         assert_eq!(
-            sessions.go_on(&me, 2, &[listed(1, true)], &[]),
+            sessions.continue_session(&me, 2, &[listed(1, true)], &[]),
             Ok(vec![place(1)])
         );
         assert_eq!(sessions.next_places(&me), [place(2), place(0)]);
@@ -350,7 +358,7 @@ mod tests {
             (false, false, false),
         ];
         for (step, (has_records, has_error, expected)) in table.into_iter().enumerate() {
-            let result = sessions.tell(&me, place(0), has_records, has_error);
+            let result = sessions.update_partition(&me, place(0), has_records, has_error);
             assert_eq!(result, expected, "step {step}");
         }
     }

@@ -20,7 +20,7 @@ pub struct StreamsSettings {
     /// The copies of a task should be on members that differ in these tags.
     pub spread_over: Vec<Arc<str>>,
     pub max_size: usize,
-    pub keeps_descriptions: bool,
+    pub stores_descriptions: bool,
 }
 
 impl StreamsSettings {
@@ -70,7 +70,7 @@ impl StreamsGroupConfig {
                 warmup_replicas: config.group_streams_num_warmup_replicas,
                 spread_over: tags.map(|tag| tag.as_str().into()).collect(),
                 max_size: usize::try_from(config.group_streams_max_size).unwrap_or(0),
-                keeps_descriptions: config
+                stores_descriptions: config
                     .group_streams_topology_description_plugin_class
                     .is_some(),
             },
@@ -161,7 +161,7 @@ impl StreamsGroupConfig {
             ),
             spread_over: tags.unwrap_or_else(|| all.spread_over.clone()),
             max_size: all.max_size,
-            keeps_descriptions: all.keeps_descriptions,
+            stores_descriptions: all.stores_descriptions,
         }
     }
 }

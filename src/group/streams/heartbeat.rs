@@ -61,7 +61,7 @@ pub(super) fn heartbeat(
     let has_changed = request.member_epoch == 0 || *assigned != before.current.assigned;
     // A member whose tasks differ from its assignment may have missed the response that carried it.
     let mut owned = request.owned.iter();
-    let is_told = has_changed || owned.any(|owned| !owned.iter().eq(assigned.keys()));
+    let sends_assignment = has_changed || owned.any(|owned| !owned.iter().eq(assigned.keys()));
     let endpoint = &member.metadata.endpoint;
     if has_changed && endpoint.is_some() || *endpoint != before.metadata.endpoint {
         draft.endpoints_changed();
@@ -81,8 +81,8 @@ pub(super) fn heartbeat(
         task_offset_interval_ms: draft.settings.task_offset_interval_ms.min(max_interval_ms),
         acceptable_recovery_lag: Some(draft.settings.acceptable_recovery_lag),
         statuses,
-        assignment: is_told.then(|| assigned.keys().cloned().collect()),
-        wants_description: request.is_of_version_1 && !is_stale && asks_for_description(draft),
+        assignment: sends_assignment.then(|| assigned.keys().cloned().collect()),
+        wants_description: request.is_of_version_1 && !is_stale && requests_description(draft),
         endpoints_epoch: draft.seen.endpoints_epoch,
         endpoints: (!knows_endpoints).then(|| endpoints::served(draft, &topology)),
         missing_topics: plan.missing.clone(),
@@ -177,11 +177,11 @@ fn update_metadata(
     request: &StreamsHeartbeat,
 ) -> Result<bool, Refusal> {
     let known = &*before.metadata;
-    let said = |now: &Option<Arc<str>>, known: &Option<Arc<str>>| now.clone().or(known.clone());
+    let or_known = |now: &Option<Arc<str>>, known: &Option<Arc<str>>| now.clone().or(known.clone());
     let topology = request.topology.as_ref();
     let metadata = MemberMetadata {
-        instance_id: said(&request.instance_id, &known.instance_id),
-        rack_id: said(&request.rack_id, &known.rack_id),
+        instance_id: or_known(&request.instance_id, &known.instance_id),
+        rack_id: or_known(&request.rack_id, &known.rack_id),
         client_id: request.client_id.clone(),
         client_host: request.client_host.clone(),
         rebalance_timeout_ms: match request.rebalance_timeout_ms {
@@ -358,13 +358,13 @@ fn missing_tags(draft: &Draft, member: &Member) -> Option<Status> {
 }
 
 /// Only one member at a time is asked for the topology description.
-fn asks_for_description(draft: &mut Draft) -> bool {
-    let is_wanted = draft.settings.keeps_descriptions && draft.seen.description.is_none();
-    let asks = is_wanted && draft.seen.next_request_at <= draft.now.tick;
-    if asks {
+fn requests_description(draft: &mut Draft) -> bool {
+    let is_wanted = draft.settings.stores_descriptions && draft.seen.description.is_none();
+    let is_due = is_wanted && draft.seen.next_request_at <= draft.now.tick;
+    if is_due {
         draft.seen.next_request_at = draft.now.tick.plus_ms(DESCRIBES_WITHIN_MS);
     }
-    asks
+    is_due
 }
 
 /// The configured interval for a stable group. It is shorter after a recent change, because a revoked task reaches its next owner only with

@@ -14,8 +14,8 @@ pub(crate) fn check_commit(
     request: &OffsetCommit,
     is_transactional: bool,
 ) -> Result<(), ErrorCode> {
-    let names_nobody = request.member_id.is_empty() && request.group_instance_id.is_none();
-    if request.generation < 0 && (group.is_empty() || is_transactional && names_nobody) {
+    let is_anonymous = request.member_id.is_empty() && request.group_instance_id.is_none();
+    if request.generation < 0 && (group.is_empty() || is_transactional && is_anonymous) {
         return Ok(());
     }
     let member = group.member(&request.member_id);

@@ -150,14 +150,14 @@ fn a_group_reports_the_trigger_and_time_of_its_rebalance() {
             .why_reassigning(&harness.hard, "g", harness.now.wall)
     };
     assert_eq!(beats(&mut harness, "a", 0), None);
-    let told = beats(&mut harness, "b", 0).unwrap();
+    let rebalance = beats(&mut harness, "b", 0).unwrap();
     assert_eq!(
-        (&*told.cause, told.since_ms),
+        (&*rebalance.cause, rebalance.since_ms),
         ("b on 127.0.0.1 joined", 2_000)
     );
-    assert_eq!(told.waits_for, ["a on 127.0.0.1"]);
-    let told = beats(&mut harness, "b", -1).unwrap();
-    assert_eq!(told.cause, "b on 127.0.0.1 left or timed out");
+    assert_eq!(rebalance.waits_for, ["a on 127.0.0.1"]);
+    let rebalance = beats(&mut harness, "b", -1).unwrap();
+    assert_eq!(rebalance.cause, "b on 127.0.0.1 left or timed out");
 }
 
 /// The session timeout is 45 seconds, with both the original coordinator and the next one.

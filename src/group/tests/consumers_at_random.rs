@@ -56,7 +56,7 @@ impl World {
         (self.seed >> 33) % below
     }
 
-    fn ask(&mut self, request: Request) -> Reply {
+    fn call(&mut self, request: Request) -> Reply {
         self.harness.request(request);
         let replies = self.harness.take_events().into_iter();
         let mut replies = replies.filter_map(|event| match event {
@@ -89,7 +89,7 @@ impl World {
             sees: Visibility(Arc::new(|_| true)),
             fresh_id: Uuid::nil(),
         };
-        let reply = self.ask(Request::ConsumerGroupHeartbeat(Box::new(request)));
+        let reply = self.call(Request::ConsumerGroupHeartbeat(Box::new(request)));
         let Reply::ConsumerGroupHeartbeat(reply) = reply else {
             panic!("{reply:?}");
         };
@@ -131,7 +131,7 @@ impl World {
                 self.clients.remove(&id);
                 for _ in 0..4 {
                     self.harness.advance(15_000);
-                    self.everybody();
+                    self.heartbeat_all();
                 }
             }
             (5, _) => self.harness.fail_next_append = Some(ErrorCode::NotEnoughReplicas),
@@ -145,7 +145,7 @@ impl World {
         self.check();
     }
 
-    fn everybody(&mut self) {
+    fn heartbeat_all(&mut self) {
         for id in self.clients.keys().copied().collect::<Vec<_>>() {
             self.beat(id, self.clients[&id].epoch, true);
         }
@@ -198,7 +198,7 @@ impl World {
             if commit.generation == 0 {
                 continue;
             }
-            let Reply::OffsetCommit(topics) = self.ask(Request::OffsetCommit(commit)) else {
+            let Reply::OffsetCommit(topics) = self.call(Request::OffsetCommit(commit)) else {
                 panic!("no answer to a commit");
             };
             let mut answers = topics.iter().flat_map(|topic| &topic.partitions);
@@ -223,7 +223,7 @@ fn every_partition_has_exactly_one_consumer() {
         world.harness.fail_next_append = None;
         for _ in 0..16 {
             world.harness.advance(8_000);
-            world.everybody();
+            world.heartbeat_all();
             world.check();
         }
         let owned = world

@@ -72,9 +72,9 @@ fn listed(line: &Line) -> Vec<Arc<str>> {
     words.map(|word| word.as_str().into()).collect()
 }
 
-fn show_asked(asked: &InitializeState, image: &MetadataImage) -> String {
-    let mut out = format!("epoch={}", asked.state_epoch);
-    for (topic, partitions) in &asked.partitions {
+fn show_initialization(request: &InitializeState, image: &MetadataImage) -> String {
+    let mut out = format!("epoch={}", request.state_epoch);
+    for (topic, partitions) in &request.partitions {
         for (partition, offset) in partitions {
             write!(out, " {}-{partition}@{offset}", name(*topic, image)).unwrap();
         }
@@ -161,7 +161,9 @@ pub(super) fn show_reply(reply: &Reply, image: &MetadataImage) -> Option<String>
         }
         ShareReply::Done(Ok(())) => "done".into(),
         ShareReply::StateTopics(topics) => format!("has {}", show_partitions(topics, image)),
-        ShareReply::AlterOffsets(Ok(asked)) => format!("make {}", show_asked(asked, image)),
+        ShareReply::AlterOffsets(Ok(request)) => {
+            format!("make {}", show_initialization(request, image))
+        }
         ShareReply::DeleteOffsets(Ok(topics)) => {
             format!("delete {}", show_partitions(topics, image))
         }
@@ -185,8 +187,8 @@ fn show_heartbeat(reply: &ShareGroupHeartbeatReply, image: &MetadataImage) -> St
     if let Some(assignment) = &reply.assignment {
         write!(out, " {}", show_partitions(assignment, image)).unwrap();
     }
-    if let Some(asked) = &reply.initialize {
-        write!(out, " make {}", show_asked(asked, image)).unwrap();
+    if let Some(request) = &reply.initialize {
+        write!(out, " make {}", show_initialization(request, image)).unwrap();
     }
     out
 }

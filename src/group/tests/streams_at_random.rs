@@ -29,7 +29,7 @@ struct Client {
     epoch: i32,
     owned: Duties,
     /// An assignment that the client has received but not yet applied.
-    told: Option<Duties>,
+    received: Option<Duties>,
     /// The tasks that the coordinator is known to have received in a heartbeat.
     reported: Option<Duties>,
 }
@@ -81,7 +81,7 @@ impl World {
         }
     }
 
-    fn ask(&mut self, heartbeat: StreamsHeartbeat) -> StreamsReply {
+    fn call(&mut self, heartbeat: StreamsHeartbeat) -> StreamsReply {
         let request = StreamsRequest::Heartbeat(Box::new(heartbeat));
         self.harness.request(Request::Streams(request));
         match self.harness.take_events().pop() {
@@ -92,7 +92,7 @@ impl World {
 
     fn beat(&mut self, id: u64, is_lost: bool) {
         let heartbeat = self.heartbeat(id, self.clients[&id].epoch);
-        let reply = self.ask(heartbeat);
+        let reply = self.call(heartbeat);
         let stored = self.harness.hard.streams_group("g");
         let stored = stored.and_then(|group| group.member(&id.to_string()));
         let client = self.clients.get_mut(&id).unwrap();
@@ -105,7 +105,7 @@ impl World {
                 if let Some(assignment) = reply.assignment {
                     self.has_warmed_up |= assignment.iter().any(|duty| duty.0 == Role::Warmup);
                     client.owned.extend(assignment.iter().cloned());
-                    client.told = Some(assignment);
+                    client.received = Some(assignment);
                 }
             }
             StreamsReply::Heartbeat(Err(refusal)) => match refusal.error {
@@ -122,8 +122,8 @@ impl World {
 
     fn catch_up(&mut self, id: u64) {
         let client = self.clients.get_mut(&id).unwrap();
-        if let Some(told) = client.told.take() {
-            client.owned = told;
+        if let Some(received) = client.received.take() {
+            client.owned = received;
             client.reported = None;
         }
     }
@@ -153,7 +153,7 @@ impl World {
             (8..11, Some(id)) => {
                 let leave = self.heartbeat(id, if id.is_multiple_of(4) { -2 } else { -1 });
                 self.clients.remove(&id);
-                self.ask(leave);
+                self.call(leave);
             }
             (11, _) => self.harness.reload(),
             (12..14, _) => self.harness.fail_next_append = Some(ErrorCode::NotLeaderOrFollower),

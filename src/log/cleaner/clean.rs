@@ -502,7 +502,7 @@ impl Copying<'_> {
             now: self.now,
             delete_retention_ms: self.plan.config.compaction.delete_retention_ms,
             max_decompressed_bytes: MAX_DECOMPRESSED_BYTES,
-            keeps_tombstones: self.stats.oversized_batches > 0,
+            retains_tombstones: self.stats.oversized_batches > 0,
         };
         let source = Source::open(self.plan, segment)?;
         let (transactions, stats, host) = (&mut *self.transactions, &mut *self.stats, self.host);
@@ -518,7 +518,7 @@ impl Copying<'_> {
             stats.keyless_records += found.keyless;
             if found.is_oversized {
                 stats.oversized_batches += 1;
-                rules.keeps_tombstones = true;
+                rules.retains_tombstones = true;
             }
             if let Some(header) = found.header {
                 target.append(&header)?;

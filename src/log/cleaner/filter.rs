@@ -38,7 +38,7 @@ pub(super) struct FilterRules<'a> {
     pub(super) delete_retention_ms: i64,
     pub(super) max_decompressed_bytes: usize,
     /// Keep all tombstones. Set after an oversized batch, which is not compacted and may contain the keys that they delete.
-    pub(super) keeps_tombstones: bool,
+    pub(super) retains_tombstones: bool,
 }
 
 /// The result of filtering a batch.
@@ -225,7 +225,7 @@ impl FilterRules<'_> {
             return false;
         }
         record.has_value
-            || self.keeps_tombstones
+            || self.retains_tombstones
             || header.delete_horizon().is_none_or(|at| self.now < at)
     }
 }

@@ -132,7 +132,7 @@ impl PartitionLog {
     }
 
     /// Whether the current cleaning may continue.
-    pub fn may_go_on_cleaning(&self) -> bool {
+    pub fn may_continue_cleaning(&self) -> bool {
         self.cleaning.is_running()
     }
 

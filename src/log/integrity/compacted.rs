@@ -184,8 +184,8 @@ impl Obsolete {
         let batch = rewritten.map_err(invalid)?.map_or(batch, Bytes::from);
         let has_records = BatchHeader::parse(&batch).map_err(invalid)?.records_count > 0;
         // Without its marker, even an empty batch would leave a transaction open forever.
-        let keeps_header = log.last_batches.contains(&header.last_offset()) && !is_unmarked;
-        Ok((has_records || keeps_header).then_some(batch))
+        let retains_header = log.last_batches.contains(&header.last_offset()) && !is_unmarked;
+        Ok((has_records || retains_header).then_some(batch))
     }
 }
 

@@ -164,7 +164,7 @@ impl PartitionLog {
 
     /// Returns the segment for `swap_cleaned`. `restore_producers` must follow the swap.
     pub fn prepare_swap(&mut self, new: Rewritten) -> io::Result<CleanedSegment> {
-        if self.may_go_on_cleaning() {
+        if self.may_continue_cleaning() {
             if let Some(log_start) = new.log_start {
                 self.delete_records_before(log_start)?;
             }
@@ -466,12 +466,12 @@ impl<'a> Refill<'a> {
         })
     }
 
-    /// Like `Replicas::ask`, with batches that fit this log's compaction.
-    fn ask(&mut self, from: Offset, start: Point, block: Block) -> io::Result<Offer> {
+    /// Like `Replicas::fetch`, with batches that fit this log's compaction.
+    fn fetch(&mut self, from: Offset, start: Point, block: Block) -> io::Result<Offer> {
         let (wanted, end) = (from.max(self.plan.log_start), block.end.offset);
         loop {
             let is_suspected = block.is_suspected_gap(start);
-            let offer = self.replicas.ask(from, wanted, end, is_suspected);
+            let offer = self.replicas.fetch(from, wanted, end, is_suspected);
             let Some(splice) = &mut self.splice else {
                 return Ok(offer);
             };
@@ -486,7 +486,7 @@ impl<'a> Refill<'a> {
     }
 
     /// The backup may end within the block. The remaining batches then come from the local bytes.
-    fn ask_backup(&mut self, start: Point, block: Block) -> io::Result<BackupOffer> {
+    fn fetch_from_backup(&mut self, start: Point, block: Block) -> io::Result<BackupOffer> {
         if block.checksum().is_none() || start.position == block.end.position {
             return Ok(BackupOffer::Nothing);
         }
@@ -525,11 +525,11 @@ impl<'a> Refill<'a> {
         let (mut next, mut salvaged) = (start.offset, None);
         while next.max(plan.log_start) < end {
             let wanted = next.max(plan.log_start);
-            let mut offer = self.ask(next, start, block)?;
+            let mut offer = self.fetch(next, start, block)?;
             if let Offer::Nothing { is_final, .. } = &mut offer
                 && next == start.offset
             {
-                match self.ask_backup(start, block)? {
+                match self.fetch_from_backup(start, block)? {
                     BackupOffer::Block(batches) => return sink(Piece::Batches(batches)).map(drop),
                     // Wait for the backup. Salvaging would split the block, and the whole block's checksum is needed to verify the backup's batches.
                     BackupOffer::Unreachable => *is_final = false,

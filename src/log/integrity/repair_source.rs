@@ -100,7 +100,13 @@ pub(super) struct Replicas<'a> {
 impl Replicas<'_> {
     /// Asks the other replicas for the batches at `wanted`, which is `from`, or the log start if that is higher. The damage ends at `end`.
     /// `is_suspected` is set if the damage is only a suspected gap.
-    pub fn ask(&mut self, from: Offset, wanted: Offset, end: Offset, is_suspected: bool) -> Offer {
+    pub fn fetch(
+        &mut self,
+        from: Offset,
+        wanted: Offset,
+        end: Offset,
+        is_suspected: bool,
+    ) -> Offer {
         let (mut until, mut is_gap, mut deleted) = (end, false, None);
         let (mut no_better, mut mismatched, mut is_damaged) = (Vec::new(), Vec::new(), false);
         for replica in self.source.replicas() {

@@ -762,7 +762,7 @@ fn damage_on_another_replica_confirms_no_gap() {
 }
 
 #[test]
-fn retention_keeps_a_lost_first_segment_until_the_next_one_expires() {
+fn retention_spares_a_lost_first_segment_until_the_next_one_expires() {
     let files = without_manifest(fixture(Stop::Clean));
     let names = segments(&files);
     let size: usize = names.iter().skip(1).map(|name| files[name].len()).sum();

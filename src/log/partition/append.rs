@@ -135,7 +135,7 @@ impl AppendError {
     }
 
     /// Whether the response includes the log start offset. Kafka includes that offset for errors that occur once record validation has begun.
-    pub fn tells_log_start(&self) -> bool {
+    pub fn reports_log_start(&self) -> bool {
         match self {
             AppendError::Batch(error) => error.code() != ErrorCode::CorruptMessage,
             AppendError::Timestamps { .. }

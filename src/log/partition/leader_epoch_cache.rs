@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_keeps_what_covers_the_rest() {
+    fn truncation_retains_the_epochs_of_the_remaining_records() {
         let mut epochs = cache(&[(1, 0), (3, 10), (4, 20)]);
         assert!(epochs.truncate_from_end(Offset(20)));
         assert_eq!(epochs, cache(&[(1, 0), (3, 10)]));

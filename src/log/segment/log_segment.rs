@@ -138,10 +138,10 @@ impl LogSegment {
         now: TimestampMs,
         timestamp: TimestampMs,
     ) -> io::Result<i64> {
-        let asked = *self.first_age_check.get_or_insert(now);
+        let first_check = *self.first_age_check.get_or_insert(now);
         Ok(match self.first_timestamp(storage)? {
             Some(first) if first.0 >= 0 => timestamp.0.saturating_sub(first.0),
-            _ => now.0.saturating_sub(asked.0),
+            _ => now.0.saturating_sub(first_check.0),
         })
     }
 

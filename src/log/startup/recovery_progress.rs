@@ -181,10 +181,10 @@ mod tests {
     fn progress_is_reported_during_recovery() {
         let progress = RecoveryProgress::default();
         progress.expect(2, 100);
-        let (said, heard) = channel();
+        let (sender, heard) = channel();
         let done = progress.during(
             Duration::from_millis(1),
-            move |state| said.send(state).unwrap(),
+            move |state| sender.send(state).unwrap(),
             || {
                 progress.bytes_read(40);
                 progress.log_opened();

@@ -127,7 +127,7 @@ fn live(disk: &FaultStorage, crash: bool) -> usize {
 }
 
 #[test]
-fn a_disk_that_is_full_after_any_byte_loses_nothing_and_goes_on_when_it_has_room() {
+fn a_full_disk_loses_nothing_and_appends_resume_when_space_is_freed() {
     let new = || FaultStorage::new(Arc::new(MemStorage::default()));
     let disk = new();
     assert_eq!(live(&disk, false), 0);

@@ -495,7 +495,7 @@ proptest! {
         life.log = follower;
         life.high_watermark(life.model.high_watermark);
         check_transactions(&life.log, &life.model);
-        assert_eq!(producers_of(&life.log), tell(&life.model.batches).producers);
+        assert_eq!(producers_of(&life.log), replay(&life.model.batches).producers);
     }
 }
 
@@ -588,36 +588,36 @@ fn recover_and_check(storage: &Arc<dyn Storage>, dir: &Path, models: [&Model; 2]
             == found
     };
     // Two continuations of the same log may differ only in the contents of their batches.
-    let told: Vec<Told> = models
+    let candidates: Vec<ReplayedState> = models
         .map(beginning)
         .iter()
         .filter(|model| as_found(model))
-        .map(|model| tell(&model.batches))
+        .map(|model| replay(&model.batches))
         .collect();
-    let check_told = |log: &mut PartitionLog| {
+    let check_state = |log: &mut PartitionLog| {
         log.on_high_watermark_updated(Offset(end));
-        let agrees = told.iter().any(|told| {
-            let open = told.open.values().min().copied();
-            producers_of(log) == told.producers
+        let agrees = candidates.iter().any(|candidate| {
+            let open = candidate.open.values().min().copied();
+            producers_of(log) == candidate.producers
                 && log.first_unstable_offset().map(|offset| offset.0) == open
                 && aborted_in(log, 0, open.unwrap_or(end))
-                    == told
+                    == candidate
                         .aborted
                         .iter()
                         .copied()
                         .filter(|txn| open.is_none_or(|open| txn.1 < open))
                         .collect::<Vec<_>>()
         });
-        assert!(agrees, "{told:?}, but {:?}", log.producers());
+        assert!(agrees, "{candidates:?}, but {:?}", log.producers());
     };
-    check_told(&mut log);
+    check_state(&mut log);
     let producers = log.producers().clone();
     let size = log.size_bytes();
 
     // A second recovery changes nothing, and neither does a clean shutdown.
     let mut again = open(Arc::clone(storage), dir, opened, &|_| {}).unwrap();
     replay_journal(storage, &mut again);
-    check_told(&mut again);
+    check_state(&mut again);
     assert_eq!((again.log_end_offset().0, again.size_bytes()), (end, size));
     assert_eq!(all_batches(&again, 0), found);
     assert_eq!(again.epochs.entries(), epochs);
@@ -632,7 +632,7 @@ fn recover_and_check(storage: &Arc<dyn Storage>, dir: &Path, models: [&Model; 2]
         &|_| {},
     )
     .unwrap();
-    check_told(&mut clean);
+    check_state(&mut clean);
     assert_eq!((clean.log_end_offset().0, clean.size_bytes()), (end, size));
     assert_eq!(same_last_batches(&clean), same_last_batches_of(&producers));
 }

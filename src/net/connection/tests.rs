@@ -42,7 +42,7 @@ async fn tls() -> (client::TlsStream<TcpStream>, TlsStream<TcpStream>) {
 }
 
 /// An ApiVersions v0 request.
-fn asked(correlation_id: u8) -> [u8; 14] {
+fn request_frame(correlation_id: u8) -> [u8; 14] {
     [
         0,
         0,
@@ -85,7 +85,10 @@ async fn once_the_kernels_key_has_sent_its_share_the_connection_ends_behind_an_a
     let served = tokio::spawn(connection.serve(stopping));
     let mut sent = 0;
     for correlation_id in 1.. {
-        client.write_all(&asked(correlation_id)).await.unwrap();
+        client
+            .write_all(&request_frame(correlation_id))
+            .await
+            .unwrap();
         client.flush().await.unwrap();
         let socket = client.get_mut().0;
         let answer = socket.read_u32().await.unwrap();
@@ -102,7 +105,7 @@ async fn once_the_kernels_key_has_sent_its_share_the_connection_ends_behind_an_a
 }
 
 #[tokio::test]
-async fn a_stopping_broker_keeps_the_socket_open_until_the_producer_closes_it() {
+async fn a_stopping_broker_leaves_the_socket_open_until_the_producer_closes_it() {
     let config = BrokerConfig::default();
     let security = Arc::new(ListenerSecurity::new(&config, "PLAINTEXT").unwrap());
     let entry = Authentication {

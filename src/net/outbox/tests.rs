@@ -71,8 +71,12 @@ async fn one_connection_waits_for_the_disk_and_another_sends() {
     disk.release();
     let waits = waiting.await.unwrap();
     assert_eq!(front(&waits), &pattern(5010)[10..]);
-    let asked = disk.take_access_counts();
-    assert_eq!(asked.keys().collect::<Vec<_>>(), ["cold-read"], "{asked:?}");
+    let accesses = disk.take_access_counts();
+    assert_eq!(
+        accesses.keys().collect::<Vec<_>>(),
+        ["cold-read"],
+        "{accesses:?}"
+    );
 }
 
 #[tokio::test(flavor = "current_thread")]

@@ -59,11 +59,11 @@ impl Requests {
     fn answered(&mut self) -> Vec<String> {
         self.pipeline.finish().now_or_never();
         let popped = std::iter::from_fn(|| self.pipeline.pop());
-        let told = popped.map(|outcome| match outcome {
+        let outcomes = popped.map(|outcome| match outcome {
             Ok(answered) => format!("{:?}", answered.response.unwrap().parts[0]),
             Err(error) => error.to_string(),
         });
-        told.collect()
+        outcomes.collect()
     }
 }
 
@@ -101,7 +101,7 @@ fn what_is_decided_in_its_place_overlaps_with_its_like() {
 }
 
 #[test]
-fn replies_come_in_order_and_at_once_with_those_that_are_ready_behind() {
+fn ready_replies_are_sent_together_and_in_order() {
     let mut requests = Requests::of(&[ALTER; 4]);
     for number in [2, 1] {
         requests.end(number, Ok(()));
@@ -121,9 +121,9 @@ fn an_error_comes_after_the_replies_before_it_and_nothing_starts_behind_it() {
     requests.end(0, Ok(()));
     requests.pipeline.finish().now_or_never().unwrap();
     assert_eq!(requests.admitted(), NONE);
-    let told = requests.answered();
-    assert_eq!(told[..1], replies(&[0]));
-    assert_eq!(told[1], refused().to_string());
+    let outcomes = requests.answered();
+    assert_eq!(outcomes[..1], replies(&[0]));
+    assert_eq!(outcomes[1], refused().to_string());
 }
 
 #[test]

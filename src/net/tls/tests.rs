@@ -35,7 +35,7 @@ fn options(pairs: &[(&str, &str)]) -> BrokerOptions {
     config.for_listener("SSL", None)
 }
 
-fn told(pairs: &[(&str, &str)]) -> String {
+fn load_outcome(pairs: &[(&str, &str)]) -> String {
     match Tls::new(options(pairs), ListenerUsers::Clients) {
         Ok(_) => "ok".to_owned(),
         Err(error) => error.to_string(),
@@ -54,7 +54,7 @@ fn pem_comes_from_a_file_or_from_the_options() {
     let (root, certificate, key) = pem();
     let store = write(dir.path(), "server.pem", &format!("{key}{certificate}"));
     let roots = write(dir.path(), "root.pem", &root);
-    assert_eq!(told(&[("ssl.keystore.location", &store)]), "ok");
+    assert_eq!(load_outcome(&[("ssl.keystore.location", &store)]), "ok");
     let inline = [
         ("ssl.keystore.type", "PEM"),
         ("ssl.keystore.key", key.as_str()),
@@ -62,32 +62,32 @@ fn pem_comes_from_a_file_or_from_the_options() {
         ("ssl.truststore.certificates", &root),
         ("ssl.client.auth", "required"),
     ];
-    assert_eq!(told(&inline), "ok");
+    assert_eq!(load_outcome(&inline), "ok");
     let both = [
         ("ssl.keystore.location", store.as_str()),
         ("ssl.truststore.location", &roots),
         ("ssl.client.auth", "requested"),
     ];
-    assert_eq!(told(&both), "ok");
-    assert_eq!(told(&[]), "ssl.keystore.location: required for TLS");
+    assert_eq!(load_outcome(&both), "ok");
+    assert_eq!(load_outcome(&[]), "ssl.keystore.location: required for TLS");
     assert_eq!(
-        told(&[
+        load_outcome(&[
             ("ssl.keystore.location", &store),
             ("ssl.client.auth", "required")
         ]),
         "ssl.truststore.location: ssl.client.auth requires a trusted CA certificate"
     );
     assert_eq!(
-        told(&[("ssl.keystore.location", &roots)]),
+        load_outcome(&[("ssl.keystore.location", &roots)]),
         "ssl.keystore.location: the key store contains no private key"
     );
-    let missing = told(&[("ssl.keystore.location", "/nowhere")]);
+    let missing = load_outcome(&[("ssl.keystore.location", "/nowhere")]);
     assert!(
         missing.starts_with("ssl.keystore.location: /nowhere: "),
         "{missing}"
     );
     let noise = write(dir.path(), "noise", "noise");
-    let noise = told(&[
+    let noise = load_outcome(&[
         ("ssl.keystore.location", &noise),
         ("ssl.keystore.password", "hush"),
     ]);
@@ -96,7 +96,7 @@ fn pem_comes_from_a_file_or_from_the_options() {
         "{noise}"
     );
     assert_eq!(
-        told(&[
+        load_outcome(&[
             ("ssl.keystore.location", &store),
             ("ssl.enabled.protocols", "SSLv3")
         ]),
@@ -106,9 +106,9 @@ fn pem_comes_from_a_file_or_from_the_options() {
         ("ssl.keystore.location", store.as_str()),
         ("ssl.enabled.protocols", "TLSv1.2,TLSv1.1,TLSv1"),
     ];
-    assert_eq!(told(&old), "ok", "as in many a file of Kafka's");
+    assert_eq!(load_outcome(&old), "ok", "as in many a file of Kafka's");
     let suites = |names: &str| {
-        told(&[
+        load_outcome(&[
             ("ssl.keystore.location", store.as_str()),
             ("ssl.cipher.suites", names),
         ])
@@ -126,7 +126,7 @@ fn pem_comes_from_a_file_or_from_the_options() {
 fn pem_may_be_in_one_line_and_no_key_is_in_an_error() {
     let (_, certificate, key) = pem();
     let inline = |key: &str, certificate: &str| {
-        told(&[
+        load_outcome(&[
             ("ssl.keystore.key", key),
             ("ssl.keystore.certificate.chain", certificate),
         ])
@@ -135,17 +135,17 @@ fn pem_may_be_in_one_line_and_no_key_is_in_an_error() {
     assert_eq!(inline(&in_one(&key), &in_one(&certificate)), "ok");
     assert_eq!(inline(&in_one(&key), &certificate), "ok");
     let endless = in_one(&key).replace("-----END", "");
-    let told = inline(&endless, "");
-    assert_eq!(told, "ssl.keystore.key: a PEM section has no END line");
+    let message = inline(&endless, "");
+    assert_eq!(message, "ssl.keystore.key: a PEM section has no END line");
     let (_, _, other) = pem();
-    let told = inline(&other, &certificate);
+    let message = inline(&other, &certificate);
     assert_eq!(
-        told,
+        message,
         "ssl.keystore.location: the certificate does not match the private key"
     );
     let old = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\n\nAAAA\n-----END RSA PRIVATE KEY-----\n";
-    let told = inline(old, &certificate);
-    assert!(told.contains("openssl pkcs8 -topk8"), "{told}");
+    let message = inline(old, &certificate);
+    assert!(message.contains("openssl pkcs8 -topk8"), "{message}");
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn a_changed_file_is_taken_and_a_bad_one_is_not() {
 
 /// Clients that can connect now must still be able to connect after a certificate is replaced.
 #[test]
-fn a_certificate_that_keeps_clients_away_replaces_none_that_serves_them() {
+fn an_unusable_certificate_does_not_replace_a_usable_one() {
     let dir = tempfile::tempdir().unwrap();
     let write_new = |host: &str, from: i32, to: i32| {
         let mut server = CertificateParams::new(vec![host.to_owned()]).unwrap();
@@ -197,16 +197,19 @@ fn a_certificate_that_keeps_clients_away_replaces_none_that_serves_them() {
     assert!(tls.refresh(options()).unwrap(), "the one before had ended");
     let good = tls.certificates();
     write_new("localhost", 2002, 2021);
-    let told = tls.refresh(options()).unwrap_err().to_string();
-    assert_eq!(told, "ssl.keystore.location: the certificate has expired");
+    let message = tls.refresh(options()).unwrap_err().to_string();
+    assert_eq!(
+        message,
+        "ssl.keystore.location: the certificate has expired"
+    );
     assert!(!tls.refresh(options()).unwrap(), "it is not tried again");
     write_new("localhost", 2803, 2900);
-    let told = tls.refresh(options()).unwrap_err().to_string();
-    assert!(told.ends_with("is not valid yet"), "{told}");
+    let message = tls.refresh(options()).unwrap_err().to_string();
+    assert!(message.ends_with("is not valid yet"), "{message}");
     assert!(!tls.refresh(options()).unwrap(), "it is not valid yet");
     write_new("other", 2004, 2900);
-    let told = tls.refresh(options()).unwrap_err().to_string();
-    assert!(told.contains("lacks a subjectAltName"), "{told}");
+    let message = tls.refresh(options()).unwrap_err().to_string();
+    assert!(message.contains("lacks a subjectAltName"), "{message}");
     assert_eq!(tls.certificates(), good);
     let again_at = tls.loaded_inputs.lock().reload_at.replace(0);
     assert!(again_at.unwrap() > 0);
@@ -249,13 +252,13 @@ fn a_certificate_ends_with_the_authority_between_it_and_the_root() {
     assert!(notes.concat().contains(ended), "{notes:?}");
     let [key, own, above] = chain(2900);
     write(dir.path(), "server.pem", &[key, above, own].concat());
-    let refused = told(&[("ssl.keystore.location", &store)]);
+    let refused = load_outcome(&[("ssl.keystore.location", &store)]);
     assert!(refused.contains("must come first"), "{refused}");
 }
 
 /// The error that other brokers would get is reported before any connects.
 #[test]
-fn a_certificate_that_keeps_brokers_out_is_refused() {
+fn a_certificate_that_brokers_would_reject_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let own = |purpose: Option<ExtendedKeyUsagePurpose>| {
         let mut server = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
@@ -270,7 +273,7 @@ fn a_certificate_that_keeps_brokers_out_is_refused() {
             authority,
         )
     };
-    let told = |(store, roots): (&str, &str), visitors| {
+    let check_for = |(store, roots): (&str, &str), visitors| {
         let store = write(dir.path(), "server.pem", store);
         let roots = write(dir.path(), "roots.pem", roots);
         let made = options(&[
@@ -283,20 +286,23 @@ fn a_certificate_that_keeps_brokers_out_is_refused() {
     };
     let (of_any, roots) = own(None);
     let (of_servers, roots_of_servers) = own(Some(ExtendedKeyUsagePurpose::ServerAuth));
-    assert_eq!(told((&of_any, &roots), ListenerUsers::Brokers), Ok(0));
+    assert_eq!(check_for((&of_any, &roots), ListenerUsers::Brokers), Ok(0));
     for (store, roots, reason) in [
         (&of_servers, &roots_of_servers, "extendedKeyUsage"),
         (&of_any, &roots_of_servers, "not signed by any CA"),
     ] {
-        let refused = told((store, roots), ListenerUsers::Brokers).unwrap_err();
+        let refused = check_for((store, roots), ListenerUsers::Brokers).unwrap_err();
         assert!(
             refused.contains("brokers present") && refused.contains(reason),
             "{refused}"
         );
-        assert_eq!(told((store, roots), ListenerUsers::PossibleBrokers), Ok(1));
-        assert_eq!(told((store, roots), ListenerUsers::Clients), Ok(0));
+        assert_eq!(
+            check_for((store, roots), ListenerUsers::PossibleBrokers),
+            Ok(1)
+        );
+        assert_eq!(check_for((store, roots), ListenerUsers::Clients), Ok(0));
         // `dohle health` presents the HTTP listener's own certificate to it.
-        assert_eq!(told((store, roots), ListenerUsers::Probes), Ok(0));
+        assert_eq!(check_for((store, roots), ListenerUsers::Probes), Ok(0));
     }
 }
 
@@ -326,7 +332,7 @@ fn javas_stores_are_read() {
         let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
         let (store, trust) = (path(kind), path(&format!("{kind}.trust")));
         let with = |password| {
-            told(&[
+            load_outcome(&[
                 ("ssl.keystore.location", &store),
                 ("ssl.keystore.password", password),
                 ("ssl.truststore.location", &trust),
@@ -381,19 +387,19 @@ fn the_issuer_of_an_untrusted_certificate_is_logged() {
     let shown = keystore::read_pem(certificate.as_bytes(), "")
         .unwrap()
         .trusted;
-    let told = |reason| {
+    let message_for = |reason| {
         let noted = || {
             note_refused(&shown[0], reason);
             REFUSED.with(Cell::take).unwrap()
         };
         REFUSED.sync_scope(Cell::default(), noted)
     };
-    let of_stranger = told(CertificateRejection::Unknown);
+    let of_stranger = message_for(CertificateRejection::Unknown);
     assert!(
         of_stranger.ends_with(
             "any CA in ssl.truststore.location; its issuer is CN=rcgen self signed cert"
         ),
         "{of_stranger}"
     );
-    assert!(told(CertificateRejection::Ended).ends_with("the certificate has expired"));
+    assert!(message_for(CertificateRejection::Ended).ends_with("the certificate has expired"));
 }

@@ -107,7 +107,7 @@ fn the_size_written_so_far_is_reported() {
             compressor.write(&text()).unwrap();
         }
         assert!(compressor.written() > before, "{codec:?}");
-        let told = compressor.written();
-        assert!(compressor.finish().unwrap().len() >= told);
+        let written = compressor.written();
+        assert!(compressor.finish().unwrap().len() >= written);
     }
 }

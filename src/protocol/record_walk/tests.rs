@@ -7,13 +7,13 @@ use proptest::prelude::*;
 
 /// Everything that a walk reports.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Told {
+struct CollectingSink {
     shapes: Vec<RecordShape>,
     rest: Vec<u8>,
     announced: usize,
 }
 
-impl RecordSink for Told {
+impl RecordSink for CollectingSink {
     fn head(&mut self, head: RecordHead) {
         self.announced += head.rest_bytes;
     }
@@ -25,12 +25,12 @@ impl RecordSink for Told {
     }
 }
 
-fn walked(batch: &[u8], max: usize) -> Result<Told, BatchError> {
-    let mut told = Told::default();
+fn walked(batch: &[u8], max: usize) -> Result<CollectingSink, BatchError> {
+    let mut sink = CollectingSink::default();
     let header = BatchHeader::parse(batch)?;
-    walk_records(batch, &header, max, &mut told)?;
-    assert_eq!(told.announced, told.rest.len());
-    Ok(told)
+    walk_records(batch, &header, max, &mut sink)?;
+    assert_eq!(sink.announced, sink.rest.len());
+    Ok(sink)
 }
 
 /// A batch with these bytes as its records.
@@ -98,13 +98,13 @@ proptest! {
                 })
             })
             .collect();
-        let shapes = |told: Told| -> Vec<RecordShape> {
+        let shapes = |sink: CollectingSink| -> Vec<RecordShape> {
             let clip = |shape: RecordShape| RecordShape {
                 key_size: shape.key_size.max(-1),
                 value_size: shape.value_size.max(-1),
                 ..shape
             };
-            told.shapes.into_iter().map(clip).collect()
+            sink.shapes.into_iter().map(clip).collect()
         };
         let plainly = walked(&plain, 0);
         prop_assert_eq!(plainly.map(shapes).ok(), decoded.ok());

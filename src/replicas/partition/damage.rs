@@ -71,7 +71,7 @@ impl Health {
 
     pub(super) fn alert(&self) -> Option<FollowerAlert> {
         match &self.damage {
-            _ if self.refuses_truncation => Some(FollowerAlert::KeepsCommitted),
+            _ if self.refuses_truncation => Some(FollowerAlert::RefusesTruncation),
             Some(damage) if damage.repair.must_stay_out_of_isr() => Some(FollowerAlert::Damaged),
             _ => None,
         }
@@ -264,7 +264,7 @@ impl Partition {
         if actions.yield_leadership && leads {
             dohle_base::warn!(partition = %self, "log is still damaged; giving up leadership");
             state.trust.on_better_replica();
-            self.ask_to_yield(&state);
+            self.schedule_yield(&state);
         }
         Some(actions)
     }
@@ -375,7 +375,7 @@ impl Partition {
             })
         });
         let was_cancelled = self.with_log(|log| {
-            let was_cancelled = !log.may_go_on_cleaning();
+            let was_cancelled = !log.may_continue_cleaning();
             log.end_repair();
             was_cancelled
         });

@@ -58,7 +58,7 @@ impl Partition {
         }
         state.check_tier();
         state.lead_replicas(committed, changes, is_new_epoch);
-        self.ask_to_yield(&state);
+        self.schedule_yield(&state);
         self.advance_high_watermark(&mut state);
     }
 

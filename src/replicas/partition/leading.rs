@@ -333,7 +333,7 @@ impl Partition {
     }
 
     /// Returns the ISR change to request, if any, and marks it as pending. `may_join` reports which brokers are active.
-    pub fn ask_for_isr(&self, may_join: impl Fn(NodeId) -> bool) -> Option<WantedIsr> {
+    pub fn propose_isr(&self, may_join: impl Fn(NodeId) -> bool) -> Option<WantedIsr> {
         let mut state = self.state.lock();
         if let Some(wanted) = state.wanted_to_yield() {
             return Some(wanted);
@@ -348,7 +348,7 @@ impl Partition {
             may_join(node) && !changes.is_sidelined(self.topic_id, self.index, node, min_insync)
         };
         let isr = replicas.wanted_isr(log, monotonic_clock(), may_join)?;
-        replicas.asked(&isr);
+        replicas.on_isr_requested(&isr);
         let nodes: Vec<NodeId> = isr.iter().map(|(node, _)| *node).collect();
         Some(WantedIsr {
             leader_epoch,
@@ -366,7 +366,7 @@ impl Partition {
             leading.replicas.answered();
         }
         state.trust.on_refused();
-        self.ask_to_yield(&state);
+        self.schedule_yield(&state);
         self.advance_high_watermark(&mut state);
     }
 
@@ -378,7 +378,7 @@ impl Partition {
     }
 
     /// Called when a broker is gone, because the high watermark may have been waiting for its replica.
-    pub fn go_on_without(self: &Arc<Self>) {
+    pub fn on_broker_gone(self: &Arc<Self>) {
         let mut state = self.state.lock();
         if state.replicated.is_some() {
             self.advance_high_watermark(&mut state);

@@ -29,7 +29,8 @@ impl State {
     /// a client's offset or sequence number as too high.
     pub(super) fn is_log_end_unconfirmed(&self) -> bool {
         let leading = self.replicated.as_ref();
-        self.trust.is_in_doubt() && leading.is_some_and(|leading| !leading.replicas.is_confirmed())
+        self.trust.is_unconfirmed()
+            && leading.is_some_and(|leading| !leading.replicas.is_confirmed())
     }
 
     /// The request to the controller while this node is giving up leadership.
@@ -46,8 +47,8 @@ impl State {
 
 impl Partition {
     /// Must be called before the partition learns its leader.
-    pub fn doubt(&self, doubt: LogConfidence) {
-        self.state.lock().trust = Trust::new(doubt);
+    pub fn set_confidence(&self, confidence: LogConfidence) {
+        self.state.lock().trust = Trust::new(confidence);
     }
 
     /// Called before a follower whose log ends at `theirs` is told to truncate to `cut`. Fails if the follower must not truncate.
@@ -81,7 +82,7 @@ impl Partition {
                     partition = %self, end = inherited.1.0, follower = follower.0, its_end = theirs.1.0,
                     "a follower has records that this restarted leader lacks; giving up leadership"
                 );
-                self.ask_to_yield(&state);
+                self.schedule_yield(&state);
             }
         }
         state.leading_epoch().map(drop)
@@ -96,11 +97,11 @@ impl Partition {
         if is_heir && state.leading_epoch().is_ok() {
             dohle_base::warn!(partition = %self, follower = follower.0, "leader lacks committed records; giving up leadership");
             state.trust.on_better_replica();
-            self.ask_to_yield(&state);
+            self.schedule_yield(&state);
         }
     }
 
-    pub(super) fn ask_to_yield(self: &Arc<Self>, state: &State) {
+    pub(super) fn schedule_yield(self: &Arc<Self>, state: &State) {
         if let (Some(_), Some(changes)) = (state.trust.yields(), &state.changes) {
             changes.add(self);
         }

@@ -83,7 +83,7 @@ impl Partitions {
     }
 
     /// How far a replica's log can be trusted, whether it was found or is about to be created.
-    pub(super) fn doubt_of(
+    pub(super) fn confidence_in(
         &self,
         name: &TopicPartition,
         id: TopicId,

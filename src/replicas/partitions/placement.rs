@@ -299,11 +299,11 @@ impl Partitions {
     ) {
         let id = partition.dir().id().map(|id| DirectoryId(id.0));
         let assigned_dir = state.directory(self.me);
-        let nothing_told =
+        let is_unassigned =
             self.assigned_directory(state).is_none() && assigned_dir != DirectoryId::LOST;
         if let Some(id) = id
             && assigned_dir != id
-            && (self.dirs.places().len() > 1 || !nothing_told)
+            && (self.dirs.places().len() > 1 || !is_unassigned)
         {
             self.assignments.add(topic, index, id);
         }

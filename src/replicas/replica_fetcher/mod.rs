@@ -278,11 +278,11 @@ impl Table {
     /// Does nothing if the partition is not followed. Also does nothing during a handover, because the new task reads the partition's state when the
     /// handover completes.
     fn send(&self, partition: FollowedPartition, change: Change) {
-        let told = self
+        let assigned = self
             .followed
             .get(&partition)
             .filter(|_| !self.handovers.contains_key(&partition));
-        if let Some(sender) = told.and_then(|told| self.tasks.get(&told.task)) {
+        if let Some(sender) = assigned.and_then(|assigned| self.tasks.get(&assigned.task)) {
             // The send can fail only after `stop`, because a task runs until then.
             let _ = sender.send(change);
         }

@@ -316,7 +316,7 @@ impl Task {
         // The unbounded channel cannot grow without limit, because each report needs a flush of records that were fetched before this request.
         let (reports, queued) = mpsc::unbounded_channel();
         let answered = {
-            let answer = connection.ask_with_notices(&request, queued);
+            let answer = connection.call_with_notices(&request, queued);
             let answer = tokio::time::timeout(RESPONSE_TIMEOUT, answer);
             tokio::pin!(answer);
             loop {
@@ -452,7 +452,7 @@ impl Task {
         data: PartitionData,
         work: &mut Work,
     ) {
-        let Some(requested) = self.fetcher.asked(key) else {
+        let Some(requested) = self.fetcher.requested_position(key) else {
             return;
         };
         if self.realign(key, &partition) {

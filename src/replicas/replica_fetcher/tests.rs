@@ -24,12 +24,14 @@ fn a_moved_partition_goes_to_its_new_task_only_after_the_old_task_has_released_i
         });
         let assign = |(index, term): (usize, i32)| {
             let (task, reign) = ((NodeId(2), index), LeaderEpoch(term));
-            let told = AssignedState {
+            let assigned = AssignedState {
                 task,
                 reign,
                 epoch: reign,
             };
-            table.lock().assign(Arc::clone(&partition), told, &table);
+            table
+                .lock()
+                .assign(Arc::clone(&partition), assigned, &table);
         };
         let mut receive = || {
             let (mut started, mut released) = (Vec::<usize>::new(), Vec::new());

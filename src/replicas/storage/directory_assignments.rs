@@ -134,19 +134,19 @@ mod tests {
         assignments.add(at(1).0, at(1).1, dir(1000));
         assignments.add(at(0).0, at(0).1, dir(1001));
         let batch = assignments.take_batch();
-        let told: Vec<_> = batch
+        let reported: Vec<_> = batch
             .iter()
             .map(|assignment| (assignment.partition.0, assignment.directory))
             .collect();
-        assert_eq!(told, [(0, dir(1001)), (1, dir(1000))]);
+        assert_eq!(reported, [(0, dir(1001)), (1, dir(1000))]);
         assignments.add(at(1).0, at(1).1, dir(1002));
         assignments.requeue(batch);
         let batch = assignments.take_batch();
-        let told: Vec<_> = batch
+        let reported: Vec<_> = batch
             .iter()
             .map(|assignment| (assignment.partition.0, assignment.directory))
             .collect();
-        assert_eq!(told, [(0, dir(1001)), (1, dir(1002))]);
+        assert_eq!(reported, [(0, dir(1001)), (1, dir(1002))]);
         assert!(assignments.take_batch().is_empty());
     }
 }

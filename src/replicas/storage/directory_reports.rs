@@ -77,7 +77,7 @@ async fn submit(
 }
 
 pub async fn run(replicas: Arc<Replicas>, mut shutdown: watch::Receiver<bool>) {
-    let tell = async {
+    let reporting = async {
         let assignments = replicas.partitions.assignments();
         loop {
             if let Err(error) = report_dir_changes(&replicas).await {
@@ -96,7 +96,7 @@ pub async fn run(replicas: Arc<Replicas>, mut shutdown: watch::Receiver<bool>) {
         }
     };
     tokio::select! {
-        () = tell => {}
+        () = reporting => {}
         // A dropped sender also means shutdown.
         _ = shutdown.wait_for(|stopping| *stopping) => {}
     }

@@ -357,7 +357,7 @@ impl Run<'_> {
     }
 
     fn may_continue(&self) -> bool {
-        self.partition.with_log(|log| log.may_go_on_cleaning()) && self.partition.is_online()
+        self.partition.with_log(|log| log.may_continue_cleaning()) && self.partition.is_online()
     }
 
     fn failed(&self, error: &CleanError) {

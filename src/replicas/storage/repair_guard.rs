@@ -49,7 +49,7 @@ impl Replicas {
         let request = DescribeClusterRequest::default()
             .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
         let response =
-            tokio::time::timeout(RESPONSE_TIMEOUT, self.cluster.ask_broker(broker, &request));
+            tokio::time::timeout(RESPONSE_TIMEOUT, self.cluster.call_broker(broker, &request));
         let response = response.await.ok()?.ok()?;
         serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()
     }

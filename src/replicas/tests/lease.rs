@@ -47,10 +47,10 @@ fn without_a_lease_a_leader_gives_no_possibly_stale_response() {
         assert_eq!(!end.is_unsure, is_sure, "{row}");
         let looked = partition.with_leader_log(EPOCH, |view| view.high_watermark);
         assert_eq!(looked.is_ok(), is_sure, "{row}");
-        // The possible successors have confirmed that they know no epoch later than `said`.
-        for (said, is_certain) in [(EPOCH, true), (LeaderEpoch(1), is_sure)] {
-            let looked = partition.with_certain_log(EPOCH, Some(said), |_| ());
-            assert_eq!(looked.is_ok(), is_certain, "{row}: {said}");
+        // The possible successors have confirmed that they know no epoch later than `requested`.
+        for (requested, is_certain) in [(EPOCH, true), (LeaderEpoch(1), is_sure)] {
+            let looked = partition.with_certain_log(EPOCH, Some(requested), |_| ());
+            assert_eq!(looked.is_ok(), is_certain, "{row}: {requested}");
         }
         assert_eq!(partition.committed_in(EPOCH).is_none(), is_sure, "{row}");
         assert_eq!(partition.led_alone_for(EPOCH).is_some(), is_sure, "{row}");

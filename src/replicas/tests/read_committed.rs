@@ -248,7 +248,7 @@ async fn a_flush_wakes_fetches_that_wait_for_a_marker() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_open_transaction_is_waited_for_as_long_as_was_asked() {
+async fn the_wait_for_an_open_transaction_lasts_the_requested_time() {
     let partition = undurable();
     send(&partition, 7, 0);
     let started = tokio::time::Instant::now();

@@ -147,7 +147,7 @@ impl Failback {
     }
 
     fn on_groups(&mut self, notes: Vec<Note>, context: &mut Context<'_>) -> Action {
-        let elapsed_ms = context.now.0.saturating_sub(context.asked_at.0);
+        let elapsed_ms = context.now.0.saturating_sub(context.queried_at.0);
         let pause_ms = (elapsed_ms * GROUP_PAUSE_FACTOR).clamp(GROUP_PAUSE_MS.0, GROUP_PAUSE_MS.1);
         self.groups_due = Tick(context.now.0 + pause_ms);
         self.group_notes = notes;
@@ -179,7 +179,7 @@ impl Finishing {
         let (image, now) = (context.image, context.now);
         let earlier = std::mem::take(&mut self.stalls);
         self.partitions.clear();
-        self.observed = (context.asked_at, now);
+        self.observed = (context.queried_at, now);
         let partitions = self.topics.iter().flat_map(|(name, _, count)| {
             (0..)
                 .take(*count)
@@ -255,8 +255,8 @@ impl Finishing {
                 false => written.here.min(here.end),
             });
         }
-        let (asked_at, observed_at) = self.observed;
-        match self.watch.observe(&ends, &copied, asked_at, observed_at) {
+        let (queried_at, observed_at) = self.observed;
+        match self.watch.observe(&ends, &copied, queried_at, observed_at) {
             Progress::Complete { .. } => {
                 return self.stalls.values().all(|stall| stall.has_diverged);
             }

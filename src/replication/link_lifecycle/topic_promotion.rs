@@ -128,7 +128,7 @@ impl TopicPromotion {
         }
         let complete = self.pending.values_mut().filter_map(|topic| {
             let mut promoted = topic.complete.take()?;
-            promoted.closed_ms += context.now.0.saturating_sub(context.asked_at.0);
+            promoted.closed_ms += context.now.0.saturating_sub(context.queried_at.0);
             Some(LinkCommand::Promoted(promoted))
         });
         Action::submit(complete.collect())
@@ -163,7 +163,7 @@ impl Pending {
         };
         match self
             .watch
-            .observe(source, here, context.asked_at, context.now)
+            .observe(source, here, context.queried_at, context.now)
         {
             Progress::Complete { ends, closed_ms } => Ok(Some(Promoted {
                 topic,

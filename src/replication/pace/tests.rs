@@ -275,7 +275,7 @@ fn replies_follow_the_rate_that_the_burst_has_shown() {
 }
 
 #[test]
-fn a_client_that_has_read_everything_gets_what_comes_at_once() {
+fn a_caught_up_client_receives_new_records_immediately() {
     let mut pace = paused();
     pace.on_reply(Tick(1_040), behind(false));
     assert_eq!(pace.on_fetch(Tick(1_040)), None);

@@ -131,7 +131,7 @@ fn a_new_epoch_of_the_same_reign_takes_nobodys_progress() {
 }
 
 #[test]
-fn the_isr_is_proven_by_fetches_of_the_epoch_in_which_that_was_asked_for() {
+fn the_isr_is_proven_only_by_fetches_in_the_epoch_of_the_request() {
     let mut replicas = replicas(&[1, 2, 3]);
     let volatile = |elr: bool, epoch| {
         let mut volatile = state(&[1, 2, 3], &[1, 2], epoch);
@@ -172,14 +172,14 @@ fn a_change_on_its_way_counts_for_both_sets() {
     let mut replicas = replicas(&[1, 2]);
     replicas.on_fetch(fetch(2, 10), Offset(10), Tick(1));
     replicas.on_fetch(fetch(3, 8), Offset(10), Tick(1));
-    replicas.asked(&[(NodeId(1), -1), (NodeId(3), 7)]);
+    replicas.on_isr_requested(&[(NodeId(1), -1), (NodeId(3), 7)]);
     assert_eq!(reached(&replicas, 1), [10, 8]);
     assert_eq!(wanted(&replicas, log(20, 8), 9_000), None);
     // Without a response, both followers still count, and a new request is sent even if the ISR is unchanged.
     replicas.unanswered();
     assert_eq!(reached(&replicas, 1), [10, 8]);
     assert_eq!(wanted(&replicas, log(10, 10), 1), Some(vec![1, 2]));
-    replicas.asked(&[(NodeId(1), -1), (NodeId(2), 7)]);
+    replicas.on_isr_requested(&[(NodeId(1), -1), (NodeId(2), 7)]);
     assert_eq!(reached(&replicas, 1), [10, 8]);
     replicas.answered();
     assert_eq!(reached(&replicas, 1), [10]);

@@ -210,7 +210,7 @@ impl State {
 
 impl ClientMetrics {
     /// Returns the client's subscription. A client may request it once per interval.
-    pub fn ask(
+    pub fn get_subscription(
         &self,
         image: &MetadataImage,
         client: &Client,
@@ -256,7 +256,7 @@ impl ClientMetrics {
     }
 
     /// Lets the client request its subscription again immediately, after an error.
-    pub fn let_ask(&self, client: &Client) {
+    pub fn reset_request_interval(&self, client: &Client) {
         if let Some(known) = self.0.lock().clients.get_mut(&client.id) {
             known.next_request_at = Tick(0);
         }

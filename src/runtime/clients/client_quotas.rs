@@ -133,9 +133,9 @@ impl ClientQuotas {
     }
 
     fn count_connection(&self, now: Tick, limit: i32, count: f64) -> u64 {
-        let everybody = (QuotaEntity::default(), QuotaKey::ConnectionCreationRate);
+        let broker_wide = (QuotaEntity::default(), QuotaKey::ConnectionCreationRate);
         let mut meters = self.meters(now);
-        let meter = meters.of.entry(everybody).or_default();
+        let meter = meters.of.entry(broker_wide).or_default();
         self.measure(meter, now, count, f64::from(limit))
     }
 }

@@ -137,8 +137,8 @@ impl Balancer {
         let image = self.node.metadata();
         let config = self.node.config();
         let enabled = config.auto_rebalance_enable;
-        let at_once = usize::try_from(config.auto_rebalance_partitions_at_once).unwrap_or(1);
-        if let Some(command) = grow(&image, &config, at_once).filter(|_| enabled) {
+        let max_moves = usize::try_from(config.auto_rebalance_partitions_at_once).unwrap_or(1);
+        if let Some(command) = grow(&image, &config, max_moves).filter(|_| enabled) {
             submit(&self.node, command).await;
             return;
         }
@@ -228,8 +228,8 @@ pub async fn look(node: &Arc<Node>, task: Task) -> Option<Steps> {
             })
             .collect();
         let bytes = |topic, partition| sizes.get(&(topic, partition)).copied().unwrap_or(0);
-        let at_once = usize::try_from(node.config().auto_rebalance_partitions_at_once);
-        steps::next(&node.metadata(), &task, at_once.unwrap_or(1), &bytes)
+        let max_moves = usize::try_from(node.config().auto_rebalance_partitions_at_once);
+        steps::next(&node.metadata(), &task, max_moves.unwrap_or(1), &bytes)
     });
     planning.await.ok()
 }

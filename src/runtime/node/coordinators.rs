@@ -15,7 +15,7 @@ use dohle_coordinators::txn_partitions::{TransactionWriter, Unverified};
 use dohle_coordinators::{HasShareContext, ShareContext, internal_topics};
 use dohle_group::consumer::TopicPartitions;
 use dohle_group::share::command::{InitializeState, ShareReply, ShareRequest};
-use dohle_group::share::coordinator::{Asked, Reply as StateReply, ShareKey};
+use dohle_group::share::coordinator::{Reply as StateReply, ShareKey, StateOperation};
 use dohle_group::share::session::{Place, SessionKey};
 use dohle_txn::command::{EndTxn, InitProducerId, Reply as TxnReply};
 
@@ -99,7 +99,7 @@ impl Node {
         self.share_context.share_progress(group, places).await
     }
 
-    pub async fn share_state(&self, key: &ShareKey, operation: Asked) -> StateReply {
+    pub async fn share_state(&self, key: &ShareKey, operation: StateOperation) -> StateReply {
         self.share_context.share_state(key, operation).await
     }
 

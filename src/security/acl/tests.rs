@@ -49,13 +49,13 @@ fn set(acls: &[&str]) -> AclSet {
     set
 }
 
-fn verdict(set: &AclSet, asked: &str, name: &str) -> Verdict {
-    let asked = Asked {
+fn verdict(set: &AclSet, operation_name: &str, name: &str) -> Verdict {
+    let request = AccessRequest {
         principal: "User:a",
         host: IpAddr::from([10, 1, 2, 3]),
-        operation: operation(asked),
+        operation: operation(operation_name),
     };
-    set.verdict(&asked, ResourceType::Topic, name)
+    set.verdict(&request, ResourceType::Topic, name)
 }
 
 #[test]
@@ -97,11 +97,11 @@ fn entries_allow_and_deny() {
         (&["allow User:a read topic t 0.0.0.0/0"], "read", Allowed),
         (&["allow User:a read topic t ::/0"], "read", Denied),
     ];
-    for (acls, asked, expected) in table {
+    for (acls, operation_name, expected) in table {
         assert_eq!(
-            verdict(&set(acls), asked, "t"),
+            verdict(&set(acls), operation_name, "t"),
             *expected,
-            "{acls:?} {asked}"
+            "{acls:?} {operation_name}"
         );
     }
 }
@@ -142,7 +142,7 @@ fn an_entry_that_is_removed_is_gone() {
 
 #[test]
 fn some_topic_may_be_written() {
-    let asked = Asked {
+    let request = AccessRequest {
         principal: "User:a",
         host: IpAddr::from([127, 0, 0, 1]),
         operation: Operation::Write,
@@ -177,7 +177,7 @@ fn some_topic_may_be_written() {
         ),
     ];
     for (acls, expected) in table {
-        let allowed = set(acls).allows_any(&asked, ResourceType::Topic);
+        let allowed = set(acls).allows_any(&request, ResourceType::Topic);
         assert_eq!(allowed, *expected, "{acls:?}");
     }
 }
@@ -232,20 +232,22 @@ fn hosts_are_addresses_or_ranges() {
 }
 
 /// A reference implementation that scans every ACL.
-fn plain(acls: &BTreeSet<Acl>, asked: &Asked<'_>, name: &str) -> Verdict {
+fn plain(acls: &BTreeSet<Acl>, request: &AccessRequest<'_>, name: &str) -> Verdict {
     let stands_for = |acl: &&Acl| match acl.pattern {
         PatternType::Literal => [name, WILDCARD].contains(&acl.name.as_str()),
         PatternType::Prefixed => name.starts_with(&acl.name),
     };
     let about: Vec<&Acl> = acls.iter().filter(stands_for).collect();
-    let says = |permission| {
+    let has_permission = |permission| {
         let mut about = about.iter();
-        about.any(|acl| acl.permission == permission && applies(acl, asked, &UserGroups::default()))
+        about.any(|acl| {
+            acl.permission == permission && applies(acl, request, &UserGroups::default())
+        })
     };
     match (
         about.is_empty(),
-        says(Permission::Deny),
-        says(Permission::Allow),
+        has_permission(Permission::Deny),
+        has_permission(Permission::Allow),
     ) {
         (true, ..) => Verdict::Unknown,
         (_, false, true) => Verdict::Allowed,
@@ -277,9 +279,9 @@ proptest! {
                 all.remove(&acl);
             }
         }
-        let asked = Asked { principal: "User:a", host: [10, 1, 2, 3].into(), operation: Operation::Read };
+        let request = AccessRequest { principal: "User:a", host: [10, 1, 2, 3].into(), operation: Operation::Read };
         for name in names {
-            prop_assert_eq!(set.verdict(&asked, ResourceType::Topic, &name), plain(&all, &asked, &name), "{}", name);
+            prop_assert_eq!(set.verdict(&request, ResourceType::Topic, &name), plain(&all, &request, &name), "{}", name);
         }
         prop_assert_eq!(set.iter().collect::<Vec<_>>(), all.iter().collect::<Vec<_>>());
         let mut again = AclSet::default();

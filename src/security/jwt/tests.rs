@@ -35,9 +35,12 @@ impl Authority {
 
     fn sign(&self, header: &Value, claims: &Value) -> String {
         let part = |value: &Value| BASE64.encode(value.to_string());
-        let said = format!("{}.{}", part(header), part(claims));
-        let signature = self.pair.sign(&self.random, said.as_bytes()).unwrap();
-        format!("{said}.{}", BASE64.encode(signature.as_ref()))
+        let signing_input = format!("{}.{}", part(header), part(claims));
+        let signature = self
+            .pair
+            .sign(&self.random, signing_input.as_bytes())
+            .unwrap();
+        format!("{signing_input}.{}", BASE64.encode(signature.as_ref()))
     }
 }
 
@@ -74,8 +77,8 @@ fn a_token_is_believed_by_its_key_and_its_claims() {
     assert!(check(&good, Some(&authority.keys("2"))).is_err());
     assert!(check(&good, Some(&Authority::new().keys("1"))).is_err());
     // Change one character of the claims.
-    let (said, signature) = good.rsplit_once('.').unwrap();
-    let changed = format!("{}x.{signature}", &said[..said.len() - 1]);
+    let (signing_input, signature) = good.rsplit_once('.').unwrap();
+    let changed = format!("{}x.{signature}", &signing_input[..signing_input.len() - 1]);
     assert!(check(&changed, Some(&keys)).is_err());
     for header in [
         json!({"alg": "none"}),
@@ -169,7 +172,7 @@ fn tokens_are_judged_as_by_apache_kafka() {
     let mut otherwise = Vec::new();
     for line in text.lines() {
         let columns: Vec<&str> = line.split('\t').collect();
-        let &[name, keys, token, now, verdict, told] = columns.as_slice() else {
+        let &[name, keys, token, now, verdict, expected_bearer] = columns.as_slice() else {
             panic!("{line}");
         };
         // A set without a usable key accepts no token.
@@ -180,7 +183,7 @@ fn tokens_are_judged_as_by_apache_kafka() {
             Ok(Bearer { name, ends_ms }) => format!("{name} {ends_ms}"),
             Err(_) => String::new(),
         };
-        if own != if verdict == "in" { told } else { "" } {
+        if own != if verdict == "in" { expected_bearer } else { "" } {
             otherwise.push((name, judged));
         }
     }

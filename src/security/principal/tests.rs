@@ -112,7 +112,7 @@ fn process_key(seed: u8) -> ProcessKey {
     ProcessKey::new(&[seed; 32]).unwrap()
 }
 
-fn everybody(kind: &str, name: &str) -> Everybody {
+fn accounts_of(kind: &str, name: &str) -> Everybody {
     let users = NAMES.map(|name| format!("\"user_{name}\"=\"p\""));
     let module = "org.apache.kafka.common.security.plain.PlainLoginModule required";
     let plain = PlainUsers::parse(&format!("{module} {};", users.join(" ")));
@@ -154,8 +154,9 @@ fn by_scram(accounts: &Everybody, name: &str, extension: &str) -> Option<Princip
     let last = |answer: &[u8]| {
         let answer = std::str::from_utf8(answer).unwrap();
         let nonce = answer.split(',').next().unwrap();
-        let sign =
-            |key: &[u8], said: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), said);
+        let sign = |key: &[u8], message: &[u8]| {
+            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), message)
+        };
         let mut salted = [0; 32];
         let times = std::num::NonZeroU32::new(4096).unwrap();
         let password = BASE64.encode(PASSWORD);
@@ -163,8 +164,8 @@ fn by_scram(accounts: &Everybody, name: &str, extension: &str) -> Option<Princip
         pbkdf2::derive(algorithm, times, b"salt", password.as_bytes(), &mut salted);
         let client_key = sign(&salted, b"Client Key");
         let stored = digest::digest(&digest::SHA256, client_key.as_ref());
-        let said = format!("{first},{answer},c=biws,{nonce}");
-        let signature = sign(stored.as_ref(), said.as_bytes());
+        let message = format!("{first},{answer},c=biws,{nonce}");
+        let signature = sign(stored.as_ref(), message.as_bytes());
         let pairs = client_key.as_ref().iter().zip(signature.as_ref());
         let proof: Vec<u8> = pairs.map(|(a, b)| a ^ b).collect();
         format!("c=biws,{nonce},p={}", BASE64.encode(proof)).into_bytes()
@@ -190,7 +191,7 @@ fn may_do_everything(principal: &Principal) -> bool {
 #[test]
 fn no_name_or_type_impersonates_a_server_or_another_principal() {
     for name in NAMES {
-        let accounts = everybody(USER, name);
+        let accounts = accounts_of(USER, name);
         let plain = |_: &[u8]| format!("\0{name}\0p").into_bytes();
         let bearer = |_: &[u8]| format!("n,,\x01auth=Bearer {name}\x01\x01").into_bytes();
         let by_certificate = PrincipalMapping::parse("RULE:^(.*)$/$1/,DEFAULT").unwrap();
@@ -216,7 +217,7 @@ fn no_name_or_type_impersonates_a_server_or_another_principal() {
 fn a_token_is_good_for_users_alone() {
     for kind in KINDS {
         for name in NAMES {
-            let is = by_scram(&everybody(kind, name), "some-id", ",tokenauth=true");
+            let is = by_scram(&accounts_of(kind, name), "some-id", ",tokenauth=true");
             let expected = (kind == USER).then(|| Principal::user(name));
             assert_eq!(is, expected, "{kind}:{name}");
         }
@@ -225,7 +226,7 @@ fn a_token_is_good_for_users_alone() {
 
 #[test]
 fn the_cluster_key_authenticates_a_server() {
-    let accounts = everybody(USER, "alice");
+    let accounts = accounts_of(USER, "alice");
     let by = |me: NodeId, key: &'static [u8]| {
         let hello = |_: &[u8]| peer_login::hello(me, &[1; 32]);
         let last = move |answer: &[u8]| {
@@ -247,7 +248,7 @@ fn the_cluster_key_authenticates_a_server() {
 
 #[test]
 fn the_process_key_authenticates_a_server() {
-    let accounts = everybody(USER, "alice");
+    let accounts = accounts_of(USER, "alice");
     let me = NodeId(1);
     let by = |seed: u8| {
         let key = process_key(seed);

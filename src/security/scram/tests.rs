@@ -53,8 +53,8 @@ fn proof(mechanism: ScramMechanism, password: &str, server_first: &str, nonce: &
     let client_key = mechanism.hmac(&salted, b"Client Key");
     let stored = mechanism.hash(client_key.as_ref());
     let without = format!("c=biws,r={nonce}");
-    let said = format!("n=user,r=abc,{server_first},{without}");
-    let signature = mechanism.hmac(stored.as_ref(), said.as_bytes());
+    let auth_message = format!("n=user,r=abc,{server_first},{without}");
+    let signature = mechanism.hmac(stored.as_ref(), auth_message.as_bytes());
     let proof: Vec<u8> = client_key
         .as_ref()
         .iter()
@@ -74,19 +74,19 @@ fn a_doubled_nonce_passes_only_where_it_may() {
             ..RFC_7677
         };
         let (answer, awaited) = begin(&vector, "p");
-        let told =
+        let verify_nonce =
             |nonce, may| awaited.check(proof(mechanism, "p", &answer, nonce).as_bytes(), may);
-        assert!(!told("abcdef", true).unwrap().doubled_nonce);
-        assert!(told("abcabcdef", true).unwrap().doubled_nonce);
-        assert_eq!(told("abcabcdef", false), Err(ProofError::Nonce));
-        assert_eq!(told("def", true), Err(ProofError::Nonce));
-        assert_eq!(told("xabcdef", true), Err(ProofError::Nonce));
+        assert!(!verify_nonce("abcdef", true).unwrap().doubled_nonce);
+        assert!(verify_nonce("abcabcdef", true).unwrap().doubled_nonce);
+        assert_eq!(verify_nonce("abcabcdef", false), Err(ProofError::Nonce));
+        assert_eq!(verify_nonce("def", true), Err(ProofError::Nonce));
+        assert_eq!(verify_nonce("xabcdef", true), Err(ProofError::Nonce));
     }
 }
 
 #[test]
 fn first_messages_are_read_and_others_refused() {
-    let told = |text: &str| {
+    let parse_first = |text: &str| {
         let parsed = ClientFirst::parse(text.as_bytes());
         parsed.map(|first| {
             (
@@ -105,9 +105,12 @@ fn first_messages_are_read_and_others_refused() {
             is_token,
         ))
     };
-    assert_eq!(told("n,,n=a=2Cb=3Dc,r=x"), plain("a,b=c", "", false));
-    assert_eq!(told("n,a=b,n=a,r=x"), plain("a", "b", false));
-    assert_eq!(told("n,,m=1,n=a,r=x,tokenauth=true"), plain("a", "", true));
+    assert_eq!(parse_first("n,,n=a=2Cb=3Dc,r=x"), plain("a,b=c", "", false));
+    assert_eq!(parse_first("n,a=b,n=a,r=x"), plain("a", "b", false));
+    assert_eq!(
+        parse_first("n,,m=1,n=a,r=x,tokenauth=true"),
+        plain("a", "", true)
+    );
     for bad in [
         "",
         "n",
@@ -124,7 +127,7 @@ fn first_messages_are_read_and_others_refused() {
         "n,,n=a,r=a b",
         "n,,n=a=é,r=x",
     ] {
-        assert_eq!(told(bad), None, "{bad}");
+        assert_eq!(parse_first(bad), None, "{bad}");
     }
     assert!(ClientFirst::parse(b"n,,n=\xff,r=x").is_none());
 }

@@ -157,7 +157,7 @@ impl Coordinators {
         };
         let image = Arc::make_mut(&mut self.image);
         run(image, command::Command::CreatePartitions(command));
-        self.tell_of_topics();
+        self.publish_topics();
     }
 
     /// Deletes and recreates the topic. Each coordinator sees both changes at once.
@@ -169,10 +169,10 @@ impl Coordinators {
         for shard in self.shards() {
             shard.command(Command::DeleteTopics(vec![(TOPIC.into(), id)]));
         }
-        self.tell_of_topics();
+        self.publish_topics();
     }
 
-    fn tell_of_topics(&self) {
+    fn publish_topics(&self) {
         if self.mutation != Mutation::LookForConsumersAlone {
             let image = &self.image;
             self.shards()
@@ -233,7 +233,7 @@ impl Coordinators {
     }
 
     /// Submits a request and returns the receiver for its response. Offsets of a deleted topic are rejected before this point.
-    pub(super) fn ask(
+    pub(super) fn submit(
         &self,
         at: usize,
         mut request: Request,
@@ -264,7 +264,7 @@ impl Coordinators {
                 beat.subscribed_topic_regex = pattern.map(in_another_dialect);
             }
             Request::Streams(StreamsRequest::Heartbeat(beat))
-                if self.mutation == Mutation::GiveAwayWhatIsHeld =>
+                if self.mutation == Mutation::AssignBeforeRevocation =>
             {
                 beat.owned.iter_mut().for_each(BTreeSet::clear);
             }
@@ -277,6 +277,6 @@ impl Coordinators {
             }
             _ => {}
         }
-        shard.ask(request).ok_or(ErrorCode::NotCoordinator)
+        shard.submit(request).ok_or(ErrorCode::NotCoordinator)
     }
 }

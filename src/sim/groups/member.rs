@@ -53,7 +53,7 @@ pub(super) struct ByPattern {
 }
 
 impl ByPattern {
-    fn gets(&mut self, assigned: &TopicPartitions) -> Result<(), String> {
+    fn check_assignment(&mut self, assigned: &TopicPartitions) -> Result<(), String> {
         let topics = assigned.keys().copied();
         if let Some(topic) = topics.clone().find(|one| self.unmatched.contains(one)) {
             return Err(format!("the pattern {} is taken for {topic}", self.text));
@@ -78,7 +78,7 @@ pub(super) struct Member {
     epoch: i32,
     phase: Phase,
     /// Send all fields in the next heartbeat, because the previous one may have been lost.
-    says_all: bool,
+    sends_full_request: bool,
     /// The position in each owned partition, once it is known.
     owned: BTreeMap<i32, Option<i64>>,
 }
@@ -98,7 +98,7 @@ impl Member {
             },
             epoch: 0,
             phase: Phase::Out,
-            says_all: true,
+            sends_full_request: true,
             owned: BTreeMap::new(),
         }
     }
@@ -127,8 +127,13 @@ impl Member {
 
     /// A static member of a consumer group announces that it will return. Any other member disappears silently.
     pub(super) fn leaves(&mut self) {
-        let says_so = self.instance.is_some() && !self.is_classic && self.phase == Phase::In;
-        self.phase = if says_so { Phase::Leaving } else { Phase::Gone };
+        let announces_leave =
+            self.instance.is_some() && !self.is_classic && self.phase == Phase::In;
+        self.phase = if announces_leave {
+            Phase::Leaving
+        } else {
+            Phase::Gone
+        };
     }
 
     pub(super) fn is_gone(&self) -> bool {
@@ -248,7 +253,7 @@ impl Member {
                 group_instance_id: self.instance.clone(),
             });
         }
-        let says_all = self.says_all || self.epoch == 0;
+        let sends_full_request = self.sends_full_request || self.epoch == 0;
         let mut owned = TopicPartitions::new();
         if !self.owned.is_empty() {
             owned.insert(self.topic.id, self.owned.keys().copied().collect());
@@ -265,9 +270,14 @@ impl Member {
             },
             instance_id: self.instance.clone(),
             rack_id: None,
-            rebalance_timeout_ms: if says_all { SESSION_MS * 2 } else { -1 },
-            subscribed_topic_names: (says_all && pattern.is_none()).then(|| vec![TOPIC.into()]),
-            subscribed_topic_regex: pattern.filter(|_| says_all),
+            rebalance_timeout_ms: if sends_full_request {
+                SESSION_MS * 2
+            } else {
+                -1
+            },
+            subscribed_topic_names: (sends_full_request && pattern.is_none())
+                .then(|| vec![TOPIC.into()]),
+            subscribed_topic_regex: pattern.filter(|_| sends_full_request),
             server_assignor: None,
             owned: Some(owned),
             client_id: "c".into(),
@@ -315,8 +325,8 @@ impl Member {
     }
 
     /// Handles a lost response.
-    pub(super) fn hears_nothing(&mut self) {
-        self.says_all = true;
+    pub(super) fn on_timeout(&mut self) {
+        self.sends_full_request = true;
         if self.phase == Phase::Leaving {
             self.phase = Phase::Gone;
         }
@@ -324,7 +334,7 @@ impl Member {
 
     /// Handles a response. `is_replica` is whether the responding node has a replica of the partition. Returns false if the member must find
     /// another coordinator.
-    pub(super) fn hear(
+    pub(super) fn on_reply(
         &mut self,
         about: RequestKind,
         reply: Reply,
@@ -347,12 +357,14 @@ impl Member {
                 sync.error
             }
             Reply::ConsumerGroupHeartbeat(beat) => {
-                self.says_all = beat.error != ErrorCode::None;
+                self.sends_full_request = beat.error != ErrorCode::None;
                 if let Some(by) = &mut self.by_pattern {
                     if beat.error == ErrorCode::InvalidRegularExpression {
                         return Err(format!("the pattern {} is refused", by.text));
                     }
-                    beat.assignment.iter().try_for_each(|all| by.gets(all))?;
+                    beat.assignment
+                        .iter()
+                        .try_for_each(|all| by.check_assignment(all))?;
                 }
                 if beat.error == ErrorCode::None {
                     self.phase = Phase::In;
@@ -400,7 +412,7 @@ impl Member {
             }
             other => return Err(format!("nobody asked for {other:?}")),
         };
-        Ok(self.goes_on(error))
+        Ok(self.handle_error(error))
     }
 
     fn joined(&mut self, join: JoinGroupReply) -> ErrorCode {
@@ -461,7 +473,7 @@ impl Member {
         Ok(())
     }
 
-    fn goes_on(&mut self, error: ErrorCode) -> bool {
+    fn handle_error(&mut self, error: ErrorCode) -> bool {
         match error {
             ErrorCode::None => true,
             ErrorCode::RebalanceInProgress | ErrorCode::IllegalGeneration => {

@@ -21,7 +21,7 @@ pub(super) enum Mutation {
     /// Regular expressions use the `regex` crate's dialect.
     ReadAnotherDialect,
     /// A revoked task counts as released at the thread's next heartbeat, even if the thread still owns the task.
-    GiveAwayWhatIsHeld,
+    AssignBeforeRevocation,
     /// The marker for an unknown changelog end offset is treated as an offset.
     UnknownEndIsLag,
 }

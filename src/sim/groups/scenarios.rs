@@ -45,10 +45,10 @@ impl Scene {
     }
 
     /// Sends a request to a node's coordinator, and returns the response if it is immediate.
-    fn ask(&mut self, node: usize, request: Request) -> Option<Reply> {
+    fn call(&mut self, node: usize, request: Request) -> Option<Reply> {
         for _ in 0..100 {
             self.coordinators.step(&mut self.cluster, node - 1);
-            match self.coordinators.ask(node - 1, request.clone()) {
+            match self.coordinators.submit(node - 1, request.clone()) {
                 Ok(mut reply) => return reply.try_recv().ok(),
                 Err(error) => assert_eq!(error, ErrorCode::CoordinatorLoadInProgress),
             }
@@ -78,7 +78,7 @@ impl Scene {
             }],
             supports_group_id_not_found: true,
         });
-        assert_eq!(self.ask(node, request), None);
+        assert_eq!(self.call(node, request), None);
     }
 
     /// Fetches the committed offset from a node, and checks it if the node responds.
@@ -93,7 +93,7 @@ impl Scene {
             }]),
             require_stable: false,
         });
-        match self.ask(node, request) {
+        match self.call(node, request) {
             Some(Reply::OffsetFetch(fetched)) if !fetched.error.is_error() => {
                 let offset = fetched.topics[0].partitions[0].offset.0;
                 let (group, partition) = ("g".into(), (self.topic(), 0));
@@ -114,31 +114,31 @@ impl Scene {
         self.coordinators.step(&mut self.cluster, 0);
     }
 
-    /// Runs a member and its coordinator until `is_so` holds.
-    fn goes_on(&mut self, member: &mut Member, is_so: impl Fn(&Member) -> bool) -> bool {
-        self.comes_to(member, is_so).unwrap()
+    /// Runs a member and its coordinator until `condition` holds.
+    fn run_until(&mut self, member: &mut Member, condition: impl Fn(&Member) -> bool) -> bool {
+        self.try_run_until(member, condition).unwrap()
     }
 
-    /// Like `goes_on`, but returns a violation instead of panicking.
-    fn comes_to(
+    /// Like `run_until`, but returns a violation instead of panicking.
+    fn try_run_until(
         &mut self,
         member: &mut Member,
-        is_so: impl Fn(&Member) -> bool,
+        condition: impl Fn(&Member) -> bool,
     ) -> Result<bool, String> {
         for _ in 0..300 {
-            if is_so(member) {
+            if condition(member) {
                 return Ok(true);
             }
             self.passes(5);
             member.sees(self.coordinators.topic());
             let (request, about) = member.next(&mut self.history, &mut self.cluster.chance);
-            let Ok(mut reply) = self.coordinators.ask(0, request) else {
+            let Ok(mut reply) = self.coordinators.submit(0, request) else {
                 continue;
             };
             for _ in 0..100 {
                 self.passes(5);
                 if let Ok(reply) = reply.try_recv() {
-                    member.hear(about, reply, true, &mut self.history)?;
+                    member.on_reply(about, reply, true, &mut self.history)?;
                     break;
                 }
             }
@@ -199,17 +199,17 @@ fn a_topic_is_made_again(scene: &mut Scene) -> Result<(), String> {
 }
 
 /// A group's only member returns with the classic protocol, and the topic gains a partition.
-fn a_static_member_comes_back(scene: &mut Scene) -> Result<(), String> {
+fn a_static_member_rejoins(scene: &mut Scene) -> Result<(), String> {
     scene.coordinators.keep_consumer_groups();
     let topic = scene.coordinators.topic();
     let mut member = Member::new(1, "g", false, topic).named("one");
-    assert!(scene.goes_on(&mut member, reads(PARTITIONS)));
+    assert!(scene.run_until(&mut member, reads(PARTITIONS)));
     member.leaves();
-    assert!(scene.goes_on(&mut member, Member::is_gone));
+    assert!(scene.run_until(&mut member, Member::is_gone));
     let mut member = Member::new(2, "g", true, topic).named("one");
-    assert!(scene.goes_on(&mut member, reads(PARTITIONS)));
+    assert!(scene.run_until(&mut member, reads(PARTITIONS)));
     scene.coordinators.add_partition();
-    match scene.goes_on(&mut member, reads(PARTITIONS + 1)) {
+    match scene.run_until(&mut member, reads(PARTITIONS + 1)) {
         true => Ok(()),
         false => Err(format!("nobody reads the new partition: {member:?}")),
     }
@@ -218,11 +218,11 @@ fn a_static_member_comes_back(scene: &mut Scene) -> Result<(), String> {
 /// A deleted group leaves no state behind.
 fn a_group_is_deleted(scene: &mut Scene) -> Result<(), String> {
     let mut member = Member::new(1, "g", false, scene.coordinators.topic());
-    assert!(scene.goes_on(&mut member, reads(PARTITIONS)));
+    assert!(scene.run_until(&mut member, reads(PARTITIONS)));
     assert_eq!(scene.coordinators.remembered(), 1);
     // Let the member's session expire.
     (0..=SESSION_MS / 50).for_each(|_| scene.passes(50));
-    scene.ask(1, Request::DeleteGroups(vec!["g".into()]));
+    scene.call(1, Request::DeleteGroups(vec!["g".into()]));
     (0..40).for_each(|_| scene.passes(50));
     match scene.coordinators.remembered() {
         0 => Ok(()),
@@ -238,7 +238,7 @@ fn a_member_subscribes_by(scene: &mut Scene, pattern: Pattern) -> Result<(), Str
         let by = member.by_pattern.as_ref();
         reads(PARTITIONS)(member) && by.is_some_and(|by| by.owned == by.matched)
     };
-    match scene.comes_to(&mut member, has_all)? {
+    match scene.try_run_until(&mut member, has_all)? {
         true => Ok(()),
         false => Err(format!("topics are left out: {member:?}")),
     }
@@ -260,7 +260,7 @@ const SCENARIOS: [(Mutation, Play); 5] = [
     (Mutation::BelieveTheEnd, two_coordinators_die),
     (Mutation::AnswerWithoutLease, a_coordinator_was_paused),
     (Mutation::CommitByName, a_topic_is_made_again),
-    (Mutation::LookForConsumersAlone, a_static_member_comes_back),
+    (Mutation::LookForConsumersAlone, a_static_member_rejoins),
     (Mutation::RememberForEver, a_group_is_deleted),
 ];
 

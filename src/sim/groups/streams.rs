@@ -164,7 +164,7 @@ impl World {
             Some(call) => self.listen(&mut thread, call),
             None => {
                 if thread.silent_until <= self.cluster.now && self.cluster.chance.permille(300) {
-                    self.ask(&mut thread);
+                    self.send_heartbeat(&mut thread);
                 }
                 Ok(())
             }
@@ -173,7 +173,7 @@ impl World {
         acted
     }
 
-    fn ask(&mut self, thread: &mut Thread) {
+    fn send_heartbeat(&mut self, thread: &mut Thread) {
         let leader = self.cluster.versions[thread.knows].state.leader;
         let owned: Vec<i32> = thread.owned.range(..TASKS).copied().collect();
         let task = self.cluster.chance.pick(&owned);
@@ -190,7 +190,7 @@ impl World {
         };
         let to = (leader != NodeId::NONE).then(|| leader.0 as usize - 1);
         let to = to.filter(|to| !self.cluster.is_paused(*to));
-        match to.and_then(|to| self.coordinators.ask(to, request).ok()) {
+        match to.and_then(|to| self.coordinators.submit(to, request).ok()) {
             Some(reply) => {
                 self.late_commits += u64::from(is_late);
                 let since = self.cluster.now;
@@ -202,7 +202,7 @@ impl World {
                     reply,
                 });
             }
-            None => thread.knows = self.cluster.tell(thread.knows),
+            None => thread.knows = self.cluster.refresh_metadata(thread.knows),
         }
     }
 
@@ -273,7 +273,7 @@ impl World {
                 (thread.epoch, thread.owned, thread.assigned) = Default::default();
                 thread.warming.clear();
             }
-            _ => thread.knows = self.cluster.tell(thread.knows),
+            _ => thread.knows = self.cluster.refresh_metadata(thread.knows),
         }
         Ok(())
     }
@@ -410,7 +410,7 @@ fn a_task_counts_as_given_back_when_the_coordinator_hears_of_it() {
 fn known_mistakes_are_found() {
     for (mutation, seed, by) in [
         (Mutation::AnswerBeforeLoad, 1, "has task"),
-        (Mutation::GiveAwayWhatIsHeld, 1, "still runs"),
+        (Mutation::AssignBeforeRevocation, 1, "still runs"),
     ] {
         soak::find(mutation, seed, by, play);
     }

@@ -57,9 +57,9 @@ const PATIENCE_MS: u64 = SESSION_MS as u64 * 3;
 
 enum State {
     /// The request is in flight until the given time.
-    OnItsWay(u64, Request),
+    InFlight(u64, Request),
     /// The flag is whether the receiving node has a replica of the partition.
-    Asked(bool, Receiver<Reply>),
+    AwaitingReply(bool, Receiver<Reply>),
 }
 
 struct Call {
@@ -229,7 +229,7 @@ impl Client {
     ) -> Result<(), String> {
         let Some(mut call) = self.call.take() else {
             if cluster.chance.permille(300) {
-                self.ask(cluster, coordinators.topic(), history);
+                self.send_request(cluster, coordinators.topic(), history);
             }
             return Ok(());
         };
@@ -240,34 +240,34 @@ impl Client {
             return Ok(());
         }
         match call.state {
-            State::OnItsWay(until, request) => {
+            State::InFlight(until, request) => {
                 if cluster.now < until || cluster.is_paused(call.to) {
-                    call.state = State::OnItsWay(until, request);
+                    call.state = State::InFlight(until, request);
                     self.call = Some(call);
                     return Ok(());
                 }
                 let state = cluster.state();
-                match coordinators.ask(call.to, request) {
+                match coordinators.submit(call.to, request) {
                     Ok(reply) => {
                         let is_replica = state.replicas.contains(&NodeId(call.to as i32 + 1));
-                        call.state = State::Asked(is_replica, reply);
+                        call.state = State::AwaitingReply(is_replica, reply);
                         self.call = Some(call);
                     }
                     Err(_) => self.give_up(cluster),
                 }
                 Ok(())
             }
-            State::Asked(is_replica, mut reply) => {
+            State::AwaitingReply(is_replica, mut reply) => {
                 match reply.try_recv() {
                     Ok(reply) => {
                         let member = &mut self.member;
                         member.sees(coordinators.topic());
-                        if !member.hear(call.about, reply, is_replica, history)? {
-                            self.knows = cluster.tell(self.knows);
+                        if !member.on_reply(call.about, reply, is_replica, history)? {
+                            self.knows = cluster.refresh_metadata(self.knows);
                         }
                     }
                     Err(TryRecvError::Empty) => {
-                        call.state = State::Asked(is_replica, reply);
+                        call.state = State::AwaitingReply(is_replica, reply);
                         self.call = Some(call);
                     }
                     Err(TryRecvError::Closed) => self.give_up(cluster),
@@ -278,14 +278,14 @@ impl Client {
     }
 
     fn give_up(&mut self, cluster: &mut Cluster) {
-        self.member.hears_nothing();
-        self.knows = cluster.tell(self.knows);
+        self.member.on_timeout();
+        self.knows = cluster.refresh_metadata(self.knows);
     }
 
-    fn ask(&mut self, cluster: &mut Cluster, topic: Topic, history: &mut History) {
+    fn send_request(&mut self, cluster: &mut Cluster, topic: Topic, history: &mut History) {
         let leader = cluster.versions[self.knows].state.leader;
         if leader == NodeId::NONE {
-            self.knows = cluster.tell(self.knows);
+            self.knows = cluster.refresh_metadata(self.knows);
             return;
         }
         let to = leader.0 as usize - 1;
@@ -300,7 +300,7 @@ impl Client {
             to,
             deaths: cluster.nodes[to].deaths,
             since: cluster.now,
-            state: State::OnItsWay(cluster.now + cluster.chance.below(typical), request),
+            state: State::InFlight(cluster.now + cluster.chance.below(typical), request),
         });
     }
 }

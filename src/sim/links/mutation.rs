@@ -25,7 +25,7 @@ pub(super) enum Mutation {
     /// Finishing a reverse link waits for a checkpoint of every partition.
     WaitForEveryCheckpoint,
     /// A group's offsets are committed in one request.
-    CommitAllAtOnce,
+    CommitAllTogether,
     /// A group that the link's user may not describe fails the query for all groups.
     FailOnHiddenGroups,
     /// The link keeps the trust store that it read first.
@@ -59,7 +59,7 @@ impl Mutation {
         (Mutation::CopyUnknownEpoch, 1, "unknown leader epoch"),
         (Mutation::SendOneBatch, 1, "never finishes"),
         (Mutation::WaitForEveryCheckpoint, 16, "never finishes"),
-        (Mutation::CommitAllAtOnce, 3, "is never promoted"),
+        (Mutation::CommitAllTogether, 3, "is never promoted"),
         (Mutation::FailOnHiddenGroups, 1, "is never promoted"),
         (Mutation::NeverRereadFiles, 48, "never catches up"),
         (Mutation::WaitBeyondLogEnd, 22, "is never promoted"),

@@ -352,7 +352,7 @@ impl World {
                 let commits = wanted.drain(..count);
                 self.offsets
                     .extend(commits.map(|(commit, key)| (key, Stored { commit, time })));
-            } else if self.mutation == Mutation::CommitAllAtOnce
+            } else if self.mutation == Mutation::CommitAllTogether
                 || !size.shrink(count, ErrorCode::InvalidCommitOffsetSize)
             {
                 tasks.notes.insert(group.to_owned(), "commit too large");

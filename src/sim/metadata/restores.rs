@@ -85,7 +85,7 @@ impl RestoreWorld {
                 return Ok(());
             }
             if round == MAX_ROUNDS / 2 {
-                self.metadata.world.make_all_well();
+                self.metadata.world.end_faults();
             }
             let end = self.metadata.end_of_round();
             while self.metadata.world.now < end {
@@ -99,7 +99,7 @@ impl RestoreWorld {
         }
         Err(format!(
             "no progress: {}",
-            self.metadata.world.what_is_amiss()
+            self.metadata.world.describe_health()
         ))
     }
 

@@ -192,7 +192,7 @@ fn run(seed: u64, mutation: Mutation) -> Result<(), String> {
         world.run(rounds)?;
     }
     world.run(40)?;
-    world.metadata.world.make_all_well();
+    world.metadata.world.end_faults();
     for _ in 0..20 {
         world.run(5)?;
         if !nodes.iter().any(|node| world.admits_another_cluster(*node)) {

@@ -93,24 +93,26 @@ impl BrokerRequest {
     /// Whether the sender keeps waiting.
     fn waits_on(&mut self, cluster: &Cluster) -> Result<bool, String> {
         let (now, (from, _), (to, _)) = (cluster.now, self.from, self.to);
-        let (sender, asked) = (cluster.nodes[from].id, cluster.nodes[to].id);
+        let (sender, receiver) = (cluster.nodes[from].id, cluster.nodes[to].id);
         let known = &cluster.versions[cluster.nodes[from].applied].image;
         let images = [&cluster.versions[self.sent.0].image, known];
-        let [then, by_now] = images.map(|image| image.broker(NodeId(asked)).unwrap());
+        let [then, by_now] = images.map(|image| image.broker(NodeId(receiver)).unwrap());
         let is_replaced = then.fenced || by_now.fenced || by_now.incarnation != then.incarnation;
         if now >= self.next_look {
             self.next_look = now + POLL_INTERVAL_MS;
             if cluster.mutation != Mutation::WaitForTheReplaced && !self.addressee.is_live(known) {
                 return match is_replaced {
                     true => Ok(false),
-                    false => Err(format!("node {sender} gives up on {asked}, which is there")),
+                    false => Err(format!(
+                        "node {sender} gives up on {receiver}, which is there"
+                    )),
                 };
             }
         }
         self.in_vain_since = is_replaced.then(|| self.in_vain_since.unwrap_or(now));
         match self.in_vain_since {
             Some(since) if now > since + TOLERATED_MS => Err(format!(
-                "node {sender} still waits for node {asked}, and has known since {since} that it was replaced"
+                "node {sender} still waits for node {receiver}, and has known since {since} that it was replaced"
             )),
             _ => Ok(now < self.sent.1 + TIMEOUT_MS),
         }

@@ -70,14 +70,14 @@ impl Client {
         match cluster.chance.below(100) {
             0..=29 => self.send(cluster),
             30..=64 => deliver(self.connection.as_mut(), cluster),
-            65..=94 => return self.hear(cluster, history),
+            65..=94 => return self.poll_responses(cluster, history),
             95..=97 if !is_calm => {
                 let stray = cluster.chance.below(MOST_STRAYS as u64) as usize;
                 deliver(self.strays.get_mut(stray), cluster);
             }
             98 if !is_calm && cluster.chance.permille(200) => self.break_off(),
             99 if !is_calm && cluster.chance.permille(50) => {
-                self.producer.gives_up();
+                self.producer.abandon_batches();
                 self.break_off();
             }
             _ => {}
@@ -87,14 +87,14 @@ impl Client {
 
     fn send(&mut self, cluster: &mut Cluster) {
         if self.connection.is_none() {
-            self.knows = cluster.tell(self.knows);
+            self.knows = cluster.refresh_metadata(self.knows);
             let Version { topic, state, .. } = &cluster.versions[self.knows];
             if state.leader == NodeId::NONE {
                 return;
             }
             if std::mem::replace(&mut self.topic, *topic) != *topic {
                 // Everything written to the previous topic is gone.
-                self.producer.gives_up();
+                self.producer.abandon_batches();
             }
             let to = state.leader.0 as usize - 1;
             self.connection = Some(Connection {
@@ -121,7 +121,7 @@ impl Client {
         }
     }
 
-    fn hear(&mut self, cluster: &Cluster, history: &mut History) -> Result<(), String> {
+    fn poll_responses(&mut self, cluster: &Cluster, history: &mut History) -> Result<(), String> {
         let Some(connection) = &mut self.connection else {
             return Ok(());
         };
@@ -168,7 +168,7 @@ impl Client {
                 if history.is_lossy(self.topic)
                     || cluster.nodes[connection.to].has(self.producer.waits_for()) =>
             {
-                self.producer.gives_up();
+                self.producer.abandon_batches();
                 self.break_off();
                 Ok(())
             }

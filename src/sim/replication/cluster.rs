@@ -271,10 +271,10 @@ impl Cluster {
 
     /// Refreshes a client's metadata version from a node. Clients ignore versions older than `knows`, which could send them back to a leader
     /// that does not know it was replaced.
-    pub(crate) fn tell(&mut self, knows: usize) -> usize {
+    pub(crate) fn refresh_metadata(&mut self, knows: usize) -> usize {
         let running = self.running();
-        let told = self.chance.pick(&running);
-        told.map_or(knows, |node| self.nodes[node].applied.max(knows))
+        let queried = self.chance.pick(&running);
+        queried.map_or(knows, |node| self.nodes[node].applied.max(knows))
     }
 
     /// A node's crash count, and the leadership term that it knows of.
@@ -424,7 +424,7 @@ impl Cluster {
         let are_known = self
             .nodes
             .iter()
-            .all(|node| node.id == me.0 || self.is_told_of_disk(node));
+            .all(|node| node.id == me.0 || self.controller_knows_disk(node));
         // Do not count a leader that has asked to give up its leadership, because the controller will no longer count it either.
         let stays = |id: &&NodeId| self.yielding != Some((**id, state.partition_epoch));
         let mut have_everything = state.isr.iter().chain(state.elr().iter()).filter(stays);
@@ -457,7 +457,7 @@ impl Cluster {
     }
 
     /// Whether the controller knows of the node's latest disk.
-    fn is_told_of_disk(&self, node: &SimNode) -> bool {
+    fn controller_knows_disk(&self, node: &SimNode) -> bool {
         let broker = self.image.broker(NodeId(node.id));
         broker.is_some_and(|broker| broker.directories == self.directories(node))
     }
@@ -494,7 +494,7 @@ impl Cluster {
             node.applied += 1;
             node.learn(&self.versions[node.applied], self.mutation);
         }
-        node.hear_of_isr();
+        node.apply_isr_response();
     }
 
     /// Applies the commands that the ensemble has committed, and crashes or restarts each node along with its peer.
@@ -503,7 +503,7 @@ impl Cluster {
             return;
         };
         if self.is_calm {
-            ensemble.calm_down();
+            ensemble.end_faults();
         }
         for (zxid, at, command) in ensemble.run_until(self.now) {
             let is_isr = matches!(command, Command::AlterPartition(_));
@@ -544,7 +544,7 @@ impl Cluster {
                         self.serve(at);
                     }
                 }
-                _ if ensemble.is_asked_by(at) => {}
+                _ if ensemble.has_request_from(at) => {}
                 _ => {
                     node.registration = Some((life, None));
                     self.register(at);

@@ -49,7 +49,7 @@ impl Consumer {
         }
         let node = from.0.wrapping_sub(1) as usize;
         if from == NodeId::NONE || !cluster.nodes[node].is_running || cluster.is_paused(node) {
-            self.knows = cluster.tell(self.knows);
+            self.knows = cluster.refresh_metadata(self.knows);
             return Ok(());
         }
         self.read(node, at_replica, cluster, history)
@@ -62,7 +62,7 @@ impl Consumer {
         let leader = cluster.nodes.get(at).filter(|_| !cluster.is_paused(at));
         match leader.and_then(|node| node.first_offset(self.topic, state.leader_epoch)) {
             Some(first) => self.begins_at(first),
-            None => self.knows = cluster.tell(self.knows),
+            None => self.knows = cluster.refresh_metadata(self.knows),
         }
     }
 
@@ -115,7 +115,7 @@ impl Consumer {
                 return Err(format!("a consumer at {} is out of range", self.position));
             }
             Err(_) => {
-                self.knows = cluster.tell(self.knows);
+                self.knows = cluster.refresh_metadata(self.knows);
                 return Ok(());
             }
         };

@@ -54,9 +54,9 @@ impl Cluster {
     }
 
     /// Executes a controller command immediately, or submits it to the ensemble.
-    pub(super) fn ask_controller(&mut self, at: usize, command: Command) -> Option<Reply> {
+    pub(super) fn call_controller(&mut self, at: usize, command: Command) -> Option<Reply> {
         if let Some(ensemble) = &mut self.ensemble {
-            ensemble.ask(at, command);
+            ensemble.submit(at, command);
             return None;
         }
         Some(self.decide(command))
@@ -81,22 +81,22 @@ impl Cluster {
 
     pub(crate) fn change_isr(&mut self, at: usize) {
         let is_decided = self.ensemble.is_none();
-        if self.ask_for_isr(at) && is_decided {
+        if self.request_isr_change(at) && is_decided {
             let is_lost = !self.is_calm && self.chance.permille(100);
             self.answer_isr(at, is_lost);
         }
     }
 
     /// Sends a leader's ISR change, if it needs one. The response is delivered separately.
-    pub(crate) fn ask_for_isr(&mut self, at: usize) -> bool {
+    pub(crate) fn request_isr_change(&mut self, at: usize) -> bool {
         let ensemble = self.ensemble.as_ref();
-        if ensemble.is_some_and(|ensemble| ensemble.is_asked_by(at)) {
+        if ensemble.is_some_and(|ensemble| ensemble.has_request_from(at)) {
             return false;
         }
         let image = &self.image;
         let partition = self.nodes[at].partition.as_ref();
         let wanted = partition.and_then(|one| {
-            let wanted = one.ask_for_isr(|node| image.is_active(node))?;
+            let wanted = one.propose_isr(|node| image.is_active(node))?;
             Some((one.topic_id, wanted))
         });
         let Some((topic_id, wanted)) = wanted else {
@@ -124,7 +124,7 @@ impl Cluster {
                 lacks: wanted.lacks,
             }],
         });
-        self.ask_controller(at, command);
+        self.call_controller(at, command);
         true
     }
 
@@ -136,7 +136,7 @@ impl Cluster {
                 partition.isr_answered();
             }
             Some(partition) if is_lost => partition.isr_unanswered(),
-            _ => node.hears_of_isr_at = Some(self.versions.len() - 1),
+            _ => node.isr_response_at = Some(self.versions.len() - 1),
         }
     }
 
@@ -150,14 +150,14 @@ impl Cluster {
             }
         }
         let is_cancelled = self.state().is_reassigned() && self.chance.permille(300);
-        self.ask_for_replicas((!is_cancelled).then_some(replicas));
+        self.request_reassignment((!is_cancelled).then_some(replicas));
     }
 
     pub(super) fn move_to(&mut self, replicas: &[i32]) {
-        self.ask_for_replicas(Some(replicas.iter().copied().map(NodeId).collect()));
+        self.request_reassignment(Some(replicas.iter().copied().map(NodeId).collect()));
     }
 
-    fn ask_for_replicas(&mut self, wanted: Option<Vec<NodeId>>) {
+    fn request_reassignment(&mut self, wanted: Option<Vec<NodeId>>) {
         self.events
             .push(format!("{}: wanted on {wanted:?}", self.now));
         let command = Command::AlterReassignments(AlterReassignments {
@@ -170,8 +170,8 @@ impl Cluster {
             throttled: None,
         });
         self.reassignments += 1;
-        let somebody = self.chance.below(self.nodes.len() as u64) as usize;
-        self.ask_controller(somebody, command);
+        let any_node = self.chance.below(self.nodes.len() as u64) as usize;
+        self.call_controller(any_node, command);
     }
 
     /// Sets `min.insync.replicas`.
@@ -216,8 +216,8 @@ impl Cluster {
             }],
             validate_only: false,
         });
-        let somebody = self.chance.below(self.nodes.len() as u64) as usize;
-        if let Some(reply) = self.ask_controller(somebody, command) {
+        let any_node = self.chance.below(self.nodes.len() as u64) as usize;
+        if let Some(reply) = self.call_controller(any_node, command) {
             assert_eq!(reply, Reply::AlterConfigs(vec![Ok(())]));
         }
     }
@@ -226,8 +226,8 @@ impl Cluster {
     pub(crate) fn delete_topic(&mut self) {
         if let Some(id) = self.image.topic_id(TOPIC) {
             self.events.push(format!("{}: {id} is deleted", self.now));
-            let somebody = self.chance.below(self.nodes.len() as u64) as usize;
-            self.ask_controller(somebody, Command::DeleteTopics(vec![id]));
+            let any_node = self.chance.below(self.nodes.len() as u64) as usize;
+            self.call_controller(any_node, Command::DeleteTopics(vec![id]));
         }
     }
 
@@ -254,12 +254,12 @@ impl Cluster {
             ..CreatableTopic::with_defaults(TOPIC)
         };
         self.topics += 1;
-        let somebody = self.chance.below(self.nodes.len() as u64) as usize;
+        let any_node = self.chance.below(self.nodes.len() as u64) as usize;
         let command = Command::CreateTopics(CreateTopics {
             topics: vec![topic],
             validate_only: false,
         });
-        self.ask_controller(somebody, command);
+        self.call_controller(any_node, command);
     }
 
     /// Reports a node's directory assignments to the controller, and advances any move between directories.
@@ -269,7 +269,7 @@ impl Cluster {
         let is_assigned = |directory| known.state.directory(id) == directory;
         self.nodes[at].step_move(now, is_assigned);
         let ensemble = self.ensemble.as_ref();
-        if ensemble.is_some_and(|ensemble| ensemble.is_asked_by(at)) {
+        if ensemble.is_some_and(|ensemble| ensemble.has_request_from(at)) {
             return;
         }
         let assignments = self.nodes[at].take_assignments();
@@ -281,7 +281,7 @@ impl Cluster {
             broker_epoch: self.image.broker(id).unwrap().epoch,
             assignments,
         });
-        self.ask_controller(at, command);
+        self.call_controller(at, command);
     }
 
     /// Starts moving a node's log to another of its directories.
@@ -301,7 +301,8 @@ impl Cluster {
         let id = NodeId(self.nodes[at].id);
         let broker = self.image.broker(id).unwrap();
         let ensemble = self.ensemble.as_ref();
-        if broker.fenced == fenced || ensemble.is_some_and(|ensemble| ensemble.is_asked_by(at)) {
+        if broker.fenced == fenced || ensemble.is_some_and(|ensemble| ensemble.has_request_from(at))
+        {
             return;
         }
         let command = Command::ChangeBroker(ChangeBroker {
@@ -313,7 +314,7 @@ impl Cluster {
             cordoned_directories: None,
             gone_with: None,
         });
-        if let Some(reply) = self.ask_controller(at, command) {
+        if let Some(reply) = self.call_controller(at, command) {
             assert_eq!(reply, Reply::ChangeBroker(Ok(())));
         }
     }
@@ -334,7 +335,7 @@ impl Cluster {
             cordoned_directories: None,
             gone_with: None,
         });
-        self.ask_controller(node - 1, command);
+        self.call_controller(node - 1, command);
     }
 
     pub(super) fn register(&mut self, at: usize) {
@@ -351,7 +352,7 @@ impl Cluster {
             directories: self.directories(&self.nodes[at]),
             ..registration(id, None)
         });
-        if let Some(reply) = self.ask_controller(at, command) {
+        if let Some(reply) = self.call_controller(at, command) {
             assert_eq!(reply, Reply::RegisterBroker(Ok(())));
         }
     }

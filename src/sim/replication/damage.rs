@@ -164,10 +164,10 @@ impl DamageWorld {
                 self.damage_one()?;
             }
         }
-        self.come_to_rest()
+        self.run_until_stable()
     }
 
-    fn come_to_rest(&mut self) -> Result<(), String> {
+    fn run_until_stable(&mut self) -> Result<(), String> {
         self.is_over = true;
         for step in 0..60_000 {
             self.step()?;
@@ -175,7 +175,7 @@ impl DamageWorld {
                 && self.world.is_whole()
                 && (0..self.earlier.len()).all(|at| !self.scrub(at))
             {
-                return self.world.come_to_rest();
+                return self.world.run_until_stable();
             }
         }
         let reports = self

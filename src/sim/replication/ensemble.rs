@@ -54,13 +54,15 @@ impl Ensemble {
     }
 
     /// Whether a node has a pending command. Each node has at most one.
-    pub(super) fn is_asked_by(&self, at: usize) -> bool {
-        self.commands.values().any(|(asker, _)| *asker == at)
+    pub(super) fn has_request_from(&self, at: usize) -> bool {
+        self.commands
+            .values()
+            .any(|(requester, _)| *requester == at)
     }
 
-    pub(super) fn ask(&mut self, at: usize, command: Command) {
-        let asked = self.world.ask_for(node(at));
-        let request = asked.unwrap_or_else(|violation| panic!("{violation}"));
+    pub(super) fn submit(&mut self, at: usize, command: Command) {
+        let submitted = self.world.submit_write(node(at));
+        let request = submitted.unwrap_or_else(|violation| panic!("{violation}"));
         self.commands.insert(request, (at, command));
     }
 
@@ -116,15 +118,15 @@ impl Ensemble {
         self.world.network.is_cut(node(from), node(to))
     }
 
-    pub(super) fn calm_down(&mut self) {
+    pub(super) fn end_faults(&mut self) {
         if !std::mem::replace(&mut self.is_calm, true) {
-            self.world.make_all_well();
+            self.world.end_faults();
         }
     }
 
     pub(super) fn describe(&self) -> String {
         let open = &self.commands;
-        format!("{}, {open:?}", self.world.what_is_amiss())
+        format!("{}, {open:?}", self.world.describe_health())
     }
 }
 

@@ -60,7 +60,7 @@ pub(crate) struct SimFetchRequest {
 pub(crate) enum Fetch {
     Idle,
     /// The request is in flight to a leader, or is waiting there. The fields are the leader, the broker epoch and the request.
-    Asked(NodeId, i64, SimFetchRequest),
+    Sent(NodeId, i64, SimFetchRequest),
     Answered(SimFetchResponse),
 }
 
@@ -71,7 +71,7 @@ impl Cluster {
         match std::mem::replace(&mut self.nodes[at].fetch, Fetch::Idle) {
             _ if is_lost => self.nodes[at].disconnect(self.mutation),
             Fetch::Idle => self.send_fetch(at),
-            Fetch::Asked(leader, broker_epoch, request) => {
+            Fetch::Sent(leader, broker_epoch, request) => {
                 self.deliver_fetch(at, leader, broker_epoch, request);
             }
             Fetch::Answered(answer) => {
@@ -97,7 +97,7 @@ impl Cluster {
             node.connection = connection;
         }
         if let Some(request) = node.next_fetch(FetchId(self.fetches), self.mutation) {
-            node.fetch = Fetch::Asked(leader, epoch, request);
+            node.fetch = Fetch::Sent(leader, epoch, request);
         }
     }
 
@@ -117,7 +117,7 @@ impl Cluster {
         if is_cut || is_closed {
             return self.nodes[at].disconnect(self.mutation);
         }
-        let waiting = Fetch::Asked(leader, broker_epoch, request);
+        let waiting = Fetch::Sent(leader, broker_epoch, request);
         if self.is_paused(to) {
             self.nodes[at].fetch = waiting;
             return;
@@ -246,7 +246,7 @@ impl SimNode {
         let diverging = read.diverging;
         if let Some((_, cut)) = diverging.filter(|_| mutation.yields()) {
             let theirs = (position.last_fetched_epoch, position.offset);
-            if FollowerAlert::of(position.log_start) == Some(FollowerAlert::KeepsCommitted) {
+            if FollowerAlert::of(position.log_start) == Some(FollowerAlert::RefusesTruncation) {
                 partition.on_truncation_refused(from);
             }
             partition.before_cut(from, theirs, cut).ok()?;

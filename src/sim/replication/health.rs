@@ -138,11 +138,11 @@ impl HealthWorld {
         let broker = cluster.image.broker(NodeId(node.id)).unwrap();
         let entries = disk_health::encode(node.directories().into_iter().map(|id| (id, health)));
         let ensemble = cluster.ensemble.as_ref();
-        let is_busy = ensemble.is_some_and(|ensemble| ensemble.is_asked_by(at));
+        let is_busy = ensemble.is_some_and(|ensemble| ensemble.has_request_from(at));
         if is_connected && !is_busy && broker.cordoned_directories != entries {
             let command = disk_health::report(broker, entries);
             cluster.note(at, &format!("reports {health:?}"));
-            cluster.ask_controller(at, command);
+            cluster.call_controller(at, command);
         }
     }
 
@@ -195,7 +195,7 @@ impl HealthWorld {
     fn reroute(&mut self) {
         let cluster = &mut self.world.cluster;
         if !disk_health::reroute(&cluster.image, &SETTINGS).is_empty() {
-            cluster.ask_controller(0, Command::RebalanceLeaders(0));
+            cluster.call_controller(0, Command::RebalanceLeaders(0));
         }
     }
 
@@ -266,7 +266,7 @@ impl HealthWorld {
     fn submit(&mut self, handover: Handover) {
         let cluster = &mut self.world.cluster;
         // With an ensemble, the call returns no reply, so appends stay paused until the pause expires.
-        if cluster.ask_controller(0, handover.command).is_none() {
+        if cluster.call_controller(0, handover.command).is_none() {
             return;
         }
         for (at, reign) in handover.paused {

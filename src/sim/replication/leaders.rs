@@ -26,7 +26,7 @@ use dohle_controller::testing::{cluster_of, make, registration, run, topic};
 const INTERVAL: u64 = 5;
 const SECONDS: u64 = 120;
 /// The number of preferred leader elections per command. It models a limit of 1,000 in a cluster with many more partitions.
-const AT_ONCE: u32 = 2;
+const BATCH_SIZE: u32 = 2;
 const MOST_BROKERS: i32 = 6;
 
 struct World {
@@ -68,7 +68,7 @@ impl World {
             vec![topic(TOPIC, partitions as i32, copies as i16)],
         );
         Self {
-            elections: Elections::begin(Tick(0), &config, AT_ONCE),
+            elections: Elections::begin(Tick(0), &config, BATCH_SIZE),
             chance,
             mutation,
             config,
@@ -105,8 +105,8 @@ impl World {
         run(&mut self.image, command);
         for ((id, before), (_, after)) in before.iter().zip(self.states()) {
             let leader = before.leader;
-            let can_go_on = self.image.is_active(leader) && after.replicas.contains(&leader);
-            if after.leader == leader || !can_go_on {
+            let can_still_lead = self.image.is_active(leader) && after.replicas.contains(&leader);
+            if after.leader == leader || !can_still_lead {
                 continue;
             }
             if !self.config.auto_leader_rebalance_enable {
@@ -141,7 +141,7 @@ impl World {
             }
             32 => {
                 // A new active controller restarts the interval.
-                self.elections = Elections::begin(self.now(), &self.config, AT_ONCE);
+                self.elections = Elections::begin(self.now(), &self.config, BATCH_SIZE);
                 self.waiting.clear();
                 Ok(())
             }
@@ -187,13 +187,13 @@ impl World {
 
     /// Runs the balancer's once-per-second check.
     fn look(&mut self) -> Result<(), String> {
-        let (now, mut has_asked) = (self.now(), false);
+        let (now, mut has_requested) = (self.now(), false);
         while let Some(command) = self.elections.next(&self.image, &self.config, now) {
             let is_preferred = matches!(command, Command::RebalanceLeaders(1..));
-            if !has_asked || self.mutation != Mutation::ReturnSomeLeaders {
+            if !has_requested || self.mutation != Mutation::ReturnSomeLeaders {
                 self.decide(command)?;
             }
-            has_asked |= is_preferred;
+            has_requested |= is_preferred;
         }
         let Some(task) = steps::task(&self.image, &BTreeSet::new(), true) else {
             return Ok(());

@@ -85,7 +85,7 @@ pub(crate) struct SimNode {
     /// The last metadata version that the node has applied.
     pub(crate) applied: usize,
     /// The metadata version that the node must apply before it receives the response to its ISR change.
-    pub(super) hears_of_isr_at: Option<usize>,
+    pub(super) isr_response_at: Option<usize>,
     /// The process that has requested registration, and the metadata version that contains the registration.
     pub(super) registration: Option<(u64, Option<usize>)>,
     /// The offset up to which the history has recorded this node's visible records.
@@ -124,7 +124,7 @@ impl SimNode {
             connection: None,
             is_old_release: false,
             applied: 0,
-            hears_of_isr_at: None,
+            isr_response_at: None,
             registration: None,
             shown: 0,
             is_damaged: false,
@@ -219,7 +219,7 @@ impl SimNode {
     }
 
     /// Whether the unrelated files in the log directories still exist.
-    pub(super) fn keeps_albums(&self) -> bool {
+    pub(super) fn has_unrelated_files(&self) -> bool {
         self.dirs.iter().all(|(dir, _)| has_album(&self.disk, dir))
     }
 
@@ -233,7 +233,7 @@ impl SimNode {
             self.fetch = Fetch::Idle;
             self.compared = LeaderEpoch::UNKNOWN;
             self.pipeline = FlushPipeline::default();
-            self.hears_of_isr_at = None;
+            self.isr_response_at = None;
             self.shown = 0;
         }
     }
@@ -271,7 +271,7 @@ impl SimNode {
         }
         self.broker = None;
         self.fetch = Fetch::Idle;
-        self.hears_of_isr_at = None;
+        self.isr_response_at = None;
         self.is_running = false;
         self.deaths += 1;
     }
@@ -295,8 +295,8 @@ impl SimNode {
     }
 
     /// Delivers the controller's response once the node has applied the metadata on which it is based.
-    pub(super) fn hear_of_isr(&mut self) {
-        let answer = self.hears_of_isr_at.take_if(|at| *at <= self.applied);
+    pub(super) fn apply_isr_response(&mut self) {
+        let answer = self.isr_response_at.take_if(|at| *at <= self.applied);
         if let (Some(_), Some(partition)) = (answer, &self.partition) {
             partition.isr_answered();
         }

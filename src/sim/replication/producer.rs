@@ -64,13 +64,13 @@ impl Producer {
         }
     }
 
-    /// The next batch to send, if any. New batches are created only if `goes_on` is set.
-    pub(super) fn next(&mut self, goes_on: bool, chance: &mut Chance) -> Option<Batch> {
+    /// The next batch to send, if any. New batches are created only if `is_producing` is set.
+    pub(super) fn next(&mut self, is_producing: bool, chance: &mut Chance) -> Option<Batch> {
         if self.sent >= self.window {
             return None;
         }
         if self.sent == self.waiting.len() {
-            if !goes_on {
+            if !is_producing {
                 return None;
             }
             let first = self.next_value;
@@ -106,7 +106,7 @@ impl Producer {
     }
 
     /// Abandons the pending batches after a timeout. They may or may not have been written.
-    pub(super) fn gives_up(&mut self) {
+    pub(super) fn abandon_batches(&mut self) {
         self.begins_again();
         self.waiting.clear();
         self.epoch = ProducerEpoch(self.epoch.0 + 1);

@@ -16,7 +16,7 @@ impl World {
         }
     }
 
-    fn everybody_learns(&mut self) {
+    fn propagate_metadata(&mut self) {
         self.cluster.all_but(0);
     }
 
@@ -33,7 +33,7 @@ impl World {
 fn cut_records(world: &mut World, outcome: CrashOutcome) -> Result<(), String> {
     world.writes(1);
     world.is_copied();
-    world.hear()?;
+    world.poll_responses()?;
     for _ in 0..3 {
         world.writes(1);
         world.cluster.nodes[0].flush();
@@ -43,7 +43,7 @@ fn cut_records(world: &mut World, outcome: CrashOutcome) -> Result<(), String> {
     world.writes(2);
     world.cluster.copies(3);
     world.cluster.fence(0, false);
-    world.everybody_learns();
+    world.propagate_metadata();
     world.cluster.copies(1);
     world.cluster.fails(1, outcome);
     // Write more records. Otherwise the restarted node would be told to truncate the same records again.
@@ -57,19 +57,19 @@ fn cut_records(world: &mut World, outcome: CrashOutcome) -> Result<(), String> {
 fn topic_made_again(world: &mut World, outcome: CrashOutcome) -> Result<(), String> {
     (0..5).for_each(|_| world.writes(1));
     world.is_copied();
-    world.hear()?;
+    world.poll_responses()?;
     world.cluster.nodes[0].flush();
     world.delete_records(0);
     world.is_copied();
     world.checkpoints_are_written();
     world.cluster.delete_topic();
-    world.everybody_learns();
+    world.propagate_metadata();
     world.cluster.make_topic();
-    world.everybody_learns();
+    world.propagate_metadata();
     let leader = world.cluster.leader() as usize;
     world.writes(leader);
     world.is_copied();
-    world.hear()?;
+    world.poll_responses()?;
     assert_eq!(world.history.acknowledged(), 6);
     for at in 0..world.cluster.nodes.len() {
         world.cluster.lose_power(at, outcome);
@@ -122,7 +122,8 @@ fn play(scenario: &Scenario, mutation: Mutation) -> Result<(), String> {
             let mut cluster = Cluster::new(Chance::new(seed), true, mutation);
             cluster.is_calm = true;
             let mut world = World::with(cluster);
-            let played = (scenario.play)(&mut world, outcome).and_then(|()| world.come_to_rest());
+            let played =
+                (scenario.play)(&mut world, outcome).and_then(|()| world.run_until_stable());
             played.map_err(|error| {
                 let events = world.cluster.events.join("\n");
                 format!("{error}; {outcome:?}, seed {seed}\n{events}")

@@ -29,7 +29,7 @@ const SCENARIOS: [Scenario; 19] = [
         name: "KIP-101: everybody starts again, and knows of nothing that is committed",
         old_rule: Mutation::TruncateToHighWatermark,
         durable: true,
-        play: everybody_starts_again,
+        play: all_nodes_restart,
     },
     Scenario {
         name: "KIP-279, KAFKA-6361: two leaders in quick succession, each with an end of its own",
@@ -153,7 +153,7 @@ fn leave_record_unflushed(world: &mut World) {
 }
 
 fn lose_unflushed_record(world: &mut World) -> Result<(), String> {
-    world.hear()?;
+    world.poll_responses()?;
     world.cluster.nodes[2].is_disk_busy = false;
     world.cluster.fails(3, CrashOutcome::Nothing);
     Ok(())
@@ -181,7 +181,7 @@ fn leader_dies_before_followers_hear(world: &mut World) -> Result<(), String> {
     world.writes(1);
     world.cluster.copies(2);
     world.cluster.copies(3);
-    world.hear()?;
+    world.poll_responses()?;
     world.cluster.fails(1, CrashOutcome::Everything);
     assert_eq!(
         (world.history.acknowledged(), world.cluster.leader()),
@@ -192,11 +192,11 @@ fn leader_dies_before_followers_hear(world: &mut World) -> Result<(), String> {
     Ok(())
 }
 
-fn everybody_starts_again(world: &mut World) -> Result<(), String> {
+fn all_nodes_restart(world: &mut World) -> Result<(), String> {
     world.writes(1);
     world.cluster.copies(2);
     world.cluster.copies(3);
-    world.hear()?;
+    world.poll_responses()?;
     (0..3).for_each(|at| world.cluster.lose_power(at, CrashOutcome::Nothing));
     [2, 3, 1]
         .into_iter()
@@ -233,7 +233,7 @@ fn late_fetch(world: &mut World) -> Result<(), String> {
     (0..3).for_each(|_| world.writes(1));
     world.cluster.copies(3);
     // Node 3 sends a fetch that is delayed for a long time.
-    while !matches!(world.cluster.nodes[2].fetch, Fetch::Asked(..)) {
+    while !matches!(world.cluster.nodes[2].fetch, Fetch::Sent(..)) {
         world.cluster.fetch(2);
     }
     let late = std::mem::replace(&mut world.cluster.nodes[2].fetch, Fetch::Idle);
@@ -253,7 +253,7 @@ fn late_fetch(world: &mut World) -> Result<(), String> {
     world.cluster.nodes[0].flush();
     world.cluster.nodes[2].fetch = late;
     world.cluster.fetch(2);
-    world.hear()?;
+    world.poll_responses()?;
     world.cluster.fails(1, CrashOutcome::Everything);
     assert_eq!(world.cluster.leader(), 3);
     Ok(())
@@ -284,7 +284,7 @@ fn last_replica_standing(world: &mut World) -> Result<(), String> {
     world.writes(1);
     world.cluster.copies(2);
     world.cluster.copies(3);
-    world.hear()?;
+    world.poll_responses()?;
     assert_eq!(world.history.acknowledged(), 1);
     world.cluster.is_gone(2);
     world.cluster.is_gone(3);
@@ -301,7 +301,7 @@ fn less_is_enough(world: &mut World) -> Result<(), String> {
     world.cluster.all_but(0);
     world.writes(1);
     world.cluster.nodes[0].flush();
-    world.hear()?;
+    world.poll_responses()?;
     assert_eq!(
         (world.history.acknowledged(), world.cluster.leader()),
         (1, 1)
@@ -316,14 +316,14 @@ fn isr_unanswered(world: &mut World) -> Result<(), String> {
     world.cluster.fence(1, false);
     world.cluster.all_but(0);
     world.cluster.copies(2);
-    world.cluster.ask_for_isr(0);
+    world.cluster.request_isr_change(0);
     assert_eq!(world.cluster.state().isr.len(), 3);
     world.cluster.answer_isr(0, true);
     // Only node 3 fetches the next record. Node 2 has not fetched for a long time.
     world.cluster.pass(1_000);
     world.writes(1);
     world.cluster.copies(3);
-    world.hear()?;
+    world.poll_responses()?;
     world.cluster.fails(3, CrashOutcome::Everything);
     world.cluster.fails(1, CrashOutcome::Everything);
     assert_eq!(world.cluster.leader(), 2);
@@ -334,7 +334,7 @@ fn switched_on_too_late(world: &mut World) -> Result<(), String> {
     world.writes(1);
     world.cluster.copies(2);
     world.cluster.is_gone(3);
-    world.hear()?;
+    world.poll_responses()?;
     assert_eq!(world.history.acknowledged(), 1);
     world.cluster.fails(2, CrashOutcome::Nothing);
     world.cluster.switch_durable_acks_on();
@@ -349,7 +349,7 @@ fn log_is_gone(world: &mut World) -> Result<(), String> {
     world.writes(1);
     world.cluster.copies(2);
     world.cluster.copies(3);
-    world.hear()?;
+    world.poll_responses()?;
     assert_eq!(world.history.acknowledged(), 1);
     (0..3).for_each(|at| world.cluster.lose_power(at, CrashOutcome::Nothing));
     world.cluster.nodes[0].lose_logs();
@@ -366,16 +366,16 @@ fn log_is_gone(world: &mut World) -> Result<(), String> {
 }
 
 fn one_stays_away(world: &mut World) -> Result<(), String> {
-    two_of_three_come_back(world, |cluster, at| {
+    two_of_three_restart(world, |cluster, at| {
         cluster.lose_power(at, CrashOutcome::Nothing)
     })
 }
 
 fn one_stays_away_after_a_stop(world: &mut World) -> Result<(), String> {
-    two_of_three_come_back(world, |cluster, at| cluster.stop(at, CrashOutcome::Nothing))
+    two_of_three_restart(world, |cluster, at| cluster.stop(at, CrashOutcome::Nothing))
 }
 
-fn two_of_three_come_back(
+fn two_of_three_restart(
     world: &mut World,
     end: impl Fn(&mut Cluster, usize),
 ) -> Result<(), String> {
@@ -384,7 +384,7 @@ fn two_of_three_come_back(
     world.writes(1);
     world.cluster.copies(2);
     world.cluster.copies(3);
-    world.hear()?;
+    world.poll_responses()?;
     (0..3).for_each(|at| end(&mut world.cluster, at));
     world.cluster.starts(1);
     world.cluster.starts(2);
@@ -405,7 +405,7 @@ fn unclean_election(world: &mut World) -> Result<(), String> {
     world.cluster.is_gone(3);
     world.writes(1);
     world.cluster.nodes[0].flush();
-    world.hear()?;
+    world.poll_responses()?;
     assert_eq!(world.history.acknowledged(), 1);
     world.cluster.fails(1, CrashOutcome::Everything);
     (1..3).for_each(|at| world.cluster.fence(at, false));
@@ -422,10 +422,10 @@ fn follower_exchanged(world: &mut World) -> Result<(), String> {
     world.cluster.change_isr(0);
     world.cluster.all_but(0);
     assert_eq!(*world.cluster.state().replicas, [1, 2, 4].map(NodeId));
-    world.hear()?;
+    world.poll_responses()?;
     assert_eq!(world.history.acknowledged(), 0);
     world.cluster.copies(2);
-    world.hear()?;
+    world.poll_responses()?;
     assert_eq!(world.history.acknowledged(), 1);
     Ok(())
 }
@@ -435,7 +435,7 @@ fn follower_stops(world: &mut World) -> Result<(), String> {
     world.cluster.copies(2);
     world.cluster.takes_leave(3);
     world.cluster.all_but(0);
-    world.hear()?;
+    world.poll_responses()?;
     let acknowledged = world.history.acknowledged();
     world.cluster.stop(2, CrashOutcome::Everything);
     match acknowledged {
@@ -488,7 +488,7 @@ fn play(scenario: &Scenario, mutation: Mutation) -> Result<(), String> {
     cluster.is_calm = true;
     let mut world = World::with(cluster);
     (scenario.play)(&mut world)?;
-    world.come_to_rest()
+    world.run_until_stable()
 }
 
 #[test]
@@ -502,12 +502,12 @@ fn what_lost_records_elsewhere_loses_none_and_would_be_found() {
 }
 
 #[test]
-fn consumers_go_on_where_an_unclean_leader_begins_before_what_was_deleted() {
+fn consumers_continue_if_an_unclean_leader_restores_deleted_offsets() {
     let mut cluster = Cluster::new(Chance::new(7), true, Mutation::None);
     cluster.is_calm = true;
     let mut world = World::with(cluster);
     unclean_election_after_deletion(&mut world).unwrap();
-    assert_eq!(world.come_to_rest(), Ok(()));
+    assert_eq!(world.run_until_stable(), Ok(()));
     assert!(
         world
             .consumers

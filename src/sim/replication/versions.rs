@@ -34,8 +34,8 @@ impl Version {
 pub(super) fn state_in(image: &MetadataImage) -> PartitionState {
     let state = image.partition(TOPIC, PartitionId(0)).cloned();
     let nobodys = || {
-        let nobody = NodeList::EMPTY;
-        PartitionState::new(nobody.clone(), nobody, NodeId::NONE, LeaderEpoch(0))
+        let no_nodes = NodeList::EMPTY;
+        PartitionState::new(no_nodes.clone(), no_nodes, NodeId::NONE, LeaderEpoch(0))
     };
     state.unwrap_or_else(nobodys)
 }

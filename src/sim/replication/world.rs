@@ -70,16 +70,21 @@ impl World {
         for _ in 0..steps {
             self.step()?;
         }
-        self.come_to_rest()
+        self.run_until_stable()
     }
 
     /// Ends the faults, and checks that the cluster converges with all records.
-    pub(super) fn come_to_rest(&mut self) -> Result<(), String> {
+    pub(super) fn run_until_stable(&mut self) -> Result<(), String> {
         self.cluster.is_calm = true;
         for _ in 0..40_000 {
             self.step()?;
             if self.is_whole() {
-                if let Some(node) = self.cluster.nodes.iter().find(|one| !one.keeps_albums()) {
+                if let Some(node) = self
+                    .cluster
+                    .nodes
+                    .iter()
+                    .find(|one| !one.has_unrelated_files())
+                {
                     return Err(format!("node {} has deleted somebody's album", node.id));
                 }
                 let topic = self.cluster.topic();
@@ -110,11 +115,11 @@ impl World {
     }
 
     pub(super) fn step(&mut self) -> Result<(), String> {
-        let goes_on = self.cluster.step();
+        let stepped = self.cluster.step();
         for (topic, epoch) in std::mem::take(&mut self.cluster.unclean) {
             self.history.lose(topic, epoch);
         }
-        if let Some(at) = goes_on {
+        if let Some(at) = stepped {
             if !self.cluster.is_calm && self.cluster.chance.permille(150) {
                 self.produce(at);
             }
@@ -128,7 +133,7 @@ impl World {
                 self.history.judge_files(node.id, &found)?;
             }
         }
-        self.hear()?;
+        self.poll_responses()?;
         self.errands.step(&self.cluster)?;
         let client = self.cluster.chance.below(PRODUCERS) as usize;
         self.clients[client].step(&mut self.cluster, &mut self.history)?;
@@ -173,7 +178,7 @@ impl World {
     }
 
     /// Delivers the produce responses.
-    pub(super) fn hear(&mut self) -> Result<(), String> {
+    pub(super) fn poll_responses(&mut self) -> Result<(), String> {
         let mut acknowledged = Vec::new();
         let mut sent_away = None;
         self.sent.retain_mut(|sent| {
@@ -191,8 +196,8 @@ impl World {
             }
             let (at, deaths, reign) = sent.by;
             let known = &self.cluster.versions[self.cluster.nodes[at].applied];
-            let goes_on = self.cluster.reign_known_to(at) == (deaths, reign);
-            if outcome == Some(false) && goes_on && known.topic == sent.topic {
+            let is_same_reign = self.cluster.reign_known_to(at) == (deaths, reign);
+            if outcome == Some(false) && is_same_reign && known.topic == sent.topic {
                 sent_away = Some((sent.value, at + 1));
             }
             outcome.is_none()

@@ -16,7 +16,7 @@ use dohle_base::types::{LeaderEpoch, NodeId};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::request_target::RequestTarget;
 use dohle_group::share::coordinator::{
-    Asked, Command, Reply, Request, ShareCoordinator, ShareKey, ShareState,
+    Command, Reply, Request, ShareCoordinator, ShareKey, ShareState, StateOperation,
 };
 use dohle_runtime::coordinators::coordinator::shards::{LedPartition, Shard, read_state};
 use dohle_runtime::coordinators::coordinator::{RunningShard, ShardMachine};
@@ -36,8 +36,8 @@ struct LeadershipTerm {
 
 enum Stage {
     /// The request is in flight until the given time.
-    OnItsWay(u64, Asked),
-    Asked(Receiver<Reply>),
+    InFlight(u64, StateOperation),
+    AwaitingReply(Receiver<Reply>),
 }
 
 /// A request and its response.
@@ -91,11 +91,11 @@ impl Coordinators {
     }
 
     pub(super) fn step(&mut self) {
-        let goes_on = self.cluster.step();
+        let stepped = self.cluster.step();
         for (node, reign) in self.cluster.nodes.iter().zip(&mut self.reigns) {
             reign.take_if(|_| !node.is_running);
         }
-        if let Some(at) = goes_on {
+        if let Some(at) = stepped {
             self.turn(at);
         }
         for exchange in std::mem::take(&mut self.exchanges) {
@@ -158,15 +158,15 @@ impl Coordinators {
             return Some(exchange);
         }
         let reply = match &mut exchange.stage {
-            Stage::OnItsWay(until, _) if self.cluster.now < *until => return Some(exchange),
-            Stage::OnItsWay(_, operation) => match self.ask(to, operation.clone()) {
+            Stage::InFlight(until, _) if self.cluster.now < *until => return Some(exchange),
+            Stage::InFlight(_, operation) => match self.submit(to, operation.clone()) {
                 Ok(reply) => {
-                    exchange.stage = Stage::Asked(reply);
+                    exchange.stage = Stage::AwaitingReply(reply);
                     return Some(exchange);
                 }
                 Err(error) => Err(error.into()),
             },
-            Stage::Asked(reply) => match reply.try_recv() {
+            Stage::AwaitingReply(reply) => match reply.try_recv() {
                 Ok(reply) => reply,
                 Err(TryRecvError::Empty) => return Some(exchange),
                 Err(TryRecvError::Closed) => return None,
@@ -179,7 +179,11 @@ impl Coordinators {
         None
     }
 
-    fn ask(&mut self, at: usize, mut operation: Asked) -> Result<Receiver<Reply>, ErrorCode> {
+    fn submit(
+        &mut self,
+        at: usize,
+        mut operation: StateOperation,
+    ) -> Result<Receiver<Reply>, ErrorCode> {
         let reign = self.reigns[at].as_ref().ok_or(ErrorCode::NotCoordinator)?;
         let shard = reign.shard.as_ref();
         let shard = shard.ok_or(ErrorCode::CoordinatorLoadInProgress)?;
@@ -188,7 +192,7 @@ impl Coordinators {
         if self.mutation == Mutation::LetLateWritesGoBack {
             go_back(shard, &key, &mut operation);
         }
-        let reply = shard.ask(Request {
+        let reply = shard.submit(Request {
             key,
             asked: operation,
         });
@@ -196,7 +200,7 @@ impl Coordinators {
     }
 
     /// Returns `None` if the sender knows of no coordinator.
-    fn send(&mut self, knows: usize, operation: Asked, is_sure: bool) -> Option<Attempt> {
+    fn send(&mut self, knows: usize, operation: StateOperation, is_sure: bool) -> Option<Attempt> {
         let cluster = &mut self.cluster;
         let known = &cluster.versions[knows];
         let leader = Some(known.state.leader).filter(|leader| *leader != NodeId::NONE)?;
@@ -210,7 +214,7 @@ impl Coordinators {
         let (back, reply) = oneshot::channel();
         self.exchanges.extend(delay.map(|delay| Exchange {
             to: (to, cluster.nodes[to].deaths),
-            stage: Stage::OnItsWay(cluster.now + delay, operation),
+            stage: Stage::InFlight(cluster.now + delay, operation),
             back,
         }));
         Some(Attempt {
@@ -222,18 +226,18 @@ impl Coordinators {
 }
 
 /// For a mutation: makes a write store its start offset even if a later one is already stored.
-fn go_back(shard: &Shard<ShareCoordinator>, key: &ShareKey, operation: &mut Asked) {
-    if let Asked::Write(write) = operation
+fn go_back(shard: &Shard<ShareCoordinator>, key: &ShareKey, operation: &mut StateOperation) {
+    if let StateOperation::Write(write) = operation
         && let Some(known) = shard.look(|hard, _| hard.get(key).cloned())
         && known.leader_epoch == write.leader_epoch
         && known.start_offset > write.start_offset
     {
-        let operation = Asked::Initialize {
+        let operation = StateOperation::Initialize {
             state_epoch: known.state_epoch,
             start_offset: write.start_offset,
         };
         let key = key.clone();
-        shard.ask(Request {
+        shard.submit(Request {
             key,
             asked: operation,
         });
@@ -249,16 +253,16 @@ struct Attempt {
 
 /// A request to the coordinator, including its retries.
 pub(super) struct Call {
-    asked: Asked,
+    operation: StateOperation,
     until: u64,
     attempt: Option<Attempt>,
     next_attempt: u64,
 }
 
 impl Call {
-    pub(super) fn new(operation: Asked, now: u64) -> Self {
+    pub(super) fn new(operation: StateOperation, now: u64) -> Self {
         Self {
-            asked: operation,
+            operation,
             until: now + WRITE_MS,
             attempt: None,
             next_attempt: now,
@@ -268,14 +272,14 @@ impl Call {
     /// `knows` is the sender's metadata version. Returns `None` while the call is pending.
     pub(super) fn poll(&mut self, to: &mut Coordinators, knows: &mut usize) -> Option<Reply> {
         let now = to.cluster.now;
-        *knows = to.cluster.tell(*knows);
+        *knows = to.cluster.refresh_metadata(*knows);
         let Some(attempt) = &mut self.attempt else {
             if now < self.next_attempt {
                 return None;
             }
             // In the simulation, an Initialize request always arrives before the group has any member. It is never delayed past that point.
-            let is_sure = matches!(self.asked, Asked::Initialize { .. });
-            self.attempt = to.send(*knows, self.asked.clone(), is_sure);
+            let is_sure = matches!(self.operation, StateOperation::Initialize { .. });
+            self.attempt = to.send(*knows, self.operation.clone(), is_sure);
             return match self.attempt {
                 Some(_) => None,
                 None => self.ends_with(Err(ErrorCode::CoordinatorNotAvailable.into()), now),

@@ -124,7 +124,7 @@ impl History {
     }
 
     /// Records an acknowledgement that reaches a leader. Returns `None` if the worker does not hold the lock.
-    pub(super) fn say(
+    pub(super) fn acknowledge(
         &mut self,
         visit: Visit<'_>,
         offset: i64,

@@ -12,7 +12,7 @@ use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, Offset};
-use dohle_group::share::coordinator::{Answer, Asked, Reply, Write, merged};
+use dohle_group::share::coordinator::{Answer, Reply, StateOperation, Write, merged};
 use dohle_group::share::partition::{
     AcknowledgeType, Acknowledgement, AcquiredRecords, Limits, ReadBatch, SharePartition, Wanted,
 };
@@ -96,7 +96,10 @@ impl Leader {
             is_over: false,
             state_epoch: 0,
             knows: 0,
-            call: Some(Call::new(Asked::Read { leader_epoch }, around.now())),
+            call: Some(Call::new(
+                StateOperation::Read { leader_epoch },
+                around.now(),
+            )),
             writing: (0, Vec::new()),
             pending_acks: Vec::new(),
             burial: None,
@@ -119,7 +122,7 @@ impl Leader {
         let reply = call.and_then(|call| call.poll(&mut around.coordinators, &mut self.knows));
         if let Some(reply) = reply {
             self.call = None;
-            self.hear(reply, around)?;
+            self.on_reply(reply, around)?;
         }
         let now = around.now();
         let Some(machine) = &mut self.machine else {
@@ -131,7 +134,7 @@ impl Leader {
         if self.call.is_none()
             && let Some(write) = machine.take_write()
         {
-            let operation = Asked::Write(Write {
+            let operation = StateOperation::Write(Write {
                 state_epoch: self.state_epoch,
                 leader_epoch: self.reign.0,
                 start_offset: match around.mutation {
@@ -147,7 +150,7 @@ impl Leader {
         self.bury(around)
     }
 
-    fn hear(&mut self, reply: Reply, around: &mut LeaderContext) -> Result<(), String> {
+    fn on_reply(&mut self, reply: Reply, around: &mut LeaderContext) -> Result<(), String> {
         let Some(machine) = &mut self.machine else {
             let Ok(Answer::State(state)) = reply else {
                 self.is_over = true;
@@ -162,11 +165,11 @@ impl Leader {
             return Ok(());
         };
         let outcome = reply.map(|_| ()).map_err(|refused| refused.error);
-        let (number, said) = std::mem::take(&mut self.writing);
+        let (number, waiters) = std::mem::take(&mut self.writing);
         machine.written(number, outcome.is_ok(), &around.limits, Tick(around.now()));
         self.is_over = outcome == Err(ErrorCode::FencedLeaderEpoch);
-        let mut said = said.into_iter();
-        said.try_for_each(|said| said.answer(outcome, &mut around.history))
+        let mut waiters = waiters.into_iter();
+        waiters.try_for_each(|waiter| waiter.answer(outcome, &mut around.history))
     }
 
     fn bury(&mut self, around: &mut LeaderContext) -> Result<(), String> {
@@ -245,7 +248,8 @@ impl Leader {
             let kinds = ack.types.iter().cycle();
             (ack.first..=ack.last).zip(kinds)
         });
-        let words = each.filter_map(|(offset, kind)| around.history.say(visit, offset, *kind));
+        let words =
+            each.filter_map(|(offset, kind)| around.history.acknowledge(visit, offset, *kind));
         let acks = PendingAcks(words.collect(), back);
         if !machine.has_news() || around.mutation == Mutation::ConfirmBeforeStoring {
             return acks.answer(Ok(()), &mut around.history);

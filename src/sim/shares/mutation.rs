@@ -9,7 +9,7 @@ pub(super) enum Mutation {
     /// A new leader reads the share state without sending its leader epoch, so the previous leader can keep writing.
     LoadWithoutEpoch,
     /// A leader keeps delivering records until it learns of its successor.
-    GiveWithoutLease,
+    AcquireWithoutLease,
     /// A lock renewal is confirmed but has no effect.
     ForgetRenewals,
     /// Locks never expire. They are released only when the worker's connection closes.
@@ -27,7 +27,7 @@ impl Mutation {
     pub(super) const FOUND: [(Mutation, u64, &str); 8] = [
         (Mutation::ConfirmBeforeStoring, 1, "confirmed"),
         (Mutation::LoadWithoutEpoch, 3, "confirmed"),
-        (Mutation::GiveWithoutLease, 70, "is given"),
+        (Mutation::AcquireWithoutLease, 70, "is given"),
         (Mutation::ForgetRenewals, 1, "whose lock holds"),
         (Mutation::LockForEver, 4, "not finished"),
         (Mutation::StoreWhatWasGiven, 2, "is lost"),

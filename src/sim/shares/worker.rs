@@ -74,7 +74,7 @@ impl Worker {
     }
 
     /// Handles a response. After an error, the worker usually drops all its records, and sometimes repeats its acknowledgements.
-    pub(super) fn hear(&mut self, response: WorkerResponse, now: u64, chance: &mut Chance) {
+    pub(super) fn on_reply(&mut self, response: WorkerResponse, now: u64, chance: &mut Chance) {
         match response {
             Ok(given) => {
                 let settled = &self.settling;

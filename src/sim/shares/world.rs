@@ -13,7 +13,7 @@ use crate::replication::cluster::Cluster;
 use crate::replication::mutation::Mutation as ClusterMutation;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, Offset};
-use dohle_group::share::coordinator::Asked;
+use dohle_group::share::coordinator::StateOperation;
 use dohle_group::share::partition::Limits;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
@@ -25,8 +25,8 @@ const PATIENCE_MS: u64 = 1_000;
 
 enum Stage {
     /// The request is in flight until the given time.
-    OnItsWay(u64, WorkerRequest),
-    Asked(Receiver<WorkerResponse>),
+    InFlight(u64, WorkerRequest),
+    AwaitingReply(Receiver<WorkerResponse>),
 }
 
 struct Request {
@@ -95,7 +95,7 @@ impl World {
                 false => cluster,
             }
         });
-        if mutation == Mutation::GiveWithoutLease {
+        if mutation == Mutation::AcquireWithoutLease {
             cluster.leases = None;
         }
         Self {
@@ -138,7 +138,7 @@ impl World {
 
     /// Initializes the share state, as the group coordinator does before it assigns the partition.
     fn initialize(&mut self) -> Result<(), String> {
-        let operation = Asked::Initialize {
+        let operation = StateOperation::Initialize {
             state_epoch: 1,
             start_offset: -1,
         };
@@ -190,7 +190,7 @@ impl World {
     }
 
     fn step_clusters(&mut self) -> Result<(), String> {
-        let goes_on = self.cluster.step();
+        let stepped = self.cluster.step();
         let states = &mut self.around.coordinators;
         states.cluster.pass(self.cluster.now - states.cluster.now);
         states.step();
@@ -198,7 +198,7 @@ impl World {
         for (node, leader) in self.cluster.nodes.iter().zip(&mut self.leaders) {
             leader.take_if(|leader| !node.is_running || !leader.serves());
         }
-        let Some(at) = goes_on else { return Ok(()) };
+        let Some(at) = stepped else { return Ok(()) };
         if !self.cluster.is_calm && self.cluster.chance.permille(100) {
             self.produce(at);
         }
@@ -222,7 +222,7 @@ impl World {
             return Ok(());
         }
         let (Some(request), Some((to, deaths))) = (client.request.take(), client.connection) else {
-            self.ask(client);
+            self.send_request(client);
             return Ok(());
         };
         let Request { since, stage } = request;
@@ -235,17 +235,17 @@ impl World {
         };
         if is_lost || now > since + patience || self.cluster.nodes[to].deaths != deaths {
             self.disconnect(client);
-            self.tell(client, Err(ErrorCode::NetworkException));
+            self.deliver_response(client, Err(ErrorCode::NetworkException));
             return Ok(());
         }
         let stage = match stage {
-            Stage::OnItsWay(until, wish) if now >= until && !self.cluster.is_paused(to) => {
-                Stage::Asked(self.serve(to, &client.worker, wish)?)
+            Stage::InFlight(until, request) if now >= until && !self.cluster.is_paused(to) => {
+                Stage::AwaitingReply(self.serve(to, &client.worker, request)?)
             }
-            Stage::Asked(mut response) => match response.try_recv() {
-                Err(TryRecvError::Empty) => Stage::Asked(response),
+            Stage::AwaitingReply(mut response) => match response.try_recv() {
+                Err(TryRecvError::Empty) => Stage::AwaitingReply(response),
                 response => {
-                    self.tell(
+                    self.deliver_response(
                         client,
                         response.unwrap_or(Err(ErrorCode::NotLeaderOrFollower)),
                     );
@@ -258,19 +258,19 @@ impl World {
         Ok(())
     }
 
-    fn tell(&mut self, client: &mut Client, response: WorkerResponse) {
+    fn deliver_response(&mut self, client: &mut Client, response: WorkerResponse) {
         if response.is_err() {
-            client.knows = self.cluster.tell(client.knows);
+            client.knows = self.cluster.refresh_metadata(client.knows);
         }
         let Cluster { now, chance, .. } = &mut self.cluster;
-        client.worker.hear(response, *now, chance);
+        client.worker.on_reply(response, *now, chance);
     }
 
-    fn ask(&mut self, client: &mut Client) {
+    fn send_request(&mut self, client: &mut Client) {
         let cluster = &mut self.cluster;
         let leader = cluster.versions[client.knows].state.leader;
         if leader == NodeId::NONE || cluster.chance.permille(50) {
-            client.knows = cluster.tell(client.knows);
+            client.knows = cluster.refresh_metadata(client.knows);
             return;
         }
         let to = leader.0 as usize - 1;
@@ -280,7 +280,7 @@ impl World {
         let request = client.worker.next(cluster.now, &mut cluster.chance);
         client.request = Some(Request {
             since: cluster.now,
-            stage: Stage::OnItsWay(cluster.now + takes, request),
+            stage: Stage::InFlight(cluster.now + takes, request),
         });
     }
 

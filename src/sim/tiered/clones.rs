@@ -79,16 +79,20 @@ impl Process {
     async fn run(self: Rc<Self>, is_busy: bool) {
         let mut guard = Guard::default();
         loop {
-            let (asked, has_probe) = (self.now().tick, is_busy && self.permille(100));
-            let has_expired = matches!(guard.access(), Access::Owner(until) if until < asked);
-            if self.with_view(|view| guard.is_due(view, asked)) || has_probe && has_expired {
+            let (checked_at, has_probe) = (self.now().tick, is_busy && self.permille(100));
+            let has_expired = matches!(guard.access(), Access::Owner(until) if until < checked_at);
+            if self.with_view(|view| guard.is_due(view, checked_at)) || has_probe && has_expired {
                 // The guard schedules its own retry.
                 let _ = guard.check(&*self).await;
                 self.access.set(guard.access());
             }
-            if has_probe && matches!(guard.access(), Access::Owner(until) if asked <= until) {
-                let (first, last) = self.cluster.probes.get().unwrap_or((asked, asked));
-                self.cluster.probes.set(Some((first, last.max(asked))));
+            if has_probe && matches!(guard.access(), Access::Owner(until) if checked_at <= until) {
+                let (first, last) = self
+                    .cluster
+                    .probes
+                    .get()
+                    .unwrap_or((checked_at, checked_at));
+                self.cluster.probes.set(Some((first, last.max(checked_at))));
                 let _ = self.put("probe", Bytes::new()).await;
             }
             next_step().await;

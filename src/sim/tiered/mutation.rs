@@ -13,7 +13,7 @@ pub(super) enum Mutation {
     /// A segment is published without waiting for its objects.
     PublishBeforeUpload,
     /// A deleted topic's tier head is removed before its objects are deleted.
-    ForgetAtOnce,
+    ForgetWithoutPurge,
     /// Leaders never find unlisted objects.
     NoSweep,
     /// A replica that skips the tiered records gets no producer state.

@@ -99,7 +99,11 @@ fn publishing_before_the_upload_is_detected() {
 
 #[test]
 fn a_head_that_is_removed_before_the_purge_is_detected() {
-    find(Mutation::ForgetAtOnce, 2, "an orphaned object remains");
+    find(
+        Mutation::ForgetWithoutPurge,
+        2,
+        "an orphaned object remains",
+    );
 }
 
 #[test]

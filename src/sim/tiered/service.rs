@@ -196,7 +196,7 @@ impl Service {
                 continue;
             };
             let (store, outbox, head) = (self.store.clone(), self.outbox.clone(), Arc::clone(head));
-            let (sender, skips_purge) = (self.node, self.mutation == Mutation::ForgetAtOnce);
+            let (sender, skips_purge) = (self.node, self.mutation == Mutation::ForgetWithoutPurge);
             self.jobs.push(Box::pin(async move {
                 if skips_purge || purge.run(&store, &head, now).await == Ok(true) {
                     let command = TierCommand {

@@ -40,7 +40,7 @@ pub(super) struct Client {
     sequences: BTreeMap<usize, i32>,
     added: BTreeSet<usize>,
     left: u64,
-    gives_up: bool,
+    aborts: bool,
     /// Set if the producer does not know which of its batches were written. It then starts over with a new epoch.
     is_confused: bool,
     /// Set once a newer producer with the same transactional id has started.
@@ -73,7 +73,7 @@ impl Client {
             sequences: BTreeMap::new(),
             added: BTreeSet::new(),
             left: 0,
-            gives_up: false,
+            aborts: false,
             is_confused: false,
             is_elder: false,
         }
@@ -84,7 +84,7 @@ impl Client {
     }
 
     /// Handles a response, and sets `doing` to the next request, which is a retry if there was no response. With `is_late`, starts no new transaction.
-    pub(super) fn hear(
+    pub(super) fn on_reply(
         &mut self,
         result: CallResult,
         history: &mut History,
@@ -92,7 +92,7 @@ impl Client {
         is_late: bool,
     ) {
         match result {
-            Ok(producer) => self.go_on(producer, history, chance, is_late),
+            Ok(producer) => self.advance(producer, history, chance, is_late),
             Err(error) if passes(error) => {}
             Err(_) if self.is_elder => self.doing = PendingCall::Nothing,
             Err(ErrorCode::ProducerFenced | ErrorCode::InvalidProducerEpoch) => {
@@ -108,7 +108,7 @@ impl Client {
         }
     }
 
-    fn go_on(
+    fn advance(
         &mut self,
         producer: Option<(ProducerId, ProducerEpoch)>,
         history: &mut History,
@@ -156,16 +156,16 @@ impl Client {
         self.records = 0;
         self.added.clear();
         self.left = chance.between(1, 5);
-        self.gives_up = chance.permille(250);
+        self.aborts = chance.permille(250);
         self.is_confused = false;
     }
 
     fn end(&mut self, history: &mut History) -> PendingCall {
-        if !self.gives_up {
+        if !self.aborts {
             history.promised(self.transaction, Promise::Perhaps);
         }
         PendingCall::End {
-            committed: !self.gives_up,
+            committed: !self.aborts,
         }
     }
 

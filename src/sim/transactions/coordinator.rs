@@ -76,9 +76,9 @@ impl SimCoordinator {
 
     fn load(&mut self, now: Now) {
         if self.mutation != Mutation::ForgetDecisions {
-            self.tell(Command::Load, Outcome::Committed, now);
+            self.apply(Command::Load, Outcome::Committed, now);
         }
-        self.ask(Request::TakeMarkers, Outcome::Committed, now);
+        self.submit(Request::TakeMarkers, Outcome::Committed, now);
     }
 
     /// Moves the coordinator. Its successor has the committed log and possibly part of the rest. Pending requests get no response.
@@ -98,14 +98,14 @@ impl SimCoordinator {
     }
 
     /// Handles a request. `append` is the outcome of any append that it causes.
-    pub(super) fn ask(&mut self, request: Request, append: Outcome, now: Now) -> ReplyToken {
+    pub(super) fn submit(&mut self, request: Request, append: Outcome, now: Now) -> ReplyToken {
         self.tokens += 1;
         let token = ReplyToken(self.tokens);
-        self.tell(Command::Request { token, request }, append, now);
+        self.apply(Command::Request { token, request }, append, now);
         token
     }
 
-    fn tell(&mut self, command: Command, append: Outcome, now: Now) {
+    fn apply(&mut self, command: Command, append: Outcome, now: Now) {
         let decision = TxnCoordinator::decide(&self.hard, &mut self.soft, command, now);
         self.carry_out(decision, append, now);
     }
@@ -201,7 +201,7 @@ impl SimCoordinator {
     pub(super) fn take_markers(&mut self, now: Now) -> Vec<Marker> {
         let markers = std::mem::take(&mut self.markers);
         if !markers.is_empty() {
-            self.ask(Request::TakeMarkers, Outcome::Committed, now);
+            self.submit(Request::TakeMarkers, Outcome::Committed, now);
         }
         markers
     }
@@ -234,7 +234,7 @@ fn each_coordinator_has_time_to_abort() {
         verify_only: false,
     };
     for request in [Request::InitProducerId(init), Request::AddPartitions(add)] {
-        coordinator.ask(request, Outcome::Committed, now_at(1));
+        coordinator.submit(request, Outcome::Committed, now_at(1));
     }
     coordinator.committed = coordinator.log.len();
     coordinator.pass(Outcome::Committed, now_at(1_001));

@@ -9,7 +9,7 @@ pub(super) enum Mutation {
     /// A new coordinator does not carry out its predecessor's decisions (KIP-664).
     ForgetDecisions,
     /// A partition accepts the first batch of a transaction without verifying it with the coordinator (KAFKA-14402).
-    AskNobody,
+    SkipVerification,
     /// The abort of a timed-out transaction is not retried if it could not be stored.
     AbortOnce,
     /// Delayed requests of the previous transaction arrive, although the producer does not bump its epoch between transactions (KAFKA-17754).
@@ -20,7 +20,7 @@ impl Mutation {
     pub(super) const ALL: [Mutation; 5] = [
         Mutation::MarkBeforeCommit,
         Mutation::ForgetDecisions,
-        Mutation::AskNobody,
+        Mutation::SkipVerification,
         Mutation::AbortOnce,
         Mutation::LateWithoutEpochs,
     ];

@@ -18,7 +18,7 @@ pub(super) struct SimPartition {
     log: PartitionLog,
     /// The number of leader changes. Responses to an earlier leader are ignored.
     pub(super) moves: u64,
-    asks: bool,
+    verifies: bool,
 }
 
 impl SimPartition {
@@ -28,14 +28,14 @@ impl SimPartition {
             log: log(&storage, config()),
             storage,
             moves: 0,
-            asks: mutation != Mutation::AskNobody,
+            verifies: mutation != Mutation::SkipVerification,
         };
         partition.lead();
         partition
     }
 
     fn lead(&mut self) {
-        if self.asks {
+        if self.verifies {
             self.log.require_verification();
         }
     }
@@ -57,7 +57,7 @@ impl SimPartition {
     ) -> Result<Option<VerificationGuard>, ErrorCode> {
         let begun = self.log.begin_transaction(new, now);
         let guard = begun.map_err(|error| AppendError::from(error).code())?;
-        Ok(guard.filter(|_| self.asks))
+        Ok(guard.filter(|_| self.verifies))
     }
 
     pub(super) fn verified(&mut self, producer: ProducerId, guard: VerificationGuard) {

@@ -51,9 +51,9 @@ enum Caller {
 #[derive(Debug, Clone)]
 enum Event {
     Produce(Produce),
-    Ask(Caller, Request),
-    Hear(Caller, Reply),
-    Said(usize, u64, CallResult),
+    Request(Caller, Request),
+    Reply(Caller, Reply),
+    Response(usize, u64, CallResult),
     Mark(Marker, TopicPartition),
     /// Starts a producer. The flag is whether its writes add partitions implicitly.
     Begin(Arc<str>, bool),
@@ -115,7 +115,7 @@ impl World {
             world
                 .clients
                 .push(Client::new(format!("p{number}").into(), joins));
-            world.ask_for(number);
+            world.start_call(number);
         }
         world
     }
@@ -155,7 +155,7 @@ impl World {
                 self.note(|| "the coordinator moves".to_owned());
                 self.coordinator.moved(&mut self.chance, now);
                 for caller in std::mem::take(&mut self.callers).into_values() {
-                    self.post(Event::Hear(caller, Err(ErrorCode::NotCoordinator)));
+                    self.post(Event::Reply(caller, Err(ErrorCode::NotCoordinator)));
                 }
                 if self.chance.permille(500) {
                     // Simulate a producer that ran on the coordinator's machine and failed with it.
@@ -204,7 +204,7 @@ impl World {
 
     fn begin(&mut self, id: Arc<str>, joins: bool) {
         self.clients.push(Client::new(id, joins));
-        self.ask_for(self.clients.len() - 1);
+        self.start_call(self.clients.len() - 1);
     }
 
     fn step(&mut self) -> Result<(), String> {
@@ -231,7 +231,7 @@ impl World {
         }
         for (token, reply) in self.coordinator.take_replies() {
             if let Some(caller) = self.callers.remove(&token) {
-                self.post(Event::Hear(caller, reply));
+                self.post(Event::Reply(caller, reply));
             }
         }
         for marker in self.coordinator.take_markers(now) {
@@ -275,7 +275,7 @@ impl World {
         self.post(event);
     }
 
-    fn ask_for(&mut self, index: usize) {
+    fn start_call(&mut self, index: usize) {
         let client = &mut self.clients[index];
         client.call += 1;
         let caller = Caller::Client(index, client.call);
@@ -326,7 +326,7 @@ impl World {
         };
         // A delayed InitProducerId would act as an additional producer.
         let has_epochs = joins && client.doing != PendingCall::Init;
-        self.request(Event::Ask(caller, request), has_epochs);
+        self.request(Event::Request(caller, request), has_epochs);
     }
 
     fn note(&mut self, what: impl FnOnce() -> String) {
@@ -339,18 +339,18 @@ impl World {
         self.note(|| format!("{event:?}"));
         match event {
             Event::Produce(produce) => self.produce(produce),
-            Event::Ask(caller, request) => {
+            Event::Request(caller, request) => {
                 let append = match !self.is_calm && self.chance.permille(20) {
                     true => REFUSED,
                     false => Outcome::Committed,
                 };
                 let now = self.now();
-                let token = self.coordinator.ask(request, append, now);
+                let token = self.coordinator.submit(request, append, now);
                 self.callers.insert(token, caller);
             }
-            Event::Hear(caller, reply) => self.hear(caller, reply),
+            Event::Reply(caller, reply) => self.on_reply(caller, reply),
             Event::Begin(id, joins) => self.begin(id, joins),
-            Event::Said(client, call, result) => self.say(client, call, result),
+            Event::Response(client, call, result) => self.deliver_response(client, call, result),
             Event::Mark(marker, partition) => {
                 let now = self.now().wall;
                 let at = partition.partition.0 as usize;
@@ -368,7 +368,7 @@ impl World {
                     partitions: vec![(partition, error)],
                 };
                 let written = Request::MarkersWritten(vec![written]);
-                self.post(Event::Ask(Caller::Markers, written));
+                self.post(Event::Request(Caller::Markers, written));
             }
         }
     }
@@ -394,7 +394,7 @@ impl World {
                     verify_only: !joins,
                 };
                 let caller = Caller::Partition(produce, guard, partition.moves);
-                return self.post(Event::Ask(caller, Request::AddPartitions(add)));
+                return self.post(Event::Request(caller, Request::AddPartitions(add)));
             }
         };
         self.produced(&produce, error);
@@ -405,7 +405,7 @@ impl World {
             ErrorCode::None => Ok(None),
             error => Err(error),
         };
-        self.post(Event::Said(produce.client, produce.call, result));
+        self.post(Event::Response(produce.client, produce.call, result));
     }
 
     fn append(&mut self, produce: &Produce) -> ErrorCode {
@@ -423,7 +423,7 @@ impl World {
         self.partitions[produce.partition].append(&batch.build(), now)
     }
 
-    fn hear(&mut self, caller: Caller, reply: Reply) {
+    fn on_reply(&mut self, caller: Caller, reply: Reply) {
         match caller {
             Caller::Markers => {}
             Caller::Client(client, call) => {
@@ -431,7 +431,7 @@ impl World {
                     Answer::Producer(id, epoch) => Some((id, epoch)),
                     _ => None,
                 });
-                self.say(client, call, result);
+                self.deliver_response(client, call, result);
             }
             Caller::Partition(produce, guard, moves) => {
                 let partition = &mut self.partitions[produce.partition];
@@ -453,7 +453,7 @@ impl World {
         }
     }
 
-    fn say(&mut self, index: usize, call: u64, result: CallResult) {
+    fn deliver_response(&mut self, index: usize, call: u64, result: CallResult) {
         let is_lost = self.goes_wrong();
         let client = &mut self.clients[index];
         if client.call != call || client.doing == PendingCall::Nothing {
@@ -464,8 +464,8 @@ impl World {
         } else {
             result
         };
-        client.hear(result, &mut self.history, &mut self.chance, self.is_calm);
-        self.ask_for(index);
+        client.on_reply(result, &mut self.history, &mut self.chance, self.is_calm);
+        self.start_call(index);
     }
 }
 

@@ -64,14 +64,14 @@ impl Replica {
     /// Returns contiguous parts of segments that reach at least to the start of the local log. The first part starts at the log start offset. The
     /// result is empty if the local log is complete. The error is the first range of offsets that is in neither tier.
     pub fn select(&self, segments: &[KafkaSegment]) -> Result<Vec<Selected>, Range<Offset>> {
-        let copied = || segments.iter().filter(|stored| stored.was_copied);
+        let copied = || segments.iter().filter(|segment| segment.was_copied);
         let is_live =
             |kafka_segment: &&KafkaSegment| kafka_segment.state == SegmentState::CopyFinished;
         let live = self.valid_parts(copied().filter(is_live));
         let first_live = live.first().map_or(self.local.start, |first| first.0.start);
         // Skip the segments that were already deleted, because a follower's log start offset checkpoint can be older than the leader's last deletion.
         let mut next = self.start;
-        for (valid, _) in self.valid_parts(copied().filter(|stored| !is_live(stored))) {
+        for (valid, _) in self.valid_parts(copied().filter(|segment| !is_live(segment))) {
             if valid.start <= next {
                 next = next.max(valid.end.min(first_live));
             }

@@ -272,7 +272,7 @@ fn an_idle_broker_saves_again_when_it_takes_the_bucket_back() {
 }
 
 #[test]
-fn a_former_leader_keeps_its_backup_until_it_is_superseded() {
+fn a_former_leader_retains_its_backup_until_it_is_superseded() {
     let (mut old, mut old_writer) = (Broker::default(), writer(1));
     old.grow(15, &mut old_writer).unwrap();
     let mut new = Broker {
@@ -516,7 +516,7 @@ fn a_download_continues_only_from_a_plan_with_the_same_history() {
 }
 
 #[test]
-fn a_torn_progress_file_keeps_its_complete_steps() {
+fn a_torn_progress_file_preserves_its_complete_steps() {
     let [first, second] = [0, 10].map(|start| Step::Copy(key(0), segment(start)).to_bytes());
     let file = [first.as_slice(), &second].concat();
     for length in first.len()..=file.len() {

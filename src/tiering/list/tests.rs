@@ -45,7 +45,7 @@ fn a_change_of_100_000_segments_needs_few_requests_and_bytes() {
 }
 
 #[test]
-fn trimming_keeps_exactly_the_segments_with_later_records() {
+fn trimming_retains_exactly_the_segments_with_later_records() {
     let page = PAGE_SEGMENTS as i64;
     let count = 2 * page + 3;
     for start in [

@@ -23,7 +23,7 @@ fn a_sweep_deletes_only_unlisted_objects_of_earlier_revisions() {
 }
 
 #[test]
-fn a_sweep_with_a_stale_head_keeps_the_newer_objects() {
+fn a_sweep_with_a_stale_head_retains_the_newer_objects() {
     let (store, root) = TestStore::with_list(2);
     let stale = store.head();
     let mut edit = store.edit(root.clone());

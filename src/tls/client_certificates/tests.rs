@@ -47,7 +47,7 @@ struct Case {
     name: String,
     trusted: Vec<CertificateDer<'static>>,
     shown: Vec<CertificateDer<'static>>,
-    gets_in: bool,
+    is_accepted: bool,
 }
 
 fn cases() -> Vec<Case> {
@@ -69,7 +69,7 @@ fn cases() -> Vec<Case> {
             name: columns[1].to_owned(),
             trusted: of(2),
             shown: of(3),
-            gets_in: columns[4] == "in",
+            is_accepted: columns[4] == "in",
         });
     }
     cases
@@ -92,7 +92,7 @@ fn the_same_certificates_are_accepted_as_by_apache_kafka() {
     let mut otherwise = Vec::new();
     for case in &cases {
         let checked = check(case, true);
-        if checked.is_ok() != case.gets_in {
+        if checked.is_ok() != case.is_accepted {
             otherwise.push((case.name.as_str(), checked));
         }
     }
@@ -131,7 +131,7 @@ fn an_extension_that_comes_twice_is_refused() {
     let key = KeyPair::generate().unwrap();
     let trusted = vec![authority.self_signed(&key).unwrap().der().clone()];
     let issuer = Issuer::new(authority, key);
-    for (times, gets_in) in [(1, true), (2, false)] {
+    for (times, is_accepted) in [(1, true), (2, false)] {
         let mut client = CertificateParams::new(Vec::new()).unwrap();
         let extension = CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![5, 0]);
         client.custom_extensions = vec![extension; times];
@@ -140,9 +140,9 @@ fn an_extension_that_comes_twice_is_refused() {
             name: String::new(),
             trusted: trusted.clone(),
             shown: vec![client.unwrap().der().clone()],
-            gets_in,
+            is_accepted,
         };
-        assert_eq!(check(&case, true).is_ok(), gets_in, "{times}");
+        assert_eq!(check(&case, true).is_ok(), is_accepted, "{times}");
     }
 }
 
@@ -161,7 +161,7 @@ fn invalid_certificate_bytes_establish_no_trust() {
             name: String::new(),
             trusted: case.trusted.clone(),
             shown,
-            gets_in: false,
+            is_accepted: false,
         };
         assert!(check(&case, true).is_err(), "byte {at}");
     }

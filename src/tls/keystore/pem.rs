@@ -101,15 +101,15 @@ fn unlock_as_pkcs12(encrypted: &[u8], password: &str) -> Option<Vec<u8>> {
     let mut parameters = Reader(way.der().ok()?);
     let (salt, rounds) = (parameters.der().ok()?, parameters.der().ok()?);
     let rounds = i32::try_from(Reader(rounds).number(rounds.len()).ok()?).ok()?;
-    let locked = Locked {
+    let encrypted_key = EncryptedKey {
         content: outer.der().ok()?,
         salt,
         rounds: (rounds <= MOST_ROUNDS).then_some(rounds)?,
     };
     match named {
-        [3] => locked.open::<TdesEde3>(password, 24),
-        [5] => locked.open::<Rc2>(password, 16),
-        [6] => locked.open::<Rc2>(password, 5),
+        [3] => encrypted_key.open::<TdesEde3>(password, 24),
+        [5] => encrypted_key.open::<Rc2>(password, 16),
+        [6] => encrypted_key.open::<Rc2>(password, 5),
         _ => None,
     }
 }
@@ -117,13 +117,13 @@ fn unlock_as_pkcs12(encrypted: &[u8], password: &str) -> Option<Vec<u8>> {
 /// Limits how long a key file can delay startup.
 const MOST_ROUNDS: i32 = 10_000_000;
 
-struct Locked<'a> {
+struct EncryptedKey<'a> {
     content: &'a [u8],
     salt: &'a [u8],
     rounds: i32,
 }
 
-impl Locked<'_> {
+impl EncryptedKey<'_> {
     fn open<C: BlockCipherDecrypt + KeyInit>(
         &self,
         password: &str,

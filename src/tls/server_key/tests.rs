@@ -47,9 +47,9 @@ const OTHERWISE: &[(&str, &str)] = &[
 
 /// Accepts any certificate.
 #[derive(Debug)]
-struct Anybody;
+struct AcceptAnyServer;
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -63,20 +63,20 @@ impl ServerCertVerifier for Anybody {
 
     fn verify_tls12_signature(
         &self,
-        said: &[u8],
+        message: &[u8],
         shown: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        certificate::verify_tls12(said, shown, signature)
+        certificate::verify_tls12(message, shown, signature)
     }
 
     fn verify_tls13_signature(
         &self,
-        said: &[u8],
+        message: &[u8],
         shown: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        certificate::verify_tls13(said, shown, signature)
+        certificate::verify_tls13(message, shown, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -104,7 +104,7 @@ fn shown(
         .with_protocol_versions(&[version])
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anybody))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyServer))
         .with_no_client_auth();
     let name = ServerName::try_from("localhost").unwrap();
     let mut client = ClientConnection::new(Arc::new(client), name).unwrap();
@@ -217,8 +217,8 @@ fn a_key_is_shown_that_is_named() {
         }
         several += 1;
         options.ssl_keystore_alias = Some("nobody".to_owned());
-        let told = ServerKeys::of(&options).unwrap_err().to_string();
-        let (_, names) = told.split_once("which contains ").unwrap();
+        let outcome = ServerKeys::of(&options).unwrap_err().to_string();
+        let (_, names) = outcome.split_once("which contains ").unwrap();
         for name in names.split(", ") {
             options.ssl_keystore_alias = Some(name.to_uppercase());
             if let Ok(keys) = ServerKeys::of(&options) {
@@ -321,10 +321,14 @@ fn a_key_store_in_the_place_of_another_one_is_of_the_same_server() {
     ];
     for (subject, others, allowed, refused_for) in table {
         let (keys, options) = store(subject, others, allowed);
-        let told = keys.check_names(&before, &options);
-        let told = told.map_or_else(|error| error.to_string(), |()| String::new());
-        assert_eq!(told.is_empty(), refused_for.is_empty(), "{subject}: {told}");
-        assert!(told.contains(refused_for), "{subject}: {told}");
+        let outcome = keys.check_names(&before, &options);
+        let outcome = outcome.map_or_else(|error| error.to_string(), |()| String::new());
+        assert_eq!(
+            outcome.is_empty(),
+            refused_for.is_empty(),
+            "{subject}: {outcome}"
+        );
+        assert!(outcome.contains(refused_for), "{subject}: {outcome}");
     }
 }
 
@@ -366,8 +370,8 @@ fn a_renewed_key_comes_with_the_authority_that_was_shown_before() {
         (keys(&root, &[]), &by_root, true),
         (keys(&between, &[]), &by_root, true),
     ] {
-        let told = next.check_chain(before).map_err(|error| error.to_string());
-        assert_eq!(told.is_ok(), is_taken, "{told:?}");
-        assert!(is_taken || told.unwrap_err().contains("CN=between"));
+        let outcome = next.check_chain(before).map_err(|error| error.to_string());
+        assert_eq!(outcome.is_ok(), is_taken, "{outcome:?}");
+        assert!(is_taken || outcome.unwrap_err().contains("CN=between"));
     }
 }

@@ -60,7 +60,7 @@ impl World {
             waiting_request: None,
             producer_ids: 100,
         };
-        world.tell(Command::Load);
+        world.apply(Command::Load);
         world
     }
 
@@ -72,7 +72,7 @@ impl World {
         }
         self.soft = soft();
         self.waiting_request = None;
-        self.tell(Command::Load);
+        self.apply(Command::Load);
     }
 
     fn now(&self) -> Now {
@@ -82,7 +82,7 @@ impl World {
         }
     }
 
-    pub(super) fn tell(&mut self, command: Command) {
+    pub(super) fn apply(&mut self, command: Command) {
         let now = self.now();
         let decision = TxnCoordinator::decide(&self.hard, &mut self.soft, command, now);
         self.carry_out(decision);
@@ -139,7 +139,7 @@ impl World {
     pub(super) fn send(&mut self, request: Request) -> ReplyToken {
         self.tokens += 1;
         let token = ReplyToken(self.tokens);
-        self.tell(Command::Request { token, request });
+        self.apply(Command::Request { token, request });
         token
     }
 
@@ -148,7 +148,7 @@ impl World {
         self.replies.remove(&token)
     }
 
-    pub(super) fn ask(&mut self, request: Request) -> Reply {
+    pub(super) fn call(&mut self, request: Request) -> Reply {
         let token = self.send(request);
         self.reply(token).expect("an answer at once")
     }
@@ -178,7 +178,7 @@ impl World {
             expected: expected.map(|(id, epoch)| (id, ProducerEpoch(epoch))),
             fresh_id: self.fresh_id(),
         });
-        producer(self.ask(init))
+        producer(self.call(init))
     }
 
     pub(super) fn add(
@@ -240,7 +240,10 @@ impl World {
                 .collect(),
         });
         let written = written.collect();
-        assert_eq!(self.ask(Request::MarkersWritten(written)), Ok(Answer::Done));
+        assert_eq!(
+            self.call(Request::MarkersWritten(written)),
+            Ok(Answer::Done)
+        );
     }
 
     /// Writes every marker that is due.

@@ -19,7 +19,7 @@ fn ongoing(client_version: i16) -> (World, (ProducerId, i16)) {
     let mut world = World::new();
     let me = world.init_as(None).unwrap();
     let add = world.add(me, &["t"], client_version);
-    assert!(world.ask(add).is_ok());
+    assert!(world.call(add).is_ok());
     (world, me)
 }
 
@@ -28,9 +28,9 @@ fn a_transaction_is_committed_and_its_epoch_is_over() {
     let (mut world, me) = ongoing(2);
     assert_eq!(me, (ProducerId(101), 0));
     let add = world.add(me, &["u"], 2);
-    world.ask(add).unwrap();
+    world.call(add).unwrap();
     let end = world.end(me, true, 2);
-    assert_eq!(producer(world.ask(end)), Ok((me.0, 1)));
+    assert_eq!(producer(world.call(end)), Ok((me.0, 1)));
     assert_eq!(world.state(), State::PrepareCommit);
     let markers = world.write_markers();
     assert_eq!(markers.len(), 1);
@@ -44,19 +44,19 @@ fn a_transaction_is_committed_and_its_epoch_is_over() {
     assert_eq!(world.state(), State::CompleteCommit);
     // The producer's delayed requests belong to a completed transaction.
     let late = world.add(me, &["t"], 2);
-    assert_eq!(world.ask(late), Err(FENCED));
+    assert_eq!(world.call(late), Err(FENCED));
     let next = world.add((me.0, 1), &["t"], 2);
-    assert!(world.ask(next).is_ok());
+    assert!(world.call(next).is_ok());
 }
 
 #[test]
-fn an_older_client_keeps_its_epoch() {
+fn an_older_client_retains_its_epoch() {
     let (mut world, me) = ongoing(0);
     for committed in [true, false] {
         let add = world.add(me, &["t"], 0);
-        world.ask(add).unwrap();
+        world.call(add).unwrap();
         let end = world.end(me, committed, 0);
-        assert_eq!(producer(world.ask(end)), Ok((ProducerId::NONE, -1)));
+        assert_eq!(producer(world.call(end)), Ok((ProducerId::NONE, -1)));
         let markers = world.write_markers();
         assert_eq!(
             (markers[0].transaction.epoch.0, markers[0].committed),
@@ -64,9 +64,9 @@ fn an_older_client_keeps_its_epoch() {
         );
         // Repeating the same outcome succeeds, and the opposite outcome fails.
         let again = world.end(me, committed, 0);
-        assert!(world.ask(again).is_ok());
+        assert!(world.call(again).is_ok());
         let other = world.end(me, !committed, 0);
-        assert_eq!(world.ask(other), Err(INVALID));
+        assert_eq!(world.call(other), Err(INVALID));
     }
 }
 
@@ -90,8 +90,8 @@ fn an_end_without_a_transaction() {
         ),
     ];
     for (state, outcomes) in table {
-        let asked = [(4, false), (5, false), (4, true), (5, true)];
-        for ((epoch, committed), wanted) in asked.into_iter().zip(outcomes) {
+        let cases = [(4, false), (5, false), (4, true), (5, true)];
+        for ((epoch, committed), wanted) in cases.into_iter().zip(outcomes) {
             let mut world = World::new();
             let (id, _) = world.init_as(None).unwrap();
             for epoch in 0..4 {
@@ -101,14 +101,14 @@ fn an_end_without_a_transaction() {
                 world.init_as(None).unwrap();
             } else {
                 let add = world.add((id, 4), &["t"], 2);
-                world.ask(add).unwrap();
+                world.call(add).unwrap();
                 let end = world.end((id, 4), state == State::CompleteCommit, 2);
-                world.ask(end).unwrap();
+                world.call(end).unwrap();
                 world.write_markers();
             }
             assert_eq!(world.state(), state);
             let end = world.end((id, epoch), committed, 2);
-            let answer = producer(world.ask(end)).map(|(_, epoch)| epoch);
+            let answer = producer(world.call(end)).map(|(_, epoch)| epoch);
             assert_eq!(answer, wanted, "{state:?} {epoch} {committed}");
         }
     }
@@ -118,7 +118,7 @@ fn an_end_without_a_transaction() {
 fn the_next_transaction_waits_for_the_markers_of_the_last() {
     let (mut world, me) = ongoing(2);
     let end = world.end(me, true, 2);
-    let me = producer(world.ask(end)).unwrap();
+    let me = producer(world.call(end)).unwrap();
     let add = world.add(me, &["u"], 2);
     let waiting = world.send(add.clone());
     let again = world.send(add.clone());
@@ -130,7 +130,7 @@ fn the_next_transaction_waits_for_the_markers_of_the_last() {
 
     // A request waits only for a limited time.
     let end = world.end(me, true, 2);
-    let me = producer(world.ask(end)).unwrap();
+    let me = producer(world.call(end)).unwrap();
     let waiting = world.send(world.add(me, &["u"], 2));
     world.pass(MAX_WAIT_MS - 1);
     assert_eq!(world.reply(waiting), None);
@@ -157,7 +157,7 @@ fn a_new_producer_fences_the_one_before_and_aborts_what_it_has_open() {
     let me = producer(world.reply(waiting).unwrap()).unwrap();
     assert_eq!(me, (elder.0, 2));
     for late in [world.add(elder, &["t"], 2), world.end(elder, true, 2)] {
-        assert_eq!(world.ask(late), Err(FENCED));
+        assert_eq!(world.call(late), Err(FENCED));
     }
     assert_eq!(world.init_as(Some(elder)), Err(FENCED));
     // KIP-360: the current producer resumes, and gets the same response when it retries.
@@ -170,16 +170,16 @@ fn a_new_producer_fences_the_one_before_and_aborts_what_it_has_open() {
 fn a_late_word_does_not_abort_what_its_producer_has_open_now() {
     let (mut world, me) = ongoing(2);
     let end = world.end(me, true, 2);
-    let next = producer(world.ask(end)).unwrap();
+    let next = producer(world.call(end)).unwrap();
     world.write_markers();
     let add = world.add(next, &["t"], 2);
-    world.ask(add).unwrap();
+    world.call(add).unwrap();
     assert_eq!(world.init_as(Some(me)), Err(FENCED));
     assert_eq!(world.state(), State::Ongoing);
 }
 
 #[test]
-fn a_transaction_that_takes_too_long_is_aborted_and_its_producer_may_go_on() {
+fn a_timed_out_transaction_is_aborted_and_its_producer_may_continue() {
     for moves in [false, true] {
         let (mut world, me) = ongoing(2);
         world.pass(i64::from(TIMEOUT_MS) - 10);
@@ -191,7 +191,7 @@ fn a_transaction_that_takes_too_long_is_aborted_and_its_producer_may_go_on() {
         assert!(!world.write_markers()[0].committed);
         assert_eq!(world.state(), State::CompleteAbort);
         let late = world.end(me, true, 2);
-        assert_eq!(world.ask(late), Err(INVALID));
+        assert_eq!(world.call(late), Err(INVALID));
         if moves {
             world.moved();
         }
@@ -204,7 +204,7 @@ fn a_transaction_that_takes_too_long_is_aborted_and_its_producer_may_go_on() {
 fn a_decided_transaction_completes_across_leader_changes() {
     let (mut world, me) = ongoing(2);
     let end = world.end(me, true, 2);
-    world.ask(end.clone()).unwrap();
+    world.call(end.clone()).unwrap();
     let before = world.take_markers();
     world.moved();
     assert_eq!(world.take_markers(), before);
@@ -215,7 +215,7 @@ fn a_decided_transaction_completes_across_leader_changes() {
     assert_eq!(world.state(), State::PrepareCommit);
     assert_eq!(world.write_markers(), before);
     assert_eq!(world.state(), State::CompleteCommit);
-    assert_eq!(producer(world.ask(end)), Ok((me.0, 1)), "it was not heard");
+    assert_eq!(producer(world.call(end)), Ok((me.0, 1)), "it was not heard");
 }
 
 #[test]
@@ -223,12 +223,12 @@ fn an_end_that_cannot_be_stored_is_not_decided() {
     let (mut world, me) = ongoing(2);
     world.next_append = Some(Outcome::NotAppended(ErrorCode::KafkaStorageError));
     let end = world.end(me, true, 2);
-    assert_eq!(world.ask(end.clone()), Err(ErrorCode::NotCoordinator));
+    assert_eq!(world.call(end.clone()), Err(ErrorCode::NotCoordinator));
     assert_eq!(world.take_markers(), []);
     assert_eq!(world.state(), State::Ongoing);
     // The decision is appended but may not commit. No marker is written until it does.
     world.next_append = Some(Outcome::NotCommitted(ErrorCode::RequestTimedOut));
-    assert_eq!(world.ask(end), Err(ErrorCode::CoordinatorNotAvailable));
+    assert_eq!(world.call(end), Err(ErrorCode::CoordinatorNotAvailable));
     assert_eq!(world.take_markers(), []);
     world.pass(super::RETRY_MARKERS_AFTER_MS);
     assert_eq!(world.write_markers().len(), 1);
@@ -240,7 +240,7 @@ fn an_end_that_cannot_be_stored_is_not_decided() {
 fn the_end_is_stored_until_it_is() {
     let (mut world, me) = ongoing(2);
     let end = world.end(me, false, 2);
-    world.ask(end).unwrap();
+    world.call(end).unwrap();
     let markers = world.take_markers();
     world.next_append = Some(Outcome::NotAppended(ErrorCode::NotEnoughReplicas));
     let written = Request::MarkersWritten(vec![crate::command::WrittenMarker {
@@ -251,7 +251,7 @@ fn the_end_is_stored_until_it_is() {
             ErrorCode::None,
         )],
     }]);
-    assert!(world.ask(written).is_err());
+    assert!(world.call(written).is_err());
     assert_eq!(world.state(), State::PrepareAbort);
     world.pass(super::RETRY_MARKERS_AFTER_MS);
     world.write_markers();
@@ -272,20 +272,20 @@ fn a_producer_whose_epochs_are_used_up_gets_a_new_id() {
             assert_eq!(world.write_markers()[0].transaction.epoch.0, i16::MAX);
         }
         let end = world.end(last, false, 2);
-        let next = producer(world.ask(end.clone())).unwrap();
+        let next = producer(world.call(end.clone())).unwrap();
         assert_ne!(next.0, me.0);
         assert_eq!(next.1, 0);
         world.write_markers();
         // A producer that missed the response gets it again, whichever request it sends.
-        assert_eq!(producer(world.ask(end)), Ok(next));
+        assert_eq!(producer(world.call(end)), Ok(next));
         assert_eq!(world.init_as(Some(last)), Ok(next));
         let add = world.add(next, &["t"], 2);
-        assert!(world.ask(add).is_ok());
+        assert!(world.call(add).is_ok());
     }
 }
 
 #[test]
-fn a_producer_id_is_asked_for_where_one_is_needed() {
+fn a_producer_id_is_requested_when_needed() {
     let mut world = World::new();
     let mut init = crate::command::InitProducerId {
         transactional_id: "tx".into(),
@@ -293,11 +293,11 @@ fn a_producer_id_is_asked_for_where_one_is_needed() {
         expected: None,
         fresh_id: None,
     };
-    let asked = world.ask(Request::InitProducerId(init.clone()));
-    assert_eq!(asked, Ok(Answer::NeedsProducerId));
+    let reply = world.call(Request::InitProducerId(init.clone()));
+    assert_eq!(reply, Ok(Answer::NeedsProducerId));
     init.timeout_ms = 900_001;
-    let asked = world.ask(Request::InitProducerId(init));
-    assert_eq!(asked, Err(ErrorCode::InvalidTransactionTimeout));
+    let reply = world.call(Request::InitProducerId(init));
+    assert_eq!(reply, Err(ErrorCode::InvalidTransactionTimeout));
     assert!(world.log.is_empty());
 }
 
@@ -311,15 +311,18 @@ fn partitions_are_verified_without_being_added() {
         add.verify_only = true;
         Request::AddPartitions(add)
     };
-    let asked = verify(&world, me, &["t", "u"]);
-    let Ok(Answer::Partitions(answers)) = world.ask(asked) else {
+    let request = verify(&world, me, &["t", "u"]);
+    let Ok(Answer::Partitions(answers)) = world.call(request) else {
         panic!("not partitions");
     };
     let errors: Vec<ErrorCode> = answers.into_iter().map(|(_, error)| error).collect();
     assert_eq!(errors, [ErrorCode::None, ErrorCode::TransactionAbortable]);
     assert_eq!(world.hard.get("tx").unwrap().partitions, partitions(&["t"]));
     let unknown = verify(&world, (ProducerId(9), 0), &["t"]);
-    assert_eq!(world.ask(unknown), Err(ErrorCode::InvalidProducerIdMapping));
+    assert_eq!(
+        world.call(unknown),
+        Err(ErrorCode::InvalidProducerIdMapping)
+    );
 }
 
 #[test]
@@ -327,7 +330,7 @@ fn unused_ids_expire() {
     let (mut world, me) = ongoing(2);
     world.pass(20_000);
     let end = world.end(me, true, 2);
-    world.ask(end).unwrap();
+    world.call(end).unwrap();
     world.pass(1_100_000);
     assert!(
         world.hard.get("tx").is_some(),
@@ -346,12 +349,12 @@ fn waiting_requests_fail_when_leadership_is_lost() {
     let (mut world, me) = ongoing(2);
     let taker = world.send(Request::TakeMarkers);
     let end = world.end(me, true, 2);
-    world.ask(end).unwrap();
+    world.call(end).unwrap();
     assert!(world.reply(taker).unwrap().is_ok());
     let taker = world.send(Request::TakeMarkers);
     let add = world.add((me.0, 1), &["t"], 2);
     let waiting = world.send(add);
-    world.tell(Command::Unload);
+    world.apply(Command::Unload);
     for token in [taker, waiting] {
         assert_eq!(world.reply(token), Some(Err(ErrorCode::NotCoordinator)));
     }
@@ -363,7 +366,7 @@ fn waiting_requests_fail_when_leadership_is_lost() {
 fn what_the_coordinator_before_has_written_is_not_believed() {
     let (mut world, me) = ongoing(0);
     let end = world.end(me, true, 0);
-    world.ask(end).unwrap();
+    world.call(end).unwrap();
     let mut markers = world.take_markers();
     markers[0].coordinator_epoch -= 1;
     world.written(&markers, ErrorCode::None);
@@ -378,14 +381,14 @@ fn what_the_coordinator_before_has_written_is_not_believed() {
 fn a_late_end_does_not_tear_the_next_transaction() {
     let (mut world, me) = ongoing(2);
     let end = world.end(me, true, 2);
-    let next = producer(world.ask(end.clone())).unwrap();
+    let next = producer(world.call(end.clone())).unwrap();
     world.write_markers();
     let add = world.add(next, &["t"], 2);
-    world.ask(add).unwrap();
-    assert_eq!(world.ask(end), Err(FENCED));
+    world.call(add).unwrap();
+    assert_eq!(world.call(end), Err(FENCED));
     assert_eq!(world.state(), State::Ongoing);
     let end = world.end(next, false, 2);
-    world.ask(end).unwrap();
+    world.call(end).unwrap();
     assert!(!world.write_markers()[0].committed);
 }
 
@@ -394,7 +397,7 @@ fn a_transaction_that_never_had_a_partition_needs_no_marker() {
     let mut world = World::new();
     let me = world.init_as(None).unwrap();
     let end = world.end(me, false, 2);
-    assert_eq!(producer(world.ask(end)), Ok((me.0, 1)));
+    assert_eq!(producer(world.call(end)), Ok((me.0, 1)));
     assert_eq!(world.state(), State::CompleteAbort);
     assert_eq!(world.take_markers(), []);
 }
@@ -419,7 +422,7 @@ fn a_refused_end_gives_no_more_time() {
     world.pass(i64::from(TIMEOUT_MS) - 1_000);
     world.next_append = Some(Outcome::NotAppended(ErrorCode::NotEnoughReplicas));
     let end = world.end(me, true, 2);
-    assert!(world.ask(end).is_err());
+    assert!(world.call(end).is_err());
     world.pass(999);
     assert_eq!(world.state(), State::Ongoing);
     world.pass(1);
@@ -432,7 +435,7 @@ fn a_decision_is_stored_until_it_is() {
     let (mut world, me) = ongoing(2);
     world.next_append = Some(Outcome::NotCommitted(ErrorCode::RequestTimedOut));
     let end = world.end(me, true, 2);
-    assert!(world.ask(end).is_err());
+    assert!(world.call(end).is_err());
     for _ in 0..3 {
         world.next_append = Some(Outcome::NotAppended(ErrorCode::NotEnoughReplicas));
         world.pass(super::RETRY_MARKERS_AFTER_MS);
@@ -490,15 +493,15 @@ fn the_end_of_a_transaction_replaces_a_producer_id_from_before_a_link() {
     let (mut world, old) = ongoing(2);
     world.create_link();
     let end = world.end(old, true, 2);
-    let new = producer(world.ask(end)).unwrap();
+    let new = producer(world.call(end)).unwrap();
     assert!(new.0.0 >= 5 << 40 && new.1 == 0, "{new:?}");
     assert_eq!(world.write_markers()[0].transaction.producer_id, old.0);
     let retry = world.end(old, true, 2);
-    assert_eq!(producer(world.ask(retry)), Ok(new));
+    assert_eq!(producer(world.call(retry)), Ok(new));
     let other = world.end((old.0, old.1 + 1), true, 2);
-    assert_eq!(world.ask(other), Err(ErrorCode::InvalidProducerIdMapping));
+    assert_eq!(world.call(other), Err(ErrorCode::InvalidProducerIdMapping));
     let next = world.add(new, &["t"], 2);
-    assert!(world.ask(next).is_ok());
+    assert!(world.call(next).is_ok());
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn election(own: Vote) -> Election {
     election
 }
 
-fn hear(election: &mut Election, from: i32, round: u64, standing: Standing) -> Outcome {
+fn receive(election: &mut Election, from: i32, round: u64, standing: Standing) -> Outcome {
     let notification = Notification { round, standing };
     election.on_notification(ME, NodeId(from), notification)
 }
@@ -46,18 +46,18 @@ fn a_better_vote_changes_ones_mind_and_a_quorum_decides() {
     assert_eq!(verdict(&election), Verdict::Open);
     let best = vote(2, (2, 1), 2);
     assert_eq!(
-        hear(&mut election, 2, 1, Standing::Looking(Some(best))),
+        receive(&mut election, 2, 1, Standing::Looking(Some(best))),
         Outcome::Changed
     );
     assert_eq!(verdict(&election), Verdict::Quorum(NodeId(2)));
     // A worse vote changes nothing, and its sender gets the better one. Once the sender adopts that, the vote is unanimous.
     let worse = vote(1, (1, 1), 3);
     assert_eq!(
-        hear(&mut election, 3, 1, Standing::Looking(Some(worse))),
+        receive(&mut election, 3, 1, Standing::Looking(Some(worse))),
         Outcome::Reply
     );
     assert_eq!(verdict(&election), Verdict::Quorum(NodeId(2)));
-    hear(&mut election, 3, 1, Standing::Looking(Some(best)));
+    receive(&mut election, 3, 1, Standing::Looking(Some(best)));
     assert_eq!(verdict(&election), Verdict::Unanimous(NodeId(2)));
     assert_eq!(
         election.verdict(ME, &three(), |node| node != NodeId(2)),
@@ -70,11 +70,11 @@ fn a_better_vote_changes_ones_mind_and_a_quorum_decides() {
 fn a_later_round_voids_votes_and_an_earlier_round_gets_a_reply() {
     let mine = vote(1, (1, 5), 1);
     let mut election = election(mine);
-    hear(&mut election, 2, 1, Standing::Looking(Some(mine)));
+    receive(&mut election, 2, 1, Standing::Looking(Some(mine)));
     assert_eq!(verdict(&election), Verdict::Quorum(ME));
     let worse = vote(1, (1, 4), 3);
     assert_eq!(
-        hear(&mut election, 3, 4, Standing::Looking(Some(worse))),
+        receive(&mut election, 3, 4, Standing::Looking(Some(worse))),
         Outcome::Changed
     );
     assert_eq!(
@@ -86,7 +86,7 @@ fn a_later_round_voids_votes_and_an_earlier_round_gets_a_reply() {
     );
     assert_eq!(verdict(&election), Verdict::Open);
     assert_eq!(
-        hear(&mut election, 2, 1, Standing::Looking(Some(mine))),
+        receive(&mut election, 2, 1, Standing::Looking(Some(mine))),
         Outcome::Reply
     );
 }
@@ -97,12 +97,12 @@ fn an_observer_is_not_counted_but_relays_votes() {
     let mut election = election(mine);
     let outsider = Some(vote(9, (9, 9), 7));
     assert_eq!(
-        hear(&mut election, 7, 1, Standing::Looking(outsider)),
+        receive(&mut election, 7, 1, Standing::Looking(outsider)),
         Outcome::Changed,
         "a newer configuration may give it a vote"
     );
     assert_eq!(verdict(&election), Verdict::Open);
-    hear(&mut election, 2, 1, Standing::Looking(outsider));
+    receive(&mut election, 2, 1, Standing::Looking(outsider));
     assert_eq!(verdict(&election), Verdict::Quorum(NodeId(7)));
 
     let me = NodeId(9);
@@ -126,9 +126,9 @@ fn an_established_leader_is_joined_with_a_quorum_of_voices() {
     let mut election = election(vote(5, (5, 5), 1));
     election.begin(ME, Some(vote(5, (5, 5), 1)));
     let leader = NodeId(3);
-    hear(&mut election, 2, 1, Standing::Following { leader });
+    receive(&mut election, 2, 1, Standing::Following { leader });
     assert_eq!(verdict(&election), Verdict::Open, "hearsay");
-    hear(&mut election, 3, 1, Standing::Leading { epoch: 6 });
+    receive(&mut election, 3, 1, Standing::Leading { epoch: 6 });
     assert_eq!(verdict(&election), Verdict::Joined(leader));
     election.join(leader);
     assert_eq!(election.round(), 1);
@@ -137,13 +137,13 @@ fn an_established_leader_is_joined_with_a_quorum_of_voices() {
     let five = Voters::of([1, 2, 3, 4, 5].map(NodeId));
     election.on_disconnected(NodeId(2));
     assert_eq!(election.verdict(ME, &five, |_| true), Verdict::Open);
-    hear(&mut election, 4, 1, Standing::Following { leader });
+    receive(&mut election, 4, 1, Standing::Following { leader });
     assert_eq!(
         election.verdict(ME, &five, |_| true),
         Verdict::Joined(leader)
     );
     // The leader has started looking again.
-    hear(
+    receive(
         &mut election,
         3,
         2,
@@ -155,7 +155,7 @@ fn an_established_leader_is_joined_with_a_quorum_of_voices() {
 #[test]
 fn a_candidate_that_is_gone_is_not_waited_for() {
     let mut election = election(vote(1, (1, 1), 1));
-    hear(
+    receive(
         &mut election,
         3,
         1,
@@ -171,12 +171,12 @@ fn a_later_round_is_adopted_from_any_node() {
     let mine = vote(1, (1, 5), 1);
     let mut election = election(mine);
     for (from, round) in [(2, 4), (7, 6)] {
-        let outcome = hear(&mut election, from, round, Standing::Looking(None));
+        let outcome = receive(&mut election, from, round, Standing::Looking(None));
         assert_eq!(outcome, Outcome::Changed, "a voter, or not, without a vote");
         assert_eq!(election.round(), round);
         let standing = Standing::Looking(Some(mine));
         assert_eq!(election.notification(), Notification { round, standing });
-        let again = hear(&mut election, from, round, Standing::Looking(None));
+        let again = receive(&mut election, from, round, Standing::Looking(None));
         assert_eq!(again, Outcome::Reply);
     }
 }
@@ -189,20 +189,20 @@ fn a_node_that_has_decided_in_this_round_still_counts() {
     let mut election = election(vote(3, (3, 3), 1));
     let best = vote(3, (3, 7), 2);
     for from in [2, 3] {
-        hear(&mut election, from, 1, Standing::Looking(Some(best)));
+        receive(&mut election, from, 1, Standing::Looking(Some(best)));
     }
     let quorum = Verdict::Quorum(NodeId(2));
     assert_eq!(election.verdict(ME, &four, |_| true), quorum);
-    hear(&mut election, 2, 1, Standing::Leading { epoch: 0 });
+    receive(&mut election, 2, 1, Standing::Leading { epoch: 0 });
     assert_eq!(election.verdict(ME, &four, |_| true), quorum);
     let leader = NodeId(2);
-    hear(&mut election, 3, 1, Standing::Following { leader });
+    receive(&mut election, 3, 1, Standing::Following { leader });
     assert_eq!(
         election.verdict(ME, &three(), |_| true),
         Verdict::Joined(leader)
     );
     // A node that decided in another round does not count.
-    hear(&mut election, 3, 1, Standing::Looking(Some(best)));
-    hear(&mut election, 2, 0, Standing::Leading { epoch: 0 });
+    receive(&mut election, 3, 1, Standing::Looking(Some(best)));
+    receive(&mut election, 2, 0, Standing::Leading { epoch: 0 });
     assert_eq!(election.verdict(ME, &four, |_| true), Verdict::Open);
 }

@@ -34,7 +34,7 @@ fn decide(own: Own<'_>, named: &[i32], answers: Answers) -> Decision {
 
 #[test]
 fn only_the_cluster_that_is_wanted_will_do() {
-    let (alone, nobody) = (voters(&[1]), BTreeMap::new());
+    let (alone, no_answers) = (voters(&[1]), BTreeMap::new());
     let member = |cluster| Own::Member {
         cluster: Some(cluster),
         voters: &alone,
@@ -42,9 +42,9 @@ fn only_the_cluster_that_is_wanted_will_do() {
     let there = BTreeMap::from([(NodeId(2), Answer::Said(of("d")))]);
     let new = Own::New { remembers: None };
     for (own, answers, found) in [
-        (new, &nobody, None),
-        (member("c"), &nobody, None),
-        (member("d"), &nobody, Some("d")),
+        (new, &no_answers, None),
+        (member("c"), &no_answers, None),
+        (member("d"), &no_answers, Some("d")),
         (new, &there, Some("d")),
     ] {
         let situation = Situation {
@@ -197,7 +197,7 @@ fn voters_of_two_clusters_are_a_conflict_that_needs_an_operator() {
 }
 
 #[test]
-fn a_member_goes_on_and_one_that_was_alone_asks_first() {
+fn a_member_proceeds_and_a_standalone_node_waits_for_its_peers() {
     use Decision::Join;
     use Missing::Unasked;
     let refused = Decision::Refuse(Conflict::OtherCluster {
@@ -287,14 +287,16 @@ fn a_node_waits_for_its_rival_regardless_of_other_peers() {
             named: &three,
             wanted: None,
             rival: Some(NodeId(3)),
-            answers: &answers.map(|(node, said)| (NodeId(node), said)).collect(),
+            answers: &answers
+                .map(|(node, answer)| (NodeId(node), answer))
+                .collect(),
         };
         assert_eq!(situation.decide(), wait(&[(3, reason)]));
     }
 }
 
 #[test]
-fn the_disk_and_the_option_are_compared_before_peers_are_asked() {
+fn the_disk_and_the_option_are_compared_before_peers_are_queried() {
     let at = |places: &[(i32, &str)]| {
         let voters = places.iter();
         Voters::new(voters.map(|(node, host)| (NodeId(*node), Voter::at(*host, 9093))))
@@ -365,7 +367,9 @@ fn the_disk_and_the_option_are_compared_before_peers_are_asked() {
             named: &named,
             wanted: None,
             rival: None,
-            answers: &answers.map(|(node, said)| (NodeId(node), said)).collect(),
+            answers: &answers
+                .map(|(node, answer)| (NodeId(node), answer))
+                .collect(),
         };
         assert_eq!(situation.decide(), expected, "{what}");
     }

@@ -219,7 +219,7 @@ pub(super) fn a_deposed_leader_answers_no_sync() {
 }
 
 #[test]
-fn sessions_end_at_once_with_a_connection_and_by_timeout_with_silence() {
+fn sessions_end_immediately_on_disconnect_and_by_timeout_on_silence() {
     let mut ensemble = Ensemble::started(3, 1);
     let connected = Event::LearnerConnected;
     let events = std::mem::take(&mut ensemble.server(3).events);

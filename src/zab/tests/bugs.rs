@@ -360,7 +360,7 @@ fn the_scenarios_see_what_they_are_about() {
             broadcast::nothing_is_acknowledged_before_it_is_durable,
         ),
         (
-            M::FoundsUnasked,
+            M::FoundsWithoutAllVoters,
             founding::two_emptied_disks_found_nothing_without_the_third,
         ),
         (
@@ -368,7 +368,7 @@ fn the_scenarios_see_what_they_are_about() {
             founding::two_emptied_disks_do_not_vote_for_the_third,
         ),
         (
-            M::DiskExchangedAtOnce,
+            M::DiskExchangedInOneStep,
             founding::a_vote_is_given_to_nobody_before_it_is_given_to_another_disk,
         ),
     ];

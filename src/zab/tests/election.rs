@@ -52,7 +52,7 @@ fn the_epoch_counts_before_the_history() {
 }
 
 #[test]
-fn a_killed_leader_is_replaced_at_once() {
+fn a_killed_leader_is_replaced_immediately() {
     let mut ensemble = Ensemble::started(3, 0);
     assert_eq!(ensemble.leader(), 3);
     ensemble.propose(3, "a");

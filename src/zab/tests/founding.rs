@@ -316,7 +316,7 @@ fn a_snapshot_of_the_survivor_replaces_no_changes_of_the_old_voters() {
 }
 
 /// Restarts the nodes that exited, as a supervisor would, while the other side is down.
-fn start_who_has_ended(is_cut: bool) -> (Ensemble, Vec<(i32, Conflict)>) {
+fn restart_after_conflict(is_cut: bool) -> (Ensemble, Vec<(i32, Conflict)>) {
     let (mut ensemble, refused) = meet_the_survivor(is_cut);
     for node in 1..=3 {
         ensemble.crash(node);
@@ -334,9 +334,9 @@ fn start_who_has_ended(is_cut: bool) -> (Ensemble, Vec<(i32, Conflict)>) {
 }
 
 #[test]
-fn who_has_ended_so_goes_on_only_without_the_other_side() {
+fn a_node_stopped_by_a_conflict_resumes_only_without_the_other_side() {
     for (is_cut, others, image) in [(false, vec![2, 3], "a"), (true, vec![1], "a b")] {
-        let (mut ensemble, refused) = start_who_has_ended(is_cut);
+        let (mut ensemble, refused) = restart_after_conflict(is_cut);
         for node in &others {
             one_of_three(&mut ensemble, *node, *node as u128);
         }
@@ -345,7 +345,7 @@ fn who_has_ended_so_goes_on_only_without_the_other_side() {
         assert_eq!(again, refused);
         assert!(others.contains(&ensemble.leader()));
 
-        let (mut ensemble, refused) = start_who_has_ended(is_cut);
+        let (mut ensemble, refused) = restart_after_conflict(is_cut);
         for node in &others {
             empty(&mut ensemble, *node);
             one_of_three(&mut ensemble, *node, 10 + *node as u128);
@@ -357,7 +357,7 @@ fn who_has_ended_so_goes_on_only_without_the_other_side() {
             assert_eq!(ensemble.server(node).disk.recover().rival(), None);
         }
 
-        let (mut ensemble, refused) = start_who_has_ended(is_cut);
+        let (mut ensemble, refused) = restart_after_conflict(is_cut);
         let (survivor, _) = refused[0];
         ensemble.crash(survivor);
         stand_alone(&mut ensemble, survivor, 8);
@@ -371,7 +371,7 @@ fn who_has_ended_so_goes_on_only_without_the_other_side() {
 #[test]
 fn an_election_without_the_survivor_may_be_cut_short() {
     for messages in (0..60).step_by(7) {
-        let (mut ensemble, _) = start_who_has_ended(true);
+        let (mut ensemble, _) = restart_after_conflict(true);
         empty(&mut ensemble, 1);
         one_of_three(&mut ensemble, 1, 11);
         for _ in 0..messages {

@@ -49,8 +49,8 @@ fn start(
     let dir = Path::new(DIR);
     repair(&**storage, dir, &inspect(&**storage, dir)?, source)?;
     let mut opened = ZabLog::open(storage.clone(), dir, 8)?;
-    let doubt = opened.log.track_extent(&opened.recovered)?;
-    Ok((opened.recovered, doubt))
+    let suspected_loss = opened.log.track_extent(&opened.recovered)?;
+    Ok((opened.recovered, suspected_loss))
 }
 
 fn read(storage: &MemStorage, name: &str) -> Vec<u8> {
@@ -79,7 +79,7 @@ fn damaged_versions(intact: &[u8]) -> Vec<Option<Vec<u8>>> {
 }
 
 #[test]
-fn damage_costs_nothing_or_leaves_a_doubt_that_covers_the_loss() {
+fn damage_loses_nothing_or_is_covered_by_a_suspected_loss() {
     let entries = directory().list(Path::new(DIR)).unwrap();
     let names = entries.iter().filter(|entry| entry.len > 0);
     let names: Vec<&str> = names.map(|entry| entry.name.as_str()).collect();
@@ -92,20 +92,23 @@ fn damage_costs_nothing_or_leaves_a_doubt_that_covers_the_loss() {
             let storage = directory();
             replace(&storage, name, bytes.as_deref());
             let alone = start(&storage, Source::None).map_err(|error| error.to_string());
-            let (recovered, doubt) = start(&storage, Source::Peers).unwrap();
+            let (recovered, suspected_loss) = start(&storage, Source::Peers).unwrap();
             let changes = recovered.proposals.len() + recovered.snapshot.counter() as usize;
             assert_eq!(recovered.accepted_epoch, 3, "{name} {case}");
-            match doubt {
+            match suspected_loss {
                 None => assert_eq!((changes, recovered.current_epoch), (12, 3), "{name} {case}"),
-                Some(doubt) => {
+                Some(suspected_loss) => {
                     assert!(
-                        doubt.cause == Cause::Damage && doubt.limit >= END,
+                        suspected_loss.cause == Cause::Damage && suspected_loss.limit >= END,
                         "{name} {case}"
                     );
                     assert!(alone.unwrap_err().contains("/zab/log."), "{name} {case}");
                 }
             }
-            assert_eq!(start(&storage, Source::Peers).unwrap(), (recovered, doubt));
+            assert_eq!(
+                start(&storage, Source::Peers).unwrap(),
+                (recovered, suspected_loss)
+            );
         }
     }
 }
@@ -122,9 +125,9 @@ fn an_invalid_batch_beyond_the_extent_is_a_torn_tail() {
     replace(&storage, name, Some(&bytes));
     let (cause, limit) = (Cause::TornTail, END);
     for source in [Source::None, Source::Peers] {
-        let (recovered, doubt) = start(&storage, source).unwrap();
+        let (recovered, suspected_loss) = start(&storage, source).unwrap();
         assert_eq!(
-            (recovered.last_zxid(), doubt),
+            (recovered.last_zxid(), suspected_loss),
             (extent.last, Some(SuspectedLoss { cause, limit }))
         );
     }
@@ -150,7 +153,7 @@ fn damaged_bytes_are_kept_within_a_limit() {
 }
 
 #[test]
-fn a_node_that_lost_both_copies_of_its_promise_keeps_no_history() {
+fn a_node_that_lost_both_copies_of_its_promise_discards_its_history() {
     let storage = directory();
     replace(&storage, ACCEPTED_EPOCH, None);
     replace(&storage, EXTENT, None);

@@ -15,7 +15,7 @@ fn translated(pairs: &str) -> Result<Settings, String> {
     }
 }
 
-fn says(pairs: &str, expected: &str) {
+fn assert_translation(pairs: &str, expected: &str) {
     let settings = translated(pairs).unwrap();
     for pair in expected.split_whitespace() {
         let (name, value) = pair.split_once('=').unwrap();
@@ -25,8 +25,8 @@ fn says(pairs: &str, expected: &str) {
 }
 
 fn refuses(pairs: &str, expected: &str) {
-    let told = translated(pairs).map(drop).unwrap_err();
-    assert!(told.contains(expected), "{told}");
+    let message = translated(pairs).map(drop).unwrap_err();
+    assert!(message.contains(expected), "{message}");
 }
 
 const STOCK: &str = "process.roles=broker,controller node.id=1 controller.quorum.bootstrap.servers=localhost:9093 \
@@ -39,21 +39,21 @@ fn the_file_of_the_distribution_is_an_ensemble_of_one_that_only_this_machine_rea
     let expected = "listeners=PLAINTEXT://:9092 advertised.listeners=PLAINTEXT://localhost:9092 \
         ensemble.voters=1@localhost:9093 ensemble.listener=- controller.listener.names=- \
         controller.quorum.bootstrap.servers=-";
-    says(STOCK, expected);
+    assert_translation(STOCK, expected);
     let older = STOCK.replace("bootstrap.servers=", "voters=1@");
-    says(&older, expected);
+    assert_translation(&older, expected);
 }
 
 #[test]
 fn a_controller_alone_has_no_listener_for_clients() {
     let file = "process.roles=controller node.id=1 controller.quorum.bootstrap.servers=localhost:9093 \
         listeners=CONTROLLER://:9093 advertised.listeners=CONTROLLER://localhost:9093 controller.listener.names=CONTROLLER";
-    says(
+    assert_translation(
         file,
         "listeners= advertised.listeners= ensemble.voters=1@localhost:9093",
     );
-    says("process.roles=controller", "listeners=");
-    says(
+    assert_translation("process.roles=controller", "listeners=");
+    assert_translation(
         "process.roles=controller inter.broker.listener.name=PLAINTEXT",
         "inter.broker.listener.name=-",
     );
@@ -71,11 +71,11 @@ fn three_servers_on_machines_of_their_own() {
         listeners=PLAINTEXT://:19092,CONTROLLER://:9093,PLAINTEXT_HOST://:9092";
     let expected = "listeners=PLAINTEXT://:19092,PLAINTEXT_HOST://:9092 ensemble.listener=:9093 \
         ensemble.voters=1@kafka-1:9093,2@kafka-2:9093,3@kafka-3:9093 ensemble.plaintext=true";
-    says(node, expected);
-    says(&format!("{node} ensemble.secret=s"), "ensemble.plaintext=-");
+    assert_translation(node, expected);
+    assert_translation(&format!("{node} ensemble.secret=s"), "ensemble.plaintext=-");
     let broker = "process.roles=broker node.id=4 controller.listener.names=CONTROLLER listeners=PLAINTEXT://:9092 \
         controller.quorum.voters=1@kafka-1:9093";
-    says(
+    assert_translation(
         broker,
         "ensemble.voters=1@kafka-1:9093 ensemble.listener=- ensemble.plaintext=-",
     );
@@ -91,7 +91,7 @@ fn an_ensemble_that_is_not_known_is_not_guessed() {
         &STOCK.replace("servers=localhost", "servers=elsewhere.example"),
         "ID@elsewhere",
     );
-    says(
+    assert_translation(
         &format!("{joins} ensemble.voters=1@b:1"),
         "ensemble.voters=1@b:1",
     );
@@ -102,8 +102,8 @@ fn a_broker_learns_the_voters_from_the_controllers() {
     let broker = "process.roles=broker node.id=2 controller.quorum.bootstrap.servers=a:9093,b:9093 \
         controller.listener.names=CONTROLLER listeners=PLAINTEXT://:9092";
     let expected = "ensemble.bootstrap.servers=a:9093,b:9093 ensemble.voters=- ensemble.secret=-";
-    says(broker, expected);
-    says(
+    assert_translation(broker, expected);
+    assert_translation(
         &format!("{broker} ensemble.voters=1@c:1"),
         "ensemble.voters=1@c:1 ensemble.bootstrap.servers=-",
     );
@@ -153,10 +153,10 @@ fn what_a_controllers_listener_speaks_is_kept_or_refused() {
             "controller.listener.names=C listeners=A://:1,C://:2 controller.quorum.voters=1@h:2 {more}"
         )
     };
-    says(&speaks(""), "ensemble.plaintext=true ensemble.listener=:2");
+    assert_translation(&speaks(""), "ensemble.plaintext=true ensemble.listener=:2");
     let tls = speaks("listener.security.protocol.map=A:PLAINTEXT,C:SSL");
     refuses(&tls, "C uses SSL");
-    says(
+    assert_translation(
         &format!("{tls} ensemble.tls.ca.file=/ca"),
         "ensemble.plaintext=-",
     );
@@ -170,10 +170,10 @@ fn what_a_controllers_listener_speaks_is_kept_or_refused() {
 
 #[test]
 fn other_names_of_an_option_give_way_to_its_own() {
-    says("log.dir=/a", "log.dirs=/a log.dir=-");
-    says("log.dir=/a log.dirs=/b,/c", "log.dirs=/b,/c");
-    says("broker.id=3", "node.id=3");
-    says(
+    assert_translation("log.dir=/a", "log.dirs=/a log.dir=-");
+    assert_translation("log.dir=/a log.dirs=/b,/c", "log.dirs=/b,/c");
+    assert_translation("broker.id=3", "node.id=3");
+    assert_translation(
         "log.flush.scheduler.interval.ms=5",
         "log.flush.interval.ms=5",
     );

@@ -250,7 +250,7 @@ fn a_file_passes_on_what_the_traits_defaults_would_answer_themselves() {
     assert_eq!(file.modified().unwrap(), Some(TimestampMs(8)));
     file.set_modified(TimestampMs(8)).unwrap();
     assert!(file.fd().is_none());
-    let asked = [
+    let expected_calls = [
         "len",
         "read_at",
         "read_cached_at",
@@ -263,20 +263,20 @@ fn a_file_passes_on_what_the_traits_defaults_would_answer_themselves() {
         "set_modified",
         "fd",
     ];
-    assert_eq!(*probe.0.lock(), asked);
+    assert_eq!(*probe.0.lock(), expected_calls);
     // The failure of a read that bypasses the trait is classified here, and is not forwarded.
     file.read_failed(&io::Error::from_raw_os_error(EIO));
     assert!(dir.is_online());
     file.read_failed(&io::Error::from_raw_os_error(EROFS));
     assert!(!dir.is_online());
-    assert_eq!(probe.0.lock().len(), asked.len());
+    assert_eq!(probe.0.lock().len(), expected_calls.len());
 }
 
 #[test]
 fn a_full_disk_error_includes_advice() {
     for (errno, helps) in [(28, true), (122, true), (EIO, false)] {
-        let told = in_words(&io::Error::from_raw_os_error(errno));
-        assert_eq!(told.contains("free a few MiB"), helps, "{told}");
+        let message = in_words(&io::Error::from_raw_os_error(errno));
+        assert_eq!(message.contains("free a few MiB"), helps, "{message}");
     }
 }
 

@@ -188,7 +188,7 @@ impl Workers<'_> {
             plan.local_start(),
         );
         // In a partial restore, drop the original records of `__consumer_offsets`. Only the offsets for the selected topics are written back.
-        let keeps_records = !partition.has_commits() || original.backup.is_full_restore;
+        let restores_records = !partition.has_commits() || original.backup.is_full_restore;
         let (mut tail, mut commits) = (LogTail::new(plan.local_start()), Commits::default());
         let mut append = |data: &[u8]| -> Result<()> {
             self.check_running()?;
@@ -196,7 +196,7 @@ impl Workers<'_> {
             if partition.has_commits() {
                 commits.replay(&batches)?;
             }
-            match keeps_records {
+            match restores_records {
                 true => log.append(&batches),
                 false => Ok(()),
             }
@@ -218,13 +218,13 @@ impl Workers<'_> {
             return Ok(Attempt::Outdated(newer));
         }
         let now = dohle_runtime::wall_clock();
-        let markers = if keeps_records {
+        let markers = if restores_records {
             tail.abort_open(now)
         } else {
             Vec::new()
         };
         log.append(&markers.concat())?;
-        let (batches, clamped_offsets) = commits.corrections(ends, !keeps_records, &tail, now);
+        let (batches, clamped_offsets) = commits.corrections(ends, !restores_records, &tail, now);
         log.append(&batches)?;
         let mut plan = plan.clone();
         plan.manifest

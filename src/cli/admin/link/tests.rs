@@ -51,8 +51,8 @@ fn a_promotion_reports_its_blockers() {
     ];
     for (link, expected) in table {
         match (waiting(&link, &everything), expected) {
-            (Ok(Some(said)), Ok(part)) | (Err(said), Err(part)) => {
-                assert!(said.starts_with(part), "{said}");
+            (Ok(Some(message)), Ok(part)) | (Err(message), Err(part)) => {
+                assert!(message.starts_with(part), "{message}");
             }
             other => panic!("{other:?}"),
         }
@@ -121,7 +121,7 @@ fn one_remaining_record_is_singular() {
 }
 
 #[test]
-fn the_table_uses_the_manuals_terms_and_json_keeps_the_released_ones() {
+fn the_table_uses_the_manuals_terms_and_json_preserves_the_released_ones() {
     let links = [LinkStatus {
         topics: vec![topic("a", "own", None)],
         ..LinkStatus::default()

@@ -218,7 +218,10 @@ impl<'a> Subscription<'a> {
                 let partition = TopicPartition::new(name, *index);
                 !self.selected.contains_key(&partition)
             };
-            let indexes = topic.partitions.iter().map(|state| state.partition_index);
+            let indexes = topic
+                .partitions
+                .iter()
+                .map(|partition| partition.partition_index);
             let range = Range {
                 from: Moment::Start,
                 to: None,

@@ -51,8 +51,8 @@ fn each_broker_reports_the_directories_of_its_own_replicas() {
     // Repeated assignments, and those of unknown or foreign replicas, change nothing.
     let before = image.applied();
     for (broker, topic, partition) in [(1, 5, 0), (3, 5, 0), (1, 5, 1), (1, 6, 0)] {
-        let told = assign_to(&mut image, broker, &[(topic, partition, dir(1000))]);
-        assert_eq!(told, done);
+        let results = assign_to(&mut image, broker, &[(topic, partition, dir(1000))]);
+        assert_eq!(results, done);
     }
     assert_eq!(image.applied(), before);
 }

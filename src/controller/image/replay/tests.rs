@@ -175,7 +175,7 @@ fn check_between(before: &MetadataImage, after: &MetadataImage, heard: MetadataD
                 };
                 assert!(all.iter().all(|p| of(before, p) == of(after, p)));
             }
-            (change, told) => assert_eq!(Some(change), told),
+            (change, reported) => assert_eq!(Some(change), reported),
         }
     }
     assert!(
@@ -187,8 +187,8 @@ fn check_between(before: &MetadataImage, after: &MetadataImage, heard: MetadataD
     assert!(between.configs.is_subset(&heard.configs));
     assert!(between.brokers.is_subset(&heard.brokers));
     assert!(MetadataDelta::between(after, after).is_empty());
-    let told = MetadataDelta::between(&MetadataImage::default(), after);
-    assert_eq!(told, MetadataDelta::whole(after));
+    let reported = MetadataDelta::between(&MetadataImage::default(), after);
+    assert_eq!(reported, MetadataDelta::whole(after));
 }
 
 #[test]

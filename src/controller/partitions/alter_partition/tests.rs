@@ -14,7 +14,7 @@ fn cluster(isr: &[i32]) -> MetadataImage {
     image
 }
 
-fn wish(image: &MetadataImage, isr: &[i32]) -> PartitionIsr {
+fn isr_request(image: &MetadataImage, isr: &[i32]) -> PartitionIsr {
     let state = image.partition("t", PartitionId(0)).unwrap();
     let replica = |id: &i32| InSyncReplica {
         id: NodeId(*id),
@@ -40,8 +40,9 @@ fn command(image: &MetadataImage, broker: i32, partitions: Vec<PartitionIsr>) ->
     }
 }
 
-fn refusal(image: &MetadataImage, broker: i32, wish: PartitionIsr) -> ErrorCode {
-    let (records, results) = alter(image, &command(image, broker, vec![wish]), &SETTINGS).unwrap();
+fn refusal(image: &MetadataImage, broker: i32, requested: PartitionIsr) -> ErrorCode {
+    let (records, results) =
+        alter(image, &command(image, broker, vec![requested]), &SETTINGS).unwrap();
     assert!(records.is_empty());
     match results.as_slice() {
         [Err(error)] => error.error,
@@ -53,10 +54,10 @@ fn refusal(image: &MetadataImage, broker: i32, wish: PartitionIsr) -> ErrorCode 
 fn an_isr_grows_and_shrinks() {
     let mut image = cluster(&[1]);
     for isr in [&[1, 2][..], &[1, 2, 3], &[1, 3]] {
-        let wish = wish(&image, isr);
-        let before = wish.partition_epoch;
-        let ask = command(&image, 1, vec![wish]);
-        let Reply::AlterPartition(Ok(results)) = run(&mut image, Command::AlterPartition(ask))
+        let requested = isr_request(&image, isr);
+        let before = requested.partition_epoch;
+        let request = command(&image, 1, vec![requested]);
+        let Reply::AlterPartition(Ok(results)) = run(&mut image, Command::AlterPartition(request))
         else {
             panic!("refused");
         };
@@ -74,10 +75,10 @@ fn an_isr_grows_and_shrinks() {
         );
     }
     // Repeating the request changes nothing. Of two concurrent requests, the second is stale.
-    let same = wish(&image, &[1, 3]);
+    let same = isr_request(&image, &[1, 3]);
     let (records, results) = alter(&image, &command(&image, 1, vec![same]), &SETTINGS).unwrap();
     assert!(records.is_empty() && results.iter().all(Result::is_ok));
-    let two = vec![wish(&image, &[1, 2]), wish(&image, &[1, 3])];
+    let two = vec![isr_request(&image, &[1, 2]), isr_request(&image, &[1, 3])];
     let (records, results) = alter(&image, &command(&image, 1, two), &SETTINGS).unwrap();
     assert_eq!(records.len(), 1);
     assert_eq!(results[1], Err(ErrorCode::InvalidUpdateVersion.into()));
@@ -123,12 +124,12 @@ fn refusals_are_kafkas() {
         ),
     ];
     for (row, (isr, change, expected)) in table.iter().enumerate() {
-        let mut wish = wish(&image, isr);
-        change(&mut wish);
-        assert_eq!(refusal(&image, 1, wish), *expected, "row {row}");
+        let mut requested = isr_request(&image, isr);
+        change(&mut requested);
+        assert_eq!(refusal(&image, 1, requested), *expected, "row {row}");
     }
     assert_eq!(
-        refusal(&image, 2, wish(&image, &[1, 2])),
+        refusal(&image, 2, isr_request(&image, &[1, 2])),
         ErrorCode::InvalidRequest
     );
     let mut stale = command(&image, 1, Vec::new());
@@ -141,8 +142,8 @@ fn refusals_are_kafkas() {
 fn a_replica_whose_directory_is_gone_does_not_join() {
     let mut image = cluster(&[1]);
     lies_in(&mut image, 1, DirectoryId::LOST);
-    let wish = wish(&image, &[1, 2]);
-    assert_eq!(refusal(&image, 1, wish), ErrorCode::IneligibleReplica);
+    let requested = isr_request(&image, &[1, 2]);
+    assert_eq!(refusal(&image, 1, requested), ErrorCode::IneligibleReplica);
 }
 
 #[test]
@@ -153,8 +154,8 @@ fn the_leader_that_ends_its_own_reassignment_hears_of_the_next_one() {
     moves.adding_replicas = Some([3].into());
     moves.removing_replicas = Some([1].into());
     commit(&mut image, &[Record::PartitionChange(moves)]);
-    let ask = command(&image, 1, vec![wish(&image, &[1, 2, 3])]);
-    let reply = run(&mut image, Command::AlterPartition(ask));
+    let request = command(&image, 1, vec![isr_request(&image, &[1, 2, 3])]);
+    let reply = run(&mut image, Command::AlterPartition(request));
     let expected = vec![Err(ErrorCode::NewLeaderElected.into())];
     assert_eq!(reply, Reply::AlterPartition(Ok(expected)));
     let state = image.partition("t", PartitionId(0)).unwrap();
@@ -181,10 +182,10 @@ fn a_leader_that_lacks_records_yields() {
         let mut image = cluster(isr);
         let yields = PartitionIsr {
             lacks: Some(lack),
-            ..wish(&image, &[])
+            ..isr_request(&image, &[])
         };
-        let asked = Command::AlterPartition(command(&image, 1, vec![yields]));
-        run(&mut image, asked);
+        let request = Command::AlterPartition(command(&image, 1, vec![yields]));
+        run(&mut image, request);
         let state = image.partition("t", PartitionId(0)).unwrap();
         let isr: Vec<i32> = state.isr.iter().map(|node| node.0).collect();
         assert_eq!((state.leader.0, &*isr), (leader, after), "{lack:?}");

@@ -33,10 +33,10 @@ fn is_managed(image: &MetadataImage, name: &str) -> bool {
 }
 
 /// The next step toward the configured replication of the internal topics.
-pub fn grow(image: &MetadataImage, config: &BrokerConfig, at_once: usize) -> Option<Command> {
+pub fn grow(image: &MetadataImage, config: &BrokerConfig, max_moves: usize) -> Option<Command> {
     let layouts = || managed(image).map(|topic| (topic.name, (topic.layout)(config)));
     let wanted = layouts().map(|(name, layout)| (name, layout.replication_factor));
-    missing_copies(image, &wanted.collect::<Vec<_>>(), at_once).or_else(|| {
+    missing_copies(image, &wanted.collect::<Vec<_>>(), max_moves).or_else(|| {
         layouts().find_map(|(name, layout)| missing_min_isr(image, name, layout.min_isr?))
     })
 }
@@ -62,12 +62,12 @@ pub fn lacking_replicas(
     lacking.collect()
 }
 
-/// Adds missing replicas, keeping the number of reassignments in the cluster, including those of users, at or below `at_once`. `wanted` lists
+/// Adds missing replicas, keeping the number of reassignments in the cluster, including those of users, at or below `max_moves`. `wanted` lists
 /// topics and their target replication factors, which apply if there are enough brokers.
 pub fn missing_copies(
     image: &MetadataImage,
     wanted: &[(&str, i16)],
-    at_once: usize,
+    max_moves: usize,
 ) -> Option<Command> {
     let mut lacking = Vec::new();
     let mut given: BTreeMap<NodeId, u32> = BTreeMap::new();
@@ -96,7 +96,7 @@ pub fn missing_copies(
     }
     let states = image.topics().flat_map(|topic| topic.partitions());
     let moving = states.filter(|(_, state)| state.is_reassigned()).count();
-    lacking.truncate(at_once.saturating_sub(moving));
+    lacking.truncate(max_moves.saturating_sub(moving));
     let command = AlterReassignments {
         partitions: lacking,
         allow_replication_factor_change: true,
@@ -365,11 +365,11 @@ mod tests {
             );
         }
         let command = missing_copies(&image, &wanted, 3).unwrap();
-        let Command::AlterReassignments(asked) = &command else {
+        let Command::AlterReassignments(request) = &command else {
             panic!("{command:?}");
         };
-        assert_eq!(asked.partitions.len(), 3, "a few at a time");
-        for partition in &asked.partitions {
+        assert_eq!(request.partitions.len(), 3, "a few at a time");
+        for partition in &request.partitions {
             assert_eq!(partition.topic, "offsets");
             let replicas = partition.replicas.as_ref().unwrap();
             assert_eq!((replicas.len(), replicas[0]), (3, NodeId(1)));

@@ -31,20 +31,20 @@ pub struct Elections {
     preferred: Repeated,
     unclean: Repeated,
     /// The maximum number of preferred elections per command. Other commands can run between two such commands.
-    at_once: u32,
+    batch_size: u32,
     /// The number of partitions that their preferred replica did not lead before the last command. `None` between rounds of preferred elections.
     away: Option<usize>,
 }
 
 impl Elections {
-    pub fn begin(now: Tick, config: &BrokerConfig, at_once: u32) -> Self {
+    pub fn begin(now: Tick, config: &BrokerConfig, batch_size: u32) -> Self {
         Self {
             // Partition leaders may have been elected along with this controller, so wait a full interval before the first check.
             preferred: Repeated {
                 due: now.plus_ms(interval_ms(config)),
             },
             unclean: Repeated { due: now },
-            at_once,
+            batch_size,
             away: None,
         }
     }
@@ -73,7 +73,8 @@ impl Elections {
         let before = self.away?;
         let away = away_from_preferred(image);
         self.away = (0 < away && away < before).then_some(away);
-        self.away.map(|_| Command::RebalanceLeaders(self.at_once))
+        self.away
+            .map(|_| Command::RebalanceLeaders(self.batch_size))
     }
 }
 
@@ -89,7 +90,7 @@ mod tests {
     use crate::testing::{cluster_of, commit, fence, make, run, topic};
     use dohle_base::config::Origin;
 
-    const AT_ONCE: u32 = 1_000;
+    const BATCH_SIZE: u32 = 1_000;
 
     /// Every partition is led by its second replica.
     fn all_away(partitions: i32) -> MetadataImage {
@@ -114,12 +115,12 @@ mod tests {
         config: &BrokerConfig,
         now: Tick,
     ) -> Vec<u32> {
-        let mut asked = Vec::new();
+        let mut batches = Vec::new();
         while let Some(Command::RebalanceLeaders(most)) = elections.next(image, config, now) {
             run(image, Command::RebalanceLeaders(most));
-            asked.push(most);
+            batches.push(most);
         }
-        asked
+        batches
     }
 
     #[test]
@@ -131,11 +132,11 @@ mod tests {
 
     #[test]
     fn partitions_get_an_unclean_leader_though_preferred_ones_stay_away() {
-        for (enabled, expected) in [("true", &[0, AT_ONCE][..]), ("false", &[0])] {
+        for (enabled, expected) in [("true", &[0, BATCH_SIZE][..]), ("false", &[0])] {
             let (mut image, mut config) = (all_away(2), BrokerConfig::default());
             let name = "auto.leader.rebalance.enable";
             config.set_static(name, enabled, Origin::File).unwrap();
-            let mut elections = Elections::begin(Tick(0), &config, AT_ONCE);
+            let mut elections = Elections::begin(Tick(0), &config, BATCH_SIZE);
             assert_eq!(look(&mut elections, &mut image, &config, Tick(0)), [0]);
             let later = Tick(0).plus_ms(interval_ms(&config));
             assert_eq!(look(&mut elections, &mut image, &config, later), expected);
@@ -149,12 +150,12 @@ mod tests {
             if let Some(gone) = gone {
                 fence(&mut image, gone);
             }
-            let mut elections = Elections::begin(Tick(0), &config, AT_ONCE);
+            let mut elections = Elections::begin(Tick(0), &config, BATCH_SIZE);
             look(&mut elections, &mut image, &config, Tick(0));
             elections.on_settled(Tick(1));
-            let asked = look(&mut elections, &mut image, &config, Tick(1));
+            let batches = look(&mut elections, &mut image, &config, Tick(1));
             assert_eq!(
-                (asked.len(), away_from_preferred(&image)),
+                (batches.len(), away_from_preferred(&image)),
                 (commands, left),
                 "without {gone:?}"
             );

@@ -65,12 +65,12 @@ fn can_progress(image: &MetadataImage, state: &PartitionState) -> bool {
     state.leader != NodeId::NONE && copies.any(|id| !state.isr.contains(id) && image.is_active(*id))
 }
 
-/// At most `at_once` partitions are copied at a time, including those reassigned by users. A reassignment that waits for an unavailable broker
+/// At most `max_moves` partitions are copied at a time, including those reassigned by users. A reassignment that waits for an unavailable broker
 /// does not block others.
 pub fn next(
     image: &MetadataImage,
     task: &Task,
-    at_once: usize,
+    max_moves: usize,
     bytes: &dyn Fn(TopicId, PartitionId) -> u64,
 ) -> Steps {
     let states = image.topics().flat_map(|topic| topic.partitions());
@@ -82,7 +82,7 @@ pub fn next(
         .moves
         .iter()
         .filter(|planned_move| planned_move.copies > 0);
-    let copied = copied.take(at_once.saturating_sub(copying));
+    let copied = copied.take(max_moves.saturating_sub(copying));
     let turned = plan
         .moves
         .iter()
@@ -150,12 +150,12 @@ mod tests {
     }
 
     /// Runs until no work remains. Returns the number of rounds.
-    fn settle(image: &mut MetadataImage, at_once: usize) -> usize {
+    fn settle(image: &mut MetadataImage, max_moves: usize) -> usize {
         for round in 0..100 {
             let Some(task) = task(image, &BTreeSet::new(), true) else {
                 return round;
             };
-            let steps = next(image, &task, at_once, &|_, _| 0);
+            let steps = next(image, &task, max_moves, &|_, _| 0);
             if steps.commands.is_empty() {
                 return round;
             }
@@ -165,8 +165,8 @@ mod tests {
                 assert!(!matches!(command, Command::RebalanceLeaders(_)));
                 run(image, command);
             }
-            let again = next(image, &task, at_once, &|_, _| 0);
-            assert!(again.moving <= at_once);
+            let again = next(image, &task, max_moves, &|_, _| 0);
+            assert!(again.moving <= max_moves);
             copy(image);
         }
         panic!("it never ends");
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_copied_keeps_nothing_else_waiting() {
+    fn a_partition_that_cannot_be_copied_blocks_no_other_move() {
         let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
         make(&mut image, vec![topic("a", 9, 1)]);
         run(&mut image, Command::RegisterBroker(registration(4, None)));
@@ -298,22 +298,22 @@ mod tests {
 
     #[test]
     fn a_replaced_broker_leaves_the_leaders_evenly_spread() {
-        for (drained, at_once) in (1..=3).flat_map(|id| [1, 2, 5, 20].map(|n| (id, n))) {
+        for (drained, max_moves) in (1..=3).flat_map(|id| [1, 2, 5, 20].map(|n| (id, n))) {
             for is_new_broker_filled in [false, true] {
                 let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
                 make(&mut image, vec![topic("orders", 12, 3)]);
                 run(&mut image, Command::RegisterBroker(registration(4, None)));
                 if is_new_broker_filled {
-                    settle(&mut image, at_once);
+                    settle(&mut image, max_moves);
                 }
                 start_drain(&mut image, drained);
-                settle(&mut image, at_once);
+                settle(&mut image, max_moves);
                 let remaining = (1..=4).filter(|id| *id != drained);
                 let leaders = remaining.map(|id| image.load(NodeId(id)).preferred_leaders);
                 assert_eq!(
                     leaders.collect::<Vec<_>>(),
                     [4, 4, 4],
-                    "broker {drained}, {at_once} at once, filled: {is_new_broker_filled}"
+                    "broker {drained}, {max_moves} at once, filled: {is_new_broker_filled}"
                 );
             }
         }

@@ -163,7 +163,7 @@ fn the_smaller_partition_moves() {
 }
 
 #[test]
-fn every_cluster_comes_to_rest() {
+fn every_cluster_converges() {
     // Pseudo-random brokers, racks and topics.
     let mut bits = 7_u64;
     let mut next = |below: u64| {

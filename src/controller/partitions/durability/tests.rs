@@ -140,7 +140,7 @@ fn the_mark_of_another_life_proves_nothing() {
 }
 
 /// The leader reports the ISR, and whether its members acknowledge only flushed records.
-fn says(image: &mut MetadataImage, on_disk: Option<bool>) {
+fn report_isr(image: &mut MetadataImage, on_disk: Option<bool>) {
     let state = state(image).clone();
     let replica = |id: &NodeId| InSyncReplica {
         id: *id,
@@ -178,9 +178,9 @@ fn earlier_records_count_as_durable_once_the_leader_confirms_them() {
         let mut early = image.clone();
         starts(&mut early, 2, None, None);
         assert_eq!(*state(&early).isr, [NodeId(1)]);
-        says(&mut image, None);
+        report_isr(&mut image, None);
         assert!(state(&image).volatile);
-        says(&mut image, Some(true));
+        report_isr(&mut image, Some(true));
         assert!(!state(&image).volatile);
         starts(&mut image, 2, None, None);
         assert_eq!(state(&image).isr.len(), 2);
@@ -201,7 +201,7 @@ fn a_broker_that_was_offline_when_the_option_was_enabled_follows_the_old_rule() 
     assert_eq!(**state(&image).elr(), [NodeId(2)]);
     set(&mut image, (TOPIC, "t"), OF_TOPIC, true);
     // The leader's report covers only the ISR. Broker 2 is in the ELR, so the partition stays volatile.
-    says(&mut image, Some(true));
+    report_isr(&mut image, Some(true));
     assert!(state(&image).volatile);
     fence(&mut image, 1);
     starts(&mut image, 2, None, None);

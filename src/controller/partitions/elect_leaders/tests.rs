@@ -4,7 +4,12 @@ use super::*;
 use crate::command::{Command, Reply};
 use crate::testing::{SETTINGS, cluster_of, fence, lies_in, partition_of, restarted, run};
 
-fn ask(image: &mut MetadataImage, kind: ElectionType, topic: &str, partition: i32) -> ErrorCode {
+fn request_election(
+    image: &mut MetadataImage,
+    kind: ElectionType,
+    topic: &str,
+    partition: i32,
+) -> ErrorCode {
     let partitions = Some(vec![(topic.to_owned(), PartitionId(partition))]);
     let command = Command::ElectLeaders(ElectLeaders { kind, partitions });
     match run(image, command) {
@@ -49,17 +54,24 @@ fn elections_are_held_where_they_change_something() {
         let mut image = cluster_of(&[(1, None), (2, None), (4, None)]);
         fence(&mut image, 4);
         partition_of(&mut image, &[1, 2, 4], isr, *before);
-        assert_eq!(ask(&mut image, *kind, "t", 0), *expected, "row {row}");
+        assert_eq!(
+            request_election(&mut image, *kind, "t", 0),
+            *expected,
+            "row {row}"
+        );
         assert_eq!(leader(&image), *after, "row {row}");
     }
     let mut image = cluster_of(&[(4, None)]);
     fence(&mut image, 4);
     partition_of(&mut image, &[4], &[4], -1);
     let unavailable = ErrorCode::EligibleLeadersNotAvailable;
-    assert_eq!(ask(&mut image, Unclean, "t", 0), unavailable);
+    assert_eq!(request_election(&mut image, Unclean, "t", 0), unavailable);
     for (topic, partition) in [("t", 1), ("u", 0)] {
         let unknown = ErrorCode::UnknownTopicOrPartition;
-        assert_eq!(ask(&mut image, Preferred, topic, partition), unknown);
+        assert_eq!(
+            request_election(&mut image, Preferred, topic, partition),
+            unknown
+        );
     }
 }
 
@@ -136,7 +148,7 @@ fn a_lost_partition_restarts_empty_on_an_explicit_election() {
         };
         run(&mut image, Command::ElectLeaders(all));
         assert_eq!(leader(&image), -1, "row {row}: nobody has named it");
-        ask(&mut image, ElectionType::Unclean, "t", 0);
+        request_election(&mut image, ElectionType::Unclean, "t", 0);
         assert_eq!(leader(&image), *after, "row {row}");
         let state = image.partition("t", PartitionId(0)).unwrap();
         let is_forgotten = state.directory(NodeId(1)) == DirectoryId::UNASSIGNED;
@@ -162,7 +174,7 @@ fn partitions_that_wait_for_a_decision_are_known() {
     );
     assert_eq!(leader(&image), -1);
     assert_eq!(
-        ask(&mut image, ElectionType::Unclean, "t", 0),
+        request_election(&mut image, ElectionType::Unclean, "t", 0),
         ErrorCode::None
     );
     assert_eq!(leader(&image), 1);

@@ -66,11 +66,11 @@ fn after(
     before: Short,
     rules: Rules,
     live: &[i32],
-    wish: impl FnOnce(&mut PartitionChange<'_>),
+    edit: impl FnOnce(&mut PartitionChange<'_>),
 ) -> PartitionState {
     let mut state = state(before);
     let mut change = PartitionChange::new(&state, rules);
-    wish(&mut change);
+    edit(&mut change);
     let record = change.decide(TopicId::ZERO, PartitionId(0), &|node| {
         live.contains(&node.0)
     });
@@ -152,7 +152,7 @@ fn elections_fall_back_to_the_elr_and_then_to_the_last_known_leader() {
 }
 
 #[test]
-fn a_restart_begins_a_reign_and_keeps_only_what_is_on_disk() {
+fn a_restart_begins_a_reign_and_retains_only_what_is_on_disk() {
     let restarts = |before: Short, rules, live: &[i32], is_lossy: bool| {
         after(before, rules, live, |change| {
             change.restarted = Some(NodeId(1));

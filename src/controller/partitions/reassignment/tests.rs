@@ -41,11 +41,11 @@ fn a_reassignment_is_over_when_what_stays_can_do_without_the_rest() {
     }
 }
 
-fn ask(image: &mut MetadataImage, replicas: Option<&[i32]>, any_factor: bool) -> String {
-    ask_throttled(image, replicas, any_factor, None)
+fn reassign(image: &mut MetadataImage, replicas: Option<&[i32]>, any_factor: bool) -> String {
+    reassign_throttled(image, replicas, any_factor, None)
 }
 
-fn ask_throttled(
+fn reassign_throttled(
     image: &mut MetadataImage,
     replicas: Option<&[i32]>,
     any_factor: bool,
@@ -91,19 +91,22 @@ fn cluster(replicas: &[i32], isr: &[i32]) -> MetadataImage {
 #[test]
 fn a_reassignment_begins_changes_its_mind_and_is_cancelled() {
     let mut image = cluster(&[1, 2], &[1, 2]);
-    assert_eq!(ask(&mut image, Some(&[3, 2]), false), "ok");
+    assert_eq!(reassign(&mut image, Some(&[3, 2]), false), "ok");
     let moving = [vec![3, 2, 1], vec![3], vec![1], vec![1, 2]];
     assert_eq!(state(&image), (moving.clone(), 1));
     // Repeating the request changes nothing.
-    assert_eq!(ask(&mut image, Some(&[3, 2]), false), "ok");
+    assert_eq!(reassign(&mut image, Some(&[3, 2]), false), "ok");
     assert_eq!(state(&image), (moving, 1));
-    assert_eq!(ask(&mut image, Some(&[4, 2]), false), "ok");
+    assert_eq!(reassign(&mut image, Some(&[4, 2]), false), "ok");
     let moving = [vec![4, 2, 1, 3], vec![4], vec![1, 3], vec![1, 2]];
     assert_eq!(state(&image), (moving, 1));
-    assert_eq!(ask(&mut image, None, false), "ok");
+    assert_eq!(reassign(&mut image, None, false), "ok");
     let before = [vec![2, 1, 3], vec![], vec![], vec![1, 2]];
     assert_eq!(state(&image), (before, 1));
-    assert_eq!(ask(&mut image, None, false), "NO_REASSIGNMENT_IN_PROGRESS");
+    assert_eq!(
+        reassign(&mut image, None, false),
+        "NO_REASSIGNMENT_IN_PROGRESS"
+    );
 }
 
 #[test]
@@ -115,18 +118,18 @@ fn a_throttle_goes_with_its_reassignment() {
         assert_eq!(state(image), state(&again));
         state(image).is_throttled()
     };
-    let ask = |image: &mut MetadataImage, replicas: Option<&[i32]>, throttled| {
-        assert_eq!(ask_throttled(image, replicas, false, throttled), "ok");
+    let reassign = |image: &mut MetadataImage, replicas: Option<&[i32]>, throttled| {
+        assert_eq!(reassign_throttled(image, replicas, false, throttled), "ok");
         is_throttled(image)
     };
-    assert!(ask(&mut image, Some(&[3, 2]), Some(true)));
-    assert!(!ask(&mut image, None, None), "cancelled");
-    assert!(ask(&mut image, Some(&[3, 2]), Some(true)));
+    assert!(reassign(&mut image, Some(&[3, 2]), Some(true)));
+    assert!(!reassign(&mut image, None, None), "cancelled");
+    assert!(reassign(&mut image, Some(&[3, 2]), Some(true)));
     assert!(
-        !ask(&mut image, Some(&[4, 2]), None),
+        !reassign(&mut image, Some(&[4, 2]), None),
         "somebody wants another one"
     );
-    assert!(ask(&mut image, Some(&[4, 2]), Some(true)));
+    assert!(reassign(&mut image, Some(&[4, 2]), Some(true)));
     // The reassignment ends through a record that does not mention the throttle.
     let topic = image.topic("t").unwrap().id;
     let mut done = PartitionChangeRecord::new(topic, PartitionId(0));
@@ -134,16 +137,16 @@ fn a_throttle_goes_with_its_reassignment() {
     done.adding_replicas = Some([].into());
     done.removing_replicas = Some([].into());
     commit(&mut image, &[Record::PartitionChange(done)]);
-    assert!(!ask(&mut image, Some(&[1, 2]), None));
+    assert!(!reassign(&mut image, Some(&[1, 2]), None));
 }
 
 #[test]
-fn what_is_in_sync_is_reassigned_at_once() {
+fn a_reassignment_to_in_sync_replicas_completes_immediately() {
     let mut image = cluster(&[1, 2, 3], &[1, 2, 3]);
-    assert_eq!(ask(&mut image, Some(&[3, 2, 1]), false), "ok");
+    assert_eq!(reassign(&mut image, Some(&[3, 2, 1]), false), "ok");
     let turned = [vec![3, 2, 1], vec![], vec![], vec![1, 2, 3]];
     assert_eq!(state(&image), (turned, 1), "no leader changes for it");
-    assert_eq!(ask(&mut image, Some(&[3, 2]), true), "ok");
+    assert_eq!(reassign(&mut image, Some(&[3, 2]), true), "ok");
     assert_eq!(state(&image), ([vec![3, 2], vec![], vec![], vec![2, 3]], 3));
 }
 
@@ -165,11 +168,11 @@ fn refusals_are_kafkas() {
         ),
     ];
     for (replicas, expected) in table {
-        assert_eq!(ask(&mut image, Some(replicas), false), *expected);
+        assert_eq!(reassign(&mut image, Some(replicas), false), *expected);
     }
     // The change would remove the only in-sync replicas.
     let mut image = cluster(&[1, 2], &[1]);
-    assert_eq!(ask(&mut image, Some(&[3, 4]), false), "ok");
+    assert_eq!(reassign(&mut image, Some(&[3, 4]), false), "ok");
     let alone = image.partition("t", PartitionId(0)).unwrap().clone();
     let mut change = PartitionChange::new(
         &alone,
@@ -183,12 +186,12 @@ fn refusals_are_kafkas() {
 #[test]
 fn a_cancelled_reassignment_leaves_leadership_to_an_eligible_replica() {
     let mut image = cluster(&[1, 2], &[1, 2]);
-    assert_eq!(ask(&mut image, Some(&[3, 4]), false), "ok");
+    assert_eq!(reassign(&mut image, Some(&[3, 4]), false), "ok");
     let topic = image.topic("t").unwrap().id;
     let mut change = PartitionChangeRecord::new(topic, PartitionId(0));
     (change.isr, change.elr) = (Some([].into()), Some([2].into()));
     change.leader = Some(NodeId::NONE);
     commit(&mut image, &[Record::PartitionChange(change)]);
-    assert_eq!(ask(&mut image, None, false), "ok");
+    assert_eq!(reassign(&mut image, None, false), "ok");
     assert_eq!(state(&image), ([vec![1, 2], vec![], vec![], vec![2]], 2));
 }

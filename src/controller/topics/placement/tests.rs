@@ -192,7 +192,7 @@ fn the_only_broker_with_a_rack_gets_no_more_than_the_others() {
 #[test]
 fn the_error_for_too_few_brokers_names_drained_brokers() {
     let mut image = cluster_of(&brokers(&[3]));
-    let mut told = Vec::new();
+    let mut messages = Vec::new();
     for ids in [vec![NodeId(2)], vec![NodeId(1), NodeId(3)]] {
         let drained = MarkBrokers {
             ids,
@@ -200,10 +200,16 @@ fn the_error_for_too_few_brokers_names_drained_brokers() {
             unsettled: None,
         };
         run(&mut image, Command::MarkBrokers(drained));
-        told.push(place(&image, None, 1, 3, 7).unwrap_err().to_string());
+        messages.push(place(&image, None, 1, 3, 7).unwrap_err().to_string());
     }
     let behind = " Drained brokers (excluded until you run dohle drain NODE --cancel): ";
-    assert!(told[0].contains("only 2 broker(s)"), "{told:?}");
-    assert!(told[0].ends_with(&format!("{behind}2.")), "{told:?}");
-    assert!(told[1].ends_with(&format!("{behind}1, 2, 3.")), "{told:?}");
+    assert!(messages[0].contains("only 2 broker(s)"), "{messages:?}");
+    assert!(
+        messages[0].ends_with(&format!("{behind}2.")),
+        "{messages:?}"
+    );
+    assert!(
+        messages[1].ends_with(&format!("{behind}1, 2, 3.")),
+        "{messages:?}"
+    );
 }

@@ -204,7 +204,7 @@ async fn settle() {
 }
 
 /// Spawns a request.
-fn ask(shard: &Arc<Shard>, request: Request) -> tokio::task::JoinHandle<Reply> {
+fn spawn_request(shard: &Arc<Shard>, request: Request) -> tokio::task::JoinHandle<Reply> {
     let shard = Arc::clone(shard);
     tokio::spawn(async move { shard.request(request).await })
 }
@@ -213,9 +213,9 @@ fn ask(shard: &Arc<Shard>, request: Request) -> tokio::task::JoinHandle<Reply> {
 async fn replies_leave_when_their_records_are_committed() {
     let log = FakeLog::hold();
     let shard = start(&log);
-    let first = ask(&shard, commit("g", 1, 5));
-    let second = ask(&shard, commit("g", 1, 6));
-    let read = ask(&shard, fetch("g"));
+    let first = spawn_request(&shard, commit("g", 1, 5));
+    let second = spawn_request(&shard, commit("g", 1, 6));
+    let read = spawn_request(&shard, fetch("g"));
     settle().await;
     // A reply that depends on no record is sent immediately.
     assert_eq!(
@@ -241,7 +241,7 @@ async fn what_was_loaded_is_shown_when_it_is_committed() {
     for outcome in [Ok(()), Err(ErrorCode::NotLeaderOrFollower)] {
         let (sender, tail) = oneshot::channel();
         *log.tail.lock() = Some(tail);
-        let read = ask(&shard, fetch("g"));
+        let read = spawn_request(&shard, fetch("g"));
         settle().await;
         assert!(!read.is_finished());
         sender.send(outcome).unwrap();
@@ -256,8 +256,8 @@ async fn what_does_not_commit_in_time_fails() {
     let log = FakeLog::hold();
     let shard = start(&log);
     let before = Instant::now();
-    let late = ask(&shard, commit("g", 1, 5));
-    let read = ask(&shard, fetch("g"));
+    let late = spawn_request(&shard, commit("g", 1, 5));
+    let read = spawn_request(&shard, fetch("g"));
     assert_eq!(
         commit_error(late.await.unwrap()),
         ErrorCode::CoordinatorNotAvailable
@@ -265,7 +265,7 @@ async fn what_does_not_commit_in_time_fails() {
     assert_eq!(fetched(read.await.unwrap()), Err(ErrorCode::NotCoordinator));
     assert_eq!(before.elapsed(), Duration::from_millis(5_000));
     // The earlier append does not block the next one.
-    let next = ask(&shard, commit("g", 1, 6));
+    let next = spawn_request(&shard, commit("g", 1, 6));
     settle().await;
     log.commits.lock().as_mut().unwrap().pop_front();
     log.end_next(Ok(()));
@@ -290,7 +290,7 @@ async fn a_rebalance_takes_its_time_and_its_commit() {
     let log = FakeLog::hold();
     let shard = start(&log);
     let before = Instant::now();
-    let joining = ask(&shard, join());
+    let joining = spawn_request(&shard, join());
     settle().await;
     log.end_next(Ok(()));
     let reply = joined(joining.await.unwrap());
@@ -306,7 +306,7 @@ async fn a_rebalance_takes_its_time_and_its_commit() {
         protocol_name: None,
         assignments: vec![(member_id, Bytes::from_static(b"A"))],
     });
-    let syncing = ask(&shard, sync);
+    let syncing = spawn_request(&shard, sync);
     settle().await;
     assert!(!syncing.is_finished());
     log.end_next(Ok(()));
@@ -325,8 +325,8 @@ async fn a_rebalance_takes_its_time_and_its_commit() {
 async fn an_unloaded_shard_answers_all_requests_and_stops_writing() {
     let log = FakeLog::hold();
     let shard = start(&log);
-    let joining = ask(&shard, join());
-    let committing = ask(&shard, commit("h", 1, 5));
+    let joining = spawn_request(&shard, join());
+    let committing = spawn_request(&shard, commit("h", 1, 5));
     settle().await;
     shard.unload();
     let reply = joined(joining.await.unwrap());
@@ -348,8 +348,8 @@ async fn an_unloaded_shard_answers_all_requests_and_stops_writing() {
 async fn a_retired_shard_still_answers_what_is_written() {
     let log = FakeLog::hold();
     let shard = start(&log);
-    let joining = ask(&shard, join());
-    let committing = ask(&shard, commit("h", 1, 5));
+    let joining = spawn_request(&shard, join());
+    let committing = spawn_request(&shard, commit("h", 1, 5));
     settle().await;
     shard.retire();
     assert_eq!(
@@ -411,7 +411,7 @@ async fn a_shard_responds_only_after_replicas_confirm_its_leadership() {
             ErrorCode::NotCoordinator,
         ),
     ] {
-        let answer = ask(&shard, heartbeat());
+        let answer = spawn_request(&shard, heartbeat());
         settle().await;
         assert!(!answer.is_finished());
         log.end_next(outcome);
@@ -424,7 +424,7 @@ async fn a_shard_responds_only_after_replicas_confirm_its_leadership() {
         "not again and again"
     );
     tokio::time::advance(Duration::from_secs(1)).await;
-    let read = ask(&shard, fetch("g"));
+    let read = spawn_request(&shard, fetch("g"));
     settle().await;
     assert!(!read.is_finished());
     log.end_next(Ok(()));
@@ -453,8 +453,11 @@ async fn members_do_not_expire_while_the_coordinator_is_unreachable() {
         tokio::time::sleep(30 * second).await;
         // While the replicas confirm the leadership, clients get responses and a silent member expires.
         assert_eq!(members(), usize::from(!confirmed));
-        let asked = log.end.load(Ordering::SeqCst);
-        assert!(asked < 40, "asked {asked} times in half a minute");
+        let confirmations = log.end.load(Ordering::SeqCst);
+        assert!(
+            confirmations < 40,
+            "asked {confirmations} times in half a minute"
+        );
         *log.sole_since.lock() = Some(Instant::now());
         log.has_heir.store(false, Ordering::SeqCst);
         tokio::time::sleep(9 * second).await;

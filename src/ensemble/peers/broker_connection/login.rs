@@ -18,7 +18,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::SingleCertAndKey;
 use rustls::{CertificateError, CipherSuite, ClientConfig, DigitallySignedStruct, SignatureScheme};
 
-use super::{Asks, ConnectionError, message};
+use super::{ConnectionError, InterBrokerRequest, message};
 use dohle_base::types::NodeId;
 use dohle_client::connection::Connection;
 use dohle_controller::image::{BrokerRegistration, MetadataImage};
@@ -29,11 +29,11 @@ use dohle_security::peer_login::{self, End, KnownKeys, NONCE_BYTES, Nonce, Proce
 /// The initial and maximum backoff for retrying at a node that does not know this process yet.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
 
-impl Asks for SaslHandshakeRequest {
+impl InterBrokerRequest for SaslHandshakeRequest {
     const VERSION: i16 = 1;
 }
 
-impl Asks for SaslAuthenticateRequest {
+impl InterBrokerRequest for SaslAuthenticateRequest {
     const VERSION: i16 = 2;
 }
 
@@ -259,8 +259,11 @@ impl Entry<'_> {
         Ok(true)
     }
 
-    async fn ask<R: Asks>(&mut self, request: &R) -> Result<R::Response, ConnectionError> {
-        self.0.ask(request, R::VERSION).await
+    async fn call<R: InterBrokerRequest>(
+        &mut self,
+        request: &R,
+    ) -> Result<R::Response, ConnectionError> {
+        self.0.call(request, R::VERSION).await
     }
 
     /// The channel binding, which only the two ends of this TLS session know. Empty without TLS.
@@ -277,7 +280,7 @@ impl Entry<'_> {
     async fn choose(&mut self, mechanism: &'static str) -> Result<(), ConnectionError> {
         let handshake =
             SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str(mechanism));
-        match self.ask(&handshake).await?.error_code {
+        match self.call(&handshake).await?.error_code {
             0 => Ok(()),
             _ => Err(message(
                 "the remote broker does not support inter-broker authentication",
@@ -301,7 +304,7 @@ impl Entry<'_> {
 
     async fn token(&mut self, token: Vec<u8>) -> Result<Vec<u8>, ConnectionError> {
         let request = SaslAuthenticateRequest::default().with_auth_bytes(token.into());
-        let answer = self.ask(&request).await?;
+        let answer = self.call(&request).await?;
         match answer.error_code {
             0 => Ok(answer.auth_bytes.to_vec()),
             _ => Err(message(

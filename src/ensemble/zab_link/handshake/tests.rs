@@ -101,10 +101,10 @@ fn both_sides_learn_the_identity_of_the_peer() {
 
 #[test]
 fn a_dial_without_a_target_node_accepts_any_node() {
-    let (asks, two) = (terms(12, NodeId::NONE.0), terms(2, 12));
-    let met = Outcome::Link(asks.own.clone(), two.own.clone(), Some(LinkId(77)));
-    assert_eq!(shake(&asks, &two, |_| {}), met);
-    let mut stranger = asks;
+    let (requester, two) = (terms(12, NodeId::NONE.0), terms(2, 12));
+    let met = Outcome::Link(requester.own.clone(), two.own.clone(), Some(LinkId(77)));
+    assert_eq!(shake(&requester, &two, |_| {}), met);
+    let mut stranger = requester;
     stranger.secret = Some(Secret::new(b"marlin"));
     let met = shake(&stranger, &two, |_| {});
     assert_eq!(met, Outcome::DialerRefuses(Refusal::Secret));
@@ -174,12 +174,12 @@ fn incompatible_peers_receive_the_rejection_reason() {
 
     // The dialer can parse the refusal.
     let (dialer, _) = Dialer::new(terms(1, 2));
-    let told = dialer.on_answer(&refusal.frame(NodeId(2))).unwrap_err();
+    let error = dialer.on_answer(&refusal.frame(NodeId(2))).unwrap_err();
     assert_eq!(
-        told.to_string(),
+        error.to_string(),
         format!("rejected by the peer: node 2: {refusal}")
     );
-    assert!(!told.is_duplicate());
+    assert!(!error.is_duplicate());
     let crossed = read_welcome(&Refusal::Duplicate.frame(NodeId(2))).unwrap_err();
     assert!(crossed.is_duplicate());
 

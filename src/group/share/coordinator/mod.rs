@@ -77,11 +77,11 @@ pub enum Command {
 #[derive(Debug, Clone)]
 pub struct Request {
     pub key: ShareKey,
-    pub asked: Asked,
+    pub asked: StateOperation,
 }
 
 #[derive(Debug, Clone)]
-pub enum Asked {
+pub enum StateOperation {
     /// Resets the state, discarding any existing state.
     Initialize {
         state_epoch: i32,
@@ -331,7 +331,10 @@ impl ShareCoordinatorShard {
     fn answer(
         &self,
         hard: &ShareCoordinatorState,
-        Request { key, asked }: &Request,
+        Request {
+            key,
+            asked: operation,
+        }: &Request,
         now: Now,
     ) -> Result<(Option<Record>, Answer), Refused> {
         if key.partition < 0 {
@@ -342,8 +345,8 @@ impl ShareCoordinatorShard {
             let key = key.clone();
             Some(Record { key, change })
         };
-        Ok(match asked {
-            Asked::Initialize {
+        Ok(match operation {
+            StateOperation::Initialize {
                 state_epoch,
                 start_offset,
             } => {
@@ -352,7 +355,7 @@ impl ShareCoordinatorShard {
                 let snapshot = initial_state(known, *state_epoch, *start_offset, now);
                 (record(Change::Snapshot(Some(snapshot))), Answer::Done)
             }
-            Asked::Read { leader_epoch } => {
+            StateOperation::Read { leader_epoch } => {
                 let state = known.ok_or(invalid(
                     "Read operation on uninitialized share partition not allowed.",
                 ))?;
@@ -375,7 +378,7 @@ impl ShareCoordinatorShard {
                 };
                 (record(self.change(state, update, now)), answer)
             }
-            Asked::Write(write) => {
+            StateOperation::Write(write) => {
                 let state = known.ok_or(invalid(
                     "Write operation on uninitialized share partition not allowed.",
                 ))?;
@@ -406,11 +409,11 @@ impl ShareCoordinatorShard {
                 };
                 (record(self.change(state, update, now)), Answer::Done)
             }
-            Asked::Delete => {
+            StateOperation::Delete => {
                 self.exists(key)?;
                 (known.map(|_| Record::tombstone(key)), Answer::Done)
             }
-            Asked::Summary => {
+            StateOperation::Summary => {
                 self.exists(key)?;
                 (None, Answer::Summary(summary(known)))
             }

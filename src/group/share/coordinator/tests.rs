@@ -51,17 +51,17 @@ impl Shard {
         self.take(decision)
     }
 
-    fn ask(&mut self, asked: Asked) -> Reply {
+    fn call(&mut self, operation: StateOperation) -> Reply {
         let request = Request {
             key: self.key.clone(),
-            asked,
+            asked: operation,
         };
         let token = ReplyToken(0);
         self.run(Command::Request { token, request }).unwrap()
     }
 
     fn write(&mut self, leader_epoch: i32, start: i64, batches: &[StateBatch]) -> Reply {
-        self.ask(Asked::Write(Write {
+        self.call(StateOperation::Write(Write {
             state_epoch: 3,
             leader_epoch,
             start_offset: start,
@@ -71,7 +71,7 @@ impl Shard {
     }
 
     fn read(&mut self, leader_epoch: i32) -> ReadState {
-        match self.ask(Asked::Read { leader_epoch }) {
+        match self.call(StateOperation::Read { leader_epoch }) {
             Ok(Answer::State(state)) => state,
             other => panic!("{other:?}"),
         }
@@ -92,13 +92,15 @@ use DeliveryState::{Acknowledged, Archived, Available};
 #[test]
 fn what_is_written_is_read_by_the_next_leader_and_only_that_one_writes_on() {
     let mut shard = Shard::new();
-    let unknown = shard.ask(Asked::Read { leader_epoch: 1 }).unwrap_err();
+    let unknown = shard
+        .call(StateOperation::Read { leader_epoch: 1 })
+        .unwrap_err();
     assert_eq!(unknown.error, ErrorCode::InvalidRequest);
-    let begin = Asked::Initialize {
+    let begin = StateOperation::Initialize {
         state_epoch: 3,
         start_offset: -1,
     };
-    shard.ask(begin).unwrap();
+    shard.call(begin).unwrap();
     assert_eq!(shard.read(1).start_offset, -1);
     shard.write(1, 0, &[batch(0, 9, Acknowledged, 1)]).unwrap();
     shard.write(1, 10, &[batch(12, 14, Available, 1)]).unwrap();
@@ -128,11 +130,11 @@ fn what_is_written_is_read_by_the_next_leader_and_only_that_one_writes_on() {
 #[test]
 fn a_write_that_comes_late_brings_no_record_back() {
     let mut shard = Shard::new();
-    let begin = Asked::Initialize {
+    let begin = StateOperation::Initialize {
         state_epoch: 3,
         start_offset: 0,
     };
-    shard.ask(begin).unwrap();
+    shard.call(begin).unwrap();
     shard.write(1, 5, &[batch(5, 9, Acknowledged, 1)]).unwrap();
     shard.write(1, 10, &[batch(12, 14, Available, 1)]).unwrap();
     shard.write(1, 0, &[batch(0, 4, Acknowledged, 1)]).unwrap();
@@ -144,26 +146,26 @@ fn a_write_that_comes_late_brings_no_record_back() {
 #[test]
 fn resetting_offsets_invalidates_writes_in_flight() {
     let mut shard = Shard::new();
-    let begin = |state_epoch, start_offset| Asked::Initialize {
+    let begin = |state_epoch, start_offset| StateOperation::Initialize {
         state_epoch,
         start_offset,
     };
-    shard.ask(begin(3, -1)).unwrap();
+    shard.call(begin(3, -1)).unwrap();
     shard.write(1, 0, &[batch(0, 9, Acknowledged, 1)]).unwrap();
-    shard.ask(begin(4, 50)).unwrap();
+    shard.call(begin(4, 50)).unwrap();
     let fenced = shard.write(1, 10, &[]).unwrap_err();
     assert_eq!(fenced.error, ErrorCode::FencedStateEpoch);
     assert_eq!(
-        shard.ask(begin(3, 0)).unwrap_err().error,
+        shard.call(begin(3, 0)).unwrap_err().error,
         ErrorCode::FencedStateEpoch
     );
     let state = shard.read(1);
     assert_eq!((state.start_offset, state.batches), (50, vec![]));
-    let Ok(Answer::Summary(summary)) = shard.ask(Asked::Summary) else {
+    let Ok(Answer::Summary(summary)) = shard.call(StateOperation::Summary) else {
         panic!("no summary");
     };
     assert_eq!((summary.start_offset, summary.complete), (50, 0));
-    shard.ask(Asked::Delete).unwrap();
+    shard.call(StateOperation::Delete).unwrap();
     assert_eq!(shard.hard, ShareCoordinatorState::default());
 }
 
@@ -199,14 +201,14 @@ fn writes_that_overlap_come_to_what_got_furthest() {
 #[test]
 fn idle_partitions_do_not_block_pruning() {
     let mut shard = Shard::new();
-    let begin = Asked::Initialize {
+    let begin = StateOperation::Initialize {
         state_epoch: 3,
         start_offset: 0,
     };
-    shard.ask(begin.clone()).unwrap();
+    shard.call(begin.clone()).unwrap();
     let topic = shard.key.topic;
     let cold = std::mem::replace(&mut shard.key, ShareKey::new("other", topic, 0));
-    shard.ask(begin).unwrap();
+    shard.call(begin).unwrap();
     let deadline = |shard: &mut Shard| {
         shard.now.tick = ShareCoordinator::next_deadline(&shard.soft).unwrap();
         shard.now.wall.0 += 1_000;
@@ -237,11 +239,11 @@ fn idle_partitions_do_not_block_pruning() {
 #[test]
 fn what_could_not_be_deleted_with_its_topic_is_deleted_later() {
     let mut shard = Shard::new();
-    let begin = Asked::Initialize {
+    let begin = StateOperation::Initialize {
         state_epoch: 3,
         start_offset: 0,
     };
-    shard.ask(begin).unwrap();
+    shard.call(begin).unwrap();
     shard.write(-1, 1, &[]).unwrap();
     shard.run(Command::Metadata(Arc::new(cluster_of(&[(1, None)]))));
     shard.now.tick = ShareCoordinator::next_deadline(&shard.soft).unwrap();
@@ -282,7 +284,7 @@ fn a_leader_distinguishes_its_own_state_from_a_reinitialized_state() {
 
 #[test]
 fn state_from_kafka_4_1_is_not_mistaken_for_an_unused_share_partition() {
-    let count = |shard: &mut Shard| match shard.ask(Asked::Summary) {
+    let count = |shard: &mut Shard| match shard.call(StateOperation::Summary) {
         Ok(Answer::Summary(summary)) => (summary.start_offset, summary.complete),
         other => panic!("{other:?}"),
     };
@@ -302,12 +304,12 @@ fn state_from_kafka_4_1_is_not_mistaken_for_an_unused_share_partition() {
 
     let mut unused = Shard::new();
     unused
-        .ask(Asked::Initialize {
+        .call(StateOperation::Initialize {
             state_epoch: 3,
             start_offset: -1,
         })
         .unwrap();
-    let initial = Asked::Write(Write {
+    let initial = StateOperation::Write(Write {
         state_epoch: 3,
         leader_epoch: -1,
         start_offset: 40,
@@ -316,7 +318,7 @@ fn state_from_kafka_4_1_is_not_mistaken_for_an_unused_share_partition() {
     });
     // An unused share partition stays distinguishable from an imported one across retries, new leaders and snapshots.
     for leader_epoch in 1..5 {
-        unused.ask(initial.clone()).unwrap();
+        unused.call(initial.clone()).unwrap();
         unused.read(leader_epoch);
         imported.read(leader_epoch);
         assert_eq!(count(&mut unused), (40, -1));

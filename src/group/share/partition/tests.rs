@@ -47,7 +47,7 @@ impl SharePartition {
             .collect()
     }
 
-    fn say(
+    fn ack(
         &mut self,
         member: &str,
         (first, last): (i64, i64),
@@ -55,8 +55,8 @@ impl SharePartition {
         now: u64,
     ) -> Result<(), ErrorCode> {
         let types = types.to_vec();
-        let said = [Acknowledgement { first, last, types }];
-        let done = self.acknowledge(member, &said, &LIMITS, Tick(now));
+        let acks = [Acknowledgement { first, last, types }];
+        let done = self.acknowledge(member, &acks, &LIMITS, Tick(now));
         self.check_runs();
         done.map_err(|refused| refused.error)
     }
@@ -76,14 +76,14 @@ fn records_stay_with_one_member_until_it_acknowledges_them() {
     assert_eq!(partition.get(&wanted("b", 7), 13, 0), [(10, 12, 1)]);
     assert_eq!(partition.get(&wanted("c", 7), 13, 0), []);
     let state = Err(ErrorCode::InvalidRecordState);
-    assert_eq!(partition.say("b", (0, 9), &[Accept], 0), state);
-    assert_eq!(partition.say("a", (0, 12), &[Accept], 0), state);
+    assert_eq!(partition.ack("b", (0, 9), &[Accept], 0), state);
+    assert_eq!(partition.ack("a", (0, 12), &[Accept], 0), state);
     let past = Err(ErrorCode::InvalidRequest);
-    assert_eq!(partition.say("a", (0, 13), &[Accept], 0), past);
+    assert_eq!(partition.ack("a", (0, 13), &[Accept], 0), past);
     let each = [Accept, Release, Reject, Gap, Accept];
-    assert_eq!(partition.say("a", (0, 4), &each, 0), Ok(()));
+    assert_eq!(partition.ack("a", (0, 4), &each, 0), Ok(()));
     // An acknowledgement takes effect only once it is stored, and cannot be repeated until then.
-    assert_eq!(partition.say("a", (0, 0), &[Accept], 0), state);
+    assert_eq!(partition.ack("a", (0, 0), &[Accept], 0), state);
     assert_eq!(partition.next_fetch_offset(), 13);
     let write = partition.store(0).unwrap();
     assert_eq!(
@@ -92,11 +92,11 @@ fn records_stay_with_one_member_until_it_acknowledges_them() {
     );
     assert_eq!(partition.start(), 1);
     assert_eq!(partition.get(&wanted("c", 7), 13, 0), [(1, 1, 2)]);
-    assert_eq!(partition.say("c", (1, 1), &[Accept], 0), Ok(()));
+    assert_eq!(partition.ack("c", (1, 1), &[Accept], 0), Ok(()));
     partition.store(0).unwrap();
     assert_eq!(partition.start(), 5);
     // A completed record may be acknowledged again.
-    assert_eq!(partition.say("c", (1, 1), &[Accept], 0), Ok(()));
+    assert_eq!(partition.ack("c", (1, 1), &[Accept], 0), Ok(()));
     assert_eq!(partition.take_write(), None);
 }
 
@@ -106,7 +106,7 @@ fn what_cannot_be_stored_stays_with_its_member_for_as_long_as_its_lock_holds() {
         let mut partition = SharePartition::begin(0);
         partition.store(0);
         partition.get(&wanted("a", 5), 5, 0);
-        partition.say("a", (0, 4), &[Accept], 0).unwrap();
+        partition.ack("a", (0, 4), &[Accept], 0).unwrap();
         let write = partition.take_write().unwrap();
         partition.expire(&LIMITS, Tick(ends_at));
         partition.written(write.number, false, &LIMITS, Tick(ends_at));
@@ -118,7 +118,7 @@ fn what_cannot_be_stored_stays_with_its_member_for_as_long_as_its_lock_holds() {
 fn locks_end_are_renewed_and_end_with_their_member() {
     let mut partition = SharePartition::begin(0);
     partition.get(&wanted("a", 10), 10, 0);
-    partition.say("a", (5, 9), &[Renew], 60).unwrap();
+    partition.ack("a", (5, 9), &[Renew], 60).unwrap();
     assert_eq!(partition.next_deadline(), Some(Tick(100)));
     partition.expire(&LIMITS, Tick(100));
     assert_eq!(partition.next_deadline(), Some(Tick(160)));
@@ -206,10 +206,10 @@ fn undeliverable_records_are_stored_as_finished() {
 }
 
 #[test]
-fn a_log_that_loses_its_end_keeps_the_records_before_it_under_way() {
+fn records_before_a_truncation_stay_in_flight() {
     let mut partition = SharePartition::begin(0);
     partition.get(&wanted("a", 15), 15, 0);
-    partition.say("a", (5, 14), &[Accept], 0).unwrap();
+    partition.ack("a", (5, 14), &[Accept], 0).unwrap();
     partition.store(0).unwrap();
     partition.log_ends(8);
     let write = partition.store(0).unwrap();
@@ -217,7 +217,7 @@ fn a_log_that_loses_its_end_keeps_the_records_before_it_under_way() {
     let mut next = SharePartition::load(write.start, &write.batches).unwrap();
     assert_eq!(next.get(&wanted("b", 20), 10, 0), [(0, 4, 2), (8, 9, 1)]);
     assert_eq!(partition.get(&wanted("b", 20), 10, 0), [(8, 9, 1)]);
-    assert_eq!(partition.say("a", (0, 4), &[Accept], 0), Ok(()));
+    assert_eq!(partition.ack("a", (0, 4), &[Accept], 0), Ok(()));
     partition.store(0).unwrap();
     partition.log_ends(2);
     assert_eq!((partition.start(), partition.next_fetch_offset()), (2, 2));
@@ -232,12 +232,12 @@ fn what_is_given_up_waits_until_it_is_buried() {
     let mut partition = SharePartition::begin(0);
     partition.get(&wanted("a", 5), 5, 0);
     let types = vec![Reject, Gap, Accept, Accept, Reject];
-    let said = [Acknowledgement {
+    let acks = [Acknowledgement {
         first: 0,
         last: 4,
         types,
     }];
-    partition.acknowledge("a", &said, &limits, Tick(0)).unwrap();
+    partition.acknowledge("a", &acks, &limits, Tick(0)).unwrap();
     assert_eq!(partition.to_bury().count(), 0);
     let write = partition.store(0).unwrap();
     let to_bury: Vec<_> = partition.to_bury().collect();
@@ -262,13 +262,13 @@ fn what_is_released_rests_for_longer_each_time_and_holds_up_nothing_else() {
     for (deliveries, rest_ms) in [(1, 1_000), (2, 2_000), (3, 3_000), (4, 3_000)] {
         let given = partition.acquire(0, &batches(0, 1), &wanted("a", 1), &limits, Tick(now));
         assert_eq!((given.len(), given[0].deliveries), (1, deliveries));
-        let said = [Acknowledgement {
+        let acks = [Acknowledgement {
             first: 0,
             last: 0,
             types: vec![Release],
         }];
         partition
-            .acknowledge("a", &said, &limits, Tick(now))
+            .acknowledge("a", &acks, &limits, Tick(now))
             .unwrap();
         let write = partition.take_write().unwrap();
         assert_eq!(write.batches[0].state, DeliveryState::Available);
@@ -355,7 +355,7 @@ fn throttling_halves_the_in_flight_batch_regardless_of_log_batches() {
 }
 
 #[test]
-fn an_in_flight_batch_keeps_its_size_while_its_records_finish() {
+fn an_in_flight_batch_preserves_its_size_while_its_records_finish() {
     let (mut worker, member) = (FailingWorker::new(16, 1, 8), wanted("a", 500));
     let fetches = std::iter::repeat_with(|| worker.fail(&member));
     let fetches: Vec<_> = fetches.take_while(|(_, count)| *count > 0).collect();
@@ -540,7 +540,7 @@ proptest! {
                     let own: Vec<i64> = own.map(|(at, _)| *at).collect();
                     let kind = [Accept, Release, Reject, Accept][usize::from(kind)];
                     for at in own.into_iter().take(5) {
-                        if partition.say(&who, (at, at), &[kind], now).is_ok() {
+                        if partition.ack(&who, (at, at), &[kind], now).is_ok() {
                             waiting.push((at, kind));
                         }
                     }
@@ -557,11 +557,11 @@ proptest! {
                 Step::Store(works) => {
                     if let Some(write) = partition.take_write() {
                         partition.written(write.number, works, &LIMITS, Tick(now));
-                        let said = std::mem::take(&mut waiting);
+                        let acks = std::mem::take(&mut waiting);
                         if works {
                             stored.0 = write.start;
                             stored.1.extend(write.batches);
-                            for (at, kind) in said {
+                            for (at, kind) in acks {
                                 seen.held.remove(&at);
                                 if kind != Release {
                                     seen.done.insert(at, kind);

@@ -204,7 +204,7 @@ fn storage_of() -> Arc<dyn Storage> {
 }
 
 #[test]
-fn a_full_map_cleans_as_far_as_it_goes_and_the_next_goes_on() {
+fn cleaning_stops_at_a_full_map_and_resumes_in_the_next_pass() {
     let storage = storage();
     let mut log = test_log::log(&storage, compacted());
     for n in 0..60 {

@@ -39,7 +39,7 @@ impl Setting {
             now: TimestampMs(self.now),
             delete_retention_ms: RETENTION,
             max_decompressed_bytes: 1 << 20,
-            keeps_tombstones: false,
+            retains_tombstones: false,
         };
         let header = BatchHeader::parse(batch).unwrap();
         let mut out = b"before".to_vec();
@@ -385,7 +385,7 @@ fn a_damaged_batch_is_an_error_and_gets_no_new_crc() {
         now: TimestampMs(NOW),
         delete_retention_ms: RETENTION,
         max_decompressed_bytes: 1 << 20,
-        keeps_tombstones: false,
+        retains_tombstones: false,
     };
     for at in dohle_protocol::record_batch::CRC_COVERS_FROM..input.len() {
         let mut damaged = input.clone();

@@ -517,9 +517,12 @@ fn check_aborted(log: &PartitionLog, model: &Model) {
                 .is_some_and(|(id, _)| txn.producer_id.0 as u8 == id)
                 && (txn.first_offset.0..txn.last_offset.0).contains(&batch.base)
         };
-        let told = known.iter().any(|txn| of(&txn));
+        let is_known = known.iter().any(|txn| of(&txn));
         let visible = batch.base >= model.start && batch.last < end.0;
-        assert!(told || !visible || batch.records.is_empty(), "{batch:?}");
+        assert!(
+            is_known || !visible || batch.records.is_empty(),
+            "{batch:?}"
+        );
     }
     // No other transaction is reported as aborted.
     for txn in known {

@@ -90,16 +90,16 @@ fn all_directories_are_judged_together() {
             cluster: None,
             admitted,
         };
-        let told = validate(&seen, claimant)
+        let message = validate(&seen, claimant)
             .err()
             .map(|error| error.to_string());
         match refused {
-            None => assert_eq!(told, None, "{dirs:?}"),
+            None => assert_eq!(message, None, "{dirs:?}"),
             Some(words) => {
-                let told = told.unwrap_or_default();
+                let message = message.unwrap_or_default();
                 assert!(
-                    told.starts_with("log.dirs: ") && told.contains(words),
-                    "{dirs:?}: {told}"
+                    message.starts_with("log.dirs: ") && message.contains(words),
+                    "{dirs:?}: {message}"
                 );
             }
         }

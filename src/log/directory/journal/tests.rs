@@ -361,13 +361,13 @@ fn removing_a_log_does_not_wait_for_the_disk() {
         while journal.coming.try_lock().is_some() {
             std::thread::yield_now();
         }
-        let (left, told) = std::sync::mpsc::channel();
+        let (left, receiver) = std::sync::mpsc::channel();
         let journal = &journal;
         threads.spawn(move || {
             journal.log_left(id(1));
             left.send(()).unwrap();
         });
-        let in_time = told.recv_timeout(Duration::from_secs(10));
+        let in_time = receiver.recv_timeout(Duration::from_secs(10));
         drop(disk);
         in_time.unwrap();
     });

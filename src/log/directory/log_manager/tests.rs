@@ -114,7 +114,7 @@ fn a_directory_is_one_nodes_of_one_cluster() {
         .create_dir_all(&Path::new(DIR).join(ZAB_DIR))
         .unwrap();
     assert_eq!(logs.claim(NodeId(1), None).unwrap(), first);
-    for (node, cluster, said) in [
+    for (node, cluster, expected) in [
         (2, "c1", "log.dirs: /data belongs to node 1, not to node 2"),
         (
             1,
@@ -123,7 +123,7 @@ fn a_directory_is_one_nodes_of_one_cluster() {
         ),
     ] {
         let error = logs.claim(NodeId(node), Some(cluster)).unwrap_err();
-        assert_eq!(error.to_string(), said);
+        assert_eq!(error.to_string(), expected);
     }
     // As written by Kafka's `kafka-storage` tool.
     let kafkas = "#\n#Tue Nov 24 08:00:00 UTC 2026\ncluster.id=c1\ndirectory.id=tYGMhc_aQXejKsXptq15Rw\nnode.id=1\nversion=1\n";
@@ -170,7 +170,7 @@ fn two_processes_cannot_share_a_directory() {
 }
 
 #[test]
-fn a_deleted_log_is_out_of_the_way_at_once_and_gone_later() {
+fn a_deleted_log_is_renamed_immediately_and_removed_later() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
     let logs = manager(&storage);
     let long = "x".repeat(249);
@@ -344,7 +344,7 @@ fn segments_that_retention_let_go_are_removed_later() {
 }
 
 #[test]
-fn opening_many_clean_logs_keeps_no_file_open() {
+fn opening_many_clean_logs_leaves_no_file_open() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
     let logs = manager(&storage);
     let mut log = logs
@@ -462,10 +462,10 @@ fn the_data_of_apache_kafka_is_left_alone() {
         write_atomically(&*storage, &path, text.as_bytes()).unwrap();
         let before = names(&storage);
         let refused = manager(&storage).claim(NodeId(1), None).unwrap_err();
-        let told = refused.to_string();
+        let message = refused.to_string();
         assert!(
-            told.starts_with("log.dirs: /data contains Apache Kafka data"),
-            "{told}"
+            message.starts_with("log.dirs: /data contains Apache Kafka data"),
+            "{message}"
         );
         let mut after = names(&storage);
         after.remove(LOCK);

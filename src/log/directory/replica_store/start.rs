@@ -35,7 +35,7 @@ use dohle_base::types::{Offset, TimestampMs, TopicId, TopicPartition};
 const MAX_LOGGED_NAMES: usize = 10;
 /// The number of deleted logs that startup removes, to free space on a full disk. Thousands would take minutes, so the rest are removed while
 /// the node is serving.
-const REMOVED_AT_ONCE: usize = 32;
+const MAX_INLINE_DELETIONS: usize = 32;
 
 /// A log that was found at startup, with its checkpointed high watermark.
 #[derive(Debug)]
@@ -183,7 +183,7 @@ impl ReplicaStore {
                 Named::Copy(log) => (log, true),
                 Named::Deleted => {
                     deleted += 1;
-                    if deleted > REMOVED_AT_ONCE {
+                    if deleted > MAX_INLINE_DELETIONS {
                         self.doomed
                             .lock()
                             .folders

@@ -217,7 +217,7 @@ fn a_compacted_log_is_whole_without_a_recovery_point() {
 
 /// A power failure can lose the partition's metadata file, even after a clean shutdown.
 #[test]
-fn an_empty_log_that_was_never_flushed_keeps_no_directory_from_starting() {
+fn an_empty_unflushed_log_does_not_block_directory_startup() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
     let (logs, _) = start(&storage);
     make(&logs, 1).ensure_made().unwrap();

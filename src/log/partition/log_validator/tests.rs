@@ -227,17 +227,17 @@ fn records_are_looked_at_on_the_ordinary_path() {
 #[test]
 fn the_largest_time_is_the_largest_of_the_records() {
     for codec in Compression::ALL {
-        for told in [NOW.0, NOW.0 - 5, NOW.0 + 7, -1, i64::MAX, i64::MIN] {
+        for declared in [NOW.0, NOW.0 - 5, NOW.0 + 7, -1, i64::MAX, i64::MIN] {
             let mut bytes = batch(codec, &[(NOW.0 - 5, None), (NOW.0, None)]).build();
             let mut header = BatchHeader::parse(&bytes).unwrap();
-            header.max_timestamp = TimestampMs(told);
+            header.max_timestamp = TimestampMs(declared);
             bytes[..HEADER_BYTES].copy_from_slice(&header.to_bytes());
             header.crc = crc32c::crc32c(&bytes[21..]);
             bytes[..HEADER_BYTES].copy_from_slice(&header.to_bytes());
             let stored = check(&bytes, &config()).unwrap();
             assert_eq!(stored.header.max_timestamp, NOW);
             ensure_crc(&stored.bytes).unwrap();
-            assert_eq!(matches!(stored.bytes, Cow::Borrowed(_)), told == NOW.0);
+            assert_eq!(matches!(stored.bytes, Cow::Borrowed(_)), declared == NOW.0);
         }
     }
 }
@@ -334,7 +334,7 @@ fn timestamps_are_held_to_their_window() {
 }
 
 #[test]
-fn the_broker_stamps_where_the_topic_asks_for_it() {
+fn the_broker_sets_timestamps_for_log_append_time_topics() {
     let stamping = LogConfig {
         log_append_time: true,
         timestamp_after_max_ms: 1,

@@ -406,7 +406,7 @@ fn an_epoch_that_wrote_nothing_gives_way_to_that_of_the_leaders_batches() {
 }
 
 #[test]
-fn a_cut_log_goes_on_from_there() {
+fn appends_resume_at_the_truncation_point() {
     for cut in 0..=12 {
         let storage = memory();
         let config = LogConfig {

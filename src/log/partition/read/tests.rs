@@ -13,7 +13,7 @@ use dohle_protocol::record_batch::{BatchBuilder, Batches};
 
 /// A tail read needs no disk access other than for the records themselves.
 #[test]
-fn a_read_at_the_tail_asks_the_disk_nothing() {
+fn a_tail_read_needs_no_disk_access() {
     let disk = CrashStorage::default();
     let storage: Arc<dyn Storage> = Arc::new(disk.clone());
     let mut log = log(&storage, config());
@@ -65,7 +65,7 @@ fn a_slice_has_the_start_of_the_next_slice() {
                 .collect();
             let next = whole.last().unwrap().next_offset();
             assert!(
-                slice.next_offset.is_none_or(|told| told == next),
+                slice.next_offset.is_none_or(|reported| reported == next),
                 "{max_bytes} {at}"
             );
             // The next offset is known if the range is longer than one index interval.
@@ -115,7 +115,7 @@ fn a_search_by_time_does_not_go_through_the_segment() {
         let at = if (3_000..3_010).contains(&n) { n } else { 7 };
         append(&mut log, &batch(at, 1, 100));
     }
-    let ask = |log: &mut PartitionLog, timestamp, expected| {
+    let check = |log: &mut PartitionLog, timestamp, expected| {
         let found = first_since(log, timestamp).map(|found| found.offset.0);
         assert_eq!(found, expected, "{timestamp}");
         let calls = disk.calls();
@@ -135,14 +135,14 @@ fn a_search_by_time_does_not_go_through_the_segment() {
             (3_009, Some(3_009)),
             (3_010, None),
         ] {
-            ask(&mut log, timestamp, expected);
+            check(&mut log, timestamp, expected);
         }
     }
     log.delete_records_before(Offset(2_900)).unwrap();
-    ask(&mut log, 0, Some(2_900));
-    ask(&mut log, 8, Some(3_000));
+    check(&mut log, 0, Some(2_900));
+    check(&mut log, 8, Some(3_000));
     log.delete_records_before(Offset(5_900)).unwrap();
-    ask(&mut log, 7, Some(5_900));
+    check(&mut log, 7, Some(5_900));
     assert_eq!(first_since(&mut log, 8), None);
 }
 

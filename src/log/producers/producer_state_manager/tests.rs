@@ -340,7 +340,7 @@ fn what_a_leader_took_is_recorded_as_it_is() {
 }
 
 #[test]
-fn a_snapshot_keeps_the_open_transactions() {
+fn a_snapshot_preserves_the_open_transactions() {
     let mut log = Transactions::default();
     log.data(1, 0, 0);
     log.data(2, 0, 0);

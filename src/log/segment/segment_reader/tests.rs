@@ -51,7 +51,7 @@ fn read_cached(log: &PartitionLog, start: i64, max_bytes: usize) -> (FetchedSlic
 }
 
 #[test]
-fn a_look_up_that_must_not_wait_finds_the_same_and_never_asks_the_disk() {
+fn a_nonblocking_lookup_has_the_same_result_without_disk_access() {
     let disk = ColdStorage::default();
     let storage: Arc<dyn Storage> = Arc::new(disk.clone());
     let log = filled(&storage);

@@ -100,7 +100,7 @@ pub(super) type Txn = (i64, i64, i64);
 
 /// The state that results from replaying some batches.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Told {
+pub(super) struct ReplayedState {
     /// First offsets by producer.
     pub(super) open: BTreeMap<i64, i64>,
     pub(super) ended: Vec<Txn>,
@@ -109,35 +109,35 @@ pub(super) struct Told {
     pub(super) producers: BTreeMap<i64, (i32, i64, Option<i64>, i32)>,
 }
 
-pub(super) fn tell<'a>(batches: impl IntoIterator<Item = &'a ModelBatch>) -> Told {
-    let mut told = Told::default();
+pub(super) fn replay<'a>(batches: impl IntoIterator<Item = &'a ModelBatch>) -> ReplayedState {
+    let mut state = ReplayedState::default();
     for batch in batches {
         let Some(id) = batch.producer else {
             continue;
         };
-        let producer = told.producers.entry(id).or_insert((-1, -1, None, -1));
+        let producer = state.producers.entry(id).or_insert((-1, -1, None, -1));
         match batch.marker {
             Some(committed) => {
                 (producer.2, producer.3) = (None, COORDINATOR_EPOCH);
-                if let Some(first) = told.open.remove(&id) {
+                if let Some(first) = state.open.remove(&id) {
                     let txn = (id, first, batch.base);
-                    told.ended.push(txn);
-                    told.aborted.extend((!committed).then_some(txn));
+                    state.ended.push(txn);
+                    state.aborted.extend((!committed).then_some(txn));
                 }
             }
             None => {
                 (producer.0, producer.1) = (batch.last_sequence, batch.end() - 1);
                 if batch.transactional {
                     producer.2.get_or_insert(batch.base);
-                    told.open.entry(id).or_insert(batch.base);
+                    state.open.entry(id).or_insert(batch.base);
                 }
             }
         }
     }
-    told
+    state
 }
 
-impl Told {
+impl ReplayedState {
     pub(super) fn last_stable(&self, model: &Model) -> i64 {
         let unreplicated = self
             .ended
@@ -153,7 +153,7 @@ impl Told {
     }
 }
 
-/// The producers of a log, in the format of `tell`.
+/// The producers of a log, in the format of `replay`.
 pub(super) fn producers_of(log: &PartitionLog) -> BTreeMap<i64, (i32, i64, Option<i64>, i32)> {
     let entries = log.producers().entries().into_iter();
     entries
@@ -184,9 +184,9 @@ pub(super) fn check_transactions(log: &PartitionLog, model: &Model) {
         .first_unstable_offset()
         .map_or(high_watermark, |first| first.min(high_watermark))
         .0;
-    let all = tell(&model.batches);
+    let all = replay(&model.batches);
     // After a restart, the state from deleted batches may be unknown.
-    let known = tell(
+    let known = replay(
         model
             .batches
             .iter()
@@ -221,18 +221,18 @@ pub(super) fn check_transactions(log: &PartitionLog, model: &Model) {
 /// A consumer that filters by the reported aborted transactions keeps the committed records.
 pub(super) fn check_committed(
     model: &Model,
-    told: &[Txn],
+    pending: &[Txn],
     (from, to): (i64, i64),
     aborted: &[Txn],
 ) {
-    let mut told: Vec<Txn> = told.to_vec();
-    told.sort_by_key(|txn| std::cmp::Reverse(txn.1));
+    let mut pending: Vec<Txn> = pending.to_vec();
+    pending.sort_by_key(|txn| std::cmp::Reverse(txn.1));
     let mut aborting: Vec<i64> = Vec::new();
     for batch in &model.batches {
         if batch.end() <= from || batch.end() > to {
             continue;
         }
-        while let Some(txn) = told.pop_if(|txn| txn.1 < batch.end()) {
+        while let Some(txn) = pending.pop_if(|txn| txn.1 < batch.end()) {
             aborting.push(txn.0);
         }
         let Some(id) = batch.producer else {

@@ -42,7 +42,7 @@ fn fetches(partition: &Arc<Partition>, node: i32, offset: i64) {
 }
 
 #[test]
-fn producers_go_on_waiting_for_a_leader_that_stays() {
+fn producers_continue_to_wait_if_the_leader_is_unchanged() {
     type Wish = fn(&mut PartitionChangeRecord);
     let exchanged: Wish = |change| {
         (change.replicas, change.isr) = (Some([1, 3].into()), Some([1, 3].into()));
@@ -144,7 +144,7 @@ async fn readers_are_woken_when_what_a_leader_inherited_is_committed() {
 }
 
 #[test]
-fn what_was_asked_of_the_same_leader_under_an_earlier_epoch_is_taken() {
+fn a_response_from_the_same_leader_in_an_earlier_epoch_is_accepted() {
     let partition = partition(&[("durable.acks", "false")]);
     let mut state = led_by(OTHER);
     state.leader_epoch = LeaderEpoch(1);

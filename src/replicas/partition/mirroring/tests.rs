@@ -113,7 +113,7 @@ fn a_follower_with_a_later_copied_epoch_gets_a_truncation_offset() {
     let mut state = PartitionState::alone(ME, LeaderEpoch(0));
     changed(&mut state, Some(true), 7);
     mirrored.on_metadata(&state, ME, &Arc::default());
-    let told = |offset, last_epoch| {
+    let divergence = |offset, last_epoch| {
         let read = mirrored.read(ReadRequest {
             offset: Offset(offset),
             max_bytes: 1000,
@@ -125,19 +125,22 @@ fn a_follower_with_a_later_copied_epoch_gets_a_truncation_offset() {
         });
         read.map(|outcome| outcome.diverging.map(|(epoch, end)| (epoch.0, end.0)))
     };
-    assert!(matches!(told(3, 4), Ok(Some((_, 0)))), "nothing is here");
+    assert!(
+        matches!(divergence(3, 4), Ok(Some((_, 0)))),
+        "nothing is here"
+    );
     let copied = of_source(0, 4);
     mirrored
         .append_from_source(sent(&copied, 7, 0), NOW)
         .unwrap();
-    assert_eq!(told(3, 4), Ok(None));
-    assert_eq!(told(6, 6), Ok(Some((4, 3))));
-    assert_eq!(told(6, 7), Ok(Some((4, 3))));
-    assert_eq!(told(6, 8), Err(ErrorCode::OffsetOutOfRange));
+    assert_eq!(divergence(3, 4), Ok(None));
+    assert_eq!(divergence(6, 6), Ok(Some((4, 3))));
+    assert_eq!(divergence(6, 7), Ok(Some((4, 3))));
+    assert_eq!(divergence(6, 8), Err(ErrorCode::OffsetOutOfRange));
 }
 
 #[test]
-fn what_was_asked_from_beyond_the_end_is_not_taken() {
+fn a_response_to_a_fetch_beyond_the_log_end_is_ignored() {
     let mirrored = partition(&[("durable.acks", "false")]);
     let mut state = PartitionState::alone(ME, LeaderEpoch(0));
     changed(&mut state, Some(true), 1);

@@ -162,7 +162,7 @@ impl Task {
             topics: topics.collect(),
             ..Default::default()
         };
-        let answer = tokio::time::timeout(RESPONSE_TIMEOUT, connection.ask(&request)).await;
+        let answer = tokio::time::timeout(RESPONSE_TIMEOUT, connection.call(&request)).await;
         let answer = answer.ok()?.ok()?;
         self.connection = Some(connection);
         let (mut beginnings, mut producers) = RestartPoints::default();

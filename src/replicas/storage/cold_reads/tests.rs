@@ -140,12 +140,12 @@ async fn a_cold_fetch_does_not_block_other_fetches() {
     disk.release();
     let old = old.await.unwrap();
     assert_eq!(first_offset(&old[0]), 5);
-    let asked = disk.take_access_counts();
+    let accesses = disk.take_access_counts();
     assert!(
-        asked
+        accesses
             .keys()
-            .all(|thread| thread == "cold-read" || asked[thread] == 1),
-        "{asked:?}"
+            .all(|thread| thread == "cold-read" || accesses[thread] == 1),
+        "{accesses:?}"
     );
 }
 

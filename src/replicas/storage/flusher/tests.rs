@@ -176,7 +176,7 @@ fn journaled_bytes_are_written_back_early_and_one_log_at_a_time() {
 }
 
 #[test]
-fn a_journal_is_made_for_many_partitions_at_once_and_for_one_that_often_wants_it() {
+fn a_journal_is_created_for_many_partitions_or_one_that_flushes_often() {
     let world = World::new(1, &[]);
     let mut journaling = world.without_files("/data", 1 << 20);
     for flushed in 1..=LONE_FLUSHES + 1 {

@@ -236,7 +236,7 @@ fn a_topic_made_again_by_the_same_name_is_not_clean() {
 }
 
 #[test]
-fn one_that_cannot_be_cleaned_is_marked_and_the_others_go_on() {
+fn an_uncleanable_log_is_marked_and_the_others_are_cleaned() {
     let mut node = new_node(&["/a"]);
     let (bad, good) = (node.create("bad"), node.create("good"));
     fill(&bad, 60);

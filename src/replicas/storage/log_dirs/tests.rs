@@ -67,7 +67,7 @@ fn try_start(
         image,
         partitions,
     };
-    node.tell();
+    node.report();
     for partition in node.partitions.all() {
         partition.flush();
     }
@@ -83,11 +83,11 @@ impl TestNode {
     fn apply(&mut self, delta: &MetadataDelta) {
         let config = BrokerConfig::default();
         self.partitions.apply(&self.image, delta, &config, NOW);
-        self.tell();
+        self.report();
     }
 
     /// Reports to the controller as the real task does, and applies the controller's decisions.
-    fn tell(&mut self) {
+    fn report(&mut self) {
         let assignments = self.partitions.assignments();
         let epoch = self.image.broker(ME).unwrap().epoch;
         if let Some(news) = assignments.take_dir_changes(ME, epoch) {
@@ -299,7 +299,7 @@ async fn a_failed_flush_takes_its_directory_offline_and_fails_its_waiters_immedi
         "{calls:?}"
     );
 
-    node.tell();
+    node.report();
     assert_eq!(node.leader("t", t.index.0), -1);
     assert_eq!(node.leader("u", u.index.0), -1);
     assert_eq!(node.leader("t", healthy.index.0), 1);
@@ -335,8 +335,8 @@ async fn the_node_stops_with_the_metadatas_directory_and_not_before() {
             ErrorCode::KafkaStorageError
         );
         node.handle_failures();
-        let told = node.partitions.log_dirs().failed();
-        match (fatal, tokio::time::timeout(Duration::ZERO, told).await) {
+        let failure = node.partitions.log_dirs().failed();
+        match (fatal, tokio::time::timeout(Duration::ZERO, failure).await) {
             (true, Ok(reason)) => assert!(
                 reason.starts_with(
                     "the log directory /a, which holds the cluster's metadata, has failed"
@@ -344,7 +344,7 @@ async fn the_node_stops_with_the_metadatas_directory_and_not_before() {
                 "{reason}"
             ),
             (false, Err(_)) => {}
-            (_, told) => panic!("{dir}: {told:?}"),
+            (_, failure) => panic!("{dir}: {failure:?}"),
         }
     }
 }
@@ -398,7 +398,7 @@ fn logs_of_a_directory_that_is_offline_at_startup_are_not_recreated_elsewhere() 
         assert_eq!(node.why_not("t", 1), ErrorCode::KafkaStorageError, "{op:?}");
         assert_eq!(node.partitions.offline_count(), 1);
         node.handle_failures();
-        node.tell();
+        node.report();
         assert_eq!(
             (node.leader("t", 0), node.leader("t", 1)),
             (1, -1),
@@ -423,7 +423,7 @@ fn logs_of_a_directory_that_is_offline_at_startup_are_not_recreated_elsewhere() 
 }
 
 #[test]
-fn a_directory_that_is_gone_from_the_configuration_or_was_replaced_keeps_its_partitions_offline() {
+fn partitions_of_a_removed_or_replaced_directory_stay_offline() {
     let node = filled(&["/a", "/b"]);
     let node = node.restart(&["/a"]);
     assert_eq!(node.why_not("t", 1), ErrorCode::KafkaStorageError);
@@ -749,17 +749,17 @@ fn records_are_kept_unless_their_deletion_was_requested() {
 }
 
 #[test]
-fn a_cordoned_directory_gets_no_new_logs_and_keeps_those_it_has() {
+fn a_cordoned_directory_retains_its_logs_and_gets_no_new_ones() {
     let mut node = start(&["/a", "/b"]);
     node.create("t", 2);
     let cordon = |node: &mut TestNode, dirs: &str| {
         let overrides = [("cordoned.log.dirs".to_owned(), dirs.to_owned())].into();
         let config = BrokerConfig::default().with_dynamic(&Default::default(), &overrides);
         node.partitions.cordon(&config);
-        node.tell();
-        let told = &node.image.broker(ME).unwrap().cordoned_directories;
-        assert_eq!(*told, node.partitions.log_dirs().cordoned());
-        told.len()
+        node.report();
+        let reported = &node.image.broker(ME).unwrap().cordoned_directories;
+        assert_eq!(*reported, node.partitions.log_dirs().cordoned());
+        reported.len()
     };
     let to = |node: &TestNode, index: i32, dir: &str| {
         let name = TopicPartition::new("t", index);

@@ -56,7 +56,7 @@ impl Peers<'_> {
             .with_max_bytes(FETCH_BYTES)
             .with_topics(vec![topic]);
         let response = tokio::select! {
-            response = tokio::time::timeout(RESPONSE_TIMEOUT, self.replicas.cluster.ask_broker(replica, &request)) => response.ok()?.ok()?,
+            response = tokio::time::timeout(RESPONSE_TIMEOUT, self.replicas.cluster.call_broker(replica, &request)) => response.ok()?.ok()?,
             () = self.replicas.cluster.waits_given_up() => return None,
         };
         response

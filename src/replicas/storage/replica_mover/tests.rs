@@ -27,9 +27,9 @@ const DIRS: [&str; 3] = ["/m", "/a", "/b"];
 struct TestNode {
     image: MetadataImage,
     partitions: Arc<Partitions>,
-    told: Mutex<Vec<DirectoryAssignment>>,
+    reported: Mutex<Vec<DirectoryAssignment>>,
     /// The disk's step count at each report to the controller.
-    told_at: Mutex<Vec<usize>>,
+    reported_at: Mutex<Vec<usize>>,
     steps: Box<dyn Fn() -> usize>,
 }
 
@@ -50,8 +50,8 @@ fn start(storage: Arc<dyn Storage>, mut image: MetadataImage) -> TestNode {
     let node = TestNode {
         image,
         partitions,
-        told: Mutex::default(),
-        told_at: Mutex::default(),
+        reported: Mutex::default(),
+        reported_at: Mutex::default(),
         steps: Box::new(|| 0),
     };
     node.apply(&MetadataDelta::whole(&node.image));
@@ -123,8 +123,8 @@ impl TestNode {
             return false;
         };
         let assign = |assignment| {
-            self.told_at.lock().push((self.steps)());
-            self.told.lock().push(assignment);
+            self.reported_at.lock().push((self.steps)());
+            self.reported.lock().push(assignment);
             Ok(())
         };
         let context = MoveContext {
@@ -186,10 +186,13 @@ async fn a_log_moves_while_it_is_written_and_read() {
     assert_eq!(names(&disk, "/b"), ["t-0"]);
     let left = names(&disk, "/a");
     assert!(left.len() == 1 && left[0].starts_with("t-0.") && left[0].ends_with("-delete"));
-    let told = node.told.lock().clone();
+    let reported = node.reported.lock().clone();
     let b = node.partition().dir().id().unwrap();
     assert_eq!(
-        told.iter().map(|one| one.directory.0).collect::<Vec<_>>(),
+        reported
+            .iter()
+            .map(|one| one.directory.0)
+            .collect::<Vec<_>>(),
         [b.0]
     );
     node.partition().flush();
@@ -214,7 +217,7 @@ async fn a_log_moves_while_it_is_written_and_read() {
     // Move it back, across a restart.
     node.alter("/a").unwrap();
     let image = node.image.clone();
-    let image = told
+    let image = reported
         .into_iter()
         .fold(image, |image, one| assigned(&image, one));
     drop(node);
@@ -284,7 +287,7 @@ fn a_log_that_is_being_cleaned_is_not_swapped() {
         assert!(node.step());
     }
     assert_eq!(node.dir(), Path::new("/a"));
-    assert!(!partition.with_log(|log| log.may_go_on_cleaning()));
+    assert!(!partition.with_log(|log| log.may_continue_cleaning()));
     partition.with_log(|log| log.end_cleaning(None));
     node.finish();
     assert_eq!((node.dir(), node.batches().len()), ("/b".into(), 2));
@@ -559,9 +562,9 @@ fn life(disk: &CrashStorage) -> History {
         note(&node);
     }
     let mut images = vec![(0, node.image.clone())];
-    let told = node.told.lock().clone();
-    for (at, told) in node.told_at.lock().iter().zip(told) {
-        let image = assigned(&images.last().unwrap().1, told);
+    let reported = node.reported.lock().clone();
+    for (at, reported) in node.reported_at.lock().iter().zip(reported) {
+        let image = assigned(&images.last().unwrap().1, reported);
         images.push((*at, image));
     }
     assert_eq!(images.len(), 3);
@@ -581,10 +584,10 @@ impl History {
     /// The images that the controller may have after `steps` steps. There are two while a report is in flight.
     fn images(&self, steps: usize) -> Vec<&MetadataImage> {
         let before = self.images.iter().rfind(|(at, _)| *at < steps);
-        let told = self.images.iter().rfind(|(at, _)| *at == steps);
+        let reported = self.images.iter().rfind(|(at, _)| *at == steps);
         before
             .into_iter()
-            .chain(told)
+            .chain(reported)
             .map(|(_, image)| image)
             .collect()
     }
@@ -662,10 +665,10 @@ fn a_move_that_stops_after_it_was_reported_is_reverted() {
             if handled {
                 node.partitions.close_dir(b);
                 let batch = node.partitions.assignments().take_batch();
-                let told: Vec<_> = batch.iter().map(|one| Some(one.directory)).collect();
-                assert_eq!(told, [place("/a").id()], "it stays there");
+                let reported: Vec<_> = batch.iter().map(|one| Some(one.directory)).collect();
+                assert_eq!(reported, [place("/a").id()], "it stays there");
             }
-            node.told.lock().push(assignment);
+            node.reported.lock().push(assignment);
             Ok(())
         };
         let context = MoveContext {
@@ -681,11 +684,20 @@ fn a_move_that_stops_after_it_was_reported_is_reverted() {
             };
             mover.step(next, &context);
         }
-        let told: Vec<_> = node.told.lock().iter().map(|one| one.directory).collect();
-        assert_eq!(told, [place("/b").id().unwrap()]);
+        let reported: Vec<_> = node
+            .reported
+            .lock()
+            .iter()
+            .map(|one| one.directory)
+            .collect();
+        assert_eq!(reported, [place("/b").id().unwrap()]);
         assert_eq!(node.dir(), Path::new("/a"));
         let batch = node.partitions.assignments().take_batch();
-        let told: Vec<_> = batch.iter().map(|one| Some(one.directory)).collect();
-        assert_eq!(told, [place("/a").id()], "that is where it is: {handled}");
+        let reported: Vec<_> = batch.iter().map(|one| Some(one.directory)).collect();
+        assert_eq!(
+            reported,
+            [place("/a").id()],
+            "that is where it is: {handled}"
+        );
     }
 }

@@ -118,7 +118,7 @@ fn the_floor_is_changed_while_running() {
 }
 
 #[test]
-fn a_full_directory_gives_back_at_once_what_may_go() {
+fn a_full_directory_frees_reclaimable_space_immediately() {
     let node = node();
     node.append(AppendOrigin::Client).unwrap();
     let partition = node.partition();

@@ -63,7 +63,7 @@ fn a_client_pushes_what_the_subscriptions_that_match_it_want() {
     .enumerate()
     {
         let wanted = metrics
-            .ask(&image, &client(number, client_id), Tick(0))
+            .get_subscription(&image, &client(number, client_id), Tick(0))
             .unwrap();
         assert!(wanted.prefixes.iter().eq(prefixes), "{wanted:?}");
         assert_eq!(wanted.interval_ms, interval_ms);
@@ -73,11 +73,11 @@ fn a_client_pushes_what_the_subscriptions_that_match_it_want() {
 }
 
 #[test]
-fn a_client_keeps_to_its_interval_and_hears_of_a_change() {
+fn a_client_is_limited_to_its_interval_and_notified_of_changes() {
     let (mut image, metrics) = (cluster_of(&[(1, None)]), ClientMetrics::default());
     subscribe(&mut image, "s", &[(METRICS, "*"), (INTERVAL_MS, "1000")]);
     let one = client(1, "one");
-    let push = push_of(&metrics.ask(&image, &one, Tick(0)).unwrap());
+    let push = push_of(&metrics.get_subscription(&image, &one, Tick(0)).unwrap());
     let admit = |image: &_, now| metrics.admit(image, &one, &push, Tick(now)).err();
     assert_eq!(admit(&image, 10), None);
     assert_eq!(
@@ -88,7 +88,10 @@ fn a_client_keeps_to_its_interval_and_hears_of_a_change() {
     subscribe(&mut image, "s", &[(INTERVAL_MS, "2000")]);
     assert_eq!(admit(&image, 1_020), Some(ErrorCode::UnknownSubscriptionId));
     assert_eq!(
-        metrics.ask(&image, &one, Tick(1_020)).unwrap().interval_ms,
+        metrics
+            .get_subscription(&image, &one, Tick(1_020))
+            .unwrap()
+            .interval_ms,
         2_000
     );
 }
@@ -108,7 +111,7 @@ fn no_crowd_of_clients_is_kept_whole_and_the_silent_are_forgotten() {
     };
     for number in 0..pushing {
         let one = client(number, "c");
-        let wanted = metrics.ask(&image, &one, Tick(0)).unwrap();
+        let wanted = metrics.get_subscription(&image, &one, Tick(0)).unwrap();
         metrics.keep(&one, values(&names, &wanted));
     }
     assert_eq!(sizes(), (pushing, MAX_VALUES));
@@ -117,7 +120,9 @@ fn no_crowd_of_clients_is_kept_whole_and_the_silent_are_forgotten() {
         (pushing + MAX_VALUES_OF_A_CLIENT) as u64
     );
     for number in pushing..pushing + MAX_CLIENTS {
-        metrics.ask(&image, &client(number, "c"), Tick(1)).unwrap();
+        metrics
+            .get_subscription(&image, &client(number, "c"), Tick(1))
+            .unwrap();
     }
     assert_eq!(sizes(), (MAX_CLIENTS, 0));
     metrics.collect(&mut Samples::default(), Tick(1).plus_ms(KEPT_MS));

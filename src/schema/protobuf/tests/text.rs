@@ -159,7 +159,7 @@ fn a_compilers_descriptor_is_accepted_as_a_schema_and_as_a_reference() {
 }
 
 #[test]
-fn ignore_extensions_keeps_only_standard_and_confluent_options() {
+fn ignore_extensions_retains_only_standard_and_confluent_options() {
     let schema = parse(
         "message A { option (x) = 1; extensions 5; optional bool b = 1 [(y) = 2, (confluent.field_meta).doc = 'd']; }
          extend A { optional bool c = 5; }",

@@ -86,16 +86,16 @@ impl DamageWorld {
     fn prepared(seed: u64, bug: InjectedBug, transactions: i64) -> Result<Self, String> {
         let mut world = Self::new(seed, bug);
         (0..600).try_for_each(|_| world.step())?;
-        world.come_to_rest()?;
+        world.run_until_stable()?;
         world.world.cluster.move_to(&[1, 2, 3]);
-        world.come_to_rest()?;
+        world.run_until_stable()?;
         for number in 0..transactions {
             world.write_aborted_transaction(FIRST_ABORTED_PRODUCER + number)?;
         }
         if transactions == 0 {
             world.produce(RECORDS)?;
         }
-        world.come_to_rest()?;
+        world.run_until_stable()?;
         (0..REPLICAS).for_each(|at| world.apply_retention(at));
         Ok(world)
     }
@@ -169,7 +169,7 @@ impl DamageWorld {
         self.world.cluster.start(at);
         (self.damaged, self.is_over) = (Some(at), false);
         (0..800).try_for_each(|_| self.step_with_retention())?;
-        self.come_to_rest()?;
+        self.run_until_stable()?;
         (0..self.earlier.len()).try_for_each(|at| self.read_committed(at))
     }
 
@@ -319,7 +319,7 @@ fn no_good_copy(seed: u64, bug: InjectedBug) -> Result<(), String> {
     let cluster = &mut world.world.cluster;
     cluster.stop(backed_up, CrashOutcome::Everything);
     overwrite(&cluster.nodes[backed_up].disk, &path, &backup);
-    world.come_to_rest()
+    world.run_until_stable()
 }
 
 type Episode = fn(u64, InjectedBug) -> Result<(), String>;

@@ -59,7 +59,7 @@ fn replicas_that_are_all_damaged_in_different_places_lose_nothing() {
     for seed in 1..=12 {
         let mut world = DamageWorld::new(seed, InjectedBug::None);
         (0..1_500).for_each(|_| world.step().unwrap());
-        world.come_to_rest().unwrap();
+        world.run_until_stable().unwrap();
         let replicas: Vec<usize> = world
             .world
             .cluster
@@ -104,7 +104,7 @@ fn replicas_that_are_all_damaged_in_different_places_lose_nothing() {
                 overwrite(disk, &path, &bytes);
             }
         }
-        assert_eq!(world.come_to_rest(), Ok(()), "seed {seed}");
+        assert_eq!(world.run_until_stable(), Ok(()), "seed {seed}");
         assert!(world.counts.repairs > 0, "seed {seed}");
     }
 }

@@ -108,7 +108,7 @@ impl HealthWorld {
         self.serve(5 * TIMEOUT_MS, Network::Whole)?;
         self.elect_preferred()?;
         self.expect(1, 1..=3)?;
-        self.world.come_to_rest()
+        self.world.run_until_stable()
     }
 }
 
@@ -330,7 +330,7 @@ fn random_run(seed: u64) -> Result<usize, String> {
             return Err(format!("no recovery: {}", cluster.describe()));
         }
     }
-    world.world.come_to_rest()?;
+    world.world.run_until_stable()?;
     let events = world.world.cluster.events.iter();
     Ok(events.filter(|event| event.contains("reports")).count())
 }

@@ -506,13 +506,13 @@ fn is_beginning(found: &FoundLog, of: &Replica) -> bool {
 /// Checks that the log matches the replica at least up to `at_least`.
 fn check(found: &FoundLog, replica: &Replica, at_least: i64) {
     let log = &found.log;
-    let said = format!(
+    let context = format!(
         "{}..{}, {replica:?}",
         log.log_start_offset(),
         log.log_end_offset()
     );
-    assert!(is_beginning(found, replica), "{said}");
-    assert!(log.log_end_offset().0 >= at_least, "{said}");
+    assert!(is_beginning(found, replica), "{context}");
+    assert!(log.log_end_offset().0 >= at_least, "{context}");
     check_marks(found, [replica; 2]);
 }
 

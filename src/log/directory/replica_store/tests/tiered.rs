@@ -83,7 +83,7 @@ fn after_each_crash(disk: &CrashStorage, first: usize, check: impl Fn(&Partition
 }
 
 #[test]
-fn a_log_start_among_journaled_records_keeps_producers_and_transactions() {
+fn a_log_start_among_journaled_records_preserves_producers_and_transactions() {
     let (disk, logs, mut log) = tiered(&[DIR]);
     produce(&mut log, 0);
     flush(&mut log);
@@ -146,7 +146,7 @@ fn a_restart_and_its_producers_become_durable_together() {
 }
 
 #[test]
-fn a_truncation_keeps_the_producers_below_the_log_start() {
+fn a_truncation_preserves_the_producers_below_the_log_start() {
     // The log starts at offset 3: in its only segment, or at a segment boundary.
     for (is_released, end) in [(false, 4), (false, 2), (true, 4), (true, 3), (true, 2)] {
         let (disk, _logs, mut log) = tiered(&[DIR]);
@@ -168,7 +168,7 @@ fn a_truncation_keeps_the_producers_below_the_log_start() {
 }
 
 #[test]
-fn a_moved_log_keeps_the_producers_below_its_start() {
+fn a_moved_log_preserves_the_producers_below_its_start() {
     for is_released_during_move in [false, true] {
         let (disk, logs, mut log) = tiered(&["/old", DIR]);
         let (from, to) = (&logs.stores()[0], &logs.stores()[1]);
