@@ -28,17 +28,13 @@ fn build() -> Result<PathBuf> {
         .and_then(|name| name.to_str())
         .context("no profile directory")?;
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.current_dir(env!("CARGO_MANIFEST_DIR")).args([
-        "build",
-        "--quiet",
-        "--package",
-        "dohle",
-        "--bin",
-        "dohle",
-    ]);
-    if profile != "debug" {
-        cargo.args(["--profile", profile]);
-    }
+    cargo.current_dir(env!("CARGO_MANIFEST_DIR"));
+    cargo.args(["build", "--quiet", "--bin", "dohle"]);
+    match profile {
+        // Selects the same features as `cargo test --workspace`. With any others, Cargo would compile most crates a second time.
+        "debug" => cargo.args(["--workspace", "--test", "compat"]),
+        _ => cargo.args(["--package", "dohle", "--profile", profile]),
+    };
     // Environment variables from the outer Cargo would cause build scripts to run again.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
