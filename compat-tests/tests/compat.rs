@@ -63,8 +63,10 @@ fn trial(test: Test, require_all: bool, shared: &Shared) -> Trial {
             .with_ignored_flag(true);
     }
     if let Some(reason) = forbidden {
+        // Every line of the report is padded to the longest kind, so the error in parentheses is left out.
+        let (summary, _) = reason.split_once(" (").unwrap_or((&reason, ""));
         return Trial::test(name, || Ok(()))
-            .with_kind(reason)
+            .with_kind(summary)
             .with_ignored_flag(true);
     }
     if let Some(reason) = missing {

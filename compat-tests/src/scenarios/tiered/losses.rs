@@ -120,7 +120,7 @@ pub fn without_backup() -> Result<()> {
 fn timestamp_at(topic: &Topic, offset: i64) -> Result<serde_json::Value> {
     let mut found = json!(null);
     wait_for("the record is fetched", true, || {
-        found = topic.fetch(offset)?["records"][0]["records"][0]["timestamp"].take();
+        found = topic.fetch(offset)?["records"][0]["records"][0]["timestamp"].clone();
         Ok(!found.is_null())
     })?;
     Ok(found)
@@ -404,7 +404,7 @@ pub fn missing_objects() -> Result<()> {
     topic.wait_for_offset(EARLIEST_LOCAL, 14)?;
     for (offset, next) in [(2, 2), (4, 6), (8, 10)] {
         wait_for("a fetch skips the gap", Some(next), || {
-            let batch = topic.fetch(offset)?["records"][0].take();
+            let batch = topic.fetch(offset)?["records"][0].clone();
             Ok(batch.is_object().then(|| number(&batch["base_offset"])))
         })?;
     }
