@@ -66,6 +66,8 @@ impl PartitionLog {
         let end = active.truncate(&*storage, &epochs, offset)?;
         self.ended_at(end);
         self.epochs_dirty |= self.epochs.truncate_from_end(end);
+        // If `offset` was inside a batch, the log can now end below the manifest's log start, which would hide the next records after a restart.
+        self.retract_manifest_from(end)?;
         self.rebuild_producers()?;
         Ok(true)
     }

@@ -466,6 +466,21 @@ fn check_index_files(storage: &dyn Storage, log: &PartitionLog) {
     }
 }
 
+#[test]
+fn a_truncation_below_the_log_start_hides_no_later_record() {
+    let mut life = Life::new(Arc::new(MemStorage::default()));
+    life.append(4, 0, 0, Who::Plain);
+    life.append(4, 0, 0, Who::Plain);
+    life.act(&Action::DeleteBefore(6));
+    life.flush(false);
+    life.truncate(7);
+    life.append(4, 0, 0, Who::Plain);
+    life.flush(false);
+    life.reopen(false);
+    assert_eq!(life.log.log_start_offset(), Offset(4));
+    life.check();
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 256, max_shrink_iters: 2000, failure_persistence: None, ..ProptestConfig::default() })]
 
