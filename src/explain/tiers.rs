@@ -159,7 +159,7 @@ impl Problem {
             ),
             ProblemKind::Damaged => (
                 format!("broker {broker} has found damaged or missing objects in the remote tier of {partitions}"),
-                format!("check that remote.log.storage.url on broker {broker} names the right bucket, then restore the objects from the bucket's versions or a backup; only if no copy exists, `dohle log trim {topic} --partition {partition} --before OFFSET` deletes all records before OFFSET. Use the offset after the last lost record; the local log is not affected by this damage"),
+                format!("check that remote.log.storage.url on broker {broker} names the right bucket, then restore the objects from the bucket's versions or a backup; only if no copy exists, `dohle log trim {topic} --partition {partition} --before OFFSET` deletes all records before OFFSET, including intact local ones, so use the offset after the last lost record"),
             ),
             ProblemKind::NoStore => (
                 format!("broker {broker} has no object store, so it cannot upload or serve the remote records of {partitions}"),
