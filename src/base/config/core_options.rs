@@ -15,8 +15,8 @@ use super::security::{AuthorizerClass, ClientAuth, TokenJudge};
 use super::topic_policy::{ConfigRules, Ranges};
 use super::value::ClassName;
 use super::value::{
-    CleanupPolicy, CompressionType, LogFormat, MigrationPolicy, ReplicaSelector, TimestampType,
-    TopicPattern,
+    CleanupPolicy, CompressionType, LogFormat, MigrationPolicy, RebalanceMode, ReplicaSelector,
+    TimestampType, TopicPattern,
 };
 
 option_table! {
@@ -153,7 +153,12 @@ option_table! {
         default_replication_factor: i32 = "default.replication.factor" "1" AtLeast(1), None, ReadOnly, [] "The default replication factor for a new topic.";
         auto_leader_rebalance_enable: bool = "auto.leader.rebalance.enable" "true" Any, None, ReadOnly, [] "Whether leadership returns to a partition's preferred (first) replica once that replica is in sync again.";
         leader_imbalance_check_interval_seconds: i64 = "leader.imbalance.check.interval.seconds" "300" AtLeast(1), Seconds, ReadOnly, [] "How often to check for partitions that are not led by their preferred replica.";
-        auto_rebalance_enable: bool = "auto.rebalance.enable" "true" Any, None, ClusterWide, [] "Whether to rebalance replicas and leaders automatically when a broker joins, changes its rack or is permanently gone.";
+        auto_rebalance_enable: bool = "auto.rebalance.enable" "true" Any, None, ClusterWide, [] "Whether to rebalance replicas and leaders automatically when a broker joins, changes its rack or is permanently gone, when a disk fills up, and when the load stays uneven.";
+        auto_rebalance_mode: RebalanceMode = "auto.rebalance.mode" "load" Any, None, ClusterWide, [] "What placement and rebalancing equalize. With load, they weigh traffic, disk use and replica counts. With count, they use only replica and leader counts, and replicas move only when the set of brokers or their racks change.";
+        auto_rebalance_window_ms: i64 = "auto.rebalance.window.ms" "300000" AtLeast(1000), Ms, ClusterWide, [] "The period over which the balancer smooths traffic. Shorter bursts never start a rebalance.";
+        auto_rebalance_cycle_ms: i64 = "auto.rebalance.cycle.ms" "86400000" AtLeast(1000), Ms, ClusterWide, [] "The period with which the cluster's load repeats. Uneven load starts a rebalance once it has lasted for this long or for half of the cluster's uptime, and at least for auto.rebalance.window.ms. New brokers, drains and filling disks do not wait.";
+        auto_rebalance_disk_percent: i32 = "auto.rebalance.disk.percent" "80" Between(10, 100), None, ClusterWide, [] "The disk use above which replicas move to emptier disks immediately, and new partitions avoid the broker. 100 is the level at which the disk rejects writes.";
+        auto_rebalance_exclude_topics: Option<TopicPattern> = "auto.rebalance.exclude.topics" "" Any, None, ClusterWide, [] "A regular expression for the names of topics that rebalancing leaves in place. Their replicas still move off a broker that is drained or permanently gone.";
         auto_rebalance_partitions_at_once: i32 = "auto.rebalance.partitions.at.once" "5" AtLeast(1), None, ClusterWide, [] "The maximum number of partitions that an automatic rebalance moves at the same time.";
         auto_rebalance_throttled_rate: i64 = "auto.rebalance.throttled.rate" "67108864" AtLeast(0), Bytes, ClusterWide, [] "The per-broker rate limit, in bytes per second, for copying replicas during an automatic rebalance. It does not apply to in-sync replicas. It must exceed the produce rate of the moving partitions, or the move never finishes.";
         link_throttled_rate: i64 = "link.throttled.rate" "9223372036854775807" AtLeast(1), Bytes, ClusterWide, [] "The rate limit, in bytes per second, at which a broker copies records over each cluster link (see dohle link).";

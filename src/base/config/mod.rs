@@ -58,7 +58,7 @@ pub use service_options::broker_options;
 pub use topic_options::{TOPIC_OPTIONS, TopicConfig};
 pub use value::without_unit;
 pub use value::{
-    CleanupPolicy, CompressionType, ConfigType, LogFormat, MigrationPolicy, ReplicaSelector,
-    ThrottledReplicas, TimestampType, TopicPattern, Unit,
+    CleanupPolicy, CompressionType, ConfigType, LogFormat, MigrationPolicy, RebalanceMode,
+    ReplicaSelector, ThrottledReplicas, TimestampType, TopicPattern, Unit,
 };
 pub use value_warnings::warnings;

@@ -542,6 +542,12 @@ choice! {
     "org.apache.kafka.common.replica.RackAwareReplicaSelector, or empty"
 }
 
+choice! {
+    /// `auto.rebalance.mode`.
+    RebalanceMode { Load = "load", Count = "count" }
+    "load, count"
+}
+
 /// Topics whose whole names match a regular expression.
 #[derive(Debug, Clone)]
 pub struct TopicPattern(Regex);

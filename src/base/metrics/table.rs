@@ -154,6 +154,8 @@ metrics! {
     BROKERS: Gauge "dohle_brokers" ["state"] "Brokers in the cluster, by state: active or fenced";
     MOVING_PARTITIONS: Gauge "dohle_moving_partitions" [] "Partitions in the cluster that are being reassigned, manually or by automatic rebalancing";
     REPLICAS_TO_COPY: Gauge "dohle_replicas_to_copy" [] "Replicas that must still be copied to balance the cluster, not counting moves in progress. Only the ensemble leader reports this; other nodes report 0";
+    REBALANCE_REMAINING_BYTES: Gauge "dohle_rebalance_remaining_bytes" [] "Bytes that the current rebalance must still copy. Only the ensemble leader reports this; other nodes report 0";
+    REBALANCE_PLANS: Counter "dohle_rebalance_plans_total" [] "Rebalance plans that this node has computed, including empty ones";
     METADATA_PROPOSALS: Counter "dohle_metadata_proposals_total" [] "Metadata transactions proposed by this node";
     METADATA_PERSIST_DURATION: Histogram "dohle_metadata_persist_duration_seconds" [] "Time for one write and flush of metadata transactions";
     METADATA_LOG_BYTES: Gauge "dohle_metadata_log_bytes" [] "Bytes of metadata transactions since the last snapshot, which a restart would replay";
