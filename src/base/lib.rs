@@ -5,6 +5,7 @@ pub mod disk;
 pub mod error;
 pub mod internal_topics;
 pub mod logging;
+pub mod memory;
 pub mod metrics;
 pub mod parallel;
 pub mod rate_windows;

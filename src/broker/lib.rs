@@ -16,6 +16,7 @@ use dohle_audit::AuditLog;
 use dohle_audit::options::AuditOptions;
 use dohle_base::config::{BrokerConfig, Listener as ListenerConfig};
 use dohle_base::logging::LogLevels;
+use dohle_base::memory::{self, Purpose};
 use dohle_base::metrics::Metrics;
 use dohle_log::OpenError;
 use dohle_net::http::HttpState;
@@ -181,6 +182,7 @@ async fn open_and_start(
         node = config.node_id,
         "starting dohle"
     );
+    set_memory_budget(&config);
     let metrics = Metrics::new(APIS.iter().map(|api| (api.key, api.name)));
     let listeners = ClientListeners::new(&config, open, pages.clone(), share_files(&config));
     let (listeners, schemas) = (Arc::new(listeners), SchemaRegistry::default());
@@ -248,6 +250,26 @@ fn open_audit_log(config: &BrokerConfig) -> Result<AuditLog, BrokerError> {
             reason: format!("cannot be opened ({error}): choose a file in a directory that this user can write to"),
         }
     })
+}
+
+/// Nodes that share a process share its budget, and the options of the node that starts last apply.
+fn set_memory_budget(config: &BrokerConfig) {
+    let positive = |bytes: i64| usize::try_from(bytes).ok().filter(|bytes| *bytes > 0);
+    let budget_bytes =
+        positive(config.memory_budget_bytes).unwrap_or_else(memory::default_budget_bytes);
+    let limit_bytes = memory::system_limit_bytes();
+    if budget_bytes > limit_bytes / 4 * 3 {
+        dohle_base::warn!(
+            budget_bytes,
+            limit_bytes,
+            "memory.budget.bytes is above three quarters of the memory limit; the process may run out of memory"
+        );
+    }
+    memory::budget().set_limit(budget_bytes);
+    if let Some(bytes) = positive(config.queued_max_request_bytes) {
+        memory::budget().set_share(Purpose::Requests, bytes);
+        memory::budget().set_share(Purpose::DecodedRequests, bytes);
+    }
 }
 
 /// Raises the open file limit to its maximum, and divides it between segments and connections.

@@ -57,6 +57,11 @@ pub(super) fn check(config: &BrokerConfig) -> Result<(), Violation> {
         "can be set to zero only if max.connections.per.ip.overrides property is set.",
     )?;
     require(
+        config.memory_budget_bytes == 0 || config.memory_budget_bytes >= 16 << 20,
+        "memory.budget.bytes",
+        "must be 0 or at least 16777216 (16 MiB)",
+    )?;
+    require(
         !config.remote_log_storage_system_enable || config.remote_log_storage_url.is_some(),
         "remote.log.storage.url",
         "must be set when remote.log.storage.system.enable is true, for example to s3://bucket/prefix or file:///directory",

@@ -2,6 +2,7 @@
 //!
 //! Updating a metric on the hot path is one atomic addition. There is no global registry: each component holds the `Metrics` it updates.
 
+mod memory;
 mod process;
 mod samples;
 mod stages;
@@ -196,7 +197,10 @@ impl Metrics {
             zab_link_sent: counter(table::ZAB_LINK_SENT, &[]),
             zab_link_received: counter(table::ZAB_LINK_RECEIVED, &[]),
             labelled: Mutex::default(),
-            collectors: RwLock::new(vec![Arc::new(Process)]),
+            collectors: RwLock::new(vec![
+                Arc::new(Process),
+                Arc::new(crate::memory::budget().clone()),
+            ]),
             handle: recorder.handle(),
             recorder,
         })

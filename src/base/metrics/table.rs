@@ -42,6 +42,10 @@ metrics! {
     CONNECTIONS_ACCEPTED: Counter "dohle_connections_accepted_total" [] "Kafka connections accepted";
     CONNECTIONS_REFUSED: Counter "dohle_connections_refused_total" ["limit"] "Kafka connections refused, by the option whose limit was reached";
     CONNECTIONS_CLOSED: Counter "dohle_connections_closed_total" ["reason"] "Kafka connections closed, by reason";
+    MEMORY_BUDGET: Gauge "dohle_memory_budget_bytes" [] "The memory budget (see memory.budget.bytes)";
+    MEMORY_USED: Gauge "dohle_memory_used_bytes" ["purpose"] "Memory that is charged to the budget";
+    MEMORY_WAITERS: Gauge "dohle_memory_waiters" ["purpose"] "Requests and tasks that are waiting for memory";
+    MEMORY_WAITS: Counter "dohle_memory_waits_total" ["purpose"] "Times that a request or task had to wait for memory";
     CERTIFICATE_ENDS: Gauge "dohle_certificate_end_time_seconds" ["listener"] "Expiration time of a listener's certificate, as a Unix timestamp. The listener ensemble stands for peer connections";
     READY: Gauge "dohle_ready" [] "1 if the node is fully able to serve clients, so that /health/ready returns 200";
     RECOVERY_LOGS: Gauge "dohle_recovery_logs_left" [] "Logs that remain to be opened before this node starts serving";
