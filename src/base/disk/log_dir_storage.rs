@@ -204,6 +204,15 @@ impl Storage for LogDirStorage {
         })
     }
 
+    fn list_with_change_time(
+        &self,
+        dir: &Path,
+    ) -> io::Result<(Vec<DirEntry>, Option<TimestampMs>)> {
+        self.watch(dir, "cannot list a directory", is_broken_disk, |s| {
+            self.with_room(|| s.list_with_change_time(dir))
+        })
+    }
+
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         self.watch(dir, "cannot create a directory", is_broken_disk, |s| {
             s.create_dir_all(dir)

@@ -8,7 +8,7 @@ use std::fmt::Debug;
 use std::fs;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -54,6 +54,15 @@ pub trait Storage: Debug + Send + Sync {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
     /// The entries of a directory, sorted by name.
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>>;
+
+    /// Like `list`, and also returns when an entry last changed, if the storage tracks that. Unlike a modification time, a program cannot set it back.
+    fn list_with_change_time(
+        &self,
+        dir: &Path,
+    ) -> io::Result<(Vec<DirEntry>, Option<TimestampMs>)> {
+        Ok((self.list(dir)?, None))
+    }
+
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Creates a directory that only its owner can read. An existing directory and its files are made private.
     fn create_private_dir(&self, dir: &Path) -> io::Result<()> {
@@ -246,7 +255,14 @@ impl Storage for RealStorage {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
-        let mut entries = Vec::new();
+        Ok(self.list_with_change_time(dir)?.0)
+    }
+
+    fn list_with_change_time(
+        &self,
+        dir: &Path,
+    ) -> io::Result<(Vec<DirEntry>, Option<TimestampMs>)> {
+        let (mut entries, mut changed) = (Vec::new(), None);
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
             let metadata = match entry.metadata() {
@@ -257,6 +273,11 @@ impl Storage for RealStorage {
             let Ok(name) = entry.file_name().into_string() else {
                 continue;
             };
+            let ms = metadata
+                .ctime()
+                .saturating_mul(1000)
+                .saturating_add(metadata.ctime_nsec() / 1_000_000);
+            changed = changed.max(Some(TimestampMs(ms)));
             entries.push(DirEntry {
                 name,
                 is_dir: metadata.is_dir(),
@@ -264,7 +285,7 @@ impl Storage for RealStorage {
             });
         }
         entries.sort();
-        Ok(entries)
+        Ok((entries, changed))
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
