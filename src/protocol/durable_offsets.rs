@@ -2,9 +2,11 @@
 //!
 //! * A Fetch request with the tagged field [`TAG`] lists the partitions that are not flushed up to their fetch offset. For all other
 //!   partitions of the session, the fetch offset is the acknowledgment, as in Kafka.
-//! * A leader that understands the field returns it, empty, in the response. Until a follower has seen that on a connection, it flushes
+//! * A leader that understands the field returns it in the response. Until a follower has seen that on a connection, it flushes
 //!   before it fetches, because any other leader ignores the field.
 //! * A flush report amends the list of a fetch that is still waiting. It is a frame with the API key [`REPORT_KEY`], and has no response.
+//! * A report without entries is an *interrupt*: the leader responds to that fetch at once. A leader that supports interrupts returns [`LEVEL`] as
+//!   the field's first byte. An earlier leader returns an empty field, and ignores the report.
 //!
 //! A list consists of the fetch id (8 bytes) and 28-byte entries: topic id, partition and offset. A report consists of the key, the
 //! follower's node id, and a list. All numbers are big-endian.
@@ -18,6 +20,8 @@ use dohle_base::types::{NodeId, Offset, PartitionId, TopicId};
 pub const TAG: u32 = 25_711;
 /// Far above the API keys that Kafka assigns.
 pub const REPORT_KEY: i16 = 25_711;
+/// The level of this extension that a leader announces. Level 1 adds interrupts.
+pub const LEVEL: u8 = 1;
 
 const ENTRY_BYTES: usize = 16 + 4 + 8;
 const REPORT_HEADER_BYTES: usize = 2 + 4;

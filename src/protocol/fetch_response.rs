@@ -231,7 +231,10 @@ impl<T: HasLength> FetchResponse<T> {
         if flexible && is_pipelined {
             // Followers are never sent endpoints, so this is the only tagged field.
             out.varint(1);
-            out.tagged(crate::durable_offsets::TAG, &[])?;
+            out.tagged(
+                crate::durable_offsets::TAG,
+                &[crate::durable_offsets::LEVEL],
+            )?;
         } else if flexible {
             let endpoints = if version >= 16 {
                 &self.node_endpoints[..]
