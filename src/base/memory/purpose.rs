@@ -52,7 +52,9 @@ purposes! {
     Partitions "partitions" 1/1 "The state of partitions and their segments";
     FetchSessions "fetch_sessions" 1/4 "Incremental fetch sessions";
     Coordinators "coordinators" 1/2 "Groups, committed offsets and transactions";
-    Schemas "schemas" 1/2 "The schema registry and schema validation";
+    StoredSchemas "stored_schemas" 1/4 "The subjects of the schema registry";
+    Schemas "schemas" 1/4 "Parsed schemas, validators and schema registry requests";
+    ClientMetrics "client_metrics" 1/8 "Quota meters and the metrics that clients push";
     Console "console" 1/4 "Searches and other requests of the console";
     RemoteStorage "remote_storage" 1/4 "Uploads to and downloads from the object store";
     Links "links" 1/4 "Records that cluster links are copying";
