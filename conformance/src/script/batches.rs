@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 use super::ScriptError;
 use super::decode::bytes_word;
 use super::encode::bytes_of;
+use super::json::{Fields, Json};
 use super::names::Names;
 
 /// The size limit, which is generous because scripts write only small records.
@@ -113,63 +114,64 @@ fn encode_batch(batch: &Map<String, Value>, names: &mut Names) -> Result<Vec<u8>
 }
 
 /// Decodes stored batches to JSON. An incomplete batch is shown only by its length.
-pub fn decode(bytes: &[u8], names: &mut Names) -> Value {
+pub fn decode(bytes: &[u8], names: &mut Names) -> Json {
     let mut batches = Vec::new();
     let mut reader = Batches::new(bytes);
     while let Some(Ok((header, batch))) = reader.next() {
-        batches
-            .push(decode_batch(&header, batch, names).unwrap_or_else(|| bytes_word(batch).into()));
+        batches.push(
+            decode_batch(&header, batch, names).unwrap_or_else(|| Json::scalar(bytes_word(batch))),
+        );
     }
     match (batches.is_empty(), reader.remaining().len()) {
-        (true, _) => bytes_word(bytes).into(),
-        (false, 0) => batches.into(),
+        (true, _) => Json::scalar(bytes_word(bytes)),
+        (false, 0) => Json::Array(batches),
         (false, rest) => {
-            batches.push(format!("{rest} bytes of a batch").into());
-            batches.into()
+            batches.push(Json::scalar(format!("{rest} bytes of a batch")));
+            Json::Array(batches)
         }
     }
 }
 
-fn decode_batch(header: &BatchHeader, batch: &[u8], names: &mut Names) -> Option<Value> {
+fn decode_batch(header: &BatchHeader, batch: &[u8], names: &mut Names) -> Option<Json> {
     let records = Records::new(batch, MAX_BYTES).ok()?;
-    let mut out = Map::new();
-    out.insert("base_offset".to_owned(), header.base_offset.0.into());
+    let mut out = Fields::default();
+    out.push("base_offset", Json::scalar(header.base_offset.0));
     let codec = header.compression().ok()?;
     if codec != Compression::None {
-        out.insert("compression".to_owned(), codec.name().into());
+        out.push("compression", Json::scalar(codec.name()));
     }
     if header.has_producer_id() {
-        out.insert(
-            "producer_id".to_owned(),
-            names.producer(header.producer_id.0).into(),
+        out.push(
+            "producer_id",
+            Json::scalar(names.producer(header.producer_id.0)),
         );
-        out.insert("producer_epoch".to_owned(), header.producer_epoch.0.into());
-        out.insert("base_sequence".to_owned(), header.base_sequence.into());
+        out.push("producer_epoch", Json::scalar(header.producer_epoch.0));
+        out.push("base_sequence", Json::scalar(header.base_sequence));
     }
     for (name, set) in [
         ("transactional", header.is_transactional()),
         ("control", header.is_control()),
     ] {
         if set {
-            out.insert(name.to_owned(), true.into());
+            out.push(name, Json::scalar(true));
         }
     }
-    let records: Result<Vec<Value>, _> = records
+    let records: Result<Vec<Json>, _> = records
         .iter()
         .map(|record| record.map(|record| decode_record(&record)))
         .collect();
-    out.insert("records".to_owned(), records.ok()?.into());
-    Some(out.into())
+    out.push("records", Json::Array(records.ok()?));
+    Some(Json::Object(out))
 }
 
-fn decode_record(record: &Record<'_>) -> Value {
-    let word = |bytes: Option<&[u8]>| bytes.map_or(Value::Null, |bytes| bytes_word(bytes).into());
+fn decode_record(record: &Record<'_>) -> Json {
+    let word = |bytes: Option<&[u8]>| Json::scalar(bytes.map(bytes_word));
     let value = word(record.value);
     let timestamp = match record.timestamp.0 {
         time if Names::is_now(time) => json!("now"),
         time => json!(time),
     };
-    let headers: Map<String, Value> = record
+    let headers: Vec<(String, Json)> = record
         .headers
         .map(|header| {
             (
@@ -178,15 +180,16 @@ fn decode_record(record: &Record<'_>) -> Value {
             )
         })
         .collect();
-    if record.key.is_none() && headers.is_empty() && timestamp == json!(1) && !value.is_null() {
+    if record.key.is_none() && headers.is_empty() && timestamp == json!(1) && record.value.is_some()
+    {
         return value;
     }
-    let mut out = Map::new();
-    out.insert("key".to_owned(), word(record.key));
-    out.insert("value".to_owned(), value);
-    out.insert("timestamp".to_owned(), timestamp);
+    let mut out = Fields::default();
+    out.push("key", word(record.key));
+    out.push("value", value);
+    out.push("timestamp", Json::scalar(timestamp));
     if !headers.is_empty() {
-        out.insert("headers".to_owned(), headers.into());
+        out.push("headers", Json::Object(Fields(headers)));
     }
-    out.into()
+    Json::Object(out)
 }

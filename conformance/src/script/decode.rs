@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 use dohle_base::error::ErrorCode;
 use dohle_protocol::schema::{Field, Kind, Message, Struct};
 use dohle_protocol::varint;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::batches;
+use super::json::{Fields, Json};
 use super::names::Names;
 
 /// The name prefix of unknown tagged fields, which is followed by the tag number.
@@ -18,7 +19,7 @@ pub const UNKNOWN_TAG: &str = "tag ";
 type Outcome<T> = Result<T, String>;
 
 /// Decodes a response body. The error shows where decoding failed.
-pub fn body(message: &Message, version: i16, bytes: &[u8], names: &mut Names) -> Outcome<Value> {
+pub fn body(message: &Message, version: i16, bytes: &[u8], names: &mut Names) -> Outcome<Json> {
     let mut reader = Reader {
         bytes,
         version,
@@ -37,16 +38,16 @@ pub fn default_of(field: &Field) -> Value {
     if field.default == Some("null") {
         return Value::Null;
     }
-    let said = field.default.unwrap_or_default();
+    let default = field.default.unwrap_or_default();
     match &field.kind {
-        Kind::Bool => json!(said == "true"),
-        Kind::Float64 => json!(said.parse().unwrap_or(0.0)),
+        Kind::Bool => json!(default == "true"),
+        Kind::Float64 => json!(default.parse().unwrap_or(0.0)),
         Kind::Uuid => json!(Uuid::nil().to_string()),
-        Kind::Bytes | Kind::Records | Kind::String => json!(said),
-        Kind::GroupId | Kind::TopicName | Kind::TransactionalId => json!(said),
+        Kind::Bytes | Kind::Records | Kind::String => json!(default),
+        Kind::GroupId | Kind::TopicName | Kind::TransactionalId => json!(default),
         Kind::Array(_) => json!([]),
         Kind::Struct(_) => json!({}),
-        _ => json!(said.parse().unwrap_or(0i64)),
+        _ => json!(default.parse().unwrap_or(0i64)),
     }
 }
 
@@ -68,30 +69,36 @@ const OWN_OPTIONS: [&str; 4] = [
     "share.redelivery.delay.max.ms",
 ];
 
-fn is_own_option(element: &Value) -> bool {
+fn is_own_option(element: &Json) -> bool {
+    let element = element.to_value();
     let name = element.get("name").and_then(Value::as_str);
     name.is_some_and(|name| OWN_OPTIONS.contains(&name))
 }
 
 /// Removes the `hidden` fields and dohle's own options. Sorts arrays of structs unless `ordered` is set.
-pub fn tidied(value: Value, hidden: &BTreeSet<String>, ordered: bool) -> Value {
+pub fn tidied(value: Json, hidden: &BTreeSet<String>, ordered: bool) -> Json {
     match value {
-        Value::Object(fields) => fields
-            .into_iter()
-            .filter(|(name, _)| !hidden.contains(name))
-            .map(|(name, value)| (name, tidied(value, hidden, ordered)))
-            .collect::<Map<_, _>>()
-            .into(),
-        Value::Array(elements) => {
-            let mut elements: Vec<Value> = elements
+        Json::Object(Fields(fields)) => Json::Object(Fields(
+            fields
+                .into_iter()
+                .filter(|(name, _)| !hidden.contains(name))
+                .map(|(name, value)| (name, tidied(value, hidden, ordered)))
+                .collect(),
+        )),
+        Json::Array(elements) => {
+            let mut elements: Vec<Json> = elements
                 .into_iter()
                 .filter(|element| !is_own_option(element))
                 .map(|element| tidied(element, hidden, ordered))
                 .collect();
-            if !ordered && elements.iter().all(Value::is_object) {
-                elements.sort_by_cached_key(Value::to_string);
+            if !ordered
+                && elements
+                    .iter()
+                    .all(|element| matches!(element, Json::Object(_)))
+            {
+                elements.sort_by_cached_key(Json::to_string);
             }
-            elements.into()
+            Json::Array(elements)
         }
         plain => plain,
     }
@@ -135,9 +142,9 @@ impl<'a> Reader<'a, '_> {
         Ok(usize::try_from(length).ok())
     }
 
-    fn structure(&mut self, found: &Struct) -> Outcome<Value> {
+    fn structure(&mut self, found: &Struct) -> Outcome<Json> {
         let version = self.version;
-        let mut out = Map::new();
+        let mut out = Fields::default();
         let of_version = || {
             found
                 .fields
@@ -153,46 +160,49 @@ impl<'a> Reader<'a, '_> {
                 let size = self.unsigned()? as usize;
                 let bytes = self.take(size)?;
                 let Some(field) = of_version().find(|field| field.tag == Some(tag)) else {
-                    out.insert(format!("{UNKNOWN_TAG}{tag}"), bytes_word(bytes).into());
+                    out.push(
+                        &format!("{UNKNOWN_TAG}{tag}"),
+                        Json::scalar(bytes_word(bytes)),
+                    );
                     continue;
                 };
                 let rest = std::mem::replace(&mut self.bytes, bytes);
                 self.field(field, &mut out)?;
                 if !self.bytes.is_empty() {
-                    return Err(format!("{} is longer than it is", field.name));
+                    return Err(format!("{} has trailing bytes", field.name));
                 }
                 self.bytes = rest;
             }
         }
-        Ok(out.into())
+        Ok(Json::Object(out))
     }
 
-    fn field(&mut self, field: &Field, out: &mut Map<String, Value>) -> Outcome<()> {
+    fn field(&mut self, field: &Field, out: &mut Fields) -> Outcome<()> {
         let nullable = field.nullable.contains(self.version);
         let value = self
             .value(&field.kind, nullable, field)
             .map_err(|error| format!("{}: {error}", field.name))?;
-        if value != default_of(field) || field.name.ends_with("error_code") {
-            out.insert(field.name.to_owned(), value);
+        if value.to_value() != default_of(field) || field.name.ends_with("error_code") {
+            out.push(field.name, value);
         }
         Ok(())
     }
 
-    fn value(&mut self, kind: &Kind, nullable: bool, field: &Field) -> Outcome<Value> {
-        Ok(match kind {
+    fn value(&mut self, kind: &Kind, nullable: bool, field: &Field) -> Outcome<Json> {
+        Ok(Json::Scalar(match kind {
             Kind::Struct(inner) => {
                 if nullable && self.number(1, true)? < 0 {
-                    return Ok(Value::Null);
+                    return Ok(Json::Scalar(Value::Null));
                 }
-                self.structure(inner)?
+                return self.structure(inner);
             }
             Kind::Array(element) => match self.length(true)? {
                 None => Value::Null,
                 Some(count) => {
-                    let elements: Outcome<Vec<Value>> = (0..count)
+                    let elements: Outcome<Vec<Json>> = (0..count)
                         .map(|_| self.value(element, false, field))
                         .collect();
-                    elements?.into()
+                    return elements.map(Json::Array);
                 }
             },
             Kind::String | Kind::GroupId | Kind::TopicName | Kind::TransactionalId => {
@@ -210,7 +220,7 @@ impl<'a> Reader<'a, '_> {
                 Some(length) => {
                     let bytes = self.take(length)?;
                     match kind {
-                        Kind::Records => batches::decode(bytes, self.names),
+                        Kind::Records => return Ok(batches::decode(bytes, self.names)),
                         _ if field.name == "hmac" => self.names.hmac(bytes).into(),
                         _ => bytes_word(bytes).into(),
                     }
@@ -236,7 +246,7 @@ impl<'a> Reader<'a, '_> {
                 )?;
                 self.word(number, kind, field)
             }
-        })
+        }))
     }
 
     fn text(&mut self, text: String, field: &Field) -> String {

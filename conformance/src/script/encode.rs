@@ -221,7 +221,7 @@ mod tests {
                 text.unwrap_or_else(|error| panic!("{} v{}: {error}", api.name, message.version))
             };
             let text = read(&bytes, &mut names);
-            let again = body(schema, message.version, &text, &mut names);
+            let again = body(schema, message.version, &text.to_value(), &mut names);
             let again =
                 again.unwrap_or_else(|error| panic!("{} v{}: {error}", api.name, message.version));
             assert_eq!(

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use dohle_protocol::schema::{self, Api, Versions};
-use serde_json::Value;
 use similar::TextDiff;
 
 use super::ScriptError;
+use super::json::Json;
 use super::print::print;
 
 #[derive(Debug, Default)]
@@ -70,13 +70,13 @@ pub enum How {
 
 #[derive(Debug)]
 pub enum Body {
-    Fields(Value),
+    Fields(Json),
     Raw(Vec<u8>),
 }
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Answer {
-    Said(Value),
+    Said(Json),
     /// The connection was closed.
     Closed,
     /// No response arrived before the timeout.
@@ -197,8 +197,8 @@ fn rest_of_line(text: &str) -> (&str, &str) {
     text.split_once('\n').unwrap_or((text, ""))
 }
 
-fn parse_json(text: &str) -> Result<(Value, &str), ScriptError> {
-    let mut values = serde_json::Deserializer::from_str(text).into_iter::<Value>();
+fn parse_json(text: &str) -> Result<(Json, &str), ScriptError> {
+    let mut values = serde_json::Deserializer::from_str(text).into_iter::<Json>();
     let value = values
         .next()
         .ok_or_else(|| ScriptError::syntax("JSON is missing"))?;

@@ -65,6 +65,8 @@ impl Line {
             _ => 5,
         };
         let body = frame.get(header..).unwrap_or_default();
-        decode::body(&api.response, version, body, &mut names()).map_err(ScriptError::Syntax)
+        decode::body(&api.response, version, body, &mut names())
+            .map(|response| response.to_value())
+            .map_err(ScriptError::Syntax)
     }
 }

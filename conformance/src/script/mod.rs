@@ -35,6 +35,7 @@ mod batches;
 mod decode;
 mod encode;
 mod file;
+mod json;
 mod line;
 mod names;
 mod print;

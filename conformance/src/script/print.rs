@@ -1,26 +1,26 @@
 //! Prints JSON on one line if it fits, and otherwise with one line per field or element.
 
-use serde_json::Value;
+use super::json::{Fields, Json};
 
 const WIDTH: usize = 120;
 
 /// `indent` is the column at which the text starts. The caller has already written that much of the first line.
-pub fn print(value: &Value, indent: usize) -> String {
+pub fn print(value: &Json, indent: usize) -> String {
     let mut out = String::new();
     write(value, indent, 0, &mut out);
     out
 }
 
-fn inline(value: &Value) -> String {
+fn inline(value: &Json) -> String {
     match value {
-        Value::Object(fields) => {
+        Json::Object(Fields(fields)) => {
             let fields: Vec<String> = fields
                 .iter()
-                .map(|(name, value)| format!("{}: {}", Value::from(name.as_str()), inline(value)))
+                .map(|(name, value)| format!("{}: {}", Json::scalar(name.as_str()), inline(value)))
                 .collect();
             format!("{{{}}}", fields.join(", "))
         }
-        Value::Array(elements) => {
+        Json::Array(elements) => {
             let elements: Vec<String> = elements.iter().map(inline).collect();
             format!("[{}]", elements.join(", "))
         }
@@ -28,14 +28,14 @@ fn inline(value: &Value) -> String {
     }
 }
 
-fn write(value: &Value, used: usize, depth: usize, out: &mut String) {
+fn write(value: &Json, used: usize, depth: usize, out: &mut String) {
     let short = inline(value);
     if used + short.len() <= WIDTH {
         out.push_str(&short);
         return;
     }
     let margin = "  ".repeat(depth + 1);
-    let mut parts = |parts: Vec<(String, &Value)>, open: char, close: char| {
+    let mut parts = |parts: Vec<(String, &Json)>, open: char, close: char| {
         out.push(open);
         let count = parts.len();
         for (index, (head, part)) in parts.into_iter().enumerate() {
@@ -52,11 +52,13 @@ fn write(value: &Value, used: usize, depth: usize, out: &mut String) {
         out.push(close);
     };
     match value {
-        Value::Object(fields) => {
-            let named = |(name, value)| (format!("{}: ", Value::from(String::as_str(name))), value);
-            parts(fields.iter().map(named).collect(), '{', '}');
+        Json::Object(Fields(fields)) => {
+            let named = fields
+                .iter()
+                .map(|(name, value)| (format!("{}: ", Json::scalar(name.as_str())), value));
+            parts(named.collect(), '{', '}');
         }
-        Value::Array(elements) => {
+        Json::Array(elements) => {
             let plain = elements.iter().map(|element| (String::new(), element));
             parts(plain.collect(), '[', ']');
         }
@@ -69,17 +71,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_fits_is_one_line_and_what_does_not_a_line_for_each_part() {
-        let short = serde_json::json!({"a": 1, "b": [true, null, "x\"y"]});
+    fn long_values_get_one_line_per_field() {
+        let short =
+            serde_json::from_value(serde_json::json!({"a": 1, "b": [true, null, "x\"y"]})).unwrap();
         assert_eq!(print(&short, 2), r#"{"a": 1, "b": [true, null, "x\"y"]}"#);
-        let long = serde_json::json!({"a": "x".repeat(100), "b": [1, 2], "c": []});
+        let long =
+            serde_json::from_value(serde_json::json!({"a": "x".repeat(100), "b": [1, 2], "c": []}))
+                .unwrap();
         let expected = format!(
             "{{\n  \"a\": \"{}\",\n  \"b\": [1, 2],\n  \"c\": []\n}}",
             "x".repeat(100)
         );
         assert_eq!(print(&long, 2), expected);
         assert_eq!(
-            serde_json::from_str::<Value>(&print(&long, 2)).ok(),
+            serde_json::from_str::<Json>(&print(&long, 2)).ok(),
             Some(long)
         );
     }

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use dohle_base::error::ErrorCode;
 use dohle_protocol::schema::{self, Api};
-use serde_json::{Value, json};
 
 use super::ScriptError;
 use super::file::{Action, Answer, Answers, Body, How, Request, Script, Step};
+use super::json::Json;
 use super::names::Names;
 use super::{decode, encode};
 
@@ -122,7 +122,7 @@ impl Runner<'_> {
             Action::Bytes(bytes) => {
                 self.connection(connection)?.stream.write_all(bytes)?;
                 let answer = match read_frame(&mut self.connection(connection)?.stream)? {
-                    Ok(frame) => Answer::Said(json!(decode::bytes_word(&frame))),
+                    Ok(frame) => Answer::Said(Json::scalar(decode::bytes_word(&frame))),
                     Err(answer) => answer,
                 };
                 self.connections.remove(connection);
@@ -234,7 +234,9 @@ impl Runner<'_> {
         self.names.versioned.clear();
         let body = match &request.body {
             Body::Raw(bytes) => bytes.clone(),
-            Body::Fields(value) => encode::body(&api.request, version, value, &mut self.names)?,
+            Body::Fields(value) => {
+                encode::body(&api.request, version, &value.to_value(), &mut self.names)?
+            }
         };
         self.send_body(connection, api, version, &body)
     }
@@ -283,7 +285,7 @@ impl Runner<'_> {
             0 => body,
             _ => body.get(1..).ok_or_else(|| wrong("no header"))?,
         };
-        let value: Value = decode::body(&api.response, version, body, &mut self.names)
+        let value = decode::body(&api.response, version, body, &mut self.names)
             .map_err(|error| wrong(&error))?;
         Ok(Answer::Said(decode::tidied(
             value,
