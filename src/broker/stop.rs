@@ -110,11 +110,13 @@ pub fn close_logs(partitions: &Partitions, epoch: Option<Zxid>) {
     }
     let unclean = partitions.close_all();
     checkpoint(CheckpointKind::RecoveryPoint);
-    for dir in partitions.logs().dirs() {
-        if dir.is_online()
-            && !unclean.contains(dir.path())
-            && let Err(error) = partitions.logs().mark_clean(dir, epoch)
-        {
+    for store in partitions.logs().stores() {
+        let dir = store.dir();
+        if !dir.is_online() || unclean.contains(dir.path()) {
+            continue;
+        }
+        partitions.write_summary(store);
+        if let Err(error) = partitions.logs().mark_clean(dir, epoch) {
             dohle_base::error!(dir = %dir.path().display(), %error, "cannot write the clean shutdown marker");
         }
     }

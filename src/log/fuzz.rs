@@ -246,6 +246,7 @@ pub fn offset_index(data: &[u8]) {
         offset_index::floor_in_file(&*file, probe).unwrap();
         offset_index::floor_position_in_file(&*file, probe).unwrap();
     }
+    let open = &|| Ok(Some(file.clone()));
     let Ok(mut index) = OffsetIndex::load(&*file) else {
         return;
     };
@@ -253,16 +254,16 @@ pub fn offset_index(data: &[u8]) {
     index.write(&*file).unwrap();
     for probe in probes {
         assert_eq!(
-            index.floor(probe),
+            index.floor(open, probe).unwrap(),
             offset_index::floor_in_file(&*file, probe).unwrap()
         );
         assert_eq!(
-            index.floor_position(probe),
+            index.floor_position(open, probe).unwrap(),
             offset_index::floor_position_in_file(&*file, probe).unwrap()
         );
     }
     index.push(next);
-    index.truncate(u32::from(probe) << 8);
+    assert!(index.truncate(open, u32::from(probe) << 8).unwrap());
     assert!(
         index
             .last()
@@ -299,19 +300,20 @@ pub fn time_index(data: &[u8]) {
         time_index::ceiling_in_file(&*file, probe).unwrap();
     }
     time_index::last_in_file(&*file).unwrap();
+    let open = &|| Ok(Some(file.clone()));
     let Ok(mut index) = TimeIndex::load(&*file) else {
         return;
     };
     index.write(&*file).unwrap();
     for probe in probes {
         assert_eq!(
-            index.ceiling(probe),
+            index.ceiling(open, probe).unwrap(),
             time_index::ceiling_in_file(&*file, probe).unwrap()
         );
     }
     assert_eq!(index.last(), time_index::last_in_file(&*file).unwrap());
     index.push(next);
-    index.truncate(u32::from(probe) << 8);
+    assert!(index.truncate(open, u32::from(probe) << 8).unwrap());
     index.write(&*file).unwrap();
     let decoded = TimeIndex::load(&*file).unwrap();
     assert_eq!((decoded.len(), decoded.last()), (index.len(), index.last()));

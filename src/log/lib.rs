@@ -23,11 +23,13 @@ pub use directory::journal::{Journal, JournalError};
 pub use directory::journal_preparation::Urgency;
 pub use directory::log_manager::{LogManager, OpenError, ZAB_DIR};
 pub use directory::replica_store::inventory::LogFolder;
+pub use directory::replica_store::summary::SummaryWriter;
 pub use directory::replica_store::{
     CheckpointDraft, CheckpointKind, CutLog, FoundLog, ReplicaStore,
 };
 pub use integrity::offline::verify_stopped;
 pub use partition::append::{AppendError, AppendInfo, AppendSource, RecordProblem};
+pub use partition::deletion::Deletion;
 pub use partition::flush::{FlushPoint, FlushWork, JournalPart};
 pub use partition::flush::{MANY_LOGS, flushed_together};
 pub use partition::future_log::{CopyBounds, can_be_moved};
@@ -38,6 +40,7 @@ pub use partition::partition_log::{FetchedSlice, PartitionLog, ReadError, Timest
 pub use partition::read::TimeSearch;
 pub use partition::read::search_batches;
 pub use partition::retention::FilesToDelete;
+pub use partition::schedule::{LogSchedule, LogTask};
 pub use producers::producer_state_manager::{Checked, ProducerEntry, ProducerStateManager};
 pub use producers::verification::{NewTransaction, VerificationGuard};
 pub use segment::segment_reader::{NotCached, Reads};

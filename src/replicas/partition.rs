@@ -11,6 +11,7 @@ mod flushed_bytes;
 pub mod following;
 mod leadership;
 pub mod leading;
+mod maintenance;
 pub mod mirroring;
 pub mod moving;
 mod produce_error;
@@ -261,6 +262,7 @@ impl Partition {
         if wait && state.is_under_min_isr() {
             return Err(ProduceError::Unavailable(ErrorCode::NotEnoughReplicas));
         }
+        self.check_producer_memory(&state, source.origin, records)?;
         let space = state.place.dir.space();
         if !space.admits(source.origin) {
             return Err(ProduceError::DiskFull {
@@ -441,23 +443,6 @@ impl Partition {
             // The first append retries, and returns any error to the producer.
             dohle_base::error!(partition = %self, %error, "failed to create the partition directory");
         }
-    }
-
-    /// Renames expired segments for deletion, and releases unneeded reserved space.
-    pub fn delete_old_segments(
-        &self,
-        now: TimestampMs,
-    ) -> io::Result<Option<dohle_log::FilesToDelete>> {
-        let mut state = self.state.lock();
-        let bound = state.high_watermark;
-        state.log.release_unwanted_reserve()?;
-        let is_tiered = state.tier_head().is_some();
-        if is_tiered && state.usable().and(state.check_settled()).is_ok() {
-            state.log.roll_if_all_deleted()?;
-        }
-        // The retention of a tiered partition is decided in the metadata.
-        let applies_retention = state.applies_retention() && !is_tiered;
-        state.log.delete_segments(bound, now, applies_retention)
     }
 
     pub fn dir(&self) -> Arc<LogDir> {

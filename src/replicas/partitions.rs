@@ -25,6 +25,7 @@ use crate::storage::log_creator::LogMaker;
 use crate::storage::log_dirs::LogDirs;
 use crate::storage::repair_signals::RepairSignals;
 use crate::storage::replica_mover::ReplicaMover;
+use crate::storage::upkeep::Upkeep;
 use dohle_base::config::{
     BrokerConfig, ConfigOverrides, TopicConfig, TopicPattern, retention_hold, topic,
 };
@@ -87,6 +88,7 @@ pub struct Partitions {
     observed: Option<TopicPattern>,
     maker: LogMaker,
     mover: ReplicaMover,
+    pub(crate) upkeep: Upkeep,
     repairs: Arc<RepairSignals>,
     remote_log: RemoteLogSlot,
     /// Prevents two requests from both starting a move of the same log.
@@ -114,7 +116,10 @@ impl Partitions {
             if log.is_future {
                 futures.insert(name, log);
             } else {
-                currents.entry(name).or_default().push(log);
+                currents
+                    .entry(name)
+                    .or_insert_with(|| Vec::with_capacity(1))
+                    .push(log);
             }
         }
         Self {
@@ -128,6 +133,7 @@ impl Partitions {
             observed: None,
             maker: LogMaker::default(),
             mover: ReplicaMover::default(),
+            upkeep: Upkeep::new(dohle_base::memory::budget()),
             repairs: Arc::default(),
             remote_log: Arc::default(),
             altering: Mutex::default(),
@@ -496,6 +502,7 @@ impl Partitions {
             .ok_or_else(|| io::Error::other("the log is outside all configured log directories"))?;
         let counters = Arc::clone(&self.table.write().topic(topic).counters);
         let partition = Arc::new(Partition::new(log, config, counters, place, high_watermark));
+        partition.with_log(|log| log.track(&self.upkeep.schedule));
         partition.set_confidence(confidence);
         partition.set_tier(configs.image.tier((topic.id, index)), &self.remote_log);
         partition.report_damage_to(&self.repairs);

@@ -20,6 +20,7 @@ use crate::segment::log_segment::{LogSegment, file_name};
 use crate::segment::offset_index;
 use crate::segment::transaction_index::TransactionIndex;
 use dohle_base::disk::storage::{File, OpenMode, read_exact_at};
+use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_protocol::record_batch::{BatchError, BatchHeader, Batches, ensure_crc};
 
@@ -86,6 +87,8 @@ pub struct Cleaner {
     filter: BatchFilter,
     read: Vec<u8>,
     write: Vec<u8>,
+    max_decompressed_bytes: usize,
+    memory: Lease,
 }
 
 impl Cleaner {
@@ -98,7 +101,38 @@ impl Cleaner {
             filter: BatchFilter::default(),
             read: Vec::new(),
             write: Vec::new(),
+            max_decompressed_bytes: MAX_DECOMPRESSED_BYTES,
+            memory: budget().charge(Purpose::Cleaner, 0),
         }
+    }
+
+    /// Like `new`, but the map gets at most half of `memory_bytes`, and a decompressed batch a quarter. A smaller map needs more passes.
+    pub fn within(
+        memory_bytes: usize,
+        dedupe_bytes: u64,
+        load_factor: f64,
+        io_buffer_bytes: usize,
+    ) -> Self {
+        /// Clients with default settings stay below this size.
+        const MIN_DECOMPRESSED_BYTES: usize = MAX_DECOMPRESSED_BYTES / 16;
+        Self {
+            max_decompressed_bytes: (memory_bytes / 4)
+                .clamp(MIN_DECOMPRESSED_BYTES, MAX_DECOMPRESSED_BYTES),
+            ..Self::new(
+                dedupe_bytes.min(memory_bytes as u64 / 2),
+                load_factor,
+                io_buffer_bytes.min(memory_bytes / 16),
+            )
+        }
+    }
+
+    fn charge_memory(&mut self) {
+        self.memory.resize(
+            self.map.heap_bytes()
+                + self.read.capacity()
+                + self.write.capacity()
+                + self.filter.plain.capacity(),
+        );
     }
 
     pub fn clean(
@@ -107,10 +141,12 @@ impl Cleaner {
         now: TimestampMs,
         host: &dyn CleaningHost,
     ) -> Result<CleanerStats, CleanError> {
+        let _plan = budget().charge(Purpose::Cleaner, plan.memory_bytes());
         let result = self.run(plan, now, host);
         self.map.release();
         self.read = Vec::new();
         self.write = Vec::new();
+        self.charge_memory();
         result
     }
 
@@ -197,6 +233,8 @@ impl Cleaner {
         transactions: &mut CleanedTransactions,
         stats: &mut CleanerStats,
     ) -> Result<bool, CleanError> {
+        self.charge_memory();
+        let max_bytes = self.max_decompressed_bytes;
         let from = position_of(plan, segment, plan.first_dirty)?;
         let source = Source::open(plan, segment)?;
         let (map, plain) = (&mut self.map, &mut self.filter.plain);
@@ -210,12 +248,12 @@ impl Cleaner {
                 stats.map_bytes_read += batch.len() as u64;
                 stats.map_records_read += u64::try_from(header.records_count).unwrap_or(0);
                 ensure_crc(batch)?;
-                let aborted = transactions.may_discard(header, batch, MAX_DECOMPRESSED_BYTES)?;
+                let aborted = transactions.may_discard(header, batch, max_bytes)?;
                 let records = if aborted || header.is_control() {
                     None
                 } else {
                     // The keys of an oversized batch are not mapped, so it causes no older record to be removed.
-                    let records = records_of(header, batch, MAX_DECOMPRESSED_BYTES, plain);
+                    let records = records_of(header, batch, max_bytes, plain);
                     unless_oversized(records)?
                 };
                 if let Some(mut rest) = records {
@@ -488,12 +526,15 @@ impl Copying<'_> {
         segment: &PlannedSegment,
         target: &mut Target,
     ) -> Result<(), CleanError> {
+        cleaner.charge_memory();
         let Cleaner {
             map,
             io_buffer_bytes,
             filter,
             read,
             write,
+            max_decompressed_bytes,
+            memory: _,
         } = cleaner;
         let mut rules = FilterRules {
             map,
@@ -501,7 +542,7 @@ impl Copying<'_> {
             high_watermark: self.plan.high_watermark,
             now: self.now,
             delete_retention_ms: self.plan.config.compaction.delete_retention_ms,
-            max_decompressed_bytes: MAX_DECOMPRESSED_BYTES,
+            max_decompressed_bytes: *max_decompressed_bytes,
             retains_tombstones: self.stats.oversized_batches > 0,
         };
         let source = Source::open(self.plan, segment)?;

@@ -72,6 +72,10 @@ impl OffsetMap {
         self.latest = Offset(-1);
     }
 
+    pub(super) fn heap_bytes(&self) -> usize {
+        size_of_val(&*self.slots)
+    }
+
     pub(super) fn release(&mut self) {
         self.slots = Vec::new();
         self.homes = 0;

@@ -12,6 +12,7 @@ use super::filter::LastRecord;
 use super::select::{self, Cleanable, LogFacts};
 use crate::integrity::SegmentVerifier;
 use crate::partition::partition_log::PartitionLog;
+use crate::partition::schedule::{LogTask, NEVER};
 use crate::segment::log_segment::LogSegment;
 use crate::{AbortedTxn, LogConfig};
 use dohle_base::disk::storage::Storage;
@@ -90,6 +91,19 @@ impl CleaningPlan {
         &self.dir
     }
 
+    /// An estimate of the memory that the cleaning needs besides its map and buffers: this plan, and the indexes of one new segment.
+    pub fn memory_bytes(&self) -> usize {
+        let bytes: u64 = self
+            .segments
+            .iter()
+            .map(|segment| u64::from(segment.size))
+            .sum();
+        size_of_val(&*self.segments)
+            + 2 * size_of_val(&*self.aborted)
+            + self.last_records.capacity() * size_of::<(ProducerId, LastRecord)>()
+            + self.config.index_build_bytes(bytes)
+    }
+
     /// The end of the section that is already clean.
     pub fn first_dirty(&self) -> Offset {
         self.first_dirty
@@ -111,6 +125,7 @@ impl PartitionLog {
     /// count as clean once the log grew past it.
     pub fn set_cleaner_checkpoint(&mut self, offset: Option<Offset>) {
         self.cleaning.checkpoint = offset.filter(|at| *at <= self.log_end);
+        self.on_changed();
     }
 
     pub fn is_uncleanable(&self) -> bool {
@@ -120,11 +135,13 @@ impl PartitionLog {
     /// Prevents further cleanings until the log is reopened.
     pub fn mark_uncleanable(&mut self) {
         self.cleaning.uncleanable = true;
+        self.on_changed();
     }
 
     /// Allows cleaning again, after the damage that may have made the log uncleanable is repaired.
     pub fn resume_cleaning(&mut self) {
         self.cleaning.uncleanable = false;
+        self.on_changed();
     }
 
     pub fn is_being_cleaned(&self) -> bool {
@@ -154,6 +171,57 @@ impl PartitionLog {
             return Ok(None);
         }
         self.would_clean(high_watermark, now).map(Some)
+    }
+
+    /// Like `cleanable`. If no cleaning is due, also postpones the next review until the log changes or a compaction lag elapses.
+    pub fn review_compaction(
+        &mut self,
+        high_watermark: Offset,
+        now: TimestampMs,
+    ) -> io::Result<Option<Cleanable>> {
+        let found = self.cleanable(high_watermark, now)?;
+        if let Some(found) = found.filter(|found| !found.is_due()) {
+            let deadline = self.next_lag_deadline(found.first_dirty, now)?;
+            self.set_deadline(LogTask::Compaction, deadline);
+        } else if !self.config.cleanup_policy.compact {
+            self.set_deadline(LogTask::Compaction, NEVER);
+        }
+        Ok(found)
+    }
+
+    /// The next time at which a dirty segment passes the minimum or the maximum compaction lag.
+    fn next_lag_deadline(
+        &mut self,
+        first_dirty: Offset,
+        now: TimestampMs,
+    ) -> io::Result<TimestampMs> {
+        let (lags, storage, mut next) = (&self.config.compaction, &*self.storage, NEVER);
+        let mut consider = |time: TimestampMs, lag_ms| {
+            let at = TimestampMs(time.0.saturating_add(lag_ms));
+            if at >= now {
+                next = next.min(at);
+            }
+        };
+        let first = self
+            .segments
+            .partition_point(|segment| segment.base_offset() <= first_dirty);
+        for segment in self
+            .segments
+            .iter_mut()
+            .skip(first.saturating_sub(1))
+            .rev()
+            .skip(1)
+        {
+            if lags.min_lag_ms > 0 {
+                consider(segment.largest(storage)?.timestamp, lags.min_lag_ms);
+            }
+            if lags.max_lag_ms < i64::MAX
+                && let Some(time) = segment.first_timestamp(storage)?
+            {
+                consider(time, lags.max_lag_ms);
+            }
+        }
+        Ok(next)
     }
 
     /// Like `cleanable`, but also works for an uncleanable log, for which it returns the range that stays dirty.
@@ -262,6 +330,7 @@ impl PartitionLog {
         }
         self.cleaning.phase = Phase::Idle;
         self.manifest.forget_replacement();
+        self.on_changed();
     }
 }
 

@@ -21,6 +21,7 @@ use super::journal_preparation::{Urgency, fill};
 use crate::partition::flush::JournalPart;
 use dohle_base::disk::block_writer::{BLOCK_BYTES, BlockWriter};
 use dohle_base::disk::storage::{FileSystem, OpenMode, Storage, read_exact_at};
+use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::{Offset, PartitionId, TopicId};
 
 pub(crate) const MAGIC: u32 = 0x444a_4731;
@@ -98,6 +99,8 @@ struct Writing {
     groups: u32,
     /// A sync failed, so recovery might never find the groups after the failed one.
     failed: bool,
+    /// The writer keeps the buffer of its largest group.
+    buffer: Lease,
 }
 
 impl Journal {
@@ -113,6 +116,7 @@ impl Journal {
                 generation: 1,
                 groups: 0,
                 failed: false,
+                buffer: budget().charge(Purpose::Storage, 0),
             }),
             generation: AtomicU64::new(1),
             left: Mutex::default(),
@@ -139,6 +143,7 @@ impl Journal {
         let mut writing = self.writing.lock();
         writing.active = 1 - writing.active;
         writing.writer = None;
+        writing.buffer.resize(0);
         writing.groups = 0;
         writing.generation += 1;
         let generation = writing.generation;
@@ -276,6 +281,8 @@ impl Writing {
         let begun = self.writer.as_mut();
         let writer = begun.ok_or_else(|| JournalError::Write(io::ErrorKind::NotFound.into()))?;
         let group = writer.pushed();
+        self.buffer
+            .resize(self.buffer.bytes().max(group.len().next_power_of_two()));
         let length = u32::try_from(group.len() - LENGTH_FROM).map_err(|_| too_long())?;
         let entries = u32::try_from(entries).map_err(|_| too_long())?;
         let mut header = Vec::with_capacity(GROUP_HEADER_BYTES);

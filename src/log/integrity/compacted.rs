@@ -25,9 +25,21 @@ use crate::cleaner::retain_records;
 use crate::partition::append_as_leader::marker_of;
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::producers::producer_recovery::invalid;
+use dohle_base::memory::{Lease, Purpose, budget};
 
 /// Above this number of keys, the damaged range is divided, and the source is read once for each part.
 const MAX_KEYS: usize = if cfg!(test) { 20 } else { 1 << 20 };
+/// A key's slot in a hash table that has just grown.
+const BYTES_PER_KEY: usize = 80;
+
+/// The memory for the keys of one repair. Several repairs can run at once.
+fn lease_keys() -> Lease {
+    let share = budget().usage(Purpose::Storage).share_bytes / 8;
+    budget().charge(
+        Purpose::Storage,
+        share.clamp(BYTES_PER_KEY, MAX_KEYS * BYTES_PER_KEY),
+    )
+}
 
 /// The state of a compacted log that its repair needs.
 #[derive(Debug)]
@@ -105,6 +117,7 @@ struct Obsolete {
     hasher: SipHasher13,
     /// For each key of the range, its last committed record below `Progress::until`.
     latest: HashMap<u128, Offset>,
+    memory: Lease,
     aborted: HashSet<Offset>,
     /// Committed batches whose marker the local cleaner has already removed. All of their records except tombstones are superseded.
     unmarked: HashSet<Offset>,
@@ -130,7 +143,7 @@ impl Obsolete {
         if offset >= local.until {
             return Ok(());
         }
-        if self.latest.len() >= MAX_KEYS {
+        if self.latest.len() >= self.memory.bytes() / BYTES_PER_KEY {
             self.offsets.end = self.offsets.end.min(offset);
         }
         let (is_within, mut records) = (offset < self.offsets.end, Vec::new());
@@ -276,6 +289,7 @@ impl<'a> Splice<'a> {
             offsets: offsets.start..offsets.end.max(self.span.end),
             hasher: SipHasher13::new_with_keys(rand::random(), rand::random()),
             latest: HashMap::new(),
+            memory: lease_keys(),
             aborted: HashSet::new(),
             unmarked: HashSet::new(),
             open: HashMap::new(),

@@ -2,12 +2,24 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::blocks::Point;
 use super::verify::SegmentVerifier;
 use crate::partition::partition_log::PartitionLog;
 use dohle_base::types::Offset;
 use dohle_explain::damage::{DamagedFile, OffsetRange};
+
+static FINDINGS: AtomicU64 = AtomicU64::new(0);
+
+/// Increases whenever a verification in this process finds damage. While it is unchanged, no idle log has new damage to collect.
+pub fn findings() -> u64 {
+    FINDINGS.load(Ordering::Acquire)
+}
+
+pub(super) fn count_finding() {
+    FINDINGS.fetch_add(1, Ordering::Release);
+}
 
 /// Offsets that cannot be read from this replica. A failed read returns this value inside an `io::Error`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -118,29 +118,40 @@ impl Manifest {
     }
 }
 
-fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
+pub(crate) fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
     out.put_u32(u32::try_from(items.len()).unwrap_or(u32::MAX));
     items.iter().for_each(|item| put(out, item));
 }
 
-fn get_list<T>(input: &mut &[u8], get: impl Fn(&mut &[u8]) -> Option<T>) -> Option<Vec<T>> {
-    (0..input.try_get_u32().ok()?).map(|_| get(input)).collect()
+pub(crate) fn get_list<T>(
+    input: &mut &[u8],
+    get: impl Fn(&mut &[u8]) -> Option<T>,
+) -> Option<Vec<T>> {
+    let count = input.try_get_u32().ok()? as usize;
+    let mut items = Vec::with_capacity(count.min(input.len()));
+    for _ in 0..count {
+        items.push(get(input)?);
+    }
+    Some(items)
 }
 
-fn put_option<T>(out: &mut Vec<u8>, value: &Option<T>, put: impl Fn(&mut Vec<u8>, &T)) {
+pub(crate) fn put_option<T>(out: &mut Vec<u8>, value: &Option<T>, put: impl Fn(&mut Vec<u8>, &T)) {
     out.put_u8(u8::from(value.is_some()));
     value.iter().for_each(|value| put(out, value));
 }
 
 /// An outer `None` means that decoding failed.
-fn get_option<T>(input: &mut &[u8], get: impl Fn(&mut &[u8]) -> Option<T>) -> Option<Option<T>> {
+pub(crate) fn get_option<T>(
+    input: &mut &[u8],
+    get: impl Fn(&mut &[u8]) -> Option<T>,
+) -> Option<Option<T>> {
     match input.try_get_u8().ok()? {
         0 => Some(None),
         _ => get(input).map(Some),
     }
 }
 
-fn get_offset(input: &mut &[u8]) -> Option<Offset> {
+pub(crate) fn get_offset(input: &mut &[u8]) -> Option<Offset> {
     input.try_get_i64().ok().map(Offset)
 }
 
@@ -156,7 +167,7 @@ fn get_checksum(input: &mut &[u8]) -> Option<FileChecksum> {
     })
 }
 
-fn put_segment(out: &mut Vec<u8>, segment: &SegmentEntry) {
+pub(crate) fn put_segment(out: &mut Vec<u8>, segment: &SegmentEntry) {
     out.put_i64(segment.base_offset().0);
     put_list(out, segment.blocks.list(), |out, block| {
         out.put_u32(block.end.position);
@@ -181,7 +192,7 @@ fn put_segment(out: &mut Vec<u8>, segment: &SegmentEntry) {
     });
 }
 
-fn get_segment(input: &mut &[u8]) -> Option<SegmentEntry> {
+pub(crate) fn get_segment(input: &mut &[u8]) -> Option<SegmentEntry> {
     let mut blocks = Blocks::of_segment(get_offset(input)?);
     for block in get_list(input, get_block)? {
         blocks.push(block);

@@ -6,7 +6,7 @@
 //!
 //! An update is written to `NEXT_MANIFEST` and renamed. A clean shutdown skips the rename, so a valid `NEXT_MANIFEST` is always the newer file. Both
 //! names end in `.tmp` because releases that do not maintain a manifest delete such files when they open a log. A downgrade followed by another
-//! upgrade therefore leaves no stale manifest.
+//! upgrade therefore leaves no stale manifest. After a roll, a long manifest is extended instead of rewritten: see `manifest_additions`.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -15,6 +15,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::manifest::{Manifest, Replacement, SegmentEntry};
+use super::manifest_additions::{ADDITIONS, Additions};
 use crate::directory::checkpoint::{SmallFile, read_small_file};
 use crate::partition::partition_log::{PartitionLog, remove_files};
 use dohle_base::disk::log_dir_storage::{is_disk_full, is_process_limit};
@@ -37,7 +38,9 @@ pub(crate) fn read_manifest(
             SmallFile::Unreadable => None,
             // The file was created, but not written or not synced.
             SmallFile::Bytes(bytes) if bytes.iter().all(|byte| *byte == 0) => continue,
-            SmallFile::Bytes(bytes) => Manifest::decode(&bytes),
+            SmallFile::Bytes(bytes) => Manifest::decode(&bytes)
+                .map(|manifest| Additions::to(&bytes).apply(storage, dir, manifest))
+                .transpose()?,
         };
         if manifest.is_some() {
             return Ok(manifest);
@@ -56,6 +59,8 @@ struct Progress {
     /// The newest update that is on disk.
     written: u64,
     has_failed: bool,
+    /// Set if the last settled update is on disk and can be extended.
+    additions: Option<Additions>,
 }
 
 #[derive(Debug, Default)]
@@ -67,6 +72,12 @@ pub(crate) struct ManifestFile {
     /// The announced replacement, and the number of the first update that has it.
     replacement: Option<(Replacement, u64)>,
     pub is_stale: bool,
+    /// The manifest lacks segments at its end. Unlike `is_stale`, this needs no rewrite.
+    pub has_rolled: bool,
+    /// The base offset of the last segment in the last update.
+    last_listed: Option<Offset>,
+    /// The log start offset in the last update, or at startup.
+    pub listed_start: Offset,
 }
 
 impl ManifestFile {
@@ -83,6 +94,20 @@ impl ManifestFile {
         let mut progress = self.progress.lock();
         self.is_stale |= progress.settled < self.last_update;
         progress.settled = self.last_update;
+        progress.additions = None;
+    }
+
+    /// The base offset of the segment with which an addition must begin. `None` if the manifest must be rewritten.
+    fn extendable_from(&self) -> Option<Offset> {
+        let progress = self.progress.try_lock()?;
+        let is_current =
+            progress.settled == self.last_update && !self.is_stale && self.replacement.is_none();
+        self.last_listed.filter(|_| {
+            is_current
+                && progress
+                    .additions
+                    .is_some_and(|additions| additions.has_room())
+        })
     }
 
     pub(crate) fn forget_replacement(&mut self) {
@@ -100,6 +125,8 @@ pub struct ManifestUpdate {
     number: u64,
     /// A log's first manifest is neither synced nor renamed, because thousands of logs may have their first flush at the same time.
     is_first: bool,
+    /// `bytes` lists only the last segments.
+    is_addition: bool,
     progress: Arc<Mutex<Progress>>,
 }
 
@@ -112,21 +139,38 @@ impl ManifestUpdate {
         }
     }
 
+    /// Whether this update or a later one is durable.
+    pub(crate) fn is_written(&self) -> bool {
+        self.progress.lock().written >= self.number
+    }
+
     fn write(&self) -> io::Result<()> {
         let mut progress = self.progress.lock();
         if progress.settled >= self.number {
             return Ok(());
         }
         (progress.settled, progress.has_failed) = (self.number, true);
+        let (storage, dir, additions) = (&*self.storage, &self.dir, progress.additions.take());
+        if self.is_addition {
+            let additions = additions
+                .filter(|_| storage.exists(&dir.join(MANIFEST)))
+                .ok_or(io::ErrorKind::NotFound)?;
+            progress.additions = Some(additions.append(storage, dir, &self.bytes)?);
+            (progress.written, progress.has_failed) = (self.number, false);
+            return Ok(());
+        }
         let file = self.write_next()?;
         if self.is_first {
             progress.has_failed = false;
             return Ok(());
         }
         file.sync_data()?;
-        let (storage, dir) = (&self.storage, &self.dir);
+
         storage.rename(&dir.join(NEXT_MANIFEST), &dir.join(MANIFEST))?;
+        // After a truncation, the new manifest can be identical to the one that the additions extend.
+        remove_files(storage, &[dir.join(ADDITIONS)])?;
         storage.sync_dir(dir)?;
+        progress.additions = Some(Additions::to(&self.bytes));
         (progress.written, progress.has_failed) = (self.number, false);
         Ok(())
     }
@@ -147,10 +191,10 @@ fn can_wait(error: &io::Error) -> bool {
 }
 
 impl PartitionLog {
-    /// Builds the manifest of everything below `durable`. `is_closing` means that the indexes of the active segment have been written too.
-    fn build_manifest(&self, durable: Offset, is_closing: bool) -> Manifest {
+    /// Builds the manifest of everything below `durable`, from segment index `first` on. `is_closing` means that the active segment is complete too.
+    fn build_manifest(&self, first: usize, durable: Offset, is_closing: bool) -> Manifest {
         let mut segments = Vec::new();
-        for (at, segment) in self.segments.iter().enumerate() {
+        for (at, segment) in self.segments.iter().enumerate().skip(first) {
             let end = self.end_of(at);
             let is_closed = at + 1 < self.segments.len() || is_closing;
             let mut entry = segment.manifest_entry();
@@ -184,11 +228,38 @@ impl PartitionLog {
     }
 
     pub(crate) fn prepare_manifest(&mut self, durable: Offset, is_closing: bool) -> ManifestUpdate {
-        let manifest = self.build_manifest(durable, is_closing);
+        self.prepare_update(&self.build_manifest(0, durable, is_closing), durable)
+    }
+
+    /// The update that must be on disk before the first `count` segments are deleted.
+    pub(crate) fn manifest_without_first(&mut self, count: usize) -> ManifestUpdate {
+        self.prepare_update(
+            &self.build_manifest(count, self.flushed, false),
+            self.flushed,
+        )
+    }
+
+    fn prepare_addition(&mut self, durable: Offset) -> Option<ManifestUpdate> {
+        let from = self.manifest.extendable_from()?;
+        let first = self
+            .segments
+            .binary_search_by_key(&from, |segment| segment.base_offset())
+            .ok()?;
+        let addition = self.build_manifest(first, durable, false);
+        (addition.segments.first()?.base_offset() == from).then(|| ManifestUpdate {
+            is_addition: true,
+            ..self.prepare_update(&addition, durable)
+        })
+    }
+
+    fn prepare_update(&mut self, manifest: &Manifest, durable: Offset) -> ManifestUpdate {
         let lacks_segment = self.has_closed_segment_above(durable);
         let file = &mut self.manifest;
         file.last_update += 1;
-        file.is_stale = lacks_segment;
+        (file.is_stale, file.has_rolled) = (false, lacks_segment);
+        file.last_listed = manifest.segments.last().map(SegmentEntry::base_offset);
+        file.listed_start = manifest.log_start;
+        self.closed_at = None;
         file.listed_until = file
             .listed_until
             .max(Some(manifest.end().max(manifest.log_start)));
@@ -198,6 +269,7 @@ impl PartitionLog {
             bytes: manifest.encode(),
             number: file.last_update,
             is_first: false,
+            is_addition: false,
             progress: Arc::clone(&file.progress),
         }
     }
@@ -214,6 +286,7 @@ impl PartitionLog {
             progress.has_failed || progress.settled < self.manifest.last_update
         });
         self.manifest.is_stale
+            || self.manifest.has_rolled
             || is_unwritten
             || self
                 .segments
@@ -229,13 +302,26 @@ impl PartitionLog {
         is_due.then(|| self.prepare_manifest(self.flushed, false))
     }
 
+    /// Makes the next `manifest_update` store the log start offset, if it has moved. Returns whether it has.
+    pub fn require_start_in_manifest(&mut self) -> bool {
+        let has_moved = !self.is_tiered && self.manifest.listed_start < self.log_start;
+        self.manifest.is_stale |= has_moved;
+        has_moved
+    }
+
     /// The update for a flush up to `durable`.
     pub(crate) fn manifest_for_flush(&mut self, durable: Offset) -> Option<ManifestUpdate> {
         let has_rolled = self.segments.len() > 1;
         let is_due = match has_rolled {
-            true => self.manifest.is_stale,
+            true => self.manifest.is_stale || self.manifest.has_rolled,
             false => self.manifest.listed_until.is_none() && durable > self.log_start,
         };
+        if is_due
+            && has_rolled
+            && let Some(addition) = self.prepare_addition(durable)
+        {
+            return Some(addition);
+        }
         is_due.then(|| ManifestUpdate {
             is_first: !has_rolled,
             ..self.prepare_manifest(durable, false)
@@ -308,7 +394,7 @@ impl PartitionLog {
         self.manifest.cancel_updates();
         self.manifest.forget_replacement();
         if self.manifest.listed_until.is_some() {
-            let paths = [MANIFEST, NEXT_MANIFEST].map(|name| self.dir.join(name));
+            let paths = [ADDITIONS, MANIFEST, NEXT_MANIFEST].map(|name| self.dir.join(name));
             remove_files(&*self.storage, &paths)?;
             (self.manifest.listed_until, self.manifest.is_stale) = (None, true);
         }

@@ -16,6 +16,7 @@ mod compacted;
 mod damage;
 pub(crate) mod lost_range;
 pub(crate) mod manifest;
+pub(crate) mod manifest_additions;
 pub(crate) mod manifest_file;
 pub(crate) mod offline;
 mod repair;
@@ -31,7 +32,7 @@ mod unlisted;
 pub(crate) mod verify;
 mod window;
 
-pub use damage::DamagedRange;
+pub use damage::{DamagedRange, findings};
 pub(crate) use manifest_file::ManifestUpdate;
 pub use repair::Rewritten;
 pub use repair_source::{ReplicaAnswer, ReplicaSource};

@@ -12,7 +12,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 
 use super::blocks::{BLOCK_BYTES, Block, BlockState, Blocks, FileChecksum, Point};
-use super::damage::DamagedRange;
+use super::damage::{DamagedRange, count_finding};
 use super::scan::{Depth, Scanned, Unchecked, check_block, scan_unchecked};
 use super::window::{CHUNK_BYTES, PAGE_BYTES, Window};
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
@@ -20,6 +20,7 @@ use crate::segment::log_segment::file_name;
 use crate::segment::offset_index;
 use dohle_base::disk::log_dir_storage::is_unreadable;
 use dohle_base::disk::storage::{File, OpenMode, Storage, is_cached};
+use dohle_base::memory::{Purpose, budget};
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_protocol::record_batch::BatchHeader;
 
@@ -122,6 +123,10 @@ impl SegmentState {
 
     pub(crate) fn trust_indexes(&mut self) {
         self.indexes_verified = Some(now());
+    }
+
+    pub(crate) fn distrust_indexes(&mut self) {
+        self.indexes_verified = None;
     }
 
     pub(crate) fn was_just_written(&self) -> bool {
@@ -227,6 +232,9 @@ impl SegmentState {
     }
 
     pub fn apply(&mut self, verdict: Verdict) {
+        if verdict.has_unindexed_abort || verdict.parts.iter().any(Block::is_damaged) {
+            count_finding();
+        }
         if verdict.has_unindexed_abort {
             self.damaged_index = Some(".txnindex");
         }
@@ -245,11 +253,13 @@ impl SegmentState {
     }
 
     fn trust(&mut self, start: u32) {
-        self.verified.retain(|(position, _)| *position != start);
+        let now = now();
+        self.verified
+            .retain(|(position, at)| *position != start && is_within(TRUSTED_FOR_MS, *at, now));
         if self.verified.len() >= REMEMBERED_BLOCKS {
             self.verified.remove(0);
         }
-        self.verified.push((start, now()));
+        self.verified.push((start, now));
     }
 }
 
@@ -451,6 +461,7 @@ impl SegmentVerifier {
         block: Block,
         wanted: Offset,
     ) -> io::Result<(Point, bool)> {
+        let _buffer = budget().charge(Purpose::Storage, CHUNK_BYTES as usize);
         let file = self.files().open(".log")?;
         let modified = file.as_ref().map_or(Ok(None), |file| file.modified())?;
         let (verdict, scanned) =
@@ -470,6 +481,7 @@ impl SegmentVerifier {
                 state.apply(verdict);
             } else {
                 state.findings.push(Finding::Block(verdict));
+                count_finding();
             }
         })?;
         Ok((end, is_sound))
@@ -606,6 +618,7 @@ impl SegmentVerifier {
         self.update(|state| {
             state.on_modified(modified);
             if let Some(suffix) = damaged {
+                count_finding();
                 return state.findings.push(Finding::Index(suffix));
             }
             state.trust_indexes();

@@ -77,6 +77,7 @@ impl PartitionLog {
         new: NewTransaction,
         now: TimestampMs,
     ) -> Result<Option<VerificationGuard>, ProducerStateError> {
+        self.on_changed();
         let producers = &self.producers;
         match producers.has_ongoing_transaction(new.producer_id, new.epoch)? {
             true => Ok(None),
@@ -185,6 +186,7 @@ impl PartitionLog {
             ..*batch.header
         };
         active.record(&stored, interval);
+        active.spill_indexes(&*storage);
         if self.recent.len() == RECENT_BATCHES {
             self.recent.pop_front();
         }
@@ -196,6 +198,7 @@ impl PartitionLog {
         });
         self.producers.update(batch);
         self.log_end = batch.last_offset.plus(1);
+        self.on_changed();
         Ok(())
     }
 }

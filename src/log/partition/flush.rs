@@ -151,6 +151,11 @@ impl FlushesInFlight {
         self.count += 1;
     }
 
+    /// A flag that is set when the log is next truncated or deleted.
+    pub(crate) fn stale_flag(&mut self) -> Arc<AtomicBool> {
+        Arc::clone(self.stale.get_or_insert_default())
+    }
+
     /// Flushes in progress do not cover records that are appended beyond `end` after this truncation.
     pub(crate) fn on_truncated(&mut self, end: Offset) {
         if self.count > 0 {
@@ -285,14 +290,13 @@ impl PartitionLog {
 
     /// The segments with records at or above the recovery point.
     pub(crate) fn unflushed_segments(&self) -> io::Result<Vec<Arc<dyn File>>> {
-        let after = self.segments.iter().skip(1).map(Some).chain([None]);
-        let with_next = self.segments.iter().zip(after);
-        let unflushed = with_next.filter(|(_, next)| {
-            let next = next.map(|next| next.base_offset());
-            next.is_none_or(|next| next > self.flushed)
-        });
-        unflushed
-            .map(|(segment, _)| segment.file(&*self.storage))
+        let after = self
+            .segments
+            .partition_point(|segment| segment.base_offset() <= self.flushed);
+        self.segments
+            .iter()
+            .skip(after.saturating_sub(1))
+            .map(|segment| segment.file(&*self.storage))
             .collect()
     }
 
@@ -300,6 +304,7 @@ impl PartitionLog {
     pub fn finish_flush(&mut self, point: FlushPoint) {
         let reached = self.flushes.finish(point.offset).min(self.log_end);
         self.flushed = self.flushed.max(reached);
+        self.on_changed();
         self.durable_up_to(reached, point);
     }
 
@@ -327,7 +332,7 @@ impl PartitionLog {
             position: mark.position,
             len: up_to.position - mark.position,
             up_to,
-            stale: Arc::clone(self.flushes.stale.get_or_insert_default()),
+            stale: self.flushes.stale_flag(),
         }))
     }
 

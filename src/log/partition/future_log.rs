@@ -72,6 +72,7 @@ impl PartitionLog {
         self.producers = log.producers.clone();
         self.producers_unknown_from = log.producers_unknown_from;
         self.is_tiered = log.is_tiered;
+        self.track_like(log);
         self.set_cleaner_checkpoint(log.cleaner_checkpoint());
         self.snapshot_offset = None;
         if let Some(snapshot) = self.write_producer_snapshot()? {

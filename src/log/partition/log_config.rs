@@ -1,5 +1,6 @@
 //! The topic configs that apply to a log.
 
+use crate::segment::offset_index;
 use dohle_base::config::{CleanupPolicy, CompressionType, TimestampType, TopicConfig};
 use dohle_protocol::compression::{CodecLevel, Compression};
 
@@ -41,6 +42,16 @@ pub struct LogConfig {
 }
 
 impl LogConfig {
+    /// The memory for building the indexes of one segment from a log of `log_bytes`.
+    pub fn index_build_bytes(&self, log_bytes: u64) -> usize {
+        /// An entry of each index in memory, and one of them encoded.
+        const BYTES_PER_ENTRY: usize = 36;
+        let entries =
+            log_bytes.min(self.segment_bytes.into()) / u64::from(self.index_interval_bytes.max(1));
+        entries.min(u64::from(self.segment_index_bytes) / offset_index::ENTRY_BYTES) as usize
+            * BYTES_PER_ENTRY
+    }
+
     /// The age at which a segment rolls. The maximum compaction lag limits it, because the active segment is never compacted.
     pub fn max_segment_ms(&self) -> i64 {
         if self.cleanup_policy.compact && self.compaction.max_lag_ms > 0 {

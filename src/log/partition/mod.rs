@@ -3,6 +3,8 @@
 pub mod append;
 pub(crate) mod append_as_follower;
 pub(crate) mod append_as_leader;
+mod close;
+pub(crate) mod deletion;
 pub(crate) mod epoch_file;
 pub mod flush;
 pub(crate) mod future_log;
@@ -12,5 +14,6 @@ pub(crate) mod log_validator;
 pub(crate) mod partition_log;
 pub(crate) mod read;
 pub(crate) mod retention;
+pub(crate) mod schedule;
 mod tiered;
 pub(crate) mod truncate;

@@ -6,6 +6,7 @@
 //! a failed write has no visible effect.
 
 use std::collections::VecDeque;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ use super::epoch_file::{EpochFile, NewEpochs};
 use super::flush::{FlushPoint, FlushesInFlight};
 use super::leader_epoch_cache::LeaderEpochCache;
 use super::log_config::LogConfig;
+use super::schedule::{LogTask, Tracking};
 use crate::cleaner::Cleaning;
 use crate::directory::checkpoint::{self, PartitionMetadata};
 use crate::directory::replica_store::LogIncarnation;
@@ -128,7 +130,9 @@ pub struct PartitionLog {
     pub(crate) epochs_dirty: bool,
     /// The checkpoint file lacks the latest epoch.
     epoch_began: bool,
-    epoch_file: EpochFile,
+    pub(super) epoch_file: EpochFile,
+    /// A digest of the epochs in the checkpoint file, if they are known.
+    stored_epochs: Option<u64>,
     /// Files have been created in the directory since its last sync.
     pub(crate) names_dirty: bool,
     /// `partition.metadata` has not been synced yet.
@@ -153,6 +157,11 @@ pub struct PartitionLog {
     pub(crate) is_tiered: bool,
     /// The log end offset at the previous call of `expire_producers`.
     pub(crate) expiry_checked_to: Offset,
+    /// The files of a tiered log are durable up to this offset, where its first segment will begin after a deletion.
+    pub(crate) synced_start: Offset,
+    /// The log end offset in the manifest of the last clean close, unless that manifest has been replaced.
+    pub(crate) closed_at: Option<Offset>,
+    pub(crate) tracking: Option<Box<Tracking>>,
 }
 
 impl PartitionLog {
@@ -192,6 +201,10 @@ impl PartitionLog {
             producers_unknown_from: None,
             is_tiered: false,
             expiry_checked_to: Offset::ZERO,
+            synced_start: Offset::ZERO,
+            closed_at: None,
+            tracking: None,
+            stored_epochs: parts.needs_directory.then(|| digest(&[])),
         }
     }
 
@@ -262,11 +275,13 @@ impl PartitionLog {
         let checked_to = std::mem::replace(&mut self.expiry_checked_to, self.log_end);
         self.producers.expire_below(checked_to, silent_since);
         self.verifications.expire(silent_since);
+        self.reschedule(LogTask::ProducerExpiry);
     }
 
     /// Transactions that ended below the high watermark become stable.
     pub fn on_high_watermark_updated(&mut self, high_watermark: Offset) {
         self.producers.decided_below(high_watermark);
+        self.on_changed();
     }
 
     /// The first offset of the earliest transaction that is not stable yet.
@@ -284,7 +299,10 @@ impl PartitionLog {
         if !config.cleanup_policy.compact {
             self.cleaning.abort();
         }
-        self.config = config;
+        if self.config != config {
+            self.config = config;
+            self.on_changed();
+        }
     }
 
     /// Creates a new log's directory and its `partition.metadata`. Must be called before creating or listing files.
@@ -322,7 +340,7 @@ impl PartitionLog {
             state.blocks.mark_missing_beyond(0);
             state.on_files_changed();
         }
-        self.snapshot_offset = None;
+        (self.snapshot_offset, self.stored_epochs) = (None, None);
         (self.epochs_dirty, self.names_dirty, self.manifest.is_stale) = (true, true, true);
         Ok(true)
     }
@@ -449,7 +467,8 @@ impl PartitionLog {
         }
         self.ensure_manifest_file()?;
         self.start_segment(base_offset)?;
-        self.manifest.is_stale = true;
+        self.manifest.has_rolled = true;
+        self.on_changed();
         let at = self.segments.len().saturating_sub(2);
         if let Some(retired) = self.segments.get_mut(at) {
             // The indexes are already written, so this cannot fail for lack of space.
@@ -493,7 +512,9 @@ impl PartitionLog {
     pub(crate) fn write_epochs(&mut self) -> io::Result<()> {
         if self.epochs_dirty || self.epoch_began || self.epoch_file.is_in_flight() {
             let epochs = self.epochs.entries();
+            self.stored_epochs = None;
             self.epoch_file.write(&*self.storage, &self.dir, epochs)?;
+            self.stored_epochs = Some(digest(epochs));
             self.epochs_dirty = false;
             self.epoch_began = false;
         }
@@ -511,6 +532,7 @@ impl PartitionLog {
         }
         let epochs = self.epochs.entries();
         let prepared = self.epoch_file.prepare(&*self.storage, &self.dir, epochs)?;
+        self.stored_epochs = Some(digest(epochs));
         self.epochs_dirty = false;
         self.epoch_began = false;
         Ok(Some(prepared))
@@ -518,76 +540,37 @@ impl PartitionLog {
 
     /// Prevents a flush in progress from overwriting another log's epoch file.
     pub(crate) fn cancel_epochs_in_flight(&mut self) {
-        self.epochs_dirty |= self.epoch_file.give_up();
+        if self.epoch_file.give_up() {
+            (self.epochs_dirty, self.stored_epochs) = (true, None);
+        }
     }
 
     /// Whether the epoch file needs to be written. A new epoch without records does not count, because the next epoch would start at the same offset
     /// and replace it.
     pub(crate) fn has_epoch_changes(&self) -> bool {
         let latest = self.epochs.entries().last();
-        self.epochs_dirty
-            || self.epoch_began && latest.is_some_and(|(_, start)| *start < self.log_end)
+        let is_changed = self.epochs_dirty
+            || self.epoch_began && latest.is_some_and(|(_, start)| *start < self.log_end);
+        is_changed && !self.is_epoch_file_current()
     }
 
-    /// Writes and syncs the files that let the next startup skip recovery. Only this log's files are synced, to avoid waiting for other
-    /// writers. The caller must have flushed the log. After an error, the shutdown must not be marked as clean.
-    pub fn close_clean(&mut self) -> io::Result<()> {
-        self.write_for_next_start()?;
-        self.sync_rest()
+    pub(crate) fn epochs_with_records(&self) -> &[(LeaderEpoch, Offset)] {
+        let epochs = self.epochs.entries();
+        epochs
+            .split_at(epochs.partition_point(|(_, start)| *start < self.log_end))
+            .0
     }
 
-    /// Like `close_clean`, for a caller that syncs the file system afterwards.
-    pub fn close_unsynced(&mut self) -> io::Result<()> {
-        self.write_for_next_start()?;
-        self.unsynced.clear();
-        Ok(())
+    /// Whether the checkpoint file has exactly the epochs with records. Leader changes of an idle partition leave this true.
+    pub(crate) fn is_epoch_file_current(&self) -> bool {
+        self.stored_epochs == Some(digest(self.epochs_with_records()))
     }
 
-    /// Whether a clean close must also write a producer snapshot.
-    pub fn lacks_snapshot(&self) -> bool {
-        self.snapshot_offset != Some(self.log_end) && self.log_end != Offset::ZERO
-    }
-
-    fn write_for_next_start(&mut self) -> io::Result<()> {
-        if self.flushed < self.log_end {
-            return Err(io::Error::other(
-                "cannot close a log that has unflushed records",
-            ));
-        }
-        if self.needs_directory {
-            return Ok(());
-        }
-        if self.has_epoch_changes() || self.epoch_file.is_in_flight() {
-            self.write_epochs()?;
-        }
-        // Damage in the active segment's indexes is recorded only in the manifest that is written at close.
-        let needs_manifest =
-            self.is_manifest_stale() || self.active()?.state().damaged_index.is_some();
-        if self.lacks_snapshot() || self.log_end != Offset::ZERO && needs_manifest {
-            let storage = Arc::clone(&self.storage);
-            let active = self.active_mut()?;
-            active.release_reserve(&*storage)?;
-            let indexes = active.write_indexes(&*storage)?;
-            self.unsynced.extend(indexes);
-            let snapshot = self.write_producer_snapshot()?;
-            self.unsynced.extend(snapshot);
-            self.write_closing_manifest()?;
-        }
-        Ok(())
-    }
-
-    /// Syncs the auxiliary files. An empty index is equivalent to a missing one.
-    fn sync_rest(&mut self) -> io::Result<()> {
-        let files = std::mem::take(&mut self.unsynced);
-        if files.is_empty() {
-            return Ok(());
-        }
-        for file in files {
-            if !file.is_empty()? {
-                file.sync_data()?;
-            }
-        }
-        self.storage.sync_dir(&self.dir)
+    /// Records how the files of a log that was just opened relate to its state.
+    pub(crate) fn on_opened(&mut self, is_epoch_file_current: bool) {
+        self.epochs_dirty = !is_epoch_file_current;
+        self.stored_epochs = is_epoch_file_current.then(|| digest(self.epochs.entries()));
+        self.manifest.listed_start = self.log_start;
     }
 
     #[cfg(test)]
@@ -612,6 +595,12 @@ impl PartitionLog {
             segment.moved_to(Arc::clone(&self.dir));
         }
     }
+}
+
+fn digest(epochs: &[(LeaderEpoch, Offset)]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    epochs.hash(&mut hasher);
+    hasher.finish()
 }
 
 /// Deletes files, and ignores those that do not exist.

@@ -267,12 +267,11 @@ impl PartitionLog {
             let positions = recent.iter().rev().map(|batch| batch.position);
             positions.into_iter().find(|position| *position <= limit)
         });
-        let indexed = reader.indexed_position(limit)?;
-        Ok(recent
-            .into_iter()
-            .chain(indexed)
-            .filter(|position| *position >= from)
-            .max())
+        let boundary = match recent {
+            Some(_) => recent,
+            None => reader.indexed_position(limit)?,
+        };
+        Ok(boundary.filter(|position| *position >= from))
     }
 
     /// The recent batches, if they are in this segment.

@@ -1,6 +1,6 @@
 //! Deletes segments that exceed the retention time or size, or that DeleteRecords has put below the log start offset.
 //!
-//! Whole segments are deleted, oldest first. The active segment is never deleted: it is rolled first. Files are renamed immediately and
+//! Whole segments are deleted, oldest first. The active segment is never deleted: it is rolled first. `deletion` renames the files, which are
 //! removed after `file.delete.delay.ms`, when they are no longer being read.
 
 use std::io;
@@ -8,7 +8,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::partition_log::{PartitionLog, remove_files};
-use crate::segment::log_segment::{LogSegment, file_name};
+
+use super::schedule::{AT_ONCE, NEVER};
 use dohle_base::disk::log_dir_storage::is_disk_full;
 use dohle_base::types::{Offset, TimestampMs};
 
@@ -20,8 +21,6 @@ pub struct FilesToDelete {
 }
 
 pub(crate) const DELETED: &str = ".deleted";
-/// The suffixes of all segment files except the transaction index, which is deleted after them.
-const DOOMED_FIRST: [&str; 4] = [".log", ".index", ".timeindex", ".snapshot"];
 
 impl PartitionLog {
     /// Advances the log start. The caller must limit `offset` to the high watermark.
@@ -30,30 +29,27 @@ impl PartitionLog {
             self.log_start = offset.min(self.log_end);
             self.producers.decided_below(self.log_start);
             self.epochs_dirty |= self.epochs.truncate_from_start(self.log_start);
+            self.on_changed();
         }
         Ok(())
     }
 
-    /// Renames for deletion the segments that `retention.ms`, `retention.bytes` or the log start have expired. Records at or above `bound`, the
-    /// high watermark, are kept. Without `applies_retention`, only segments below the log start offset are deleted.
-    pub fn delete_segments(
+    /// The number of segments that `retention.ms`, `retention.bytes` or the log start have expired. Rolls the log if all have.
+    pub(super) fn select_for_deletion(
         &mut self,
         bound: Offset,
         now: TimestampMs,
         applies_retention: bool,
-    ) -> io::Result<Option<FilesToDelete>> {
+    ) -> io::Result<usize> {
         // The log has never had records, or the cleaner is replacing its segments.
         if self.log_end == Offset::ZERO || self.cleaning.is_running() {
-            return Ok(None);
+            return Ok(0);
         }
         let mut count = self.count_below_log_start(bound);
         if applies_retention && self.config.cleanup_policy.delete {
             count = count
                 .max(self.count_expired(bound, now)?)
                 .max(self.count_oversized(bound));
-        }
-        if count == 0 {
-            return Ok(None);
         }
         if count == self.segments.len()
             && let Err(error) = self.roll()
@@ -64,40 +60,52 @@ impl PartitionLog {
             // There is no space for a new segment until the older ones are deleted.
             count -= 1;
         }
-        if count == 0 {
+        Ok(count)
+    }
+
+    /// Reads the age of one segment that retention needs and that no manifest lists, as after an import. Returns the index at which to continue.
+    pub fn load_segment_age(&mut self, from: usize, now: TimestampMs) -> io::Result<Option<usize>> {
+        let Some(retention_ms) = self.retention_ms() else {
             return Ok(None);
+        };
+        for (at, segment) in self
+            .segments
+            .iter_mut()
+            .enumerate()
+            .skip(from)
+            .filter(|(_, segment)| segment.size() > 0)
+        {
+            match segment.confirmed_largest() {
+                None => return segment.last_written(&*self.storage).map(|_| Some(at)),
+                Some(largest) if now.0.saturating_sub(largest.timestamp.0) <= retention_ms => break,
+                Some(_) => {}
+            }
         }
-        if self.is_tiered {
-            self.sync_before_deletion(count)?;
+        Ok(None)
+    }
+
+    fn retention_ms(&self) -> Option<i64> {
+        Some(self.config.retention_ms).filter(|ms| *ms >= 0 && self.config.cleanup_policy.delete)
+    }
+
+    /// The earliest time at which retention can have work, unless the log changes. Reads no file.
+    pub(super) fn retention_deadline(&self) -> TimestampMs {
+        let (Some(first), Some(active)) = (self.segments.first(), self.segments.last()) else {
+            return NEVER;
+        };
+        let is_empty = self.segments.len() == 1 && active.size() == 0;
+        let has_work = !is_empty && self.end_of(0) <= self.log_start
+            || self.config.cleanup_policy.delete && self.count_oversized(self.log_end) > 0
+            || !self.config.preallocate && active.holds_reserve();
+        let newest = first
+            .confirmed_largest()
+            .map(|largest| largest.timestamp.0)
+            .filter(|newest| *newest >= 0 && first.size() > 0);
+        match self.retention_ms().filter(|_| !is_empty) {
+            _ if has_work => AT_ONCE,
+            Some(ms) => newest.map_or(AT_ONCE, |newest| TimestampMs(newest.saturating_add(ms))),
+            None => NEVER,
         }
-        // The new segment's directory entry must be durable before the old ones are removed.
-        self.storage.sync_dir(&self.dir)?;
-        let mut paths = Vec::new();
-        let removed: Vec<_> = self.segments.drain(..count).collect();
-        self.retired_bytes -= removed
-            .iter()
-            .map(|segment| u64::from(segment.size()))
-            .sum::<u64>();
-        if let Some(first) = self.segments.first() {
-            self.log_start = self.log_start.max(first.base_offset());
-        }
-        self.producers.decided_below(self.log_start);
-        self.epochs_dirty |= self.epochs.truncate_from_start(self.log_start);
-        self.record_log_start()?;
-        for segment in &removed {
-            paths.extend(self.rename_for_deletion(segment.base_offset(), &DOOMED_FIRST)?);
-        }
-        if removed.iter().any(LogSegment::has_aborted) {
-            // A segment that reappeared after a crash without its transaction index would expose aborted records.
-            self.storage.sync_dir(&self.dir)?;
-        }
-        for segment in &removed {
-            paths.extend(self.rename_for_deletion(segment.base_offset(), &[".txnindex"])?);
-        }
-        Ok(Some(FilesToDelete {
-            paths,
-            remove_at: TimestampMs(now.0.saturating_add(self.config.file_delete_delay_ms)),
-        }))
     }
 
     /// The offsets below which segments would be deleted by `retention.ms` alone and by `retention.bytes` alone.
@@ -147,25 +155,6 @@ impl PartitionLog {
             self.roll()?;
         }
         Ok(())
-    }
-
-    fn rename_for_deletion(
-        &self,
-        base_offset: Offset,
-        suffixes: &[&str],
-    ) -> io::Result<Vec<PathBuf>> {
-        let mut renamed = Vec::new();
-        for suffix in suffixes {
-            let name = file_name(base_offset, suffix);
-            let from = self.dir.join(&name);
-            let to = self.dir.join(name + DELETED);
-            match self.storage.rename(&from, &to) {
-                Ok(()) => renamed.push(to),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(renamed)
     }
 
     /// The base offset of the segment after the one at index `at`.

@@ -20,7 +20,9 @@ impl PartitionLog {
     /// Sets whether the partition has a remote tier. If it has, the log start offset that clients see is stored in the metadata, so it is harmless if
     /// a crash moves the local log start offset back.
     pub fn set_tiered(&mut self, is_tiered: bool) {
-        self.is_tiered = is_tiered;
+        if std::mem::replace(&mut self.is_tiered, is_tiered) != is_tiered {
+            self.on_changed();
+        }
     }
 
     /// A snapshot of the producer state that a replica cannot rebuild from the batches at and after `offset`.
@@ -61,7 +63,9 @@ impl PartitionLog {
     /// The log start offset for a checkpoint or a manifest, if the segment files are durable up to `flushed`.
     pub(crate) fn storable_log_start(&self, flushed: Offset) -> Offset {
         match self.is_tiered {
-            true => self.log_start.min(flushed.max(self.first_base_offset())),
+            true => self
+                .log_start
+                .min(flushed.max(self.first_base_offset()).max(self.synced_start)),
             false => self.log_start,
         }
     }

@@ -63,7 +63,7 @@ impl PartitionLog {
         if active.indexes().is_none() && active.load_indexes(&*storage).is_err() {
             active.rebuild_indexes(&*storage, &epochs, interval)?;
         }
-        let end = active.truncate(&*storage, &epochs, offset)?;
+        let end = active.truncate(&*storage, &epochs, offset, interval)?;
         self.ended_at(end);
         self.epochs_dirty |= self.epochs.truncate_from_end(end);
         // If `offset` was inside a batch, the log can now end below the manifest's log start, which would hide the next records after a restart.
@@ -147,6 +147,7 @@ impl PartitionLog {
         self.cancel_epochs_in_flight();
         self.manifest.cancel_updates();
         self.flushes.on_truncated(self.log_end);
+        self.tracking = None;
         self.cleaning.abort();
     }
 
@@ -161,6 +162,9 @@ impl PartitionLog {
         self.flushes.on_truncated(end);
         self.snapshot_offset = None;
         self.recent.clear();
+        self.closed_at = None;
+        self.synced_start = Offset::ZERO;
+        self.on_changed();
     }
 
     /// Deletes the snapshots beyond the log end, loads the last remaining one, and replays the batches after it.

@@ -57,8 +57,10 @@ impl<'a> ProducerSnapshots<'a> {
     pub(crate) fn remove_strays(&mut self, segments: &[LogSegment]) -> io::Result<()> {
         let newest = self.offsets.last().copied();
         self.keep(|offset| {
-            let is_of = |segment: &LogSegment| segment.base_offset() == offset;
-            Some(offset) == newest || segments.iter().any(is_of)
+            Some(offset) == newest
+                || segments
+                    .binary_search_by_key(&offset, LogSegment::base_offset)
+                    .is_ok()
         })
     }
 
@@ -291,6 +293,7 @@ impl PartitionLog {
         self.producers_unknown_from = producers.unknown_from.filter(|_| !despite_damage);
         self.producers = producers.state;
         self.manifest.is_stale = true;
+        self.on_changed();
         Ok(())
     }
 }

@@ -71,7 +71,7 @@ fn decode_entry(mut bytes: &[u8]) -> (ProducerId, ProducerEntry) {
     let timestamp = TimestampMs(bytes.get_i64());
     let coordinator_epoch = bytes.get_i32();
     let open = bytes.get_i64();
-    let mut batches = VecDeque::new();
+    let mut batches = VecDeque::with_capacity(1);
     if last_offset.0 >= 0 {
         batches.push_back(BatchMetadata {
             last_sequence,

@@ -275,7 +275,7 @@ impl ProducerStateManager {
             .entry(header.producer_id)
             .or_insert_with(|| ProducerEntry {
                 epoch: header.producer_epoch,
-                batches: VecDeque::new(),
+                batches: VecDeque::with_capacity(1),
                 last_timestamp: header.max_timestamp,
                 coordinator_epoch: -1,
                 current_txn_first_offset: None,
@@ -295,6 +295,11 @@ impl ProducerStateManager {
         }
         if entry.batches.len() == BATCHES_KEPT {
             entry.batches.pop_front();
+        }
+        if entry.batches.len() == entry.batches.capacity() {
+            entry
+                .batches
+                .reserve_exact(BATCHES_KEPT.saturating_sub(entry.batches.len()));
         }
         entry.batches.push_back(BatchMetadata {
             last_sequence: header.last_sequence(),
@@ -355,6 +360,21 @@ impl ProducerStateManager {
                 || entry.last_timestamp > silent_since
                 || last_batch.is_some_and(|batch| batch.last_offset >= offset)
         });
+        self.producers.shrink_to(2 * self.producers.len());
+    }
+
+    pub(crate) fn oldest_timestamp(&self) -> Option<TimestampMs> {
+        self.producers
+            .values()
+            .map(|entry| entry.last_timestamp)
+            .min()
+    }
+
+    /// An estimate, which assumes that every producer has all of its batches.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        // A hash table fills at most seven eighths of its slots.
+        self.producers.capacity() * size_of::<(ProducerId, ProducerEntry)>() * 8 / 7
+            + self.producers.len() * BATCHES_KEPT * size_of::<BatchMetadata>()
     }
 }
 

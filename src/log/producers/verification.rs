@@ -131,6 +131,15 @@ impl Verifications {
     /// Removes old verifications.
     pub(crate) fn expire(&mut self, before: TimestampMs) {
         self.by_producer.retain(|_, known| known.since > before);
+        self.by_producer.shrink_to_fit();
+    }
+
+    pub(crate) fn oldest_timestamp(&self) -> Option<TimestampMs> {
+        self.by_producer.values().map(|known| known.since).min()
+    }
+
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.by_producer.capacity() * size_of::<(ProducerId, Verification)>()
     }
 }
 

@@ -1,9 +1,10 @@
 //! One segment: a file of record batches, its offset and time indexes, and its index of aborted transactions.
 //!
-//! The log owns its segments. The last one is active: it receives appends and keeps its indexes in memory. The others are read-only, and
+//! The log owns its segments. The last one is active: it receives appends and buffers new index entries. The others are read-only, and
 //! their files are opened on demand. A file that does not exist yet is treated as empty.
 
 mod checked;
+mod summary;
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -36,12 +37,22 @@ pub struct MaxTimestamp {
     pub(crate) offset: Offset,
 }
 
-/// The in-memory indexes of the active segment.
+/// The indexes of the active segment.
 #[derive(Debug, Default)]
 pub(crate) struct Indexes {
     pub(crate) offsets: OffsetIndex,
     pub(crate) times: TimeIndex,
     bytes_since_entry: u32,
+    /// The files were written earlier, so they may have been damaged since.
+    has_old_entries: bool,
+}
+
+/// Opens a file for reading. Returns `None` if it does not exist.
+fn open_existing(storage: &dyn Storage, path: &Path) -> io::Result<Option<Arc<dyn File>>> {
+    match storage.open(path, OpenMode::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        file => file.map(Some),
+    }
 }
 
 /// Whether disk space is preallocated after the end of a segment.
@@ -66,13 +77,13 @@ pub struct LogSegment {
     first_timestamp: Option<TimestampMs>,
     /// The time of the first age check. The age is measured from it if the batches have no timestamps.
     first_age_check: Option<TimestampMs>,
-    indexes: Option<Indexes>,
+    indexes: Option<Box<Indexes>>,
     reserve: Reserve,
     /// One of the index files is missing.
     lacks_indexes: bool,
     aborted: TransactionIndex,
     file: Arc<OpenFile>,
-    /// The offset index file of a closed segment.
+    /// The offset index file.
     index: Arc<OpenFile>,
     state: Arc<Mutex<SegmentState>>,
 }
@@ -168,7 +179,7 @@ impl LogSegment {
     }
 
     pub(crate) fn indexes(&self) -> Option<&Indexes> {
-        self.indexes.as_ref()
+        self.indexes.as_deref()
     }
 
     pub fn path(&self, suffix: &str) -> PathBuf {
@@ -196,7 +207,7 @@ impl LogSegment {
         self.index.close();
     }
 
-    /// The offset index file of a closed segment, or `None` if it does not exist.
+    /// The offset index file, or `None` if it does not exist.
     pub(crate) fn index_file(&self, storage: &dyn Storage) -> io::Result<Option<Arc<dyn File>>> {
         let open = || storage.open(&self.path(".index"), OpenMode::Read);
         match self.index.get(open) {
@@ -243,7 +254,7 @@ impl LogSegment {
     }
 
     pub(crate) fn start_empty(&mut self) {
-        self.indexes = Some(Indexes::default());
+        self.indexes = Some(Box::default());
         self.is_largest_confirmed = true;
         self.largest = Some(MaxTimestamp {
             timestamp: TimestampMs::NONE,
@@ -263,6 +274,7 @@ impl LogSegment {
             offsets: OffsetIndex::load(&*offsets)?,
             times: TimeIndex::load(&*times)?,
             bytes_since_entry: 0,
+            has_old_entries: true,
         };
         let beyond = indexes
             .offsets
@@ -289,7 +301,7 @@ impl LogSegment {
         let last = indexes.times.last();
         self.largest = Some(self.largest_of(last));
         self.is_largest_confirmed = true;
-        self.indexes = Some(indexes);
+        self.indexes = Some(Box::new(indexes));
         Ok(())
     }
 
@@ -422,6 +434,31 @@ impl LogSegment {
         }
     }
 
+    /// Moves the active segment's index entries to their files, once enough have accumulated. After an error, the entries stay in memory, and the next
+    /// call retries.
+    pub(crate) fn spill_indexes(&mut self, storage: &dyn Storage) {
+        let Some(indexes) = self
+            .indexes
+            .as_mut()
+            .filter(|indexes| indexes.offsets.is_tail_full())
+        else {
+            return;
+        };
+        indexes.has_old_entries = true;
+        let open = |suffix| {
+            storage.open(
+                &self.dir.join(file_name(self.base_offset, suffix)),
+                OpenMode::Create,
+            )
+        };
+        let spilled = open(".timeindex")
+            .and_then(|file| indexes.times.write(&*file))
+            .and_then(|()| indexes.offsets.write(&*open(".index")?));
+        if let Err(error) = spilled {
+            dohle_base::debug!(dir = %self.dir.display(), %error, "cannot write index entries; retrying");
+        }
+    }
+
     /// Updates the index files, for external readers and for a clean startup.
     pub(crate) fn write_indexes(
         &mut self,
@@ -471,8 +508,19 @@ impl LogSegment {
         suffix: &str,
     ) -> io::Result<Vec<Arc<dyn File>>> {
         let mut files = self.write_indexes_as(storage, suffix)?;
+        if self
+            .indexes()
+            .is_some_and(|indexes| indexes.has_old_entries)
+        {
+            self.state().distrust_indexes();
+        }
         files.extend(self.aborted.file(storage, &self.path(".txnindex"))?);
-        if self.indexes.take().is_some() && self.aborted.is_empty() {
+        if self
+            .indexes
+            .take()
+            .is_some_and(|indexes| !indexes.has_old_entries)
+            && self.aborted.is_empty()
+        {
             self.state().trust_indexes();
         }
         self.index.close();
@@ -544,14 +592,12 @@ impl LogSegment {
         timestamp: TimestampMs,
         from: Offset,
     ) -> io::Result<u32> {
+        let open = || open_existing(storage, &self.path(".timeindex"));
         let ceiling = match &self.indexes {
-            Some(indexes) => indexes.times.ceiling(timestamp),
-            None => match storage.open(&self.path(".timeindex"), OpenMode::Read) {
-                Ok(file) => time_index::ceiling_in_file(&*file, timestamp)?,
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    return self.reader(storage).index_floor(from);
-                }
-                Err(error) => return Err(error),
+            Some(indexes) => indexes.times.ceiling(&open, timestamp)?,
+            None => match open()? {
+                Some(file) => time_index::ceiling_in_file(&*file, timestamp)?,
+                None => return self.reader(storage).index_floor(from),
             },
         };
         let before = match ceiling {

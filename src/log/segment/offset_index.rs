@@ -5,7 +5,7 @@
 
 use std::io;
 
-use super::index_file::{IndexEntry, IndexFile, last_in_file};
+use super::index_file::{IndexEntry, IndexFile, OpenIndex, last_in_file};
 use dohle_base::disk::storage::File;
 
 pub(crate) const ENTRY_BYTES: u64 = 8;
@@ -51,15 +51,19 @@ pub(crate) type OffsetIndex = IndexFile<OffsetEntry>;
 
 impl OffsetIndex {
     /// Where to start scanning for an offset: at the last entry that is not above it.
-    pub(crate) fn floor(&self, relative_offset: u32) -> u32 {
-        self.last_where(|entry| entry.relative_offset <= relative_offset)
-            .map_or(0, |entry| entry.position)
+    pub(crate) fn floor(&self, open: OpenIndex<'_>, relative_offset: u32) -> io::Result<u32> {
+        let floor = self.last_where(open, |entry| entry.relative_offset <= relative_offset)?;
+        Ok(floor.map_or(0, |entry| entry.position))
     }
 
     /// The last indexed position that is not above `position`.
-    pub(crate) fn floor_position(&self, position: u32) -> Option<u32> {
-        self.last_where(|entry| entry.position <= position)
-            .map(|entry| entry.position)
+    pub(crate) fn floor_position(
+        &self,
+        open: OpenIndex<'_>,
+        position: u32,
+    ) -> io::Result<Option<u32>> {
+        let floor = self.last_where(open, |entry| entry.position <= position)?;
+        Ok(floor.map(|entry| entry.position))
     }
 }
 
@@ -135,7 +139,7 @@ mod tests {
         written.write(&*file).unwrap();
         assert_eq!(contents(&*file), KAFKAS);
         let loaded = OffsetIndex::load(&*file).unwrap();
-        assert_eq!(loaded.entries(), written.entries());
+        assert_eq!(loaded.checksum(), written.checksum());
     }
 
     #[test]
@@ -154,7 +158,10 @@ mod tests {
                 (115, 8852),
                 (u32::MAX, 8852),
             ] {
-                assert_eq!(loaded.floor(offset), position);
+                assert_eq!(
+                    loaded.floor(&|| Ok(Some(file.clone())), offset).unwrap(),
+                    position
+                );
                 assert_eq!(
                     floor_in_file(&*file, offset).unwrap(),
                     position,
@@ -183,13 +190,14 @@ mod tests {
         let file = file(&[]);
         let mut index = index(&[(10, 100), (20, 200), (30, 300)]);
         index.write(&*file).unwrap();
-        index.truncate(20);
+        let open = &|| Ok(Some(file.clone()));
+        assert!(index.truncate(open, 20).unwrap());
         index.push(entry(21, 210));
         index.write(&*file).unwrap();
         let loaded = OffsetIndex::load(&*file).unwrap();
-        assert_eq!(loaded.entries(), [entry(10, 100), entry(21, 210)]);
+        assert_eq!(loaded.last(), Some(entry(21, 210)));
         assert_eq!(file.len().unwrap(), 16);
-        assert_eq!(loaded.floor_position(209), Some(100));
-        assert_eq!(loaded.floor_position(99), None);
+        assert_eq!(loaded.floor_position(open, 209).unwrap(), Some(100));
+        assert_eq!(loaded.floor_position(open, 99).unwrap(), None);
     }
 }

@@ -309,7 +309,7 @@ impl SegmentReader<'_> {
     pub(crate) fn index_floor(&self, offset: Offset) -> io::Result<u32> {
         let relative = self.segment.relative(offset);
         if let Some(indexes) = self.segment.indexes() {
-            return Ok(indexes.offsets.floor(relative));
+            return indexes.offsets.floor(&|| self.index(), relative);
         }
         match self.index()? {
             Some(file) => offset_index::floor_in_file(&*file, relative),
@@ -320,7 +320,7 @@ impl SegmentReader<'_> {
     /// The last indexed batch boundary that is not above `position`.
     pub(crate) fn indexed_position(&self, position: u32) -> io::Result<Option<u32>> {
         if let Some(indexes) = self.segment.indexes() {
-            return Ok(indexes.offsets.floor_position(position));
+            return indexes.offsets.floor_position(&|| self.index(), position);
         }
         match self.index()? {
             Some(file) => offset_index::floor_position_in_file(&*file, position),

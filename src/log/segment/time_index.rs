@@ -5,7 +5,7 @@
 
 use std::io;
 
-use super::index_file::{self, IndexEntry, IndexFile};
+use super::index_file::{self, IndexEntry, IndexFile, OpenIndex};
 use dohle_base::disk::storage::File;
 use dohle_base::types::TimestampMs;
 
@@ -53,8 +53,12 @@ pub(crate) type TimeIndex = IndexFile<TimeEntry>;
 impl TimeIndex {
     /// The first entry with a timestamp of at least `timestamp`. The time index and the offset index get their entries together, so no record up to
     /// the previous offset index entry has such a timestamp.
-    pub(crate) fn ceiling(&self, timestamp: TimestampMs) -> Option<TimeEntry> {
-        self.first_where_not(|entry| entry.timestamp < timestamp)
+    pub(crate) fn ceiling(
+        &self,
+        open: OpenIndex<'_>,
+        timestamp: TimestampMs,
+    ) -> io::Result<Option<TimeEntry>> {
+        self.first_where_not(open, |entry| entry.timestamp < timestamp)
     }
 }
 
@@ -114,7 +118,10 @@ mod tests {
         let mut bytes = vec![0; file.len().unwrap() as usize];
         read_exact_at(&*file, &mut bytes, 0).unwrap();
         assert_eq!(bytes, KAFKAS);
-        assert_eq!(TimeIndex::load(&*file).unwrap().entries(), index.entries());
+        assert_eq!(
+            TimeIndex::load(&*file).unwrap().checksum(),
+            index.checksum()
+        );
     }
 
     #[test]
@@ -138,7 +145,9 @@ mod tests {
             ] {
                 let timestamp = TimestampMs(timestamp);
                 let found = [
-                    loaded.ceiling(timestamp),
+                    loaded
+                        .ceiling(&|| Ok(Some(file.clone())), timestamp)
+                        .unwrap(),
                     ceiling_in_file(&*file, timestamp).unwrap(),
                 ];
                 let found = found.map(|entry| entry.map(|entry| entry.relative_offset));
@@ -159,7 +168,7 @@ mod tests {
     fn what_was_truncated_leaves_the_file_too() {
         let file = file(&KAFKAS);
         let mut index = TimeIndex::load(&*file).unwrap();
-        index.truncate(115);
+        assert!(index.truncate(&|| Ok(Some(file.clone())), 115).unwrap());
         index.write(&*file).unwrap();
         assert_eq!(file.len().unwrap(), 12);
     }

@@ -13,6 +13,7 @@ use super::recovery::OpenLog;
 use crate::cleaner;
 use crate::directory::checkpoint;
 use crate::integrity::manifest::{Manifest, Replacement, SegmentEntry, Summary};
+use crate::integrity::manifest_additions::ADDITIONS;
 use crate::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST, read_manifest};
 use crate::integrity::scan::{Depth, check_block};
 use crate::integrity::verify::INDEXES;
@@ -65,9 +66,12 @@ impl<'a> FolderContents<'a> {
     ) -> io::Result<Self> {
         let entries = cleaner::swap::recover(storage, dir)?;
         let (mut segments, mut leftovers, mut has_manifest_file) = (Vec::new(), Vec::new(), false);
+        let mut has_additions = false;
         for DirEntry { name, len, .. } in &entries {
             if name == MANIFEST || name == NEXT_MANIFEST {
                 has_manifest_file = true;
+            } else if name == ADDITIONS {
+                has_additions = true;
             } else if name.ends_with(".deleted") || name.ends_with(".tmp") || name == NEW_EPOCHS {
                 leftovers.push(dir.join(name));
             } else if let Some(base) = name.strip_suffix(".log").and_then(|stem| stem.parse().ok())
@@ -85,6 +89,7 @@ impl<'a> FolderContents<'a> {
             true => read_manifest(storage, dir, true)?,
             false => None,
         };
+        leftovers.extend((has_additions && manifest.is_none()).then(|| dir.join(ADDITIONS)));
         let mut contents = Self {
             segments,
             snapshots: ProducerSnapshots::among(&entries, storage, dir),

@@ -1,6 +1,7 @@
 //! Opens a partition's log after a clean shutdown or a crash.
 
 pub(crate) mod folder_contents;
+pub(crate) mod log_summary;
 pub mod recovery;
 pub(crate) mod recovery_progress;
 pub(crate) mod recovery_scan;

@@ -19,6 +19,7 @@ use crate::producers::producer_recovery::{ProducerSnapshots, Replayed, Sources};
 use crate::producers::producer_state_manager::ProducerStateManager;
 use crate::segment::log_segment::{LogSegment, MaxTimestamp, WalkStep};
 use dohle_base::disk::storage::{DirEntry, Storage};
+use dohle_base::memory::{Purpose, budget};
 use dohle_base::types::{Offset, TimestampMs, TopicId, TopicPartition};
 use dohle_protocol::record_batch::BatchHeader;
 
@@ -78,7 +79,7 @@ pub fn open(
         ..
     } = opening;
     let FolderContents {
-        segments,
+        mut segments,
         mut snapshots,
         has_manifest_file,
         is_manifest_stale,
@@ -107,6 +108,7 @@ pub fn open(
     };
     // A node may hold far more logs than it may have open files.
     segments.iter().for_each(LogSegment::close_file);
+    segments.shrink_to_fit();
     let mut log = PartitionLog::new(LogParts {
         storage,
         dir,
@@ -123,12 +125,13 @@ pub fn open(
         snapshot_offset,
         needs_directory: false,
     });
-    log.epochs_dirty = epochs_changed;
+
     log.producers_unknown_from = producers.unknown_from;
     if has_manifest_file {
         log.manifest = ManifestFile::found(listed_end.max(log_start));
     }
     log.manifest.is_stale = is_manifest_stale;
+    log.on_opened(!epochs_changed);
     log.retract_manifest_from(log_end)?;
     Ok(log)
 }
@@ -205,6 +208,19 @@ impl<'a> OpeningLog<'a> {
             .get(first)
             .map_or(Offset::ZERO, LogSegment::base_offset);
         self.check_segments(first, from)?;
+        let largest = self
+            .contents
+            .segments
+            .iter()
+            .skip(first)
+            .map(LogSegment::size)
+            .max();
+        let index_bytes = self
+            .open
+            .config
+            .index_build_bytes(largest.unwrap_or(0).into());
+        // Limits the number of large segments that are recovered concurrently. The previous segment's indexes are still in memory.
+        let _memory = budget().acquire_blocking(Purpose::Storage, 2 * index_bytes);
         let confirmed = self.confirmed_producers(first)?;
         let mut recovery = Recovery {
             storage: self.storage,

@@ -101,6 +101,10 @@ impl Recovery<'_> {
             }
             let is_whole = self.recover(segment, next_base)?;
             end = segment.state().blocks.end().offset;
+            // Only the last segment is appended to. The others will not be recovered again, so their indexes are synced below.
+            if let Some(previous) = at.checked_sub(1).and_then(|at| segments.get_mut(at)) {
+                snapshots.extend(previous.retire(self.storage)?);
+            }
             at += 1;
             if !is_whole {
                 break;
@@ -110,9 +114,8 @@ impl Recovery<'_> {
             dohle_base::warn!(file = %segment.path(".log").display(), "deleting a segment beyond the recovered end of the log");
             remove_files(self.storage, &segment.files())?;
         }
-        // Only the last segment is appended to. The others will not be recovered again, so their indexes are synced here.
-        for segment in segments.iter_mut().rev().skip(1) {
-            snapshots.extend(segment.retire(self.storage)?);
+        if let Some(active) = segments.last_mut() {
+            active.spill_indexes(self.storage);
         }
         snapshots.iter().try_for_each(|file| file.sync_data())?;
         Ok(end)

@@ -21,6 +21,7 @@ use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::BatchBuilder;
 
 mod checks;
+mod restarts;
 
 #[derive(Debug, Clone)]
 enum Action {
@@ -51,6 +52,10 @@ enum Action {
     },
     Reopen {
         clean: bool,
+    },
+    /// A clean shutdown that relies on the summary. The startup may be one that ignores the summary.
+    Summarize {
+        is_used: bool,
     },
 }
 
@@ -87,6 +92,7 @@ fn action() -> impl Strategy<Value = Action> {
         1 => (proptest::option::of(0u16..4000), proptest::option::of(0u16..1000))
             .prop_map(|(bytes, age)| Action::Retain { bytes, age }),
         1 => any::<bool>().prop_map(|clean| Action::Reopen { clean }),
+        2 => any::<bool>().prop_map(|is_used| Action::Summarize { is_used }),
     ]
 }
 
@@ -206,6 +212,7 @@ impl Life {
             }
             Action::Retain { bytes, age } => self.retain(bytes, age),
             Action::Reopen { clean } => self.reopen(clean),
+            Action::Summarize { is_used } => self.summarize(is_used),
         }
     }
 
@@ -400,11 +407,17 @@ impl Life {
             self.flush(false);
             self.log.close_clean().unwrap();
         }
+        self.start(clean, None);
+    }
+
+    fn start(&mut self, clean: bool, restored: Option<PartitionLog>) {
         let opened = OpenLog {
             log_start: Offset(self.model.start),
             ..open_log(small(), clean, self.model.recovery_point)
         };
-        self.log = open(Arc::clone(&self.storage), Path::new(DIR), opened, &|_| {}).unwrap();
+        self.log = restored.unwrap_or_else(|| {
+            open(Arc::clone(&self.storage), Path::new(DIR), opened, &|_| {}).unwrap()
+        });
         if !clean {
             replay_journal(&self.storage, &mut self.log);
         }
@@ -539,6 +552,9 @@ proptest! {
             for steps in before.0..=after.0 {
                 for luck in [CrashOutcome::Nothing, CrashOutcome::Everything, CrashOutcome::Seed(seed ^ steps as u64 | 1)] {
                     let left: Arc<dyn Storage> = Arc::new(disk.after_crash(steps, luck));
+                    if steps % 2 == 0 {
+                        restarts::roll_back(&*left);
+                    }
                     recover_and_check(&left, dir, [&before.1, &after.1]);
                 }
             }

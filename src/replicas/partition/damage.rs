@@ -38,6 +38,8 @@ pub(super) struct Health {
 struct KnownDamage {
     ranges: Vec<DamagedRange>,
     repair: Repair,
+    /// See `RepairSignals::damage_token`.
+    _token: Option<Arc<()>>,
 }
 
 impl Health {
@@ -138,6 +140,10 @@ impl Partition {
             Box::new(KnownDamage {
                 ranges: Vec::new(),
                 repair: Repair::new(now),
+                _token: health
+                    .repairs
+                    .as_ref()
+                    .map(|repairs| Arc::clone(&repairs.damage_token)),
             })
         });
         // A repair may have narrowed a range, or moved it within its file.
@@ -316,7 +322,7 @@ impl Partition {
         let mut state = self.state.lock();
         self.note_damage(&mut state);
         state.wake_readers();
-        if let Some(KnownDamage { ranges, repair }) = state.health.damage.as_deref_mut() {
+        if let Some(KnownDamage { ranges, repair, .. }) = state.health.damage.as_deref_mut() {
             let before = repair.status();
             let shortfall = attempt.shortfall.filter(|_| !attempt.is_incomplete);
             repair.on_attempt_ended(

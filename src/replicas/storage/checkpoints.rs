@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use crate::partition::Partition;
 use crate::partitions::Partitions;
 use dohle_base::parallel;
-use dohle_base::types::{LeaderEpoch, Offset};
-use dohle_log::{CheckpointDraft, CheckpointKind, CutLog, ReplicaStore};
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
+use dohle_log::{CheckpointDraft, CheckpointKind, CutLog, LogTask, MANY_LOGS, ReplicaStore};
 use dohle_replication::fetcher::{FollowedPartition, Position};
 
 /// The number of logs that are reset concurrently. Each waits for the disk several times.
@@ -29,12 +29,73 @@ pub struct Beginning {
     pub offset: Offset,
 }
 
+fn gather_from(partitions: &[Arc<Partition>], store: &ReplicaStore, draft: &mut CheckpointDraft) {
+    for partition in partitions {
+        if Arc::ptr_eq(&partition.dir(), store.dir()) && partition.is_online() {
+            partition.add_to(draft);
+        }
+        let future = partition.future();
+        if let Some(future) = future.filter(|to| Arc::ptr_eq(&to.place.dir, store.dir())) {
+            future.with_log(|log| draft.add(log, log.log_start_offset()));
+        }
+    }
+}
+
 impl Partitions {
     /// Writes one kind of checkpoint in every online directory.
     pub fn checkpoint(&self, kind: CheckpointKind) {
         for store in self.logs().stores() {
             self.checkpoint_store(kind, store);
         }
+    }
+
+    /// Like `checkpoint`. On a node with many logs, visits and writes only those that have changed.
+    pub fn checkpoint_changed(&self, kind: CheckpointKind) {
+        let changed = self.take_uncheckpointed(kind);
+        let logs: usize = self.logs().dirs().iter().map(|dir| dir.log_count()).sum();
+        for store in self
+            .logs()
+            .stores()
+            .iter()
+            .filter(|store| store.dir().is_online())
+        {
+            // An error is reported if the whole checkpoint fails too.
+            let is_updated = logs >= MANY_LOGS
+                && store
+                    .checkpoint_changes(kind, |draft| gather_from(&changed, store, draft))
+                    .unwrap_or(false);
+            if !is_updated {
+                self.checkpoint_store(kind, store);
+            } else if kind == CheckpointKind::LogStartOffset {
+                // A log start offset cannot be rebuilt, so it needs a second copy that earlier releases read too.
+                for partition in changed
+                    .iter()
+                    .filter(|partition| Arc::ptr_eq(&partition.dir(), store.dir()))
+                {
+                    if partition.with_log(|log| log.require_start_in_manifest()) {
+                        partition.update_manifest();
+                    }
+                }
+            }
+        }
+    }
+
+    fn take_uncheckpointed(&self, kind: CheckpointKind) -> Vec<Arc<Partition>> {
+        let changed = self
+            .due(LogTask::Checkpoint, TimestampMs(0))
+            .map(|partition| {
+                partition.with_log(|log| log.reschedule(LogTask::Checkpoint));
+                (partition.topic_id, partition.index)
+            });
+        let changed: Vec<_> = changed.collect();
+        let mut uncheckpointed = self.upkeep.uncheckpointed.lock();
+        for kind in CheckpointKind::ALL {
+            uncheckpointed.entry(kind).or_default().extend(&changed);
+        }
+        let taken = uncheckpointed.remove(&kind).into_iter().flatten();
+        taken
+            .filter_map(|(topic, index)| self.by_id(topic, index).ok())
+            .collect()
     }
 
     /// Writes a checkpoint in one directory. Returns false on failure.
@@ -57,15 +118,7 @@ impl Partitions {
 
     /// Adds every log in a directory, and every copy that is moving there.
     fn gather(&self, store: &ReplicaStore, draft: &mut CheckpointDraft) {
-        for partition in self.all() {
-            if Arc::ptr_eq(&partition.dir(), store.dir()) && partition.is_online() {
-                partition.add_to(draft);
-            }
-            let future = partition.future();
-            if let Some(future) = future.filter(|to| Arc::ptr_eq(&to.place.dir, store.dir())) {
-                future.with_log(|log| draft.add(log, log.log_start_offset()));
-            }
-        }
+        gather_from(&self.all(), store, draft);
     }
 
     /// Restarts logs at their leaders' log start offsets. Returns each new position, or `None` on failure. After a long downtime there may be

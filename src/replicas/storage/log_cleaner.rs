@@ -6,7 +6,7 @@
 //! `log::cleaner` implements the compaction itself.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -18,14 +18,15 @@ use crate::partition::Partition;
 use crate::partitions::Partitions;
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::{is_disk_full, is_process_limit};
+use dohle_base::memory::Purpose;
 use dohle_base::metrics::{Collect, Samples, table};
-use dohle_base::types::TimestampMs;
+use dohle_base::types::{PartitionId, TimestampMs, TopicId};
 use dohle_host::wall_clock;
-use dohle_log::CheckpointKind;
 use dohle_log::cleaner::{
     CleanError, Cleanable, CleanedSegment, Cleaner, CleanerStats, CleaningHost, CleaningPlan,
     Throttle, filthiest,
 };
+use dohle_log::{CheckpointKind, LogTask};
 
 /// 2 GiB, the most that one of Kafka's cleaner threads uses.
 const MOST_DEDUPE_BYTES: u64 = i32::MAX as u64;
@@ -61,6 +62,9 @@ struct Totals {
     bytes_written: u64,
 }
 
+/// The logs that had dirty segments at their last review, for the metric of the dirtiest log.
+type DirtyRatios = BTreeMap<(TopicId, PartitionId), (Weak<Partition>, f64)>;
+
 #[derive(Debug)]
 pub struct LogCleaner {
     partitions: Arc<Partitions>,
@@ -70,7 +74,7 @@ pub struct LogCleaner {
     throttle: Mutex<Throttle>,
     started: Instant,
     /// Held while a worker chooses a log.
-    choosing: Mutex<()>,
+    choosing: Mutex<DirtyRatios>,
     totals: Mutex<Totals>,
 }
 
@@ -227,33 +231,36 @@ impl LogCleaner {
         partition.with_log(|log| log.end_cleaning(cleaned_to));
         partition.update_manifest();
         if cleaned {
-            let dir = partition.dir();
-            self.partitions
-                .checkpoint_dir(CheckpointKind::Cleaner, dir.path());
+            self.partitions.checkpoint_changed(CheckpointKind::Cleaner);
         }
         cleaned
     }
 
     /// Claims the dirtiest log that is due. Also returns how far its compaction is overdue, in milliseconds.
     fn take_filthiest(&self, now: TimestampMs) -> Option<(Arc<Partition>, CleaningPlan, i64)> {
-        let _alone = self.choosing.lock();
+        let mut ratios = self.choosing.lock();
         let mut candidates: Vec<(Arc<Partition>, Cleanable)> = Vec::new();
-        // A log is not compacted while it moves between directories.
-        let staying = self
-            .compacted()
-            .filter(|partition| partition.future().is_none() && partition.may_compact());
-        for partition in staying {
-            let high_watermark = partition.offsets().high_watermark;
-            match partition.with_log(|log| log.cleanable(high_watermark, now)) {
-                Ok(Some(found)) => candidates.push((partition, found)),
+        for partition in self.partitions.due(LogTask::Compaction, now) {
+            let key = (partition.topic_id, partition.index);
+            ratios.remove(&key);
+            // A log is not compacted while it moves between directories.
+            if partition.future().is_some() || !partition.may_compact() {
+                partition.with_log(|log| log.reschedule(LogTask::Compaction));
+                continue;
+            }
+            match partition.review_compaction(now) {
+                Ok(Some(found)) => {
+                    ratios.insert(key, (Arc::downgrade(&partition), found.ratio()));
+                    candidates.push((partition, found));
+                }
                 Ok(None) => {}
                 Err(error) => set_aside(&partition, &error.into()),
             }
         }
-        let ratios = candidates.iter().map(|(_, found)| found.ratio());
+        ratios.retain(|_, (partition, ratio)| *ratio > 0.0 && partition.strong_count() > 0);
         {
             let mut totals = self.totals.lock();
-            totals.dirtiest_ratio = ratios.fold(0.0, f64::max);
+            totals.dirtiest_ratio = ratios.values().map(|(_, ratio)| *ratio).fold(0.0, f64::max);
             totals.last_check = Some(Instant::now());
         }
         let delays = candidates.iter().map(|(_, found)| found.delay_ms);
@@ -270,14 +277,16 @@ impl LogCleaner {
         }
     }
 
-    fn compacted(&self) -> impl Iterator<Item = Arc<Partition>> {
-        let all = self.partitions.all().into_iter();
-        all.filter(|partition| partition.config().cleanup_policy.compact && partition.is_online())
+    /// The compacted logs for which a task is due. An uncleanable log is always due for compaction.
+    fn compacted(&self, task: LogTask) -> impl Iterator<Item = Arc<Partition>> {
+        self.partitions
+            .due(task, wall_clock())
+            .filter(|partition| partition.config().cleanup_policy.compact)
     }
 
     /// Applies retention and DeleteRecords to compacted logs.
     fn delete_old_segments(&self) {
-        for partition in self.compacted() {
+        for partition in self.compacted(LogTask::Retention) {
             delete_old_segments_of(&self.partitions, &partition, wall_clock());
         }
     }
@@ -290,7 +299,14 @@ impl LogCleaner {
             .max(1);
         let dedupe = u64::try_from(config.log_cleaner_dedupe_buffer_size).unwrap_or(0) / workers;
         let io = u64::try_from(config.log_cleaner_io_buffer_size).unwrap_or(0) / workers / 2;
-        Cleaner::new(
+        let memory = self
+            .partitions
+            .upkeep
+            .schedule
+            .budget()
+            .usage(Purpose::Cleaner);
+        Cleaner::within(
+            memory.share_bytes / workers as usize,
             dedupe.min(MOST_DEDUPE_BYTES),
             config.log_cleaner_io_buffer_load_factor,
             usize::try_from(io).unwrap_or(0),
@@ -511,7 +527,7 @@ impl LogCleaner {
             by_dir.insert(dir.path().display().to_string(), (0, 0));
         }
         let now = wall_clock();
-        for partition in self.compacted() {
+        for partition in self.compacted(LogTask::Compaction) {
             let high_watermark = partition.offsets().high_watermark;
             let left = partition.with_log(|log| {
                 let left = log

@@ -1,7 +1,8 @@
 //! Closes all logs within the time allowed for a clean shutdown.
 //!
 //! A small number of logs are flushed file by file, many in parallel so that they share file system commits. That costs four syncs per log,
-//! so if a directory has many modified logs, their files are only written and the whole file system is synced instead.
+//! so if a directory has many modified logs, their files are only written and the whole file system is synced instead. Beyond `MAX_FULL_CLOSES`,
+//! logs leave their newest indexes and producer state to the directory's summary.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -15,6 +16,10 @@ use dohle_base::parallel;
 use dohle_log::{FlushWork, MANY_LOGS, PartitionLog, ReplicaStore, flushed_together};
 
 const THREADS: usize = 64;
+/// More threads only contend with each other when no log waits for a sync.
+const UNSYNCED_THREADS: usize = 8;
+/// The number of logs per directory that create their index files and producer snapshot.
+const MAX_FULL_CLOSES: usize = if cfg!(test) { MANY_LOGS } else { 2000 };
 
 impl Partitions {
     /// Flushes and closes every log. Returns the directories in which that failed.
@@ -31,33 +36,56 @@ impl Partitions {
         });
         unclean.into_inner()
     }
+
+    /// Writes the summary of a directory whose logs are closed and checkpointed. Without a summary, the next startup is only slower.
+    pub fn write_summary(&self, store: &ReplicaStore) {
+        let written = store.begin_summary().and_then(|mut summary| {
+            for partition in self
+                .all()
+                .iter()
+                .filter(|partition| Arc::ptr_eq(&partition.dir(), store.dir()))
+            {
+                partition.with_log(|log| summary.add(log))?;
+            }
+            summary.finish()
+        });
+        if let Err(error) = written {
+            dohle_base::warn!(dir = %store.dir().path().display(), %error, "cannot write the shutdown summary; the next startup will open every log");
+        }
+    }
 }
 
 /// Returns whether the next startup can trust all of these logs.
 fn close_dir(store: &ReplicaStore, logs: Vec<Arc<Partition>>) -> bool {
-    let written = logs
+    let (mut written, mut others): (Vec<_>, Vec<_>) = logs
         .iter()
-        .filter(|partition| partition.with_log(|log| log.lacks_snapshot()));
-    let Some(file_system) = store.file_system().filter(|_| written.count() >= MANY_LOGS) else {
-        return close_each(logs, PartitionLog::close_clean);
+        .cloned()
+        .partition(|partition| partition.with_log(|log| log.lacks_snapshot()));
+    let Some(file_system) = store.file_system().filter(|_| written.len() >= MANY_LOGS) else {
+        return close_each(logs, THREADS, PartitionLog::close_clean);
     };
-    for some in logs.chunks(flushed_together()) {
-        flush_together(some, file_system);
+    let mut flushes = logs
+        .iter()
+        .filter_map(|log| Some((log, log.begin_last_flush()?)))
+        .peekable();
+    while flushes.peek().is_some() {
+        flush_together(
+            flushes.by_ref().take(flushed_together()).collect(),
+            file_system,
+        );
     }
-    let are_closed = close_each(logs, PartitionLog::close_unsynced);
+    others.extend(written.drain(..written.len().min(MAX_FULL_CLOSES)));
+    let are_closed = close_each(others, UNSYNCED_THREADS, PartitionLog::close_unsynced)
+        & close_each(written, UNSYNCED_THREADS, PartitionLog::close_for_summary);
     let synced = file_system.sync().inspect_err(|error| {
         dohle_base::error!(dir = %store.dir().path().display(), %error, "failed to flush closed logs");
     });
     are_closed && synced.is_ok()
 }
 
-fn flush_together(logs: &[Arc<Partition>], file_system: &dyn FileSystem) {
-    let begun = logs
-        .iter()
-        .filter_map(|log| Some((log, log.begin_last_flush()?)));
-    let mut begun: Vec<_> = begun.collect();
+fn flush_together(mut begun: Vec<(&Arc<Partition>, FlushWork)>, file_system: &dyn FileSystem) {
     let works = begun.iter_mut().map(|(_, work)| work);
-    let is_done = works.len() == 0 || FlushWork::run_together(works, file_system).is_ok();
+    let is_done = FlushWork::run_together(works, file_system).is_ok();
     for (partition, work) in begun {
         // The error may concern other files, so sync each log individually to find out.
         partition.finish_flush(work.up_to, if is_done { Ok(()) } else { work.run() });
@@ -66,10 +94,11 @@ fn flush_together(logs: &[Arc<Partition>], file_system: &dyn FileSystem) {
 
 fn close_each(
     logs: Vec<Arc<Partition>>,
+    threads: usize,
     close: fn(&mut PartitionLog) -> std::io::Result<()>,
 ) -> bool {
     let are_closed = AtomicBool::new(true);
-    parallel::for_each(logs, THREADS, |partition| {
+    parallel::for_each(logs, threads, |partition| {
         if let Err(error) = partition.close_by(close)
             && partition.dir().is_online()
         {

@@ -1,5 +1,5 @@
 //! Periodic log maintenance on one thread: retention, checkpoints, expiring idle producers, and delayed file deletion. The thread delays a request
-//! only while it holds that partition's lock.
+//! only while it holds that partition's lock. Each task visits only the partitions that `dohle_log::LogSchedule` lists as due.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,16 +11,20 @@ use crate::partition::Partition;
 use crate::partitions::Partitions;
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::LogDir;
+use dohle_base::memory::Purpose;
 use dohle_base::metrics::Metrics;
 use dohle_base::types::TimestampMs;
 use dohle_host::wall_clock;
-use dohle_log::CheckpointKind;
+use dohle_log::{CheckpointKind, LogTask};
 
 /// How often to check for files whose deletion delay has expired.
 const REMOVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Each task first runs within this time, so that it also runs on a node that restarts often.
 const FIRST_WITHIN: Duration = Duration::from_secs(30);
+
+/// While memory is short, producers expire after this time. It exceeds the default delivery timeouts of the Java client and librdkafka.
+const MIN_PRODUCER_EXPIRATION_MS: i64 = 10 * 60_000;
 
 /// Stops the thread.
 #[derive(Debug, Default)]
@@ -105,7 +109,7 @@ pub fn run(replicas: &Replicas, metrics: &Metrics, stop: &MaintenanceStop) {
 /// Long disk operations end early on shutdown.
 fn perform(replicas: &Replicas, metrics: &Metrics, task: Task, stop: &MaintenanceStop) {
     let continues = || !*stop.stopping.lock();
-    let checkpoint = |kind| replicas.partitions.checkpoint(kind);
+    let checkpoint = |kind| replicas.partitions.checkpoint_changed(kind);
     match task {
         Task::Retention => {
             delete_old_segments(&replicas.partitions, wall_clock(), |_| continues());
@@ -119,10 +123,7 @@ fn perform(replicas: &Replicas, metrics: &Metrics, task: Task, stop: &Maintenanc
         Task::HighWatermarks => checkpoint(CheckpointKind::HighWatermark),
         Task::Producers => {
             let kept = i64::from(replicas.cluster.config().producer_id_expiration_ms);
-            let silent_since = TimestampMs(wall_clock().0 - kept);
-            for partition in replicas.partitions.all() {
-                partition.with_log(|log| log.expire_producers(silent_since));
-            }
+            expire_producers(&replicas.partitions, kept, wall_clock());
         }
         Task::RemoveFiles => {
             let now = wall_clock();
@@ -134,10 +135,38 @@ fn perform(replicas: &Replicas, metrics: &Metrics, task: Task, stop: &Maintenanc
     }
 }
 
-/// Skips the partitions of failed directories.
-fn online(partitions: &Partitions) -> impl Iterator<Item = Arc<Partition>> {
-    let all = partitions.all().into_iter();
-    all.filter(|partition| partition.is_online())
+impl Partitions {
+    /// The partitions for which a task is due. Skips those of failed directories.
+    pub(crate) fn due(
+        &self,
+        task: LogTask,
+        now: TimestampMs,
+    ) -> impl Iterator<Item = Arc<Partition>> {
+        let due = self.upkeep.schedule.due(task, now).into_iter();
+        due.filter_map(|(topic, index)| self.by_id(topic, index).ok())
+            .filter(|partition| partition.is_online())
+    }
+}
+
+/// Expires idle producers early once their state fills half of its share of the memory budget.
+pub(crate) fn expire_producers(partitions: &Partitions, mut expiration_ms: i64, now: TimestampMs) {
+    let usage = partitions
+        .upkeep
+        .schedule
+        .budget()
+        .usage(Purpose::ProducerState);
+    if usage.used_bytes > usage.share_bytes / 2 && expiration_ms > MIN_PRODUCER_EXPIRATION_MS {
+        expiration_ms = MIN_PRODUCER_EXPIRATION_MS;
+        dohle_base::warn!(
+            bytes = usage.used_bytes,
+            expiration_ms,
+            "producer state is short of memory; expiring idle producers before producer.id.expiration.ms"
+        );
+    }
+    let silent_since = TimestampMs(now.0 - expiration_ms);
+    for partition in partitions.due(LogTask::ProducerExpiry, silent_since) {
+        partition.with_log(|log| log.expire_producers(silent_since));
+    }
 }
 
 /// Applies retention in the directories that `wanted` selects.
@@ -146,7 +175,10 @@ pub(crate) fn delete_old_segments(
     now: TimestampMs,
     wanted: impl Fn(&LogDir) -> bool,
 ) {
-    for partition in online(partitions).filter(|partition| wanted(&partition.dir())) {
+    for partition in partitions
+        .due(LogTask::Retention, now)
+        .filter(|partition| wanted(&partition.dir()))
+    {
         delete_old_segments_of(partitions, &partition, now);
     }
 }

@@ -1,5 +1,6 @@
 //! How a partition that finds damage wakes the thread in `repairs`.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
@@ -24,6 +25,8 @@ pub(crate) struct RepairSignals {
     /// The number of damaged ranges found since the process started.
     pub(super) ranges_found: AtomicU64,
     pub(super) segments_repaired: AtomicU64,
+    /// Every damaged replica holds a clone.
+    pub(crate) damage_token: Arc<()>,
 }
 
 impl RepairSignals {
@@ -36,6 +39,10 @@ impl RepairSignals {
         self.ranges_found
             .fetch_add(ranges as u64, Ordering::Relaxed);
         self.signal(|signals| signals.has_new_damage = true);
+    }
+
+    pub(super) fn is_any_damaged(&self) -> bool {
+        Arc::strong_count(&self.damage_token) > 1
     }
 
     pub(crate) fn on_segment_repaired(&self) {

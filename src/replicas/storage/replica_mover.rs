@@ -15,6 +15,7 @@ use crate::partition::Partition;
 use crate::partition::moving::{MoveError, Swap};
 use crate::partitions::Partitions;
 use dohle_base::disk::{Refused, is_disk_full, is_process_limit};
+use dohle_base::memory::{Purpose, budget};
 use dohle_base::types::TimestampMs;
 use dohle_controller::command::DirectoryAssignment;
 use dohle_controller::records::DirectoryId;
@@ -141,6 +142,7 @@ impl ReplicaMover {
         if dir.space().refused() > Refused::Nobody {
             return Ok(StepOutcome::RetryAfter(BACKOFF));
         }
+        let _buffer = budget().charge(Purpose::Storage, PIECE_BYTES);
         let copied = partition.copy_to_future(PIECE_BYTES, context.now)?;
         if copied > 0 {
             return Ok(StepOutcome::RetryAfter(

@@ -13,6 +13,7 @@ use dohle_base::config::BrokerConfig;
 use dohle_base::disk::{LogDir, MinFree, Refused};
 use dohle_base::types::TimestampMs;
 use dohle_host::wall_clock;
+use dohle_log::LogTask;
 
 /// How often to try to free space in a directory that is too full.
 const RELIEVE_INTERVAL: Duration = Duration::from_secs(2);
@@ -110,9 +111,8 @@ pub fn relieve(partitions: &Partitions, now: TimestampMs) {
     if !partitions.logs().dirs().iter().any(|dir| full(dir)) {
         return;
     }
-    for partition in partitions.all() {
-        if partition.is_online()
-            && full(&partition.dir())
+    for partition in partitions.due(LogTask::Retention, now) {
+        if full(&partition.dir())
             && let Err(error) = partition.with_log(|log| log.roll_if_all_deleted())
         {
             dohle_base::debug!(%partition, %error, "failed to roll a segment that contains only deleted records");

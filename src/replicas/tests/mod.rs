@@ -3,3 +3,4 @@
 mod fetch;
 mod lease;
 pub mod read_committed;
+mod upkeep;

@@ -13,9 +13,8 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
-
 use super::ReplicaStore;
+use super::checkpoint_changes::Changes;
 use crate::directory::checkpoint::{self, Offsets};
 use crate::partition::partition_log::PartitionLog;
 use dohle_base::disk::log_dir_storage::is_disk_full;
@@ -38,7 +37,7 @@ impl CheckpointKind {
         CheckpointKind::Cleaner,
     ];
 
-    fn file_name(self) -> &'static str {
+    pub(super) fn file_name(self) -> &'static str {
         match self {
             CheckpointKind::RecoveryPoint => checkpoint::RECOVERY_POINTS,
             CheckpointKind::HighWatermark => checkpoint::HIGH_WATERMARKS,
@@ -185,10 +184,33 @@ pub struct CheckpointDraft {
     /// A hash of the logs and offsets that does not depend on their order.
     digest: u64,
     /// The checkpoint's number is high enough to apply to every log in it.
-    is_trusted: bool,
+    pub(super) is_trusted: bool,
 }
 
 impl CheckpointDraft {
+    pub(super) fn new(kind: CheckpointKind, number: u64) -> Self {
+        Self {
+            kind,
+            number,
+            offsets: Vec::new(),
+            topics: HashMap::new(),
+            digest: 0,
+            is_trusted: true,
+        }
+    }
+
+    pub(super) fn logs(&self) -> usize {
+        self.offsets.len()
+    }
+
+    pub(super) fn into_entries(self) -> impl Iterator<Item = (TopicPartition, Offset)> {
+        let topics = self
+            .topics
+            .into_iter()
+            .map(|(id, name)| (fingerprint_key(&name), fingerprint(id)));
+        self.offsets.into_iter().chain(topics)
+    }
+
     /// Adds a log's offset. For a future replica, only the log start is stored, because it is fully recovered after a crash.
     pub fn add(&mut self, log: &PartitionLog, high_watermark: Offset) {
         let offset = match self.kind {
@@ -220,9 +242,22 @@ impl CheckpointDraft {
     }
 }
 
-/// The digest and entry count of each checkpoint file. Locked while a checkpoint is built and written, so that an older one never overwrites a
-/// newer one.
-pub(super) type Written = Mutex<HashMap<CheckpointKind, (u64, usize)>>;
+/// The checkpoints that this process has written. Locked while a checkpoint is built and written, so that an older one never overwrites a newer one.
+#[derive(Debug, Default)]
+pub(super) struct Written {
+    pub(super) files: HashMap<CheckpointKind, WrittenFile>,
+    pub(super) last_number: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct WrittenFile {
+    pub(super) number: u64,
+    /// The digest and the entry count.
+    digest: (u64, usize),
+    /// `ReplicaStore::removals` before the logs were gathered.
+    pub(super) removals: u64,
+    pub(super) changes: Changes,
+}
 
 impl ReplicaStore {
     pub(super) fn read_checkpoints(&self) -> io::Result<LoadedCheckpoints> {
@@ -242,6 +277,9 @@ impl ReplicaStore {
         if copy.number > starts.number && !is_kafkas {
             *starts = copy;
         }
+        for (kind, offsets) in &mut found.0 {
+            self.apply_changes(*kind, offsets)?;
+        }
         Ok(found)
     }
 
@@ -253,36 +291,41 @@ impl ReplicaStore {
         gather: impl FnOnce(&mut CheckpointDraft),
     ) -> io::Result<()> {
         let mut written = self.written.lock();
-        let mut draft = CheckpointDraft {
-            kind,
-            number: self.count.next(),
-            offsets: Vec::new(),
-            topics: HashMap::new(),
-            digest: 0,
-            is_trusted: true,
-        };
+        let removals = self.removals.load(Ordering::SeqCst);
+        let mut draft = CheckpointDraft::new(kind, self.count.next());
         gather(&mut draft);
         let digest = (draft.digest, draft.offsets.len());
-        if written.get(&kind) == Some(&digest) {
+        if let Some(file) = written.files.get_mut(&kind)
+            && file.digest == digest
+            && file.changes.is_empty()
+        {
+            file.removals = removals;
             return Ok(());
         }
-        let topics = draft
-            .topics
-            .iter()
-            .map(|(id, name)| (fingerprint_key(name), fingerprint(*id)));
+        let (number, is_trusted) = (draft.number, draft.is_trusted);
         let offsets = Offsets {
-            number: Some(draft.number),
-            by_name: draft.offsets.into_iter().chain(topics).collect(),
+            number: Some(number),
+            by_name: draft.into_entries().collect(),
         };
         let path = self.path().join(kind.file_name());
-        written.remove(&kind);
+        written.files.remove(&kind);
         checkpoint::write_offsets(&*self.storage, &path, &offsets)?;
         if kind == CheckpointKind::LogStartOffset {
             let copy = self.path().join(checkpoint::LOG_START_OFFSETS_COPY);
             checkpoint::write_offsets(&*self.storage, &copy, &offsets)?;
         }
-        if draft.is_trusted {
-            written.insert(kind, digest);
+        written.last_number = number;
+        self.remove_changes(kind)?;
+        if is_trusted {
+            written.files.insert(
+                kind,
+                WrittenFile {
+                    number,
+                    digest,
+                    removals,
+                    changes: Changes::default(),
+                },
+            );
         }
         Ok(())
     }
@@ -297,7 +340,7 @@ impl ReplicaStore {
         match self.checkpoint(kind, gather) {
             Err(error) if is_disk_full(&error) && kind != CheckpointKind::LogStartOffset => {
                 let mut written = self.written.lock();
-                written.remove(&kind);
+                written.files.remove(&kind);
                 let path = self.path().join(kind.file_name());
                 if self.storage.exists(&path) {
                     self.storage.remove_file(&path)?;

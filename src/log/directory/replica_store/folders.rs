@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use crate::directory::checkpoint::{self, LEADER_EPOCHS, PARTITION_METADATA};
 use crate::directory::log_manager::ZAB_DIR;
+use crate::integrity::manifest_additions::ADDITIONS;
 use crate::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST};
 use dohle_base::disk::storage::DirEntry;
 use dohle_base::types::TopicPartition;
@@ -85,7 +86,7 @@ pub(super) fn holds_only_a_log(entries: &[DirEntry]) -> bool {
 }
 
 fn is_log_folder(name: &str) -> bool {
-    if name == MANIFEST || name == NEXT_MANIFEST {
+    if [MANIFEST, NEXT_MANIFEST, ADDITIONS].contains(&name) {
         return true;
     }
     let finished = UNFINISHED

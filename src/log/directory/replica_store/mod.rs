@@ -12,6 +12,7 @@
 //!
 //! `LogManager` owns one store per directory. The caller owns the logs, and passes them in either locked or not yet shared.
 
+mod checkpoint_changes;
 mod checkpoints;
 mod cuts;
 mod folders;
@@ -19,10 +20,12 @@ pub(crate) mod inventory;
 mod moves;
 mod start;
 mod strays;
+pub(crate) mod summary;
 
 use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -56,7 +59,9 @@ pub struct ReplicaStore {
     storage: Arc<dyn Storage>,
     dir: Arc<LogDir>,
     count: Arc<checkpoints::CheckpointCount>,
-    written: checkpoints::Written,
+    written: Mutex<checkpoints::Written>,
+    /// The number of logs that have left the directory.
+    removals: AtomicU64,
     journal: OnceLock<Arc<Journal>>,
     /// The handle for syncing the whole file system, or `None` if that is not possible. It is opened before any write, so that a sync reports every
     /// later error.
@@ -72,7 +77,8 @@ impl ReplicaStore {
             storage,
             dir,
             count: Arc::default(),
-            written: checkpoints::Written::default(),
+            written: Mutex::default(),
+            removals: AtomicU64::new(0),
             journal: OnceLock::new(),
             file_system: OnceLock::new(),
             doomed: Mutex::default(),
@@ -159,6 +165,7 @@ impl ReplicaStore {
     /// journal entries if this replica returns. After a crash, the directory may reappear although the metadata no longer lists it.
     pub fn delete(&self, log: &mut PartitionLog, now: TimestampMs) -> io::Result<()> {
         self.dir.log_removed();
+        self.removals.fetch_add(1, Ordering::SeqCst);
         log.mark_out_of_use();
         if let Some(journal) = self.journal.get().filter(|_| log.is_journaled) {
             journal.log_left((log.topic_id(), log.topic_partition().partition));
@@ -191,6 +198,7 @@ impl ReplicaStore {
         }
         self.rename_aside(log.directory(), log.topic_partition(), reason)?;
         self.dir.log_removed();
+        self.removals.fetch_add(1, Ordering::SeqCst);
         Ok(())
     }
 

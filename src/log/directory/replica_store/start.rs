@@ -1,6 +1,7 @@
 //! Loads the logs of a log directory at startup, with their checkpointed state.
 //!
-//! After a clean shutdown, the logs are not scanned. After a crash, they are recovered and the journal is replayed into them. The journal is
+//! After a clean shutdown, the logs are restored from the `summary`, or else opened without a scan.
+//! After a crash, they are recovered and the journal is replayed into them. The journal is
 //! then emptied, because the logs' own files have everything. Unrecognized entries are left untouched and logged once.
 
 use std::collections::HashSet;
@@ -27,7 +28,7 @@ use crate::partition::partition_log::PartitionLog;
 use crate::startup::recovery::{self, OpenLog};
 use crate::startup::recovery_progress::RecoveryProgress;
 use dohle_base::disk::log_dir_storage::{is_disk_full, is_process_limit};
-use dohle_base::disk::storage::{DirEntry, FileSystem, write_atomically};
+use dohle_base::disk::storage::{FileSystem, write_atomically};
 use dohle_base::parallel;
 use dohle_base::types::{Offset, TimestampMs, TopicId, TopicPartition};
 
@@ -87,7 +88,12 @@ impl ReplicaStore {
         let clean = storage.exists(&mark);
         let found = self.read_checkpoints().map_err(at_dir())?;
         self.count.resume_from(found.last_number());
-        let waiting = self.find_logs(&found, clean, opening)?;
+        let mut logs = match clean {
+            true => self.summarized_logs(&found, opening),
+            false => Vec::new(),
+        };
+        self.remove_summary().map_err(at_dir())?;
+        let waiting = self.find_logs(&found, clean, opening, &logs)?;
         let journal = match clean {
             true => JournalContents::default(),
             false => journal_replay::read(storage, dir).map_err(at_dir())?,
@@ -100,22 +106,15 @@ impl ReplicaStore {
         } else if !waiting.is_empty() {
             dohle_base::info!(dir = %dir.display(), logs = waiting.len(), "recovering logs after an unclean shutdown");
         }
-        let mut logs = self.open_all(waiting, &journal, opening)?;
+        let mut opened = self.open_all(waiting, &journal, opening)?;
+        match logs.is_empty() {
+            true => logs = opened,
+            false => logs.append(&mut opened),
+        }
         if !clean {
             self.flush_recovered(&mut logs, &journal, opening.threads)?;
         }
-        let existing: HashSet<_> = logs
-            .iter()
-            .map(|opened| opened.log.topic_partition())
-            .collect();
-        let gone = found
-            .committed()
-            .filter(|(name, _)| !existing.contains(name));
-        // Remember the missing logs. After a crash, keep only those with a topic fingerprint, because the name may belong to another topic by now.
-        let gone = gone.map(|(name, at)| (name.clone(), (*at, found.fingerprint(&name.topic))));
-        *self.vanished.lock() = gone
-            .filter(|(_, (_, topic))| clean || topic.is_some())
-            .collect();
+        self.note_vanished(&found, &logs, clean);
         // Rewrite the high watermark checkpoint if a log ends below it. This startup handles the short log, and the next one must not handle it again.
         let is_any_short = logs.iter().any(FoundLog::is_short);
         for kind in CheckpointKind::ALL {
@@ -146,6 +145,21 @@ impl ReplicaStore {
         Ok(logs)
     }
 
+    fn note_vanished(&self, found: &LoadedCheckpoints, logs: &[FoundLog], clean: bool) {
+        let existing: HashSet<_> = logs
+            .iter()
+            .map(|opened| opened.log.topic_partition())
+            .collect();
+        let gone = found
+            .committed()
+            .filter(|(name, _)| !existing.contains(name));
+        // Remember the missing logs. After a crash, keep only those with a topic fingerprint, because the name may belong to another topic by now.
+        let gone = gone.map(|(name, at)| (name.clone(), (*at, found.fingerprint(&name.topic))));
+        *self.vanished.lock() = gone
+            .filter(|(_, (_, topic))| clean || topic.is_some())
+            .collect();
+    }
+
     /// The committed offset of a log that the previous process had in this directory, but that startup did not find.
     pub fn vanished(&self, name: &TopicPartition) -> Option<Offset> {
         self.vanished
@@ -162,20 +176,33 @@ impl ReplicaStore {
             .then_some(committed)
     }
 
+    /// The names of the subdirectories, except those of `restored`.
+    fn other_folders(&self, restored: &[FoundLog]) -> io::Result<Vec<String>> {
+        let known: HashSet<_> = restored
+            .iter()
+            .filter_map(|found| found.log.directory().file_name()?.to_str())
+            .collect();
+        let entries = self.storage.list(self.path())?.into_iter();
+        Ok(entries
+            .filter(|entry| entry.is_dir && !known.contains(&*entry.name))
+            .map(|entry| entry.name)
+            .collect())
+    }
+
     fn find_logs(
         &self,
         found: &LoadedCheckpoints,
         clean: bool,
         opening: &Opening<'_>,
+        restored: &[FoundLog],
     ) -> Result<Vec<Waiting>, OpenError> {
         let (storage, dir) = (&*self.storage, self.path());
         // Without the recovery points, gaps cannot be interpreted as lost data.
         let has_journal =
             journal::exists(storage, dir) && found.is_readable(CheckpointKind::RecoveryPoint);
-        let entries = storage.list(dir).map_err(OpenError::at(dir))?;
         let (mut waiting, mut strays, mut others) = (Vec::new(), 0, Vec::new());
         let mut deleted = 0;
-        for DirEntry { name, .. } in entries.into_iter().filter(|entry| entry.is_dir) {
+        for name in self.other_folders(restored).map_err(OpenError::at(dir))? {
             let path = dir.join(&name);
             let at_path = || OpenError::at(&path);
             let (log, is_copy) = match folders::named(&name) {

@@ -105,7 +105,7 @@ fn segments_that_compaction_has_emptied_do_not_hold_up_the_others() {
             let segment = &mut log.segments[*at];
             log.retired_bytes -= u64::from(segment.size());
             let base = segment.base_offset();
-            segment.truncate(&*storage, &log.epochs, base).unwrap();
+            segment.truncate(&*storage, &log.epochs, base, 1).unwrap();
         }
         kept(&mut log, 4, 0)
     };

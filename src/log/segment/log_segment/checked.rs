@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::MutexGuard;
 
-use super::{LogSegment, MaxTimestamp};
+use super::{LogSegment, MaxTimestamp, open_existing};
 use crate::integrity::blocks::{Block, Point};
 use crate::integrity::manifest::{SegmentEntry, Summary};
 use crate::integrity::scan::{Depth, FoundBatch};
@@ -321,6 +321,7 @@ impl LogSegment {
         storage: &dyn Storage,
         epochs: &LeaderEpochCache,
         offset: Offset,
+        index_interval: u32,
     ) -> io::Result<Offset> {
         let Some(step) = self.walk(storage, epochs, &mut (offset..Offset(i64::MAX)))? else {
             return Ok(offset);
@@ -355,16 +356,15 @@ impl LogSegment {
         if self.size == 0 {
             (self.first_timestamp, self.first_age_check) = (None, None);
         }
-        let relative = self.relative(end);
-        if let Some(indexes) = &mut self.indexes {
-            indexes.offsets.truncate(relative);
-            indexes.times.truncate(relative);
-            indexes.bytes_since_entry = 0;
-        }
+
         let path = self.path(".txnindex");
         match is_aborted_sound {
             true => self.aborted.truncate(storage, &path, end)?,
             false => self.mark_aborted_incomplete(),
+        }
+        if !self.truncate_indexes(storage, end)? {
+            self.largest = None;
+            self.rebuild_indexes(storage, epochs, index_interval)?;
         }
         let indexed = self
             .indexes
@@ -372,6 +372,25 @@ impl LogSegment {
             .and_then(|indexes| indexes.times.last());
         self.recount_largest(storage, self.largest_of(indexed))?;
         Ok(end)
+    }
+
+    /// Returns false if the indexes are damaged.
+    fn truncate_indexes(&mut self, storage: &dyn Storage, end: Offset) -> io::Result<bool> {
+        let (relative, offsets, times) = (
+            self.relative(end),
+            self.path(".index"),
+            self.path(".timeindex"),
+        );
+        let Some(indexes) = &mut self.indexes else {
+            return Ok(true);
+        };
+        indexes.bytes_since_entry = 0;
+        Ok(indexes
+            .offsets
+            .truncate(&|| open_existing(storage, &offsets), relative)?
+            && indexes
+                .times
+                .truncate(&|| open_existing(storage, &times), relative)?)
     }
 
     /// Drops the bytes after the last block, which come from a write that a crash interrupted.

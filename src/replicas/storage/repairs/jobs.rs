@@ -174,6 +174,7 @@ fn verify(
         }
         let mut seen = HashSet::new();
         let mut scrub = PartitionScrub {
+            intact_at: None,
             scrubber: &repairs.scrubber,
             partition,
             on_step: &mut |step, damage| {

@@ -1,7 +1,8 @@
 //! The thread that handles damaged replicas: it starts repairs, and notifies the fetchers when a follower's role changes.
 //!
-//! The thread is woken when a read or the scrubber finds damage. It also checks all partitions every few seconds, for damage that the cleaner or a
-//! replica move has found. Each repair runs on its own thread, so that a long repair does not delay the decisions about other replicas.
+//! The thread is woken when a read or the scrubber finds damage. Every few seconds, it also checks the partitions that have changed, or all of
+//! them if any verification has failed, as in the cleaner or a replica move.
+//! Each repair runs on its own thread, so that a long repair does not delay the decisions about other replicas.
 
 mod backup;
 pub mod jobs;
@@ -27,10 +28,12 @@ use super::repair_signals::RepairSignals;
 use crate::Replicas;
 use crate::partition::Partition;
 use crate::replica_fetcher::ReplicaFetchers;
+use dohle_base::memory::{Purpose, budget};
 use dohle_base::types::Offset;
+use dohle_log::LogTask;
 use dohle_log::integrity::{Skip, Skipped};
 
-const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const REVIEW_EVERY: Duration = Duration::from_millis(100);
 const CONCURRENT_REPAIRS: usize = 4;
 
@@ -83,6 +86,9 @@ pub(crate) fn repair(
         partition,
         backup: backup::Backup::of(replicas, runtime, partition),
     };
+    // A response from another replica, the read and write buffers, and the new segment's indexes.
+    let indexes = partition.with_log(|log| log.config().index_build_bytes(log.size_bytes()));
+    let _memory = budget().charge(Purpose::Storage, 2 * peers::FETCH_BYTES as usize + indexes);
     let skipped = partition.repair(replicas.partitions.logs(), &peers, skip);
     replicas.repairs.signals.on_repair_ended();
     skipped
@@ -94,6 +100,7 @@ pub fn run(replicas: &Replicas, fetchers: &ReplicaFetchers, runtime: &Handle) {
         let (mut damaged, mut running): (Vec<Watched>, Vec<ScopedJoinHandle<'_, ()>>) =
             (Vec::new(), Vec::new());
         let (mut next_look, mut wake_at) = (Instant::now(), Instant::now());
+        let mut collected = None;
         while let Some(has_new_damage) = replicas.repairs.signals.wait(wake_at) {
             if has_new_damage || Instant::now() >= next_look {
                 // After new damage, check again soon: the damaged partition may still be opening, and is then not in the table yet.
@@ -101,13 +108,13 @@ pub fn run(replicas: &Replicas, fetchers: &ReplicaFetchers, runtime: &Handle) {
                     + if has_new_damage {
                         REVIEW_EVERY
                     } else {
-                        FULL_CHECK_INTERVAL
+                        CHECK_INTERVAL
                     };
                 let known: HashSet<_> = damaged
                     .iter()
                     .map(|watched| Arc::as_ptr(&watched.partition))
                     .collect();
-                let all = replicas.partitions.all().into_iter();
+                let all = suspects(replicas, &mut collected, has_new_damage).into_iter();
                 damaged.extend(
                     all.filter(|partition| {
                         !known.contains(&Arc::as_ptr(partition)) && partition.collect_damage()
@@ -128,6 +135,28 @@ pub fn run(replicas: &Replicas, fetchers: &ReplicaFetchers, runtime: &Handle) {
             };
         }
     });
+}
+
+/// The partitions that may have unreported damage. `collected` is the number of findings at the previous call.
+fn suspects(
+    replicas: &Replicas,
+    collected: &mut Option<u64>,
+    has_new_damage: bool,
+) -> Vec<Arc<Partition>> {
+    let changed: Vec<_> = replicas
+        .partitions
+        .due(LogTask::DamageCheck, dohle_host::wall_clock())
+        .collect();
+    for partition in &changed {
+        partition.with_log(|log| log.reschedule(LogTask::DamageCheck));
+    }
+    let findings = dohle_log::integrity::findings();
+    // New damage also makes the next call check all partitions.
+    let previous = std::mem::replace(collected, (!has_new_damage).then_some(findings));
+    match has_new_damage || previous != Some(findings) {
+        true => replicas.partitions.all(),
+        false => changed,
+    }
 }
 
 /// Returns whether the replica is still damaged.

@@ -56,6 +56,8 @@ pub(super) struct PartitionScrub<'a> {
     pub scrubber: &'a Scrubber,
     pub partition: &'a Partition,
     pub on_step: OnStep<'a>,
+    /// The number of findings at which the log was last seen without damage. It saves a walk through all segments after every step.
+    pub intact_at: Option<u64>,
 }
 
 impl PartitionScrub<'_> {
@@ -123,12 +125,17 @@ impl PartitionScrub<'_> {
 
     fn report(&mut self, step: Step) -> bool {
         self.scrubber.bytes.fetch_add(step.bytes, Ordering::Relaxed);
+        let findings = Some(dohle_log::integrity::findings());
+        if self.intact_at == findings {
+            return (self.on_step)(step, &[]);
+        }
         // Read the damage before starting the repair, which may finish almost immediately.
         let segments = self.partition.with_log(|log| log.damage());
         let damage: Vec<DamagedRange> = segments
             .into_iter()
             .flat_map(|segment| segment.ranges)
             .collect();
+        self.intact_at = findings.filter(|_| damage.is_empty());
         if !damage.is_empty() {
             self.partition.collect_damage();
         }
@@ -170,7 +177,11 @@ fn run_pass(replicas: &Replicas, schedule: &mut Schedule) -> bool {
         .filter(|entry| entry.is_online())
     {
         let (start, end) = partition.with_log(|log| (log.log_start_offset(), log.log_end_offset()));
+        if end == Offset::ZERO {
+            continue;
+        }
         let mut scrub = PartitionScrub {
+            intact_at: None,
             scrubber: &replicas.repairs.scrubber,
             partition: &partition,
             on_step: &mut |step, _| {

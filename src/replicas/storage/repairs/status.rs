@@ -8,8 +8,11 @@ use dohle_base::metrics::{Samples, table};
 use dohle_explain::damage::{DamagedFile, DamagedReplica, OffsetRange, RepairState};
 use dohle_replication::repair::RepairStatus;
 
-/// Locks every partition in turn, so it takes a while on a large broker.
+/// If any replica is damaged, locks every partition in turn.
 pub fn damaged_replicas(replicas: &Replicas) -> Vec<DamagedReplica> {
+    if !replicas.repairs.signals.is_any_damaged() {
+        return Vec::new();
+    }
     let damaged = replicas
         .partitions
         .all()

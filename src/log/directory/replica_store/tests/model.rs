@@ -63,6 +63,10 @@ enum Action {
         name: usize,
     },
     Checkpoint(usize),
+    /// Updates all checkpoints with the offsets of one log.
+    CheckpointChanges {
+        name: usize,
+    },
     /// The process exits, but the disks keep their contents.
     Restart {
         clean: bool,
@@ -82,9 +86,10 @@ fn action() -> impl Strategy<Value = Action> {
         3 => any::<u16>().prop_map(|to| Action::Cut { to }),
         1 => (name.clone(), 0u16..40).prop_map(|(name, at)| Action::BeginAnew { name, at }),
         2 => name.clone().prop_map(|name| Action::Delete { name }),
+        3 => name.clone().prop_map(|name| Action::CheckpointChanges { name }),
         1 => name.prop_map(|name| Action::Move { name }),
         3 => (0..CheckpointKind::ALL.len()).prop_map(Action::Checkpoint),
-        1 => any::<bool>().prop_map(|clean| Action::Restart { clean }),
+        2 => any::<bool>().prop_map(|clean| Action::Restart { clean }),
     ]
 }
 
@@ -213,8 +218,37 @@ impl Node {
                     store.checkpoint(CheckpointKind::ALL[kind], gather).unwrap();
                 }
             }
+            Action::CheckpointChanges { name } => self.checkpoint_changes(name),
             Action::Restart { clean } => self.restart(clean),
         }
+    }
+
+    fn checkpoint_changes(&self, name: usize) {
+        let (Some(log), Some(replica)) = (&self.replicas[name], &self.model[name]) else {
+            return;
+        };
+        let (store, high_watermark) = (
+            &self.logs.stores()[replica.dir],
+            Offset(replica.high_watermark),
+        );
+        for kind in CheckpointKind::ALL {
+            if !store
+                .checkpoint_changes(kind, |draft| draft.add(log, high_watermark))
+                .unwrap()
+            {
+                store
+                    .checkpoint(kind, |draft| self.gather(replica.dir, draft))
+                    .unwrap();
+            }
+        }
+        let stored = store
+            .read_checkpoints()
+            .unwrap()
+            .of(&name_of(name), log.metadata().after_checkpoint);
+        assert_eq!(
+            (stored.high_watermark, stored.log_start.0),
+            (high_watermark, replica.start)
+        );
     }
 
     fn gather(&self, dir: usize, draft: &mut CheckpointDraft) {
@@ -417,14 +451,27 @@ impl Node {
             for name in 0..NAMES {
                 self.flush(name, false);
                 if let Some(log) = &mut self.replicas[name] {
-                    log.close_clean().unwrap();
+                    match name {
+                        0 => log.close_clean().unwrap(),
+                        _ => log.close_for_summary().unwrap(),
+                    }
                 }
             }
             (0..CheckpointKind::ALL.len()).for_each(|kind| self.act(&Action::Checkpoint(kind)));
-            self.logs
-                .dirs()
-                .iter()
-                .for_each(|dir| self.logs.mark_clean(dir, None).unwrap());
+            for store in self.logs.stores() {
+                store.file_system().unwrap().sync().unwrap();
+                let mut summary = store.begin_summary().unwrap();
+                for log in self
+                    .replicas
+                    .iter()
+                    .flatten()
+                    .filter(|log| log.parent_directory() == store.dir().path())
+                {
+                    summary.add(log).unwrap();
+                }
+                summary.finish().unwrap();
+                self.logs.mark_clean(store.dir(), None).unwrap();
+            }
         }
         let (logs, found) = start(&self.storage);
         self.logs = logs;

@@ -1,0 +1,206 @@
+//! Deletes a log's oldest segments in short steps, so that producers never wait for more than a few renames.
+//!
+//! 1. Under the lock, the log start offset moves past the segments. They remain in the log, as after DeleteRecords.
+//! 2. Without the lock, the directory is synced and the manifest records the new log start offset.
+//! 3. Under the lock, a few segments at a time leave the log, and their files are renamed.
+//! 4. The directory is synced again, and the transaction indexes are renamed. A segment that reappeared after a crash without its transaction index
+//!    would expose aborted records.
+//!
+//! The log is valid after every step. A truncation, a move or a compaction in between ends the deletion, and the next one deletes the rest.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::partition_log::PartitionLog;
+use super::retention::{DELETED, FilesToDelete};
+use crate::integrity::ManifestUpdate;
+use crate::segment::log_segment::file_name;
+use dohle_base::disk::storage::Storage;
+use dohle_base::types::{Offset, TimestampMs};
+
+const SEGMENTS_PER_STEP: usize = if cfg!(test) { 2 } else { 8 };
+const TRANSACTION_INDEX: &str = ".txnindex";
+
+#[derive(Debug)]
+enum Phase {
+    WriteManifest(ManifestUpdate),
+    /// The manifest could not be written without the lock, for example because the disk is full.
+    RetractManifest,
+    RenameSegments,
+    SyncRenames,
+    RenameTransactionIndexes,
+}
+
+/// A deletion in progress. Call `sync` and `PartitionLog::continue_deletion` in turn, and then `into_files`.
+#[derive(Debug)]
+#[must_use]
+pub struct Deletion {
+    storage: Arc<dyn Storage>,
+    dir: Arc<Path>,
+    is_stale: Arc<AtomicBool>,
+    until: Offset,
+    phase: Phase,
+    /// The deleted segments whose transaction indexes are not renamed yet.
+    with_aborts: Vec<Offset>,
+    files: FilesToDelete,
+}
+
+impl Deletion {
+    /// Does the disk I/O that needs no lock.
+    pub fn sync(&mut self) -> io::Result<()> {
+        match self.try_sync() {
+            // The partition was deleted meanwhile.
+            Err(error)
+                if error.kind() == io::ErrorKind::NotFound
+                    && self.is_stale.load(Ordering::Acquire) =>
+            {
+                Ok(())
+            }
+            synced => synced,
+        }
+    }
+
+    fn try_sync(&mut self) -> io::Result<()> {
+        match &self.phase {
+            Phase::WriteManifest(update) => {
+                // A new segment's directory entry must be durable before the old ones are removed.
+                self.storage.sync_dir(&self.dir)?;
+                update.run()?;
+                self.phase = match update.is_written() {
+                    true => Phase::RenameSegments,
+                    false => Phase::RetractManifest,
+                };
+            }
+            Phase::SyncRenames => {
+                self.storage.sync_dir(&self.dir)?;
+                self.phase = Phase::RenameTransactionIndexes;
+            }
+            Phase::RetractManifest | Phase::RenameSegments | Phase::RenameTransactionIndexes => {}
+        }
+        Ok(())
+    }
+
+    /// The files that have been renamed.
+    pub fn into_files(self) -> FilesToDelete {
+        self.files
+    }
+
+    fn rename(&mut self, base_offset: Offset, suffix: &str) -> io::Result<()> {
+        let name = file_name(base_offset, suffix);
+        let (from, to) = (self.dir.join(&name), self.dir.join(name + DELETED));
+        match self.storage.rename(&from, &to) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            renamed => renamed.map(|()| self.files.paths.push(to)),
+        }
+    }
+}
+
+impl PartitionLog {
+    /// Starts to delete the segments that `retention.ms`, `retention.bytes` or the log start have expired. Records at or above `bound`, the high
+    /// watermark, are kept. Without `applies_retention`, only segments below the log start offset are deleted.
+    pub fn begin_deletion(
+        &mut self,
+        bound: Offset,
+        now: TimestampMs,
+        applies_retention: bool,
+    ) -> io::Result<Option<Deletion>> {
+        let count = self.select_for_deletion(bound, now, applies_retention)?;
+        let Some(until) = count.checked_sub(1).map(|last| self.end_of(last)) else {
+            return Ok(None);
+        };
+        if self.is_tiered {
+            self.sync_before_deletion(count)?;
+            if until > self.flushed {
+                self.storage.sync_dir(&self.dir)?;
+                self.synced_start = until;
+            }
+        }
+        self.delete_records_before(until)?;
+        Ok(Some(Deletion {
+            storage: Arc::clone(&self.storage),
+            dir: Arc::clone(&self.dir),
+            is_stale: self.flushes.stale_flag(),
+            until,
+            phase: Phase::WriteManifest(self.manifest_without_first(count)),
+            with_aborts: Vec::new(),
+            files: FilesToDelete {
+                paths: Vec::new(),
+                remove_at: TimestampMs(now.0.saturating_add(self.config.file_delete_delay_ms)),
+            },
+        }))
+    }
+
+    /// Takes one step. Returns whether more remain.
+    pub fn continue_deletion(&mut self, deletion: &mut Deletion) -> io::Result<bool> {
+        if deletion.is_stale.load(Ordering::Acquire) || !Arc::ptr_eq(&self.dir, &deletion.dir) {
+            // The manifest no longer lists the remaining segments.
+            self.manifest.is_stale = true;
+            return Ok(false);
+        }
+        match deletion.phase {
+            Phase::WriteManifest(_) | Phase::SyncRenames => {}
+            Phase::RetractManifest => {
+                self.record_log_start()?;
+                deletion.phase = Phase::RenameSegments;
+            }
+            Phase::RenameSegments => {
+                if self.cleaning.is_running() || !self.rename_segments(deletion)? {
+                    deletion.phase = Phase::SyncRenames;
+                    return Ok(!deletion.with_aborts.is_empty());
+                }
+            }
+            Phase::RenameTransactionIndexes => {
+                let remaining = deletion.with_aborts.len().saturating_sub(SEGMENTS_PER_STEP);
+                for base_offset in deletion.with_aborts.split_off(remaining) {
+                    deletion.rename(base_offset, TRANSACTION_INDEX)?;
+                }
+                return Ok(remaining > 0);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns false if no segment remained to be renamed.
+    fn rename_segments(&mut self, deletion: &mut Deletion) -> io::Result<bool> {
+        let successors = self.segments.iter().skip(1).take(SEGMENTS_PER_STEP);
+        let count = successors
+            .take_while(|next| next.base_offset() <= deletion.until)
+            .count();
+        let removed: Vec<_> = self.segments.drain(..count).collect();
+        self.retired_bytes -= removed
+            .iter()
+            .map(|segment| u64::from(segment.size()))
+            .sum::<u64>();
+        self.segments
+            .shrink_to(self.segments.len().next_power_of_two());
+        self.on_changed();
+        for segment in removed {
+            for suffix in [".log", ".index", ".timeindex", ".snapshot"] {
+                deletion.rename(segment.base_offset(), suffix)?;
+            }
+            match segment.has_aborted() {
+                true => deletion.with_aborts.push(segment.base_offset()),
+                false => deletion.rename(segment.base_offset(), TRANSACTION_INDEX)?,
+            }
+        }
+        Ok(count > 0)
+    }
+
+    /// Runs a whole deletion, for callers with exclusive access to the log.
+    pub fn delete_segments(
+        &mut self,
+        bound: Offset,
+        now: TimestampMs,
+        applies_retention: bool,
+    ) -> io::Result<Option<FilesToDelete>> {
+        let Some(mut deletion) = self.begin_deletion(bound, now, applies_retention)? else {
+            return Ok(None);
+        };
+        while self.continue_deletion(&mut deletion)? {
+            deletion.sync()?;
+        }
+        Ok(Some(deletion.into_files()))
+    }
+}

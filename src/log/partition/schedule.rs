@@ -1,0 +1,225 @@
+//! Tells the background threads which logs need them, so that an idle log costs no CPU time. Also charges each log's state to the memory budget.
+//!
+//! Every change makes all of a log's tasks due. A task stays due until its thread calls `reschedule`, which computes the next deadline from the log
+//! alone. Work that has failed or is blocked is therefore retried in every pass.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+
+use super::partition_log::{PartitionLog, RecentBatch};
+use crate::integrity::blocks::{BLOCK_BYTES, Block};
+use crate::segment::log_segment::LogSegment;
+use dohle_base::memory::{Budget, Lease, Purpose};
+use dohle_base::types::{PartitionId, TimestampMs, TopicId};
+use dohle_protocol::record_batch::BatchHeader;
+
+pub(crate) const AT_ONCE: TimestampMs = TimestampMs(i64::MIN);
+pub(crate) const NEVER: TimestampMs = TimestampMs(i64::MAX);
+/// A log's paths, leader epochs, small allocations and entries in the schedule.
+const LOG_HEAP_BYTES: usize = 1024;
+/// A segment's file slots and verification state.
+const SEGMENT_HEAP_BYTES: usize = 512;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogTask {
+    Checkpoint,
+    DamageCheck,
+    Retention,
+    Compaction,
+    /// The deadline is the oldest producer's last timestamp, so that it does not depend on `producer.id.expiration.ms`.
+    ProducerExpiry,
+}
+
+impl LogTask {
+    const ALL: [Self; 5] = [
+        Self::Checkpoint,
+        Self::DamageCheck,
+        Self::Retention,
+        Self::Compaction,
+        Self::ProducerExpiry,
+    ];
+}
+
+/// Partitions by their deadline and the number of their `Tracking`.
+type Queue = BTreeMap<(TimestampMs, u64), (TopicId, PartitionId)>;
+
+/// The deadlines of all logs of a node.
+#[derive(Debug)]
+pub struct LogSchedule {
+    queues: [Mutex<Queue>; LogTask::ALL.len()],
+    next_number: AtomicU64,
+    budget: Budget,
+}
+
+impl LogSchedule {
+    pub fn new(budget: &Budget) -> Self {
+        Self {
+            queues: Default::default(),
+            next_number: AtomicU64::new(0),
+            budget: budget.clone(),
+        }
+    }
+
+    pub fn budget(&self) -> &Budget {
+        &self.budget
+    }
+
+    /// The partitions whose deadline for `task` is not after `now`.
+    pub fn due(&self, task: LogTask, now: TimestampMs) -> Vec<(TopicId, PartitionId)> {
+        self.queues.get(task as usize).map_or(Vec::new(), |queue| {
+            queue
+                .lock()
+                .range(..=(now, u64::MAX))
+                .map(|(_, partition)| *partition)
+                .collect()
+        })
+    }
+}
+
+/// A log's entries in the schedule, and its memory leases.
+#[derive(Debug)]
+pub(crate) struct Tracking {
+    schedule: Arc<LogSchedule>,
+    number: u64,
+    partition: (TopicId, PartitionId),
+    deadlines: [TimestampMs; LogTask::ALL.len()],
+    segments: Lease,
+    indexes: Lease,
+    producers: Lease,
+}
+
+impl Tracking {
+    fn set(&mut self, task: LogTask, deadline: TimestampMs) {
+        if let Some(current) = self
+            .deadlines
+            .get_mut(task as usize)
+            .filter(|current| **current != deadline)
+            && let Some(queue) = self.schedule.queues.get(task as usize)
+        {
+            let mut queue = queue.lock();
+            queue.remove(&(std::mem::replace(current, deadline), self.number));
+            if deadline != NEVER {
+                queue.insert((deadline, self.number), self.partition);
+            }
+        }
+    }
+}
+
+impl Drop for Tracking {
+    fn drop(&mut self) {
+        for task in LogTask::ALL {
+            self.set(task, NEVER);
+        }
+    }
+}
+
+impl PartitionLog {
+    /// Adds the log to a schedule, until the log is deleted.
+    pub fn track(&mut self, schedule: &Arc<LogSchedule>) {
+        let lease = |purpose| schedule.budget.charge(purpose, 0);
+        self.tracking = Some(Box::new(Tracking {
+            schedule: Arc::clone(schedule),
+            number: schedule.next_number.fetch_add(1, Ordering::Relaxed),
+            partition: (self.topic_id(), self.topic_partition.partition),
+            deadlines: LogTask::ALL.map(|_| NEVER),
+            segments: lease(Purpose::Partitions),
+            indexes: lease(Purpose::Indexes),
+            producers: lease(Purpose::ProducerState),
+        }));
+        for task in LogTask::ALL {
+            self.reschedule(task);
+        }
+        if self.are_producers_unknown() || !self.damage().is_empty() {
+            self.on_changed();
+        }
+    }
+
+    /// Adds a future replica to the schedule of the log that it replaces.
+    pub(crate) fn track_like(&mut self, log: &Self) {
+        if let Some(tracking) = &log.tracking {
+            self.track(&tracking.schedule);
+            self.on_changed();
+        }
+    }
+
+    /// Records that `task` has seen the log's current state. For compaction, `review_compaction` finds a later deadline.
+    pub fn reschedule(&mut self, task: LogTask) {
+        let deadline = match task {
+            LogTask::Compaction
+                if self.config.cleanup_policy.compact && self.segments.len() > 1 =>
+            {
+                AT_ONCE
+            }
+            LogTask::Checkpoint | LogTask::DamageCheck | LogTask::Compaction => NEVER,
+            LogTask::Retention => self.retention_deadline(),
+            // `expire_producers` keeps the producers that have written since its previous call, so it must see every change.
+            LogTask::ProducerExpiry
+                if !self.producers.is_empty() && self.expiry_checked_to < self.log_end =>
+            {
+                AT_ONCE
+            }
+            LogTask::ProducerExpiry => self
+                .producers
+                .oldest_timestamp()
+                .into_iter()
+                .chain(self.verifications.oldest_timestamp())
+                .min()
+                .unwrap_or(NEVER),
+        };
+        self.set_deadline(task, deadline);
+        self.charge_memory();
+    }
+
+    pub(crate) fn set_deadline(&mut self, task: LogTask, deadline: TimestampMs) {
+        if let Some(tracking) = &mut self.tracking {
+            tracking.set(task, deadline);
+        }
+    }
+
+    /// Takes no lock if all tasks are already due and the log's memory use is unchanged.
+    pub(crate) fn on_changed(&mut self) {
+        for task in LogTask::ALL {
+            self.set_deadline(task, AT_ONCE);
+        }
+        self.charge_memory();
+    }
+
+    fn charge_memory(&mut self) {
+        let blocks = (self.size_bytes() / u64::from(BLOCK_BYTES)) as usize;
+        let Some(tracking) = &mut self.tracking else {
+            return;
+        };
+        tracking.segments.resize(
+            LOG_HEAP_BYTES
+                + self.segments.capacity() * size_of::<LogSegment>()
+                + self.segments.len() * SEGMENT_HEAP_BYTES
+                + blocks * size_of::<Block>(),
+        );
+        let indexes = self.segments.last().and_then(LogSegment::indexes);
+        tracking.indexes.resize(
+            indexes.map_or(0, |indexes| {
+                indexes.offsets.heap_bytes() + indexes.times.heap_bytes()
+            }) + self.recent.capacity() * size_of::<RecentBatch>(),
+        );
+        tracking
+            .producers
+            .resize(self.producers.heap_bytes() + self.verifications.heap_bytes());
+    }
+
+    /// Whether a batch is the first of an idempotent producer, and producer state has exhausted its share of the memory budget.
+    pub fn lacks_memory_for(&self, batch: &[u8]) -> bool {
+        let is_new = BatchHeader::parse(batch).is_ok_and(|header| {
+            header.has_producer_id() && self.producers.entry(header.producer_id).is_none()
+        });
+        self.tracking
+            .as_ref()
+            .filter(|_| is_new)
+            .is_some_and(|tracking| {
+                let usage = tracking.schedule.budget.usage(Purpose::ProducerState);
+                usage.used_bytes >= usage.share_bytes
+            })
+    }
+}

@@ -1,0 +1,80 @@
+//! The partition's side of retention and compaction, and the limit on producer state. Each step holds the partition's lock briefly.
+
+use std::io;
+use std::sync::LazyLock;
+use std::time::Instant;
+
+use super::{Partition, ProduceError, State};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{AppendOrigin, TimestampMs};
+use dohle_host::log_limit::LogLimit;
+use dohle_log::cleaner::Cleanable;
+use dohle_log::{Deletion, FilesToDelete, LogTask};
+
+impl Partition {
+    /// Renames expired segments for deletion, and releases unneeded reserved space. Blocks on the disk.
+    pub fn delete_old_segments(&self, now: TimestampMs) -> io::Result<Option<FilesToDelete>> {
+        let mut next = Some(0);
+        while let Some(from) = next {
+            next = self.with_open_log(|state| state.log.load_segment_age(from, now))?;
+        }
+        let Some(mut deletion) = self.with_open_log(|state| state.begin_deletion(now))? else {
+            return Ok(None);
+        };
+        while self.with_open_log(|state| state.log.continue_deletion(&mut deletion))? {
+            deletion.sync()?;
+        }
+        Ok(Some(deletion.into_files()))
+    }
+
+    /// Skips the step if the partition is closed.
+    fn with_open_log<T: Default>(
+        &self,
+        step: impl FnOnce(&mut State) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let mut state = self.state.lock();
+        match state.closed {
+            Some(_) => Ok(T::default()),
+            None => step(&mut state),
+        }
+    }
+
+    /// See `PartitionLog::review_compaction`.
+    pub(crate) fn review_compaction(&self, now: TimestampMs) -> io::Result<Option<Cleanable>> {
+        self.with_open_log(|state| state.log.review_compaction(state.high_watermark, now))
+    }
+
+    /// Rejects a new producer with a retriable error while there is no memory for its state. Forgetting an active producer instead could store its retry twice.
+    pub(super) fn check_producer_memory(
+        &self,
+        state: &State,
+        origin: AppendOrigin,
+        records: &[u8],
+    ) -> Result<(), ProduceError> {
+        static LINES: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
+        if origin != AppendOrigin::Client || !state.log.lacks_memory_for(records) {
+            return Ok(());
+        }
+        if let Some(unlogged) = LINES.admit(Instant::now()) {
+            dohle_base::warn!(partition = %self, unlogged, "rejecting new producer ids: producer state has reached its share of memory.budget.bytes. Reuse producers, or raise the budget");
+        }
+        Err(ProduceError::Unavailable(ErrorCode::RequestTimedOut))
+    }
+}
+
+impl State {
+    fn begin_deletion(&mut self, now: TimestampMs) -> io::Result<Option<Deletion>> {
+        self.log.release_unwanted_reserve()?;
+        let is_tiered = self.tier_head().is_some();
+        if is_tiered && self.usable().and(self.check_settled()).is_ok() {
+            self.log.roll_if_all_deleted()?;
+        }
+        // The retention of a tiered partition is decided in the metadata.
+        let applies_retention = self.applies_retention() && !is_tiered;
+        let deletion = self
+            .log
+            .begin_deletion(self.high_watermark, now, applies_retention)?;
+        self.log.reschedule(LogTask::Retention);
+        Ok(deletion)
+    }
+}

@@ -1,0 +1,26 @@
+//! The state that lets periodic work visit only the partitions that need it. Owned by `Partitions`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use dohle_base::memory::Budget;
+use dohle_base::types::{PartitionId, TopicId};
+use dohle_log::{CheckpointKind, LogSchedule};
+
+#[derive(Debug)]
+pub(crate) struct Upkeep {
+    pub schedule: Arc<LogSchedule>,
+    /// The partitions that have changed since each kind of checkpoint was last updated.
+    pub uncheckpointed: Mutex<BTreeMap<CheckpointKind, BTreeSet<(TopicId, PartitionId)>>>,
+}
+
+impl Upkeep {
+    pub fn new(budget: &Budget) -> Self {
+        Self {
+            schedule: Arc::new(LogSchedule::new(budget)),
+            uncheckpointed: Mutex::default(),
+        }
+    }
+}
