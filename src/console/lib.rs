@@ -67,6 +67,7 @@ fn router(state: ConsoleState) -> Router<HttpState> {
         .merge(brokers::routes())
         .merge(access::routes())
         .merge(clients::routes())
+        .merge(cluster::memory::routes())
         .merge(findings::routes())
         .merge(traffic::routes())
         .merge(actions::routes())

@@ -14,6 +14,7 @@ pub mod group;
 pub mod internal_topics;
 pub mod lag;
 pub mod low_space;
+pub mod memory;
 pub mod partition;
 pub mod retention;
 pub mod retention_hold;

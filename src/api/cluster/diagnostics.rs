@@ -12,8 +12,9 @@ use dohle_explain::damage;
 use dohle_explain::diagnostics::{Question, TAG};
 use dohle_explain::internal_topics;
 use dohle_explain::tiers::{self, Query, Subject};
-use dohle_explain::{low_space, stalled_disk, traffic};
+use dohle_explain::{low_space, memory, stalled_disk, traffic};
 use dohle_runtime::coordinators::internal_topics::missing_replicas;
+use dohle_runtime::monitoring::memory_report;
 use dohle_runtime::monitoring::tiers::remote_usages;
 use dohle_runtime::storage::disk_monitor;
 use dohle_runtime::storage::repairs::status::damaged_replicas;
@@ -47,6 +48,12 @@ pub fn answer(ctx: &RequestContext, tagged_fields: &BTreeMap<i32, Bytes>) -> BTr
     {
         let topics = json(missing_replicas(&ctx.node.cluster));
         fields.extend(topics.map(|topics| (internal_topics::TAG, topics.into())));
+    }
+    if tagged_fields.contains_key(&memory::TAG)
+        && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
+    {
+        let report = json(memory_report::of(ctx.node.id));
+        fields.extend(report.map(|report| (memory::TAG, report.into())));
     }
     if tagged_fields.contains_key(&damage::TAG) {
         fields.extend(damaged(ctx).map(|replicas| (damage::TAG, replicas.into())));

@@ -6,7 +6,8 @@ use dohle_client::Client;
 use dohle_client::facts;
 use dohle_explain::diagnostics::ClientActivity;
 use dohle_explain::{
-    Answer, Finding, broker, client, cluster, damage, disk, group, partition, retention, tiers,
+    Answer, Finding, broker, client, cluster, damage, disk, group, memory, partition, retention,
+    tiers,
 };
 use serde_json::json;
 
@@ -57,6 +58,8 @@ enum ExplainTarget {
     },
     /// Show which topics use the most disk space, and how to free it
     Disk,
+    /// Show what each broker uses its memory for, and whether clients wait for memory
+    Memory,
     /// Explain why old records of a topic have not been deleted
     Retention {
         /// The topic name
@@ -123,10 +126,12 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
             let found = [found];
             let findings = facts::with_low_space(client, &found, &[], findings).await;
             let findings = facts::with_stalled_disks(client, &found, findings).await;
+            let findings = facts::with_memory(client, &found, findings).await;
             let findings = tiers::explain(facts::tier_problems_on(client, id).await, findings);
             Ok(Answer::of(findings, broker::healthy_summary(id)))
         }),
         ExplainTarget::Disk => disks(context),
+        ExplainTarget::Memory => memory_use(context),
         ExplainTarget::Retention { topic } => report(context, async |client| {
             let found = facts::retention(client, &topic).await?;
             let mut findings = facts::with_retention_hold(client, Vec::new()).await;
@@ -170,6 +175,35 @@ fn disks(context: &ExplainContext<'_>) -> Result<(), String> {
     })
 }
 
+fn memory_use(context: &ExplainContext<'_>) -> Result<(), String> {
+    let (reports, findings) = context
+        .cluster
+        .run(async |client| Ok(facts::memory(client).await?))?;
+    for report in &reports {
+        if context.output.json {
+            println_line(&json!(report).to_string());
+            continue;
+        }
+        let mut rows = Rows::new(&["purpose", "used_bytes", "limit_bytes", "waiting", "waits"]);
+        for usage in &report.purposes {
+            rows.push(vec![
+                json!(usage.purpose),
+                json!(usage.used_bytes),
+                json!(usage.limit_bytes),
+                json!(usage.waiting),
+                json!(usage.waits),
+            ]);
+        }
+        println_line(&report.summary());
+        println_line(&rows.table());
+    }
+    print(
+        &Answer::of(findings, memory::HEALTHY_SUMMARY.to_owned()),
+        context.output,
+    );
+    Ok(())
+}
+
 fn all(context: &ExplainContext<'_>) -> Result<(), String> {
     report(context, async |client| {
         let brokers = facts::brokers(client).await?;
@@ -183,6 +217,7 @@ fn all(context: &ExplainContext<'_>) -> Result<(), String> {
         let findings = facts::with_low_space(client, &brokers, &disks.0, findings).await;
         let findings = facts::with_retention_hold(client, findings).await;
         let findings = facts::with_stalled_disks(client, &brokers, findings).await;
+        let findings = facts::with_memory(client, &brokers, findings).await;
         let findings = tiers::explain(facts::tier_problems(client, None).await, findings);
         Ok(Answer::of(findings, cluster::HEALTHY_SUMMARY.to_owned()))
     })

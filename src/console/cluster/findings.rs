@@ -180,6 +180,7 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
     let findings = with_damage(viewer, damaged, findings);
     let findings = facts::with_low_space(&client, &brokers, &disks.0, findings).await;
     let findings = facts::with_stalled_disks(&client, &brokers, findings).await;
+    let findings = facts::with_memory(&client, &brokers, findings).await;
     let findings = with_tiers(viewer, facts::tier_problems(&client, None).await, findings);
     Ok(Answer::of(findings, cluster::HEALTHY_SUMMARY.to_owned()))
 }
@@ -206,6 +207,7 @@ async fn explain(
             let found = [found];
             let findings = facts::with_low_space(&client, &found, &[], findings).await;
             let findings = facts::with_stalled_disks(&client, &found, findings).await;
+            let findings = facts::with_memory(&client, &found, findings).await;
             Ok(Answer::of(
                 with_tiers(viewer, problems, findings),
                 all_clear,

@@ -5,4 +5,5 @@ pub(crate) mod brokers;
 pub(crate) mod clients;
 pub(crate) mod configs;
 pub(crate) mod findings;
+pub(crate) mod memory;
 pub(crate) mod overview;

@@ -1,6 +1,7 @@
 //! Metrics, readiness and rate-limited logging.
 
 pub mod collectors;
+pub mod memory_report;
 pub mod rates;
 pub mod readiness;
 pub mod tiers;

@@ -1,0 +1,57 @@
+//! Requests the brokers' memory reports.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
+
+use super::soon;
+use crate::{Client, ClientError, To};
+use dohle_explain::Finding;
+use dohle_explain::broker::{BrokerFacts, State};
+use dohle_explain::memory::{Report, TAG, explain, unknown};
+use dohle_protocol::messages::DescribeClusterRequest;
+
+type Diagnosis = (Vec<Report>, Vec<Finding>);
+
+/// The reports of all live brokers, ordered by id, and their findings. A missing report is a finding too.
+pub fn memory(client: &Client) -> BoxFuture<'_, Result<Diagnosis, ClientError>> {
+    Box::pin(async move {
+        let brokers = client.live_brokers().await?;
+        let mut ids: Vec<i32> = brokers.iter().map(|broker| broker.node_id.0).collect();
+        ids.sort_unstable();
+        let reports = query_brokers(client, ids.clone()).await;
+        ids.retain(|id| reports.iter().all(|report| report.broker != *id));
+        let findings = reports
+            .iter()
+            .flat_map(explain)
+            .chain(ids.into_iter().map(unknown))
+            .collect();
+        Ok((reports, findings))
+    })
+}
+
+/// Appends the findings about these brokers' memory. They come last, because clients often wait for memory as a result of a slow disk or replica.
+pub fn with_memory<'a>(
+    client: &'a Client,
+    brokers: &'a [BrokerFacts],
+    mut findings: Vec<Finding>,
+) -> BoxFuture<'a, Vec<Finding>> {
+    let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
+    let ids = alive.map(|facts| facts.id).collect();
+    Box::pin(async move {
+        let reports = query_brokers(client, ids).await;
+        findings.extend(reports.iter().flat_map(explain));
+        findings
+    })
+}
+
+async fn query_brokers(client: &Client, ids: Vec<i32>) -> Vec<Report> {
+    let requests = ids.into_iter().map(|id| async move {
+        let request = DescribeClusterRequest::default()
+            .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
+        let response = soon(client.call(To::Broker(id), &request)).await.ok()?;
+        serde_json::from_slice::<Report>(response.unknown_tagged_fields.get(&TAG)?).ok()
+    });
+    join_all(requests).await.into_iter().flatten().collect()
+}

@@ -1,0 +1,77 @@
+//! The Memory page: each broker's memory budget by purpose, with the findings about it.
+
+use axum::extract::State;
+use axum::response::Response;
+use axum::routing::get;
+use axum::{Extension, Router};
+use maud::{Markup, html};
+
+use crate::admission::viewer::Viewer;
+use crate::cluster::findings;
+use crate::render::layout::{Section, Tone, bytes, grouped, page, tile, trouble};
+use crate::render::response::{PageError, html_response, json_response};
+use crate::state::ConsoleState;
+use dohle_client::facts;
+use dohle_explain::Finding;
+use dohle_explain::memory::Report;
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route("/console/memory", get(show))
+        .route("/memory", get(as_json))
+}
+
+async fn find(
+    state: &ConsoleState,
+    viewer: &Viewer,
+) -> Result<(Vec<Report>, Vec<Finding>), PageError> {
+    viewer.needs_cluster()?;
+    Ok(facts::memory(&*state.client()?).await?)
+}
+
+async fn as_json(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+) -> Response {
+    let found = find(&state, &viewer).await;
+    json_response(
+        found.map(
+            |(brokers, findings)| serde_json::json!({"brokers": brokers, "findings": findings}),
+        ),
+    )
+}
+
+async fn show(State(state): State<ConsoleState>, Extension(viewer): Extension<Viewer>) -> Response {
+    let response = find(&state, &viewer).await.map(|(reports, found)| {
+        let body = html! {
+            div id="memory" data-refresh { (findings::shown(&found)) @for report in &reports { (broker(report)) } }
+            p.quiet { "The limits overlap: all purposes share the budget. Resident memory also includes the program and the allocator's free space." }
+        };
+        page(&viewer, Section::Brokers, "Memory", body)
+    });
+    html_response(&viewer, Section::Brokers, response)
+}
+
+fn broker(report: &Report) -> Markup {
+    let size = |count: u64| bytes(count as f64);
+    html! {
+        h2 { "Broker " (report.broker) }
+        dl.tiles {
+            (tile("in use", &size(report.used_bytes), Tone::Plain, ""))
+            (tile("budget", &size(report.budget_bytes), Tone::Plain, ""))
+            @if let Some(resident) = report.resident_bytes { (tile("resident", &size(resident), Tone::Plain, "")) }
+            (tile("container or machine", &size(report.system_bytes), Tone::Plain, ""))
+        }
+        div.wide { table {
+            thead { tr { th { "Purpose" } th { "Description" } th.number { "In use" } th.number { "Limit" } th.number { "Waiting now" } th.number { "Waits since startup" } } }
+            tbody { @for usage in &report.purposes { tr {
+                td { code { (usage.purpose) } }
+                td { (usage.description) }
+                td.number { (size(usage.used_bytes)) " " meter value=(usage.used_bytes) max=(usage.limit_bytes) aria-label="Part of the limit in use" {} }
+                td.number { (size(usage.limit_bytes)) }
+                td.number { (trouble(usage.waiting)) }
+                td.number { (grouped(usage.waits)) }
+            } } }
+        } }
+    }
+}
